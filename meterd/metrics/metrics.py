@@ -49,7 +49,7 @@ def _metric_spec(value: Any, path: Path) -> str | Row:
         definition: Row = fields({**DEFINITION, "name": metric_name})(value, path)
         if definition.pop("name", path[-1]) != path[-1]:
             raise invalid_value(
-                "the metric name must match its key in the resource", (*path, "name")
+                "the metric's name must equal its key in `metrics`", (*path, "name")
             )
         return definition
     name = uuid_text(value)

@@ -27,15 +27,15 @@ from core.auth.revocation import RevocationList
 from core.auth.token import encrypt_identity
 from core.installation import Installation
 from core.real import RealEnv
-from tests.access.victim_resources import PLACE, THINGS
+from tests.access.victim_resources import PLACEHOLDER, RESOURCE_SPECS
 from tests.support.running_cloud import RunningCloud
 
 SERVICES = (
     *("alarming", "compute", "identity", "image", "network", "object", "operate", "orchestration"),
     *("placement", "volume"),
 )
-OCTETS = "application/octet-stream"
-PATCH = "application/openstack-images-v2.1-json-patch"
+OCTET_STREAM = "application/octet-stream"
+JSON_PATCH_TYPE = "application/openstack-images-v2.1-json-patch"
 PASSWORD = "correct horse battery"
 WAIT_S = 60.0
 
@@ -54,7 +54,7 @@ def connection(url: str) -> http.client.HTTPConnection:
     return http.client.HTTPConnection(str(url_parts.hostname), url_parts.port, timeout=WAIT_S)
 
 
-class Cloud:
+class VictimCloud:
     """API client for a running cloud, with the victim's lazily created resources."""
 
     def __init__(self, running: RunningCloud) -> None:
@@ -73,7 +73,7 @@ class Cloud:
         self.user, self.victim = self._user("victim", self.domain, self.project, "member")
         self._things = {"domain": self.domain, "project": self.project, "user": self.user}
         self.callers = self._callers()
-        for kind in THINGS:
+        for kind in RESOURCE_SPECS:
             self.thing(kind)
         for path in ("c", "c/o"):
             reply = self.call(self.victim, "PUT", "object", f"/v1/AUTH_{self.project}/{path}")
@@ -100,29 +100,29 @@ class Cloud:
                 self._objects, method, path, None, {**(body or {}), "X-Auth-Token": token}
             )
         data = body.encode() if isinstance(body, str) else json.dumps(body).encode()
-        kind = OCTETS if isinstance(body, str) else "application/json"
+        content_type = OCTET_STREAM if isinstance(body, str) else "application/json"
         if (service, method) == ("image", "PATCH"):
-            kind = PATCH
+            content_type = JSON_PATCH_TYPE
         headers = {
-            "Content-Type": kind,
+            "Content-Type": content_type,
             "OpenStack-API-Version": f"{service} {version}",
             "X-Subject-Token": self.victim,
         }
         if token:
             headers["X-Auth-Token"] = token
-        sent = None if body is None else data
-        return self._exchange(self._control, method, f"/{service}{path}", sent, headers)
+        payload = None if body is None else data
+        return self._exchange(self._control, method, f"/{service}{path}", payload, headers)
 
     @staticmethod
     def _exchange(
-        link: http.client.HTTPConnection,
+        conn: http.client.HTTPConnection,
         method: str,
         path: str,
         data: bytes | None,
         headers: dict[str, str],
     ) -> Reply:
-        link.request(method, path, data, headers)
-        response = link.getresponse()
+        conn.request(method, path, data, headers)
+        response = conn.getresponse()
         text = response.read()
         try:
             return Reply(response.status, response.headers, json.loads(text))
@@ -173,16 +173,16 @@ class Cloud:
         assert self.call(self.admin, "PUT", "identity", path).status == 204
 
     def _callers(self) -> dict[str, str]:
-        elsewhere = self._domain("elsewhere")
-        project = self._project("other", elsewhere)
-        other, other_token = self._user("other", elsewhere, project, "member")
-        manager, in_project = self._user("manager", elsewhere, project, "manager")
-        self._grant(f"/v3/domains/{elsewhere}/users/{manager}", "manager")
-        scope = {"domain": {"id": elsewhere}}
+        other_domain = self._domain("elsewhere")
+        project = self._project("other", other_domain)
+        other, other_token = self._user("other", other_domain, project, "member")
+        manager, manager_token = self._user("manager", other_domain, project, "manager")
+        self._grant(f"/v3/domains/{other_domain}/users/{manager}", "manager")
+        scope = {"domain": {"id": other_domain}}
         return {
             "other": other_token,
-            "manager": in_project,
-            "domain manager": self._login("manager", PASSWORD, elsewhere, scope),
+            "manager": manager_token,
+            "domain manager": self._login("manager", PASSWORD, other_domain, scope),
             "reader": self._user("reader", self.domain, self.project, "reader")[1],
             "credential": self._credential(),
             "trustee": self._trustee(other, other_token),
@@ -226,15 +226,15 @@ class Cloud:
         keyring.load()
         assert keyring.primary is not None
         identity = Authenticator(env, keyring, RevocationList()).verify(self.victim)
-        ended = msgspec.structs.replace(identity, expires_us=env.wall_us() - 1_000_000)
-        return encrypt_identity(keyring.primary, env.random_bytes(12), ended)
+        expired = msgspec.structs.replace(identity, expires_us=env.wall_us() - 1_000_000)
+        return encrypt_identity(keyring.primary, env.random_bytes(12), expired)
 
     # -- Resources --------------------------------------------------------------------------------
 
     def thing(self, kind: str) -> str:
         """Return the ID of the victim's resource of this kind, creating it on first use."""
         if kind not in self._things:
-            spec = THINGS[kind]
+            spec = RESOURCE_SPECS[kind]
             token = self.admin if spec.by_admin else self.victim
             body = self.filled(spec.body)
             reply = self.call(token, spec.method, spec.service, self.filled(spec.path), body)
@@ -253,8 +253,8 @@ class Cloud:
         return self._things[kind]
 
     def _wait(self, service: str, path: str) -> None:
-        end = time.monotonic() + WAIT_S
-        while time.monotonic() < end:
+        deadline = time.monotonic() + WAIT_S
+        while time.monotonic() < deadline:
             response = self.get(self.admin, service, path)
             resource = next(iter(response.values()))
             status = (resource.get("status") or resource["stack_status"]).lower()
@@ -268,7 +268,7 @@ class Cloud:
     def filled(self, value: Any) -> Any:
         """Return `value` with each `<kind>` placeholder replaced by a resource ID."""
         if isinstance(value, str):
-            return PLACE.sub(lambda match: self.thing(match[1]), value)
+            return PLACEHOLDER.sub(lambda match: self.thing(match[1]), value)
         if isinstance(value, dict):
             return {self.filled(key): self.filled(item) for key, item in value.items()}
         return [self.filled(item) for item in value] if isinstance(value, list) else value
@@ -276,7 +276,7 @@ class Cloud:
     def state(self) -> dict[str, Any]:
         """Return the current state of all the victim's resources."""
         responses: dict[str, Any] = {}
-        for kind, spec in THINGS.items():
+        for kind, spec in RESOURCE_SPECS.items():
             token = self.admin if spec.by_admin else self.victim
             reply = self.call(token, "GET", spec.service, self.filled(f"{spec.path}/<{kind}>"))
             responses[kind] = (reply.status, reply.body)

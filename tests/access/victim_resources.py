@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import Any, NamedTuple
 
-PLACE = re.compile(r"<([a-z_0-9]+)>")
+PLACEHOLDER = re.compile(r"<([a-z_0-9]+)>")
 
 
 class ResourceSpec(NamedTuple):
@@ -29,7 +29,9 @@ class ResourceSpec(NamedTuple):
 
 
 LIMIT = {"service_id": "<service>", "resource_name": "x"}
-KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIEoQ7s6m4Zs4M3c2S5m1m0r8T2oX3E2pZ1YqE5m9cQ1B x"
+SSH_PUBLIC_KEY = (
+    "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIEoQ7s6m4Zs4M3c2S5m1m0r8T2oX3E2pZ1YqE5m9cQ1B x"
+)
 IMAGE = {"name": "x", "disk_format": "raw", "container_format": "bare"}
 
 TEMPLATE = {
@@ -37,7 +39,7 @@ TEMPLATE = {
     "resources": {"one": {"type": "OS::Heat::TestResource"}},
 }
 
-THINGS = {
+RESOURCE_SPECS = {
     # Resources shared by the whole cloud.
     "role": ResourceSpec("identity", "/v3/roles", {"role": {"name": "harmless"}}, by_admin=True),
     "other_role": ResourceSpec(
@@ -250,7 +252,10 @@ THINGS = {
         {"group_snapshot": {"group_id": "<volume_group>", "name": "x"}},
     ),
     "keypair": ResourceSpec(
-        "compute", "/v2.1/os-keypairs", {"keypair": {"name": "x", "public_key": KEY}}, name="name"
+        "compute",
+        "/v2.1/os-keypairs",
+        {"keypair": {"name": "x", "public_key": SSH_PUBLIC_KEY}},
+        name="name",
     ),
     "server_group": ResourceSpec(
         "compute",

@@ -13,12 +13,16 @@ from pathlib import Path
 from typing import Any
 
 config: Any = importlib.import_module("heatclient.tests.functional.config")
-home = Path(config.__file__).parent
-files = functools.partial(http.server.SimpleHTTPRequestHandler, directory=str(home / "templates"))
-server = http.server.HTTPServer(("127.0.0.1", 0), files)
+package_dir = Path(config.__file__).parent
+handler = functools.partial(
+    http.server.SimpleHTTPRequestHandler, directory=str(package_dir / "templates")
+)
+server = http.server.HTTPServer(("127.0.0.1", 0), handler)
 threading.Thread(target=server.serve_forever, daemon=True).start()
 config.HEAT_MINIMAL_HOT_TEMPLATE_URL = (
     f"http://127.0.0.1:{server.server_port}/heat_minimal_hot.yaml"
 )
-found = unittest.defaultTestLoader.discover(str(home), top_level_dir=str(home.parents[2]))
-sys.exit(not unittest.TextTestRunner(verbosity=2).run(found).wasSuccessful())
+suite = unittest.defaultTestLoader.discover(
+    str(package_dir), top_level_dir=str(package_dir.parents[2])
+)
+sys.exit(not unittest.TextTestRunner(verbosity=2).run(suite).wasSuccessful())

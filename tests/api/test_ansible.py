@@ -50,8 +50,8 @@ def test_playbook_creates_and_removes_environment(cloud: RunningCloud) -> None:
         for kind in ("server", "volume", "network", "router", "project")
     ]
     playbook = (commands / "ansible-playbook", "-i", "localhost,", "-c", "local", "environment.yml")
-    done = cloud.run(*playbook, check=False)
-    assert done.returncode == 0, done.stdout[-6000:] + done.stderr[-2000:]
+    result = cloud.run(*playbook, check=False)
+    assert result.returncode == 0, result.stdout[-6000:] + result.stderr[-2000:]
     after = [
         openstack_json(kind, "list")
         for kind in ("server", "volume", "network", "router", "project")

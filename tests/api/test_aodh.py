@@ -24,7 +24,7 @@ PACKAGES = (
     "aodhclient==3.12.0",
 )
 SUITE = "telemetry_tempest_plugin.aodh"
-SKIPPED_BY_ITSELF = 3  # The suite skips these on every cloud because of Aodh bugs.
+ALWAYS_SKIPPED_COUNT = 3  # The suite skips these on every cloud because of Aodh bugs.
 
 
 @pytest.fixture
@@ -50,7 +50,7 @@ def test_aodh_live_suite_passes(served: ServedHarness, tools: Path, tmp_path: Pa
     results, output = served.wait(partial(run, tools=tools))
     counts = Counter(results.values())
     sys.stdout.write(f"aodh: {dict(counts)}\n")
-    assert counts == {"ok": 43, "SKIPPED": SKIPPED_BY_ITSELF}, output[-20_000:]
+    assert counts == {"ok": 43, "SKIPPED": ALWAYS_SKIPPED_COUNT}, output[-20_000:]
 
 
 def test_aodhclient_functional_tests_pass(
@@ -74,8 +74,8 @@ def test_aodhclient_functional_tests_pass(
     modules = [f"aodhclient.tests.functional.{name}" for name in names]
     command = [tools / "python", "-m", "unittest", "-v", *modules]
     run = partial(subprocess.run, command, env=env, capture_output=True, text=True, timeout=900)
-    done = served.wait(partial(run, check=False))
-    assert done.returncode == 0, done.stderr[-20_000:]
+    result = served.wait(partial(run, check=False))
+    assert result.returncode == 0, result.stderr[-20_000:]
 
 
 def test_threshold_alarm_scenario_with_real_metrics(served: ServedHarness, tools: Path) -> None:
@@ -88,8 +88,8 @@ def test_threshold_alarm_scenario_with_real_metrics(served: ServedHarness, tools
         "GNOCCHI_SERVICE_URL": f"{served.url}/metric",
     }
     suites = "lib/python*/site-packages/telemetry_tempest_plugin/scenario"
-    (page,) = tools.parent.glob(f"{suites}/*/aodh-gnocchi-threshold-alarm.yaml")
-    command = [tools / "gabbi-run", served.url, "--", page]
+    (scenario,) = tools.parent.glob(f"{suites}/*/aodh-gnocchi-threshold-alarm.yaml")
+    command = [tools / "gabbi-run", served.url, "--", scenario]
     run = partial(subprocess.run, command, env=env, capture_output=True, text=True, timeout=300)
-    done = served.wait(partial(run, check=False))
-    assert done.returncode == 0, done.stdout[-5000:] + done.stderr[-5000:]
+    result = served.wait(partial(run, check=False))
+    assert result.returncode == 0, result.stdout[-5000:] + result.stderr[-5000:]

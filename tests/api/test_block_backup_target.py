@@ -46,7 +46,7 @@ def home(tmp_path_factory: pytest.TempPathFactory, away: RunningCloud) -> Iterat
     running.end()
 
 
-def within(seconds: float, condition: Callable[[], bool]) -> bool:
+def wait_until(seconds: float, condition: Callable[[], bool]) -> bool:
     """Poll until `condition` is true, or return False after `seconds`."""
     deadline, pause = time.monotonic() + seconds, threading.Event()
     while not condition():
@@ -64,33 +64,33 @@ def test_backup_to_remote_s3_target_and_restore(
     def run(*words: str | Path) -> str:
         return home.run("openstack", "--os-volume-api-version", "3.70", *words).stdout.strip()
 
-    def available(*words: str) -> bool:
-        return within(
+    def wait_until_available(*words: str) -> bool:
+        return wait_until(
             60, lambda: run("volume", *words, "-f", "value", "-c", "status") == "available"
         )
 
     path = tmp_path / "image.raw"
     path.write_bytes(os.urandom(5 << 20))
-    bare = ("--disk-format", "raw", "--container-format", "bare")
-    run("image", "create", *bare, "--file", path, "seed")
+    format_args = ("--disk-format", "raw", "--container-format", "bare")
+    run("image", "create", *format_args, "--file", path, "seed")
     run("volume", "create", "--size", "1", "--image", "seed", "data")
-    assert available("show", "data")
+    assert wait_until_available("show", "data")
     run("volume", "backup", "create", "--name", "kept", "data")
-    assert available("backup", "show", "kept")
+    assert wait_until_available("backup", "show", "kept")
     listed = away.run("aws", "s3", "ls", "--recursive", "s3://volumes-of-home").stdout
     assert len(listed.strip().splitlines()) == 3
     backup = run("volume", "backup", "show", "kept", "-f", "value", "-c", "id")
     run("volume", "create", "--backup", backup, "--size", "1", "back")
-    assert available("show", "back")
-    run("image", "create", "--volume", "back", *bare, "again")
+    assert wait_until_available("show", "back")
+    run("image", "create", "--volume", "back", *format_args, "again")
     target = tmp_path / "again.raw"
-    assert within(
+    assert wait_until(
         60, lambda: run("image", "show", "again", "-f", "value", "-c", "status") == "active"
     )
     run("image", "save", "--file", target, "again")
     assert target.read_bytes()[: 5 << 20] == path.read_bytes()
     run("volume", "backup", "delete", "kept")
-    assert within(60, lambda: run("volume", "backup", "list", "-f", "value") == "")
+    assert wait_until(60, lambda: run("volume", "backup", "list", "-f", "value") == "")
     assert (
         away.run("aws", "s3", "ls", "--recursive", "s3://volumes-of-home", check=False).stdout == ""
     )

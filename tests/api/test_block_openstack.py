@@ -24,12 +24,12 @@ from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud, kill
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]
-SETTLED = {"available", "error", "in-use"}
+STABLE_STATUSES = {"available", "error", "in-use"}
 MIB = 1 << 20
 IMAGE_BYTES = 48 * MIB
-CINDER = Path(__file__).parents[2] / ".venv" / "cinder"
+CINDER_VENV = Path(__file__).parents[2] / ".venv" / "cinder"
 CLIENT = "python-cinderclient==9.10.0"
-SETTLE_S = 90.0
+TIMEOUT_S = 90.0
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +41,7 @@ def blocks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     running.end()
 
 
-def connection_of(cloud: RunningCloud) -> Connection:
+def connect_as_admin(cloud: RunningCloud) -> Connection:
     """Return an SDK connection as the administrator."""
     env = cloud.env
     return openstack.connect(
@@ -62,12 +62,12 @@ def connection_of(cloud: RunningCloud) -> Connection:
 @pytest.fixture
 def sdk(blocks: RunningCloud) -> Iterator[Connection]:
     """An openstacksdk connection."""
-    connection = connection_of(blocks)
+    connection = connect_as_admin(blocks)
     yield connection
     connection.close()
 
 
-def within(seconds: float, condition: Callable[[], Any]) -> Any:
+def wait_until(seconds: float, condition: Callable[[], Any]) -> Any:
     """Poll until `condition` returns a true value or time runs out, and return it."""
     deadline = time.monotonic() + seconds
     pause = threading.Event()
@@ -78,14 +78,14 @@ def within(seconds: float, condition: Callable[[], Any]) -> Any:
         pause.wait(0.2)
 
 
-def settled(sdk: Connection, kind: str, name: str) -> str:
+def wait_for_stable_status(sdk: Connection, kind: str, name: str) -> str:
     """Wait until a resource leaves its transitional status, and return the status."""
 
     def poll() -> str | None:
         resource = getattr(sdk.block_storage, f"get_{kind}")(name)
-        return resource.status if resource.status in SETTLED else None
+        return resource.status if resource.status in STABLE_STATUSES else None
 
-    status = within(SETTLE_S, poll)
+    status = wait_until(TIMEOUT_S, poll)
     assert status, f"{kind} {name} is on its way for ever"
     return str(status)
 
@@ -99,7 +99,7 @@ def stored_bytes(cloud: RunningCloud) -> int:
     )
 
 
-def part(sdk: Connection, image: str, start: int, length: int) -> bytes:
+def download_range(sdk: Connection, image: str, start: int, length: int) -> bytes:
     """Download a byte range of an image, as a whole volume would need a GiB of memory."""
     range_header = {"Range": f"bytes={start}-{start + length - 1}"}
     reply = sdk.image.get(f"/images/{image}/file", headers=range_header)
@@ -113,29 +113,29 @@ def test_openstack_cli_volume_workflow(blocks: RunningCloud) -> None:
     def run(*words: str) -> str:
         return blocks.run("openstack", "--os-volume-api-version", "3.70", *words).stdout.strip()
 
-    def status(name: str) -> bool:
+    def is_available(name: str) -> bool:
         current = run("volume", "show", name, "-f", "value", "-c", "status")
         return current == "available"
 
     run("volume", "create", "--size", "1", "first")
-    assert within(SETTLE_S, lambda: status("first"))
+    assert wait_until(TIMEOUT_S, lambda: is_available("first"))
     run("volume", "set", "--property", "team=blue", "--size", "2", "first")
-    assert within(SETTLE_S, lambda: status("first"))
+    assert wait_until(TIMEOUT_S, lambda: is_available("first"))
     run("volume", "snapshot", "create", "--volume", "first", "moment")
     run("volume", "create", "--source", "first", "second")
-    assert within(SETTLE_S, lambda: status("second"))
+    assert wait_until(TIMEOUT_S, lambda: is_available("second"))
     listed = run("volume", "list", "-f", "value", "-c", "Name", "-c", "Size")
     assert sorted(listed.splitlines()) == ["first 2", "second 2"]
     run("volume", "snapshot", "delete", "moment")
     run("volume", "delete", "second")
-    assert within(SETTLE_S, lambda: "second" not in run("volume", "list", "-f", "value"))
+    assert wait_until(TIMEOUT_S, lambda: "second" not in run("volume", "list", "-f", "value"))
     assert "cinder-volume" in run("volume", "service", "list", "-f", "value")
 
 
 @pytest.mark.long
 def test_cinderclient_workflow(blocks: RunningCloud) -> None:
     """The cinder client also covers volume types, QoS, groups and transfers."""
-    program = tool_install.environment(CINDER, CLIENT) / "cinder"
+    program = tool_install.environment(CINDER_VENV, CLIENT) / "cinder"
 
     def run(*words: str) -> str:
         api = ("--os-volume-api-version", "3.70")
@@ -147,54 +147,56 @@ def test_cinderclient_workflow(blocks: RunningCloud) -> None:
         assert match, output
         return match[1]
 
-    def ends(command: str, name: str, status: str = "available") -> None:
-        assert within(SETTLE_S, lambda: f" {status} " in run(command, name)), run(command, name)
+    def wait_for_status(command: str, name: str, status: str = "available") -> None:
+        assert wait_until(TIMEOUT_S, lambda: f" {status} " in run(command, name)), run(
+            command, name
+        )
 
-    kind = create("type-create", "fast", "--description", "limited")
-    run("type-key", kind, "set", "ringstack:retention_s=60")
+    volume_type = create("type-create", "fast", "--description", "limited")
+    run("type-key", volume_type, "set", "ringstack:retention_s=60")
     assert "ringstack:retention_s" in run("extra-specs-list")
-    limits = create("qos-create", "slow", "consumer=front-end", "total_iops_sec=500")
-    run("qos-associate", limits, kind)
-    assert "fast" in run("qos-get-association", limits)
+    qos = create("qos-create", "slow", "consumer=front-end", "total_iops_sec=500")
+    run("qos-associate", qos, volume_type)
+    assert "fast" in run("qos-get-association", qos)
     volume = create(
         "create", "--name", "cc", "--volume-type", "fast", "--metadata", "a=b", "--", "1"
     )
-    ends("show", volume)
+    wait_for_status("show", volume)
     run("extend", volume, "2")
-    ends("show", volume)
+    wait_for_status("show", volume)
     run("metadata", volume, "set", "c=d")
     assert "| c " in run("metadata-show", volume)
-    pin = create("snapshot-create", volume, "--name", "moment")
-    ends("snapshot-show", pin)
-    clone = create("create", "--snapshot-id", pin, "--name", "clone", "2")
-    ends("show", clone)
-    run("revert-to-snapshot", pin)
-    ends("show", volume)
+    snapshot = create("snapshot-create", volume, "--name", "moment")
+    wait_for_status("snapshot-show", snapshot)
+    clone = create("create", "--snapshot-id", snapshot, "--name", "clone", "2")
+    wait_for_status("show", clone)
+    run("revert-to-snapshot", snapshot)
+    wait_for_status("show", volume)
     backup = create("backup-create", volume, "--name", "kept")
-    ends("backup-show", backup)
+    wait_for_status("backup-show", backup)
     run("backup-restore", backup, "--volume", clone)
-    ends("show", clone)
-    offer = run("transfer-create", clone)
+    wait_for_status("show", clone)
+    transfer = run("transfer-create", clone)
     values = {
-        line.split()[1]: line.split()[3] for line in offer.splitlines() if line.count("|") == 3
+        line.split()[1]: line.split()[3] for line in transfer.splitlines() if line.count("|") == 3
     }
     run("transfer-accept", values["id"], values["auth_key"])
     group = create("group-create", "default_cgsnapshot_type", "fast", "--name", "pair")
-    ends("group-show", group)
+    wait_for_status("group-show", group)
     run("group-update", group, "--add-volumes", volume)
-    ends("group-show", group)
-    cut = create("group-snapshot-create", group, "--name", "cut")
-    ends("group-snapshot-show", cut)
-    run("group-snapshot-delete", cut)
-    assert within(SETTLE_S, lambda: cut not in run("group-snapshot-list"))
+    wait_for_status("group-show", group)
+    group_snapshot = create("group-snapshot-create", group, "--name", "cut")
+    wait_for_status("group-snapshot-show", group_snapshot)
+    run("group-snapshot-delete", group_snapshot)
+    assert wait_until(TIMEOUT_S, lambda: group_snapshot not in run("group-snapshot-list"))
     run("group-update", group, "--remove-volumes", volume)
-    ends("group-show", group)
+    wait_for_status("group-show", group)
     run("group-delete", group)
     run("backup-delete", backup)
-    run("snapshot-delete", pin)
-    assert within(SETTLE_S, lambda: pin not in run("snapshot-list"))
+    run("snapshot-delete", snapshot)
+    assert wait_until(TIMEOUT_S, lambda: snapshot not in run("snapshot-list"))
     run("delete", volume, clone)
-    assert within(SETTLE_S, lambda: not {volume, clone} & set(run("list").split()))
+    assert wait_until(TIMEOUT_S, lambda: not {volume, clone} & set(run("list").split()))
     for words in ("absolute-limits",), ("get-pools",), ("service-list",), ("quota-defaults", "x"):
         assert run(*words).count("|") > 3
 
@@ -213,24 +215,24 @@ def test_image_and_volume_conversions_copy_no_data(
     image = sdk.create_image(
         "large", filename=str(path), disk_format="raw", container_format="bare", wait=True
     )
-    within(5, lambda: sdk.image.get_image(image.id).checksum)
+    wait_until(5, lambda: sdk.image.get_image(image.id).checksum)
     before = stored_bytes(blocks)
     volume = sdk.block_storage.create_volume(size=1, image_id=image.id, name="boot")
-    assert settled(sdk, "volume", volume.id) == "available"
-    pin = sdk.block_storage.create_snapshot(volume_id=volume.id, name="pin")
-    assert settled(sdk, "snapshot", pin.id) == "available"
-    clone = sdk.block_storage.create_volume(size=1, snapshot_id=pin.id)
-    assert settled(sdk, "volume", clone.id) == "available"
+    assert wait_for_stable_status(sdk, "volume", volume.id) == "available"
+    snapshot = sdk.block_storage.create_snapshot(volume_id=volume.id, name="pin")
+    assert wait_for_stable_status(sdk, "snapshot", snapshot.id) == "available"
+    clone = sdk.block_storage.create_volume(size=1, snapshot_id=snapshot.id)
+    assert wait_for_stable_status(sdk, "volume", clone.id) == "available"
     image_id = sdk.block_storage.upload_volume_to_image(
         clone.id, "again", disk_format="raw", container_format="bare"
     )["image_id"]
-    assert within(SETTLE_S, lambda: sdk.image.get_image(image_id).status == "active")
+    assert wait_until(TIMEOUT_S, lambda: sdk.image.get_image(image_id).status == "active")
     assert stored_bytes(blocks) - before < IMAGE_BYTES // 8
-    assert part(sdk, image_id, 0, IMAGE_BYTES) == data
+    assert download_range(sdk, image_id, 0, IMAGE_BYTES) == data
     zeros = bytes(IMAGE_BYTES)
     for start in range(IMAGE_BYTES, 1 << 30, IMAGE_BYTES):
         length = min(IMAGE_BYTES, (1 << 30) - start)
-        assert part(sdk, image_id, start, length) == zeros[:length]
+        assert download_range(sdk, image_id, start, length) == zeros[:length]
 
 
 def test_restored_backup_matches_source_image(
@@ -242,22 +244,22 @@ def test_restored_backup_matches_source_image(
         "small", filename=str(path), disk_format="raw", container_format="bare", wait=True
     )
     volume = sdk.block_storage.create_volume(size=1, image_id=image.id)
-    assert settled(sdk, "volume", volume.id) == "available"
+    assert wait_for_stable_status(sdk, "volume", volume.id) == "available"
     backup = sdk.block_storage.create_backup(volume_id=volume.id, name="kept")
-    assert settled(sdk, "backup", backup.id) == "available"
+    assert wait_for_stable_status(sdk, "backup", backup.id) == "available"
     # Two chunks and the manifest.
     assert sdk.block_storage.get_backup(backup.id).object_count == 3
     sdk.block_storage.restore_backup(backup.id, name="back")
-    restored = within(SETTLE_S, lambda: sdk.block_storage.find_volume("back"))
-    assert settled(sdk, "volume", restored.id) == "available"
+    restored = wait_until(TIMEOUT_S, lambda: sdk.block_storage.find_volume("back"))
+    assert wait_for_stable_status(sdk, "volume", restored.id) == "available"
     image_id = sdk.block_storage.upload_volume_to_image(
         restored.id, "restored", disk_format="raw", container_format="bare"
     )["image_id"]
-    assert within(SETTLE_S, lambda: sdk.image.get_image(image_id).status == "active")
-    assert part(sdk, image_id, 0, 5 * MIB) == path.read_bytes()
+    assert wait_until(TIMEOUT_S, lambda: sdk.image.get_image(image_id).status == "active")
+    assert download_range(sdk, image_id, 0, 5 * MIB) == path.read_bytes()
 
 
-def work_for_a_while(
+def run_random_operations(
     sdk: Connection, seed: int, stop: threading.Event, volume_ids: list[str]
 ) -> None:
     """Randomly create, snapshot, extend and delete volumes until `stop`, ignoring errors."""
@@ -285,14 +287,14 @@ def test_no_volume_stays_transitional_after_api_crashes(blocks: RunningCloud) ->
 
     Every volume and snapshot must end up available, in error or deleted.
     """
-    admin = connection_of(blocks)
+    admin = connect_as_admin(blocks)
     admin.block_storage.update_quota_set(
         admin.current_project_id, volumes=1000, snapshots=1000, gigabytes=10_000
     )
     stop, volume_ids = threading.Event(), [list[str]() for _ in range(3)]
-    connections = [connection_of(blocks) for _ in volume_ids]
+    connections = [connect_as_admin(blocks) for _ in volume_ids]
     workers = [
-        threading.Thread(target=work_for_a_while, args=(connection, seed, stop, names))
+        threading.Thread(target=run_random_operations, args=(connection, seed, stop, names))
         for seed, (connection, names) in enumerate(zip(connections, volume_ids, strict=True))
     ]
     for worker in workers:
@@ -301,20 +303,20 @@ def test_no_volume_stays_transitional_after_api_crashes(blocks: RunningCloud) ->
     for _ in range(5):
         pause.wait(2.5)
         kill(blocks.pid("apid"))
-        assert within(30, lambda: blocks.pid("apid") > 0)
+        assert wait_until(30, lambda: blocks.pid("apid") > 0)
     pause.wait(1)
     stop.set()
     for worker in workers:
         worker.join()
 
-    def on_their_way() -> list[str] | None:
+    def in_transition() -> list[str] | None:
         try:
             rows = [*admin.block_storage.volumes(), *admin.block_storage.snapshots()]
         except (SDKException, ClientException):
             return ["unknown"]
-        return [f"{row.id} {row.status}" for row in rows if row.status not in SETTLED]
+        return [f"{row.id} {row.status}" for row in rows if row.status not in STABLE_STATUSES]
 
-    assert within(SETTLE_S, lambda: not on_their_way()), on_their_way()
+    assert wait_until(TIMEOUT_S, lambda: not in_transition()), in_transition()
     rows = list(admin.block_storage.volumes())
     assert rows
     assert {row.status for row in rows} == {"available"}

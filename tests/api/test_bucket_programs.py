@@ -19,7 +19,7 @@ from tests.support.running_cloud import RunningCloud, differences
 from tests.system.swift import Swift
 
 PROGRAMS = Path(__file__).parent / "programs"
-HOME = Path(tempfile.gettempdir()) / "ringstack-bucket-programs"
+TOOLS_DIR = Path(tempfile.gettempdir()) / "ringstack-bucket-programs"
 MC = "github.com/minio/mc@v0.0.0-20250313080218-cf909e1063a9"
 GO_RELEASE = "go1.21.13"  # The last Go release that these two programs run with.
 TERRAFORM = "github.com/hashicorp/terraform@v0.11.15"
@@ -37,11 +37,11 @@ def needs(*commands: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(bool(missing), reason=f"not on this machine: {', '.join(missing)}")
 
 
-class Client:
+class MinioClient:
     """MinIO's client, with this cloud configured as the alias `ring`."""
 
     def __init__(self, cloud: RunningCloud) -> None:
-        self._program = tool_install.go(HOME, MC)
+        self._program = tool_install.go(TOOLS_DIR, MC)
         env = cloud.env
         keys = f"{env['AWS_ACCESS_KEY_ID']}:{env['AWS_SECRET_ACCESS_KEY']}"
         cloud.env["MC_HOST_ring"] = env["AWS_ENDPOINT_URL"].replace("//", f"//{keys}@")
@@ -52,15 +52,15 @@ class Client:
 
     def refused(self, *arguments: str | Path) -> str:
         """Run a command that must fail, and return its output."""
-        done = self._cloud.run(self._program, "--no-color", *arguments, check=False)
-        assert done.returncode != 0, done.stdout
-        return done.stdout + done.stderr
+        result = self._cloud.run(self._program, "--no-color", *arguments, check=False)
+        assert result.returncode != 0, result.stdout
+        return result.stdout + result.stderr
 
 
 @needs("go")
 def test_mc_manages_a_bucket(cloud: RunningCloud, small_tree: Path, tmp_path: Path) -> None:
     """Covers version, retention, legalhold, ilm, anonymous, encrypt, tag, mirror, undo."""
-    mc = Client(cloud)
+    mc = MinioClient(cloud)
     mc("mb", "--with-lock", "ring/mc-locked")
     assert "versioning is enabled" in mc("version", "info", "ring/mc-locked")
     path = tmp_path / "one"
@@ -117,7 +117,7 @@ def test_go_sdk_bucket_features(cloud: RunningCloud) -> None:
 @needs("node", "npm")
 def test_javascript_sdk_bucket_features(cloud: RunningCloud) -> None:
     """Covers the Go test's features, plus streams of unknown length, CORS and forms."""
-    directory = HOME / "javascript"
+    directory = TOOLS_DIR / "javascript"
     shutil.copytree(PROGRAMS / "javascript", directory, dirs_exist_ok=True)
     with tool_install.install_lock():
         options = ("--no-package-lock", "--no-audit", "--no-fund", "--silent")
@@ -147,20 +147,20 @@ def test_curl_uploads_while_offering_http2(cloud: RunningCloud, tmp_path: Path) 
     bucket = f"{env['AWS_ENDPOINT_URL']}/curled"
     url = f"{bucket}/n%C3%A4me/a%20b%2Bc"
     cloud.run(*signed_head, "--request", "PUT", bucket)
-    source, back = tmp_path / "source", tmp_path / "back"
+    source, downloaded = tmp_path / "source", tmp_path / "back"
     for size in (5, 9 << 20):
         for framing in ((), ("--header", "Transfer-Encoding: chunked")):
             source.write_bytes(os.urandom(size))
             cloud.run(*signed_head, *framing, "--upload-file", source, url)
-            cloud.run(*signed_head, "--output", back, url)
-            assert back.read_bytes() == source.read_bytes()
+            cloud.run(*signed_head, "--output", downloaded, url)
+            assert downloaded.read_bytes() == source.read_bytes()
 
 
 @needs("go")
 def test_terraform_bucket_has_no_drift(cloud: RunningCloud, tmp_path: Path) -> None:
     """A second plan is empty, a changed variable applies, and destroy leaves nothing."""
     program, provider = (
-        tool_install.go(HOME, module, GO_RELEASE) for module in (TERRAFORM, TERRAFORM_PROVIDER)
+        tool_install.go(TOOLS_DIR, module, GO_RELEASE) for module in (TERRAFORM, TERRAFORM_PROVIDER)
     )
     shutil.copy(PROGRAMS / "bucket.tf", tmp_path)
     cloud.env["TF_VAR_endpoint"] = cloud.env["AWS_ENDPOINT_URL"]
@@ -171,16 +171,16 @@ def test_terraform_bucket_has_no_drift(cloud: RunningCloud, tmp_path: Path) -> N
 
     cloud.run(program, "init", "-input=false", f"-plugin-dir={provider.parent}", cwd=tmp_path)
     for days in (30, 60):
-        done = terraform("apply", days, "-auto-approve")
-        assert done.returncode == 0, done.stdout + done.stderr
-        done = terraform("plan", days, "-detailed-exitcode")
+        result = terraform("apply", days, "-auto-approve")
+        assert result.returncode == 0, result.stdout + result.stderr
+        result = terraform("plan", days, "-detailed-exitcode")
         # Exit code 2 means that changes are pending.
-        assert done.returncode == 0, done.stdout + done.stderr
+        assert result.returncode == 0, result.stdout + result.stderr
         url = f"{cloud.env['AWS_ENDPOINT_URL']}/terraformed/public/index.html"
         with urllib.request.urlopen(url) as response:
             assert response.read() == f"a page for {days} days".encode()
-    done = terraform("destroy", 60, "-auto-approve")
-    assert done.returncode == 0, done.stdout + done.stderr
+    result = terraform("destroy", 60, "-auto-approve")
+    assert result.returncode == 0, result.stdout + result.stderr
     assert "terraformed" not in cloud.run("aws", "s3", "ls").stdout
 
 
@@ -198,19 +198,19 @@ def test_boto3_multipart_transfers(cloud: RunningCloud, tmp_path: Path) -> None:
     source = tmp_path / "source"
     source.write_bytes(bytes(range(251)) * 90_000)
     parts = TransferConfig(multipart_threshold=6 << 20, multipart_chunksize=6 << 20)
-    own_key = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "0123456789abcdef" * 2}
-    copied = {f"CopySource{name}": value for name, value in own_key.items()}
-    for sse_args, of_copy in (({}, {}), (own_key, own_key | copied)):
-        moved: list[int] = []
+    customer_key = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "0123456789abcdef" * 2}
+    copy_source_key = {f"CopySource{name}": value for name, value in customer_key.items()}
+    for sse_args, copy_args in (({}, {}), (customer_key, customer_key | copy_source_key)):
+        transferred: list[int] = []
         extra_args = {"Metadata": {"colour": "green"}, **sse_args}
-        s3.upload_file(str(source), "transfers", "up", extra_args, moved.append, parts)
-        assert sum(moved) == source.stat().st_size
+        s3.upload_file(str(source), "transfers", "up", extra_args, transferred.append, parts)
+        assert sum(transferred) == source.stat().st_size
         copy_source = {"Bucket": "transfers", "Key": "up"}
-        s3.copy(copy_source, "transfers", "copy", of_copy, Config=parts)
+        s3.copy(copy_source, "transfers", "copy", copy_args, Config=parts)
         head = s3.head_object(Bucket="transfers", Key="copy", **sse_args)
         assert head["ETag"].endswith('-4"')
-        with (tmp_path / "back").open("wb") as back:
-            s3.download_fileobj("transfers", "copy", back, sse_args, Config=parts)
+        with (tmp_path / "back").open("wb") as downloaded:
+            s3.download_fileobj("transfers", "copy", downloaded, sse_args, Config=parts)
         assert (tmp_path / "back").read_bytes() == source.read_bytes()
     s3.close()
 
@@ -224,7 +224,7 @@ def test_rclone_preserves_metadata(cloud: RunningCloud, tmp_path: Path) -> None:
         "RCLONE_CONFIG_RING_ENV_AUTH": "true",
         "RCLONE_CONFIG_RING_ENDPOINT": env["AWS_ENDPOINT_URL"],
     }
-    source, back = tmp_path / "source", tmp_path / "back"
+    source, downloaded = tmp_path / "source", tmp_path / "back"
     source.mkdir()
     (source / "one").write_text("one")
     (source / "one").chmod(0o640)
@@ -241,8 +241,8 @@ def test_rclone_preserves_metadata(cloud: RunningCloud, tmp_path: Path) -> None:
     object_args = ("--bucket", "rclone-metadata", "--key", "one")
     head = json.loads(cloud.run("aws", "s3api", "head-object", *object_args).stdout)
     assert head["Metadata"]["colour"] == "green"
-    cloud.run("rclone", "copy", "--metadata", "ring:rclone-metadata", back)
-    stat_result = (back / "one").stat()
+    cloud.run("rclone", "copy", "--metadata", "ring:rclone-metadata", downloaded)
+    stat_result = (downloaded / "one").stat()
     assert (stat_result.st_mode & 0o777, stat_result.st_mtime) == (0o640, 1_234_567_890.5)
 
 
@@ -266,15 +266,15 @@ def test_s3fs_mounts_bucket_as_file_system(cloud: RunningCloud, tmp_path: Path) 
         (mount_point / "large").write_bytes(bytes(range(256)) * 100_000)
     finally:
         cloud.run("umount", mount_point)
-    back = tmp_path / "back"
-    cloud.run("aws", "s3", "sync", "s3://mounted", back, "--only-show-errors")
-    assert (back / "large").read_bytes() == bytes(range(256)) * 100_000
+    downloaded = tmp_path / "back"
+    cloud.run("aws", "s3", "sync", "s3://mounted", downloaded, "--only-show-errors")
+    assert (downloaded / "large").read_bytes() == bytes(range(256)) * 100_000
     changed = {"bucket.tf", "javascript/bucket.mjs"}
-    assert set(differences(PROGRAMS, back / "renamed")) == changed
-    assert (back / "renamed" / "bucket.tf").read_bytes()[:14] == b"# CHANGED" + (
+    assert set(differences(PROGRAMS, downloaded / "renamed")) == changed
+    assert (downloaded / "renamed" / "bucket.tf").read_bytes()[:14] == b"# CHANGED" + (
         PROGRAMS / "bucket.tf"
     ).read_bytes()[9:14]
-    assert (back / "renamed" / "javascript" / "bucket.mjs").stat().st_size == 100
+    assert (downloaded / "renamed" / "javascript" / "bucket.mjs").stat().st_size == 100
 
 
 def test_stolen_keys_cannot_destroy_locked_backups(cloud: RunningCloud, tmp_path: Path) -> None:
@@ -305,7 +305,7 @@ def test_stolen_keys_cannot_destroy_locked_backups(cloud: RunningCloud, tmp_path
     listed = json.loads(cloud.run("aws", "s3api", "list-object-versions", *bucket).stdout)
     for version in listed["Versions"]:
         version_args = ("--key", version["Key"], "--version-id", version["VersionId"])
-        done = cloud.run(
+        result = cloud.run(
             "aws",
             "s3api",
             "delete-object",
@@ -314,7 +314,7 @@ def test_stolen_keys_cannot_destroy_locked_backups(cloud: RunningCloud, tmp_path
             "--bypass-governance-retention",
             check=False,
         )
-        assert "AccessDenied" in done.stderr
+        assert "AccessDenied" in result.stderr
     for marker in listed["DeleteMarkers"]:
         version_args = ("--key", marker["Key"], "--version-id", marker["VersionId"])
         cloud.run("aws", "s3api", "delete-object", *bucket, *version_args)

@@ -18,9 +18,9 @@ def file_count(root: Path) -> int:
     return sum(path.is_file() for path in root.rglob("*"))
 
 
-def rclone_config(cloud: RunningCloud, where: Path) -> Path:
+def write_rclone_config(cloud: RunningCloud, directory: Path) -> Path:
     env = cloud.env
-    path = where / "rclone.conf"
+    path = directory / "rclone.conf"
     path.write_text(
         "[s3]\ntype = s3\nprovider = Other\naccess_key_id = "
         f"{env['AWS_ACCESS_KEY_ID']}\nsecret_access_key = "
@@ -55,11 +55,11 @@ def test_data_survives_kill_of_all_processes(synced: RunningCloud, tree: Path) -
     cloud = synced
     cloud.kill_everything()
     cloud.up()
-    config = rclone_config(cloud, cloud.data.parent)
-    done = cloud.run(
+    config = write_rclone_config(cloud, cloud.data.parent)
+    result = cloud.run(
         "rclone", "--config", config, "check", "--download", tree, "swift:synced", "--one-way"
     )
-    assert f"{file_count(tree)} matching files" in done.stderr
+    assert f"{file_count(tree)} matching files" in result.stderr
 
 
 def test_deleted_index_is_rebuilt_from_log(synced: RunningCloud) -> None:
@@ -76,11 +76,11 @@ def test_deleted_index_is_rebuilt_from_log(synced: RunningCloud) -> None:
 
 def test_rclone_copies_through_both_apis(cloud: RunningCloud, small_tree: Path) -> None:
     """A tree written through Swift downloads identically through S3."""
-    config = rclone_config(cloud, cloud.data.parent)
+    config = write_rclone_config(cloud, cloud.data.parent)
     rclone = ("rclone", "--config", config, "--transfers", "8", "--checkers", "16")
     cloud.run(*rclone, "copy", small_tree, "swift:rcloned")
-    done = cloud.run(*rclone, "check", "--download", small_tree, "s3:rcloned")
-    assert f"{file_count(small_tree)} matching files" in done.stderr
+    result = cloud.run(*rclone, "check", "--download", small_tree, "s3:rcloned")
+    assert f"{file_count(small_tree)} matching files" in result.stderr
     cloud.run(*rclone, "copy", "s3:rcloned/share", "s3:rcloned-again/share")
     cloud.run(*rclone, "check", small_tree / "share", "swift:rcloned-again/share")
 
@@ -112,16 +112,16 @@ def test_s3cmd_stores_and_returns_a_tree(cloud: RunningCloud, tree: Path, tmp_pa
         f"secret_key = {env['AWS_SECRET_ACCESS_KEY']}\nhost_base = {host}\n"
         f"host_bucket = {host}\nuse_https = False\n"
     )
-    part = tmp_path / "part"
+    subtree = tmp_path / "part"
     for path in sorted(tree.rglob("*"))[:400]:
         if path.is_file():
-            (part / path.relative_to(tree)).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copyfile(path, part / path.relative_to(tree))
+            (subtree / path.relative_to(tree)).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(path, subtree / path.relative_to(tree))
     s3cmd = ("s3cmd", "-c", config, "--no-progress", "-q")
     cloud.run(*s3cmd, "mb", "s3://s3cmd")
-    cloud.run(*s3cmd, "sync", f"{part}/", "s3://s3cmd/")
+    cloud.run(*s3cmd, "sync", f"{subtree}/", "s3://s3cmd/")
     cloud.run(*s3cmd, "sync", "s3://s3cmd/", f"{tmp_path}/back/")
-    assert differences(part, tmp_path / "back") == []
+    assert differences(subtree, tmp_path / "back") == []
 
 
 def test_the_swift_client_uploads_in_segments(cloud: RunningCloud, tmp_path: Path) -> None:
@@ -140,13 +140,13 @@ def test_the_swift_client_uploads_a_tree(
     cloud: RunningCloud, small_tree: Path, tmp_path: Path
 ) -> None:
     """A directory round-trips through `swift upload` and `swift download`."""
-    part = next(path for path in sorted(small_tree.iterdir()) if path.is_dir())
-    cloud.run("swift", "--quiet", "upload", "treed", part.name, cwd=small_tree)
+    subtree = next(path for path in sorted(small_tree.iterdir()) if path.is_dir())
+    cloud.run("swift", "--quiet", "upload", "treed", subtree.name, cwd=small_tree)
     cloud.run("swift", "--quiet", "download", "treed", "-D", tmp_path / "back")
-    assert differences(part, tmp_path / "back" / part.name) == []
+    assert differences(subtree, tmp_path / "back" / subtree.name) == []
 
 
-def restic() -> str:
+def install_restic() -> str:
     """Return the path of restic, installing it from Debian if it is missing."""
     tool_install.debian(lambda: set() if shutil.which("restic") else {"restic"})
     path = shutil.which("restic")
@@ -158,7 +158,7 @@ def test_restic_backs_up_and_checks_every_byte(
     cloud: RunningCloud, tree: Path, tmp_path: Path
 ) -> None:
     """Runs init, backup, `check --read-data` and restore, killing daemons during backup."""
-    program = restic()
+    program = install_restic()
     cloud.env["RESTIC_PASSWORD"] = "a test's password"
     cloud.env["RESTIC_REPOSITORY"] = f"s3:{cloud.env['AWS_ENDPOINT_URL']}/restic"
     cloud.run(program, "init")

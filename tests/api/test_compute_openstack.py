@@ -13,7 +13,7 @@ import pytest
 from tests.api.test_tempest_compute import create_resource, memory_hosts
 from tests.support.running_cloud import RunningCloud
 
-SDK = """
+SDK_SCRIPT = """
 import json, openstack
 cloud = openstack.connect()
 image = cloud.image.find_image("disk")
@@ -31,7 +31,7 @@ cloud.delete_server(server.id, wait=True)
 print(json.dumps({"status": server.status, "held": len(held), "cores": limits.total_cores_used}))
 """
 
-ON_VOLUMES = """
+VOLUME_BACKED_SCRIPT = """
 import json, openstack
 cloud = openstack.connect()
 image = cloud.image.find_image("disk")
@@ -65,8 +65,8 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     with memory_hosts(running, 2):
         path = running.data.parent / "disk.raw"
         path.write_bytes(os.urandom(1 << 20))
-        how = ("--disk-format", "raw", "--container-format", "bare", "--file", path)
-        create_resource(running, "image", "create", *how, "disk")
+        options = ("--disk-format", "raw", "--container-format", "bare", "--file", path)
+        create_resource(running, "image", "create", *options, "disk")
         create_resource(running, "network", "create", "own")
         create_resource(
             running, "subnet", "create", "--network", "own", "--subnet-range", "10.9.0.0/24", "own"
@@ -100,7 +100,7 @@ def test_openstack_cli_server_workflow(cloud: RunningCloud) -> None:
         ("unpause", "ACTIVE"),
     ):
         run("openstack", "server", verb, "one")
-        wait(cloud, "one", status)
+        wait_for_status(cloud, "one", status)
     run("openstack", "server", "resize", "--flavor", "large", "--wait", "one")
     run("openstack", "server", "resize", "confirm", "one")
     assert openstack_json(cloud, "server", "show", "one")["flavor"]["original_name"] == "large"
@@ -125,7 +125,7 @@ def test_openstack_cli_server_workflow(cloud: RunningCloud) -> None:
     assert openstack_json(cloud, "server", "list") == []
 
 
-def wait(cloud: RunningCloud, name: str, status: str) -> None:
+def wait_for_status(cloud: RunningCloud, name: str, status: str) -> None:
     for _ in range(60):
         if openstack_json(cloud, "server", "show", name)["status"] == status:
             return
@@ -135,14 +135,14 @@ def wait(cloud: RunningCloud, name: str, status: str) -> None:
 @pytest.mark.slow
 def test_openstacksdk_boots_attaches_and_removes(cloud: RunningCloud) -> None:
     """The SDK waits for each operation, so none may remain unfinished."""
-    done = cloud.run(sys.executable, "-c", SDK)
-    result = json.loads(done.stdout.splitlines()[-1])
+    process = cloud.run(sys.executable, "-c", SDK_SCRIPT)
+    result = json.loads(process.stdout.splitlines()[-1])
     assert (result["status"], result["held"]) == ("ACTIVE", 1)
 
 
 @pytest.mark.slow
 def test_volume_backed_server_snapshot_clone_and_rebuild(cloud: RunningCloud) -> None:
     """The image has no data and refers to a snapshot, which the second server boots from."""
-    done = cloud.run(sys.executable, "-c", ON_VOLUMES)
-    result = json.loads(done.stdout.splitlines()[-1])
+    process = cloud.run(sys.executable, "-c", VOLUME_BACKED_SCRIPT)
+    result = json.loads(process.stdout.splitlines()[-1])
     assert result == {"size": 0, "status": ["ACTIVE", "ACTIVE"], "held": [1, 1]}

@@ -21,8 +21,8 @@ __all__ = ["tools"]
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 SUITE = "heat_tempest_plugin.tests.functional"
 # Uses the metadata address, which only guests can reach.
-FROM_OUTSIDE = "test_deployments_metadata"
-OTHERWISE = {  # Known failures, as documented.
+EXCLUDED_TEST = "test_deployments_metadata"
+KNOWN_FAILURES = {  # Known failures, as documented.
     f"{SUITE}.test_external_ref.ExternalReferencesTest.test_update_with_external_ref"
 }
 
@@ -66,7 +66,7 @@ def test_heat_functional_suite_passes(cloud: RunningCloud, tools: Path, tmp_path
             heat_plugin=heat,
             heat_features_enabled={"stack_cancel": True},
         ),
-        f"{SUITE}(?!.*{FROM_OUTSIDE})",
+        f"{SUITE}(?!.*{EXCLUDED_TEST})",
         concurrency=2,
         timeout_s=3000,
         tools=tools,
@@ -74,5 +74,5 @@ def test_heat_functional_suite_passes(cloud: RunningCloud, tools: Path, tmp_path
     counts = Counter(results.values())
     sys.stdout.write(f"heat: {dict(counts)}\n")
     failed = {name for name, result in results.items() if result == "FAILED"}
-    assert failed <= OTHERWISE, output[-20_000:]
+    assert failed <= KNOWN_FAILURES, output[-20_000:]
     assert counts["ok"] > 60

@@ -13,19 +13,19 @@ import pytest
 from tests.support.running_cloud import RunningCloud
 
 DENIED = "AccessDenied"
-WITHIN_S = 5.0  # Enough time for a few commands.
+TIMEOUT_S = 5.0  # Enough time for a few commands.
 
 
 def aws(cloud: RunningCloud, *arguments: str, key: Any = None) -> Any:
     """Run an `aws` command and return its output, or its error text if it fails."""
-    chosen = () if key is None else ("env", *key)
-    done = cloud.run(*chosen, "aws", *arguments, check=False)
-    if done.returncode:
-        return done.stderr
-    return json.loads(done.stdout) if done.stdout.startswith(("{", "[")) else done.stdout
+    env_prefix = () if key is None else ("env", *key)
+    result = cloud.run(*env_prefix, "aws", *arguments, check=False)
+    if result.returncode:
+        return result.stderr
+    return json.loads(result.stdout) if result.stdout.startswith(("{", "[")) else result.stdout
 
 
-def variables(credentials: Any) -> tuple[str, ...]:
+def key_environment(credentials: Any) -> tuple[str, ...]:
     """Return the `NAME=VALUE` environment assignments for an access key."""
     names = {
         "AccessKeyId": "AWS_ACCESS_KEY_ID",
@@ -75,14 +75,16 @@ def reader(cloud: RunningCloud, reports: Path) -> Any:
     )
     arn = created["Policy"]["Arn"]
     aws(cloud, "iam", "attach-user-policy", "--user-name", "reader", "--policy-arn", arn)
-    return variables(aws(cloud, "iam", "create-access-key", "--user-name", "reader")["AccessKey"])
+    return key_environment(
+        aws(cloud, "iam", "create-access-key", "--user-name", "reader")["AccessKey"]
+    )
 
 
 def test_user_can_read_only_one_prefix(cloud: RunningCloud, reader: Any, reports: Path) -> None:
     """All other S3 and IAM requests are denied."""
     assert "one" in aws(cloud, "s3", "ls", "s3://reports/public/", key=reader)
     assert aws(cloud, "s3", "cp", "s3://reports/public/one", "-", key=reader) == "hello"
-    for refused in (
+    for denied_command in (
         ("s3", "ls"),
         ("s3", "ls", "s3://reports"),
         ("s3", "cp", str(reports), "s3://reports/public/new"),
@@ -91,7 +93,7 @@ def test_user_can_read_only_one_prefix(cloud: RunningCloud, reader: Any, reports
         ("iam", "list-users"),
         ("iam", "create-access-key", "--user-name", "reader"),
     ):
-        assert DENIED in aws(cloud, *refused, key=reader), refused
+        assert DENIED in aws(cloud, *denied_command, key=reader), denied_command
     assert "403" in aws(cloud, "s3", "cp", "s3://reports/secret/two", "-", key=reader)
     assert aws(cloud, "sts", "get-caller-identity", key=reader)["Arn"].endswith(":user/reader")
 
@@ -99,19 +101,19 @@ def test_user_can_read_only_one_prefix(cloud: RunningCloud, reader: Any, reports
 def test_temporary_keys_inherit_parent_permissions(cloud: RunningCloud, reader: Any) -> None:
     """The session token works in headers and in a presigned URL."""
     session = aws(cloud, "sts", "get-session-token", key=reader)["Credentials"]
-    key = variables(session)
+    key = key_environment(session)
     assert aws(cloud, "s3", "cp", "s3://reports/public/one", "-", key=key) == "hello"
     assert "403" in aws(cloud, "s3", "cp", "s3://reports/secret/two", "-", key=key)
     url = aws(cloud, "s3", "presign", "s3://reports/public/one", key=key).strip()
     assert cloud.run("curl", "-sf", url).stdout == "hello"
-    without = tuple(assignment for assignment in key if "TOKEN" not in assignment)
-    assert "403" in aws(cloud, "s3", "cp", "s3://reports/public/one", "-", key=without)
+    without_token = tuple(assignment for assignment in key if "TOKEN" not in assignment)
+    assert "403" in aws(cloud, "s3", "cp", "s3://reports/public/one", "-", key=without_token)
 
 
 def test_assumed_role_grants_its_permissions(cloud: RunningCloud, reader: Any) -> None:
     """A trusted user gets the role's permissions in place of the user's."""
-    me = aws(cloud, "sts", "get-caller-identity", key=reader)["Arn"]
-    trust = {"Effect": "Allow", "Principal": {"AWS": me}, "Action": "sts:AssumeRole"}
+    arn = aws(cloud, "sts", "get-caller-identity", key=reader)["Arn"]
+    trust = {"Effect": "Allow", "Principal": {"AWS": arn}, "Action": "sts:AssumeRole"}
     document = json.dumps({"Version": "2012-10-17", "Statement": [trust]})
     role = aws(
         *(cloud, "iam", "create-role", "--role-name", "auditor"),
@@ -122,7 +124,7 @@ def test_assumed_role_grants_its_permissions(cloud: RunningCloud, reader: Any) -
         *("--policy-arn", "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess"),
     )
     assume_role = ("sts", "assume-role", "--role-arn", role, "--role-session-name", "audit")
-    key = variables(aws(cloud, *assume_role, key=reader)["Credentials"])
+    key = key_environment(aws(cloud, *assume_role, key=reader)["Credentials"])
     assert aws(cloud, "s3", "cp", "s3://reports/secret/two", "-", key=key) == "hello"
     assert DENIED in aws(cloud, "s3", "rm", "s3://reports/secret/two", key=key)
 
@@ -138,7 +140,9 @@ def partner(cloud: RunningCloud) -> Any:
     user = openstack("user", "create", "partner", "--password", "open-sesame")["id"]
     cloud.run("openstack", "role", "add", "--project", project, "--user", user, "manager")
     credential = openstack("ec2", "credentials", "create", "--project", project, "--user", user)
-    return variables({"AccessKeyId": credential["access"], "SecretAccessKey": credential["secret"]})
+    return key_environment(
+        {"AccessKeyId": credential["access"], "SecretAccessKey": credential["secret"]}
+    )
 
 
 def test_cross_account_access_needs_both_policies(
@@ -147,26 +151,26 @@ def test_cross_account_access_needs_both_policies(
     """Both the bucket policy and the user's policy must allow the request."""
     aws(cloud, "iam", "create-user", "--user-name", "guest", key=partner)
     created = aws(cloud, "iam", "create-access-key", "--user-name", "guest", key=partner)
-    guest = variables(created["AccessKey"])
-    me = aws(cloud, "sts", "get-caller-identity", key=guest)["Arn"]
-    opened = policy(
-        Principal={"AWS": me}, Action="s3:GetObject", Resource="arn:aws:s3:::reports/public/*"
+    guest = key_environment(created["AccessKey"])
+    arn = aws(cloud, "sts", "get-caller-identity", key=guest)["Arn"]
+    bucket_policy = policy(
+        Principal={"AWS": arn}, Action="s3:GetObject", Resource="arn:aws:s3:::reports/public/*"
     )
-    aws(cloud, "s3api", "put-bucket-policy", "--bucket", "reports", "--policy", opened)
+    aws(cloud, "s3api", "put-bucket-policy", "--bucket", "reports", "--policy", bucket_policy)
     path = ("s3", "cp", "s3://reports/public/one", "-")
     assert "403" in aws(cloud, *path, key=guest)
     assert "403" in aws(cloud, *path, key=partner)
     put = ("iam", "put-user-policy", "--user-name", "guest", "--policy-name", "p")
     aws(cloud, *put, "--policy-document", policy(Action="s3:*"), key=partner)
-    until(lambda: aws(cloud, *path, key=guest) == "hello")
+    wait_until(lambda: aws(cloud, *path, key=guest) == "hello")
     assert "403" in aws(cloud, "s3", "cp", "s3://reports/secret/two", "-", key=guest)
 
 
-def until(holds: Callable[[], bool]) -> None:
+def wait_until(condition: Callable[[], bool]) -> None:
     """Retry until the condition holds. The time limit includes the commands' run time."""
-    end_s = time.monotonic() + WITHIN_S
-    while not holds():
-        assert time.monotonic() < end_s
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline
 
 
 def test_revoked_permission_takes_effect_promptly(cloud: RunningCloud, reader: Any) -> None:
@@ -174,4 +178,4 @@ def test_revoked_permission_takes_effect_promptly(cloud: RunningCloud, reader: A
     path = ("s3", "cp", "s3://reports/public/one", "-")
     assert aws(cloud, *path, key=reader) == "hello"
     aws(cloud, "iam", "delete-user-policy", "--user-name", "reader", "--policy-name", "one")
-    until(lambda: "403" in aws(cloud, *path, key=reader))
+    wait_until(lambda: "403" in aws(cloud, *path, key=reader))

@@ -29,7 +29,7 @@ from tests.support.running_cloud import RunningCloud
 
 PASSWORD = "Some-Password-1"
 # All commands share one process, because starting the client takes longer than running a command.
-DRIVER = """
+DRIVER_SCRIPT = """
 import contextlib, io, json, sys
 from openstackclient import shell
 for line in sys.stdin:
@@ -43,44 +43,44 @@ for line in sys.stdin:
 """
 
 
-class Client:
+class OpenStackCli:
     """The `openstack` command, run as the administrator by default."""
 
     def __init__(self, env: dict[str, str]) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-W", "ignore", "-c", DRIVER],
+            [sys.executable, "-W", "ignore", "-c", DRIVER_SCRIPT],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
             env={**os.environ, **env},
         )
 
-    def run(self, command: str, *more: str) -> tuple[int, str, str]:
+    def run(self, command: str, *extra_args: str) -> tuple[int, str, str]:
         """Run a command and return its exit code, stdout and stderr.
 
         `command` is split at spaces, so pass arguments that contain spaces separately.
         """
         assert self._process.stdin is not None
         assert self._process.stdout is not None
-        self._process.stdin.write(json.dumps([*command.split(), *more]) + "\n")
+        self._process.stdin.write(json.dumps([*command.split(), *extra_args]) + "\n")
         self._process.stdin.flush()
         code, out, err = json.loads(self._process.stdout.readline())
         return code, out, err
 
-    def do(self, command: str, *more: str) -> None:
+    def do(self, command: str, *extra_args: str) -> None:
         """Run a command that must succeed."""
-        code, out, err = self.run(command, *more)
+        code, out, err = self.run(command, *extra_args)
         assert code == 0, (command, out, err)
 
-    def run_json(self, command: str, *more: str) -> Any:
+    def run_json(self, command: str, *extra_args: str) -> Any:
         """Run a command that must succeed, and return its JSON output."""
-        code, out, err = self.run(command, *more, "-f", "json")
+        code, out, err = self.run(command, *extra_args, "-f", "json")
         assert code == 0, (command, out, err)
         return json.loads(out)
 
-    def refused(self, command: str, *more: str) -> str:
+    def refused(self, command: str, *extra_args: str) -> str:
         """Run a command that must fail, and return its output."""
-        code, out, err = self.run(command, *more)
+        code, out, err = self.run(command, *extra_args)
         assert code != 0, (command, out)
         return out + err
 
@@ -92,9 +92,9 @@ class Client:
 
 
 @pytest.fixture(scope="module")
-def client(cloud: RunningCloud) -> Iterator[Client]:
+def client(cloud: RunningCloud) -> Iterator[OpenStackCli]:
     """A client logged in as the administrator."""
-    admin_client = Client(cloud.env)
+    admin_client = OpenStackCli(cloud.env)
     yield admin_client
     admin_client.close()
 
@@ -104,7 +104,7 @@ def names(rows: list[dict[str, Any]], column: str = "Name") -> set[str]:
     return {row[column] for row in rows}
 
 
-def test_domains_projects_and_tags(client: Client) -> None:
+def test_domains_projects_and_tags(client: OpenStackCli) -> None:
     """Covers create, nest, tag, update and delete. Deleting a resource in use is rejected."""
     domain = client.run_json("domain create day --description", "a day's domain")
     assert client.run_json("domain show day")["id"] == domain["id"]
@@ -125,7 +125,7 @@ def test_domains_projects_and_tags(client: Client) -> None:
     assert "No Domain" in client.refused("domain show day")
 
 
-def test_users_groups_and_roles(client: Client) -> None:
+def test_users_groups_and_roles(client: OpenStackCli) -> None:
     """Covers project, domain and system grants, including inherited and implied ones."""
     domain = client.run_json("domain create staff")
     client.do("project create --domain staff work")
@@ -164,7 +164,7 @@ def test_users_groups_and_roles(client: Client) -> None:
     client.do("domain delete staff")
 
 
-def test_catalog_and_limits(client: Client) -> None:
+def test_catalog_and_limits(client: OpenStackCli) -> None:
     """Covers regions, services, endpoints, registered limits and limits."""
     assert {"identity", "object-store"} <= names(client.run_json("catalog list"), "Type")
     client.do("region create north --description", "up there")
@@ -191,7 +191,7 @@ def test_catalog_and_limits(client: Client) -> None:
     client.do("region delete north")
 
 
-def test_tokens_and_credentials(client: Client, cloud: RunningCloud) -> None:
+def test_tokens_and_credentials(client: OpenStackCli, cloud: RunningCloud) -> None:
     """Covers token issue and revocation, all credential types, and trusts."""
     issued = client.run_json("token issue")
     token, project = issued["id"], issued["project_id"]
@@ -224,7 +224,7 @@ def test_tokens_and_credentials(client: Client, cloud: RunningCloud) -> None:
     assert "404" in client.refused(f"token revoke {token}")
 
 
-def test_errors_match_keystone(client: Client) -> None:
+def test_errors_match_keystone(client: OpenStackCli) -> None:
     """Covers unknown, overlong and duplicate names, and wrong passwords."""
     assert "No Domain" in client.refused("domain show nowhere")
     assert "400" in client.refused(f"project create {'x' * 65}")
@@ -364,9 +364,9 @@ def test_keystoneauth_logs_in_with_two_factors(login: Login) -> None:
     }
     session.patch(f"{login.url}/users/{created['id']}", json={"user": {"options": rules}})
     user_ref = {"username": "careful", "user_domain_id": "default"}
-    alone = v3.Password(login.url, password=PASSWORD, unscoped=True, **user_ref)
+    password_only = v3.Password(login.url, password=PASSWORD, unscoped=True, **user_ref)
     with pytest.raises(exceptions.auth.MissingAuthMethods):
-        Session(auth=alone).get_token()
+        Session(auth=password_only).get_token()
     both = v3.MultiFactor(
         login.url,
         auth_methods=["v3password", "v3totp"],

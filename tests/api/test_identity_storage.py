@@ -20,7 +20,7 @@ from tests.support.running_cloud import RunningCloud
 REVOKED_WITHIN_S = 1.0
 
 
-class Person:
+class User:
     """A logged-in user, with helpers for identity and object store requests."""
 
     def __init__(self, cloud: RunningCloud, user: str, password: str, scope: Any) -> None:
@@ -73,20 +73,22 @@ def login_body(user: str, password: str, scope: Any) -> Any:
     }
 
 
-def in_project(name: str) -> Any:
+def project_scope(name: str) -> Any:
     return {"project": {"name": name, "domain": {"id": "default"}}}
 
 
 @pytest.fixture(scope="module")
-def admin(cloud: RunningCloud) -> Person:
+def admin(cloud: RunningCloud) -> User:
     env = cloud.env
-    return Person(cloud, env["OS_USERNAME"], env["OS_PASSWORD"], in_project(env["OS_PROJECT_NAME"]))
+    return User(
+        cloud, env["OS_USERNAME"], env["OS_PASSWORD"], project_scope(env["OS_PROJECT_NAME"])
+    )
 
 
-class Maker:
+class UserFactory:
     """A factory for test projects and users with roles on them."""
 
-    def __init__(self, cloud: RunningCloud, admin: Person) -> None:
+    def __init__(self, cloud: RunningCloud, admin: User) -> None:
         self._cloud = cloud
         self._admin = admin
         self.roles = {role["name"]: role["id"] for role in admin.api("GET", "/roles")["roles"]}
@@ -99,14 +101,14 @@ class Maker:
             self._admin.api("POST", "/projects", {"project": {"name": name}})["project"]["id"]
         )
 
-    def person(self, project_id: str, *roles: str) -> Person:
+    def person(self, project_id: str, *roles: str) -> User:
         self._number += 1
         name, password = f"keeper-{self._number}", "open-sesame"
         user = {"name": name, "password": password}
         user_id = self._admin.api("POST", "/users", {"user": user})["user"]["id"]
         for role in roles:
             self.grant(user_id, project_id, role)
-        return Person(self._cloud, name, password, {"project": {"id": project_id}})
+        return User(self._cloud, name, password, {"project": {"id": project_id}})
 
     def grant(self, user_id: str, project_id: str, role: str, method: str = "PUT") -> None:
         path = f"/projects/{project_id}/users/{user_id}/roles/{self.roles[role]}"
@@ -114,11 +116,11 @@ class Maker:
 
 
 @pytest.fixture(scope="module")
-def maker(cloud: RunningCloud, admin: Person) -> Maker:
-    return Maker(cloud, admin)
+def maker(cloud: RunningCloud, admin: User) -> UserFactory:
+    return UserFactory(cloud, admin)
 
 
-def s3_of(person: Person, key: Any) -> Any:
+def s3_client(person: User, key: Any) -> Any:
     return boto3.client(
         "s3",
         endpoint_url=person.store,
@@ -129,12 +131,12 @@ def s3_of(person: Person, key: Any) -> Any:
     )
 
 
-def new_key(person: Person) -> Any:
+def create_ec2_key(person: User) -> Any:
     path = f"/users/{person.user_id}/credentials/OS-EC2"
     return person.api("POST", path, {"tenant_id": person.project_id})["credential"]
 
 
-def test_member_can_access_only_own_account(maker: Maker) -> None:
+def test_member_can_access_only_own_account(maker: UserFactory) -> None:
     owner, outsider = (
         maker.person(maker.project(), "member"),
         maker.person(maker.project(), "member"),
@@ -153,7 +155,7 @@ def test_member_can_access_only_own_account(maker: Maker) -> None:
         assert reply.status_code == 403, (method, path)
 
 
-def test_reader_can_read_but_not_write(maker: Maker) -> None:
+def test_reader_can_read_but_not_write(maker: UserFactory) -> None:
     project = maker.project()
     member, reader = maker.person(project, "member"), maker.person(project, "reader")
     assert member.swift("PUT", "/reading").status_code == 201
@@ -169,7 +171,7 @@ def test_reader_can_read_but_not_write(maker: Maker) -> None:
         assert reader.swift(method, path).status_code == 403, (method, path)
 
 
-def test_user_without_operator_role_is_denied(maker: Maker) -> None:
+def test_user_without_operator_role_is_denied(maker: UserFactory) -> None:
     """A role that the object store does not recognise grants no access."""
     person = maker.person(maker.project(), "service")
     for method in ("GET", "PUT", "POST"):
@@ -177,7 +179,7 @@ def test_user_without_operator_role_is_denied(maker: Maker) -> None:
     assert person.swift("PUT", "/c").status_code == 403
 
 
-def test_container_acls_name_users_projects_and_roles(maker: Maker) -> None:
+def test_container_acls_name_users_projects_and_roles(maker: UserFactory) -> None:
     """Covers `project:user`, wildcards, role names, referrers and `.rlistings`.
 
     Role names apply only in the container's project.
@@ -211,7 +213,7 @@ def test_container_acls_name_users_projects_and_roles(maker: Maker) -> None:
 
 
 def test_reseller_admin_and_system_reader_reach_all_accounts(
-    cloud: RunningCloud, maker: Maker, admin: Person
+    cloud: RunningCloud, maker: UserFactory, admin: User
 ) -> None:
     """ResellerAdmin can write to all accounts, and a system reader can read them."""
     owner = maker.person(maker.project(), "member")
@@ -221,42 +223,42 @@ def test_reseller_admin_and_system_reader_reach_all_accounts(
     user = {"user": {"name": "auditor", "password": "open-sesame"}}
     user_id = admin.api("POST", "/users", user)["user"]["id"]
     admin.api("PUT", f"/system/users/{user_id}/roles/{maker.roles['reader']}")
-    auditor = Person(cloud, "auditor", "open-sesame", {"system": {"all": True}})
+    auditor = User(cloud, "auditor", "open-sesame", {"system": {"all": True}})
     assert auditor.swift("GET", "/c/o", account=owner.account).content == b"x"
     assert auditor.swift("PUT", "/c/o", account=owner.account, data=b"y").status_code == 403
 
 
-def test_ec2_credentials_are_s3_keys(maker: Maker) -> None:
+def test_ec2_credentials_are_s3_keys(maker: UserFactory) -> None:
     """An S3 bucket is also the project's Swift container, and a deleted key stops working."""
     person = maker.person(maker.project(), "member")
-    key = new_key(person)
-    s3 = s3_of(person, key)
+    key = create_ec2_key(person)
+    s3 = s3_client(person, key)
     s3.create_bucket(Bucket="one-bucket")
     s3.put_object(Bucket="one-bucket", Key="k", Body=b"from s3")
     assert person.swift("GET", "/one-bucket/k").content == b"from s3"
     person.api("DELETE", f"/users/{person.user_id}/credentials/OS-EC2/{key['access']}")
-    assert refused_within(s3.list_buckets, "InvalidAccessKeyId") <= REVOKED_WITHIN_S
+    assert seconds_until_rejected(s3.list_buckets, "InvalidAccessKeyId") <= REVOKED_WITHIN_S
 
 
-def test_reader_s3_key_is_read_only(maker: Maker) -> None:
+def test_reader_s3_key_is_read_only(maker: UserFactory) -> None:
     """A reader cannot create keys, so the key is created before the role is reduced."""
     project = maker.project()
     person = maker.person(project, "member")
-    s3 = s3_of(person, new_key(person))
+    s3 = s3_client(person, create_ec2_key(person))
     s3.create_bucket(Bucket="shrinking")
     maker.grant(person.user_id, project, "reader")
     maker.grant(person.user_id, project, "member", "DELETE")
-    took = refused_within(
+    elapsed_s = seconds_until_rejected(
         lambda: s3.put_object(Bucket="shrinking", Key="k", Body=b""), "AccessDenied"
     )
-    assert took <= REVOKED_WITHIN_S
+    assert elapsed_s <= REVOKED_WITHIN_S
     assert [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]] == ["shrinking"]
 
 
-def refused_within(action: Any, code: str) -> float:
+def seconds_until_rejected(action: Any, code: str) -> float:
     """Return the seconds until an S3 call is rejected with the error `code`."""
-    began = time.monotonic()
-    while time.monotonic() - began < 10:
+    started = time.monotonic()
+    while time.monotonic() - started < 10:
         try:
             action()
         except ClientError as error:
@@ -264,17 +266,19 @@ def refused_within(action: Any, code: str) -> float:
         else:
             continue
         assert actual_code == code
-        return time.monotonic() - began
+        return time.monotonic() - started
     raise AssertionError(f"never refused with {code}")
 
 
 @pytest.mark.parametrize("how", ["token", "role", "user", "project"])
-def test_revocation_takes_effect_within_one_second(maker: Maker, admin: Person, how: str) -> None:
+def test_revocation_takes_effect_within_one_second(
+    maker: UserFactory, admin: User, how: str
+) -> None:
     """Covers revoking a token or a role, and disabling a user or a project."""
     project = maker.project()
     person = maker.person(project, "member")
     assert person.swift("GET", "").status_code == 204
-    began = time.monotonic()
+    started = time.monotonic()
     if how == "token":
         headers = {"X-Auth-Token": person.token, "X-Subject-Token": person.token}
         reply = requests.delete(f"{person.identity}/auth/tokens", headers=headers, timeout=30)
@@ -286,11 +290,11 @@ def test_revocation_takes_effect_within_one_second(maker: Maker, admin: Person, 
     else:
         admin.api("PATCH", f"/projects/{project}", {"project": {"enabled": False}})
     while person.swift("GET", "").status_code != 401:
-        assert time.monotonic() - began < 5
-    assert time.monotonic() - began <= REVOKED_WITHIN_S
+        assert time.monotonic() - started < 5
+    assert time.monotonic() - started <= REVOKED_WITHIN_S
 
 
-def test_object_store_enforces_access_rules(maker: Maker) -> None:
+def test_object_store_enforces_access_rules(maker: UserFactory) -> None:
     """The application credential may only GET the objects of one container."""
     person = maker.person(maker.project(), "member")
     for container in ("open", "closed"):
@@ -312,15 +316,15 @@ def test_object_store_enforces_access_rules(maker: Maker) -> None:
     }
     reply = requests.post(f"{person.identity}/auth/tokens", json={"auth": auth}, timeout=30)
     assert reply.status_code == 201, reply.text
-    narrow = {"X-Auth-Token": reply.headers["X-Subject-Token"]}
+    restricted = {"X-Auth-Token": reply.headers["X-Subject-Token"]}
     url = f"{person.store}/v1/{person.account}"
-    assert requests.get(f"{url}/open/o", headers=narrow, timeout=30).content == b"x"
-    assert requests.get(f"{url}/closed/o", headers=narrow, timeout=30).status_code == 401
-    assert requests.put(f"{url}/open/p", headers=narrow, timeout=30).status_code == 401
-    assert requests.get(url, headers=narrow, timeout=30).status_code == 401
+    assert requests.get(f"{url}/open/o", headers=restricted, timeout=30).content == b"x"
+    assert requests.get(f"{url}/closed/o", headers=restricted, timeout=30).status_code == 401
+    assert requests.put(f"{url}/open/p", headers=restricted, timeout=30).status_code == 401
+    assert requests.get(url, headers=restricted, timeout=30).status_code == 401
 
 
-def test_swift_v1_auth_issues_identity_token(cloud: RunningCloud, maker: Maker) -> None:
+def test_swift_v1_auth_issues_identity_token(cloud: RunningCloud, maker: UserFactory) -> None:
     """/auth/v1.0 accepts `project:user` in the default domain and returns a normal token."""
     person = maker.person(maker.project(), "member")
     name = person.body["project"]["name"]

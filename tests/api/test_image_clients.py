@@ -20,15 +20,15 @@ from tests.support import disk_images, tool_install
 from tests.support.running_cloud import RunningCloud
 
 ROOT = Path(__file__).parents[2]
-GLANCE = ROOT / ".venv" / "glance"
+GLANCE_VENV = ROOT / ".venv" / "glance"
 CLIENT = "python-glanceclient==4.13.0"
 WAIT_S = 60.0
 
 
-def until(what: Callable[[], Any]) -> Any:
+def wait_until(what: Callable[[], Any]) -> Any:
     """Poll until the callable returns a true value, and return that value."""
-    end = time.monotonic() + WAIT_S
-    while time.monotonic() < end:
+    deadline = time.monotonic() + WAIT_S
+    while time.monotonic() < deadline:
         result = what()
         if result:
             return result
@@ -74,11 +74,11 @@ def test_openstacksdk_image_workflow(cloud: RunningCloud, tmp_path: Path) -> Non
     staged = sdk.image.create_image(
         "staged", data=data, disk_format="raw", container_format="bare", use_import=True
     )
-    until(lambda: sdk.image.get_image(staged.id).status == "active")
+    wait_until(lambda: sdk.image.get_image(staged.id).status == "active")
     volume = sdk.create_volume(1, image=image.id, wait=True, bootable=True)
     assert volume.status == "available"
     upload = sdk.block_storage.upload_volume_to_image(volume, "from-volume")
-    active_images = until(
+    active_images = wait_until(
         lambda: [
             listed for listed in sdk.image.images(name="from-volume") if listed.status == "active"
         ]
@@ -101,7 +101,7 @@ def test_openstacksdk_image_workflow(cloud: RunningCloud, tmp_path: Path) -> Non
 @pytest.fixture(scope="module")
 def glance() -> Path:
     """The `glance` command, installed in a dedicated virtual environment."""
-    return tool_install.environment(GLANCE, CLIENT) / "glance"
+    return tool_install.environment(GLANCE_VENV, CLIENT) / "glance"
 
 
 @pytest.mark.slow
@@ -114,9 +114,9 @@ def test_glanceclient_image_workflow(cloud: RunningCloud, glance: Path, tmp_path
 
     def run(*words: str | Path, fails: bool = False) -> str:
         # Close stdin, or the client would upload it when it is not a terminal.
-        done = cloud.run("sh", "-c", 'exec "$0" "$@" <&-', glance, *words, check=not fails)
-        assert (done.returncode != 0) is fails, done.stdout
-        return done.stdout + done.stderr
+        result = cloud.run("sh", "-c", 'exec "$0" "$@" <&-', glance, *words, check=not fails)
+        assert (result.returncode != 0) is fails, result.stdout
+        return result.stdout + result.stderr
 
     formats = ("--disk-format", "raw", "--container-format", "bare")
     output = run("image-create", "--name", "gl", *formats, "--file", path, "--property", "a=b")
@@ -139,7 +139,7 @@ def test_glanceclient_image_workflow(cloud: RunningCloud, glance: Path, tmp_path
     staged = next(line.split()[3] for line in other.splitlines() if line.startswith("| id "))
     run("image-stage", staged, "--file", path)
     run("image-import", staged, "--import-method", "glance-direct")
-    until(lambda: "| active" in run("image-show", staged))
+    wait_until(lambda: "| active" in run("image-show", staged))
     assert "success" in run("image-tasks", staged)
     run("md-namespace-create", "lab", "--visibility", "public")
     run("md-object-create", "lab", "--name", "thing", "--schema", '{"description": "x"}')

@@ -27,9 +27,9 @@ PACKAGES = (
 FAILED = re.compile(r"^(?:FAIL|ERROR): test_request \(metric\.(.+)\.test_request\)$", re.MULTILINE)
 
 
-GNOCCHI = "gnocchi/tests/functional/gabbits"
-NOT_BUILT = {"cors", "healthcheck", "http-proxy-to-wsgi", "influxdb", "prometheus"}
-OTHERWISE = {
+GNOCCHI_TESTS_DIR = "gnocchi/tests/functional/gabbits"
+NOT_IMPLEMENTED = {"cors", "healthcheck", "http-proxy-to-wsgi", "influxdb", "prometheus"}
+KNOWN_FAILURES = {
     # These expect unescaped text in HTML pages, but the live tests expect it escaped.
     "aggregation_get_measure_aggregates_non_existing_granularity",
     "archive-rule_delete_missing_archive_policy_rule_utf8",
@@ -88,20 +88,20 @@ def test_openstack_live_suite_passes(tools: Path, tmp_path: Path) -> None:
     assert "Ran 97 tests" in output
 
 
-def of_file(python: Path, file: Path, directory: Path) -> str:
+def run_gabbi_file(python: Path, file: Path, directory: Path) -> str:
     """Run one file of gabbi tests against an empty service, and return the output."""
     tests = directory / "tests"
     tests.mkdir(parents=True)
     shutil.copy(file, tests)
     (directory / "metric.yaml").write_text('"create resource": ""')  # As in Gnocchi.
     site = GnocchiHarness(directory)
-    site.run(empty(site))
+    site.run(delete_defaults(site))
     output: str = site.run(gabbi(ApiServer(site.app.handle), python, tests))
     site.close()
     return output
 
 
-async def empty(site: GnocchiHarness) -> None:
+async def delete_defaults(site: GnocchiHarness) -> None:
     """Delete the default archive policies, rules and resource types."""
     async with site.database.write() as db:
         for table in (tables.archive_policy_rule, tables.archive_policy):
@@ -110,13 +110,13 @@ async def empty(site: GnocchiHarness) -> None:
 
 
 def test_gnocchi_functional_suite_has_only_known_failures(tools: Path, tmp_path: Path) -> None:
-    """Tests of unimplemented endpoints are skipped. `OTHERWISE` explains each failure."""
+    """Tests of unimplemented endpoints are skipped. `KNOWN_FAILURES` explains each failure."""
     (packages,) = (tools.parent / "lib").glob("python*/site-packages")
     failed, count = set(), 0
-    for file in sorted((packages / GNOCCHI).glob("*.yaml")):
-        if file.stem not in NOT_BUILT:
-            output = of_file(tools / "python", file, tmp_path / file.stem)
+    for file in sorted((packages / GNOCCHI_TESTS_DIR).glob("*.yaml")):
+        if file.stem not in NOT_IMPLEMENTED:
+            output = run_gabbi_file(tools / "python", file, tmp_path / file.stem)
             failed |= set(FAILED.findall(output))
             count += int(output.rpartition("\nRan ")[2].split()[0])
-    assert failed == OTHERWISE
+    assert failed == KNOWN_FAILURES
     assert count == 638

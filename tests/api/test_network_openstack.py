@@ -22,7 +22,7 @@ from tests.support.network_host import ReportingHost
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]
-SETTLE_S = 30.0
+TIMEOUT_S = 30.0
 
 
 @pytest.fixture(scope="module")
@@ -54,9 +54,9 @@ def sdk(cloud: RunningCloud) -> Iterator[Connection]:
     connection.close()
 
 
-def until(probe: Any, expected: Any) -> None:
+def wait_until(probe: Any, expected: Any) -> None:
     """Poll until `probe` returns `expected`."""
-    deadline = time.monotonic() + SETTLE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while probe() != expected:
         assert time.monotonic() < deadline, probe()
         time.sleep(0.1)
@@ -65,53 +65,53 @@ def until(probe: Any, expected: Any) -> None:
 def test_network_router_and_floating_ip_workflow(sdk: Connection) -> None:
     """Networks, a router with a gateway, a port and a floating IP are created and deleted."""
     net = sdk.network
-    outside = net.create_network(
+    external = net.create_network(
         name="outside",
         is_router_external=True,
         provider_network_type="flat",
         provider_physical_network="day",
     )
     net.create_subnet(
-        network_id=outside.id, cidr="203.0.113.0/24", ip_version=4, is_dhcp_enabled=False
+        network_id=external.id, cidr="203.0.113.0/24", ip_version=4, is_dhcp_enabled=False
     )
     inner = net.create_network(name="inner")
     subnet = net.create_subnet(network_id=inner.id, cidr="10.0.0.0/24", ip_version=4)
-    router = net.create_router(name="r", external_gateway_info={"network_id": outside.id})
+    router = net.create_router(name="r", external_gateway_info={"network_id": external.id})
     net.add_interface_to_router(router, subnet_id=subnet.id)
     port = net.create_port(
         network_id=inner.id, binding_host_id="host1", device_owner="compute:nova", device_id="x"
     )
     assert port.binding_vif_type == "tap"
-    until(lambda: net.get_port(port.id).status, "ACTIVE")
-    floating = net.create_ip(floating_network_id=outside.id, port_id=port.id)
-    until(lambda: net.get_ip(floating.id).status, "ACTIVE")
-    serving = next(iter(net.ports(network_id=inner.id, device_owner="network:dhcp")))
-    assert serving.binding_host_id == "host1"
+    wait_until(lambda: net.get_port(port.id).status, "ACTIVE")
+    floating_ip = net.create_ip(floating_network_id=external.id, port_id=port.id)
+    wait_until(lambda: net.get_ip(floating_ip.id).status, "ACTIVE")
+    dhcp_port = next(iter(net.ports(network_id=inner.id, device_owner="network:dhcp")))
+    assert dhcp_port.binding_host_id == "host1"
     with pytest.raises(ConflictException):
         net.delete_network(inner, ignore_missing=False)
     with pytest.raises(ConflictException):
         net.update_router(router, external_gateway_info={})
-    net.delete_ip(floating)
+    net.delete_ip(floating_ip)
     net.delete_port(port)
     net.remove_interface_from_router(router, subnet_id=subnet.id)
     net.delete_router(router)
     net.delete_network(inner)
-    net.delete_network(outside)
+    net.delete_network(external)
     assert [network.name for network in net.networks(name="inner")] == []
 
 
 def test_concurrent_ports_get_unique_addresses(sdk: Connection, cloud: RunningCloud) -> None:
     """Clients create ports while the API is killed. No address is duplicated or lost."""
     net = sdk.network
-    home = net.create_network(name="race")
-    net.create_subnet(network_id=home.id, cidr="10.7.0.0/26", ip_version=4)
+    network = net.create_network(name="race")
+    net.create_subnet(network_id=network.id, cidr="10.7.0.0/26", ip_version=4)
 
-    def make(number: int) -> str | None:
+    def create_port(number: int) -> str | None:
         if number == 12:
             os.kill(cloud.pid("apid"), signal.SIGKILL)
         for _ in range(100):
             try:
-                return str(net.create_port(network_id=home.id).fixed_ips[0]["ip_address"])
+                return str(net.create_port(network_id=network.id).fixed_ips[0]["ip_address"])
             except HttpException as error:
                 if error.status_code == 409:
                     return None
@@ -121,8 +121,8 @@ def test_concurrent_ports_get_unique_addresses(sdk: Connection, cloud: RunningCl
         pytest.fail("the service does not come back")
 
     with ThreadPoolExecutor(4) as pool:
-        returned = [address for address in pool.map(make, range(30)) if address is not None]
-    allocated = [port.fixed_ips[0]["ip_address"] for port in net.ports(network_id=home.id)]
+        returned = [address for address in pool.map(create_port, range(30)) if address is not None]
+    allocated = [port.fixed_ips[0]["ip_address"] for port in net.ports(network_id=network.id)]
     assert len(set(allocated)) == len(allocated)
     assert set(returned) <= set(allocated)
     assert len(returned) == 30

@@ -12,7 +12,7 @@ import pytest
 from tests.support.running_cloud import BIN, RunningCloud
 
 # Logs in with keystoneauth, then sends a request with the resulting headers.
-BEARER = """
+BEARER_SCRIPT = """
 import json, sys
 from keystoneauth1 import loading, session
 import requests
@@ -39,13 +39,13 @@ def test_application_credential_works_as_oauth_client(cloud: RunningCloud) -> No
     }
     store = f"{cloud.env['AWS_ENDPOINT_URL']}/v1/AUTH_{credential['project_id']}"
     for address in (f"{url}/auth/catalog", store):
-        done = subprocess.run(
-            [sys.executable, "-W", "ignore", "-c", BEARER, json.dumps([client, address])],
+        result = subprocess.run(
+            [sys.executable, "-W", "ignore", "-c", BEARER_SCRIPT, json.dumps([client, address])],
             capture_output=True,
             text=True,
             check=False,
             env={"PATH": str(BIN), "HOME": "/nonexistent"},
             timeout=120,
         )
-        assert done.returncode == 0, done.stderr[-2000:]
-        assert json.loads(done.stdout) in {200, 204}
+        assert result.returncode == 0, result.stderr[-2000:]
+        assert json.loads(result.stdout) in {200, 204}

@@ -26,7 +26,7 @@ RULES = [
         "remote": [{"type": "groups", "whitelist": ["staff", "guests"]}],
     },
 ]
-LOGIN = """
+LOGIN_SCRIPT = """
 import json, sys
 from keystoneauth1 import session
 from keystoneauth1.identity import v3
@@ -92,7 +92,7 @@ def federated(cloud: RunningCloud, provider: OpenIdProvider) -> str:
     return project
 
 
-def present(cloud: RunningCloud, token: str) -> requests.Response:
+def log_in_with_token(cloud: RunningCloud, token: str) -> requests.Response:
     url = f"{cloud.env['OS_AUTH_URL']}/OS-FEDERATION/identity_providers/corp/protocols/openid/auth"
     return requests.post(url, headers={"Authorization": f"Bearer {token}"}, timeout=30)
 
@@ -114,15 +114,15 @@ def test_keystoneauth_logs_in_through_the_provider(
         "project_name": "demo",
         "project_domain_id": "default",
     }
-    done = subprocess.run(
-        [sys.executable, "-c", LOGIN, json.dumps(arguments)],
+    process = subprocess.run(
+        [sys.executable, "-c", LOGIN_SCRIPT, json.dumps(arguments)],
         capture_output=True,
         text=True,
         check=False,
         env={"PATH": str(BIN)},
     )
-    assert done.returncode == 0, done.stderr[-1500:]
-    result = json.loads(done.stdout)
+    assert process.returncode == 0, process.stderr[-1500:]
+    result = json.loads(process.stdout)
     assert result["project"] == federated
     url = f"{cloud.env['AWS_ENDPOINT_URL']}/v1/AUTH_{federated}"
     headers = {"X-Auth-Token": result["token"]}
@@ -135,7 +135,7 @@ def test_repeated_login_maps_to_same_user(
     """The token is unscoped and carries the mapped groups."""
     del federated
     token = provider.tokens()["access_token"]
-    bodies = [present(cloud, token).json()["token"] for _ in range(2)]
+    bodies = [log_in_with_token(cloud, token).json()["token"] for _ in range(2)]
     assert bodies[0]["user"]["id"] == bodies[1]["user"]["id"]
     assert bodies[0]["user"]["name"] == "alice"
     assert bodies[0]["methods"] == ["mapped"]
@@ -151,7 +151,7 @@ def test_token_for_another_audience_is_rejected(
     """The operator of another site must not be able to impersonate its users here."""
     del federated
     token = provider.tokens("another-site")["access_token"]
-    assert present(cloud, token).status_code == 401
+    assert log_in_with_token(cloud, token).status_code == 401
 
 
 def test_invalid_provider_tokens_are_rejected(
@@ -160,17 +160,17 @@ def test_invalid_provider_tokens_are_rejected(
     """Covers tampered, unsigned and malformed tokens."""
     del federated
     head, payload, signature = provider.tokens()["access_token"].split(".")
-    none = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0"
+    alg_none_header = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0"
     for bad in (
         f"{head}.{payload}.",
         f"{head}.{payload}.{signature[:-4]}AAAA",
-        f"{none}.{payload}.",
-        f"{none}.{payload}.{signature}",
+        f"{alg_none_header}.{payload}.",
+        f"{alg_none_header}.{payload}.{signature}",
         "a.b.c",
         "opaque",
         "x" * 20_000,
     ):
-        assert present(cloud, bad).status_code == 401, bad[:40]
+        assert log_in_with_token(cloud, bad).status_code == 401, bad[:40]
 
 
 def test_disabling_provider_revokes_its_tokens(
@@ -178,7 +178,7 @@ def test_disabling_provider_revokes_its_tokens(
 ) -> None:
     """New logins fail too. This test must run last, as the provider stays disabled."""
     del federated
-    reply = present(cloud, provider.tokens()["access_token"])
+    reply = log_in_with_token(cloud, provider.tokens()["access_token"])
     token = {"X-Auth-Token": reply.headers["X-Subject-Token"]}
     projects = f"{cloud.env['OS_AUTH_URL']}/auth/projects"
     names = [
@@ -188,7 +188,7 @@ def test_disabling_provider_revokes_its_tokens(
     off = {"identity_provider": {"enabled": False}}
     Admin(cloud)("PATCH", "/OS-FEDERATION/identity_providers/corp", off)
     assert requests.get(projects, headers=token, timeout=30).status_code == 401
-    assert present(cloud, provider.tokens()["access_token"]).status_code == 404
+    assert log_in_with_token(cloud, provider.tokens()["access_token"]).status_code == 404
 
 
 def test_key_files_are_private(cloud: RunningCloud) -> None:

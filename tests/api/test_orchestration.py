@@ -52,16 +52,16 @@ def test_heat_api_suite_passes(cloud: RunningCloud, tools: Path) -> None:
     apis = env["OS_AUTH_URL"].removesuffix("/identity/v3")
     env["URL"] = f"{apis}/orchestration/v1/{env['PROJECT']}"
     script = Path(__file__).with_name("heat_gabbi.py")
-    done = subprocess.run(
+    process = subprocess.run(
         [tools / "python", script],
         check=False,
         env={**os.environ, **env},
         capture_output=True,
         text=True,
     )
-    print(done.stderr[-20_000:], file=sys.stderr)
-    assert done.returncode == 0
-    assert "Ran 47 tests" in done.stderr
+    print(process.stderr[-20_000:], file=sys.stderr)
+    assert process.returncode == 0
+    assert "Ran 47 tests" in process.stderr
 
 
 def test_aws_cli_deploys_stacks(cloud: RunningCloud, tools: Path) -> None:
@@ -104,7 +104,7 @@ def test_openstack_cli_manages_stacks(cloud: RunningCloud, tools: Path, tmp_path
     assert cloud.run(tools / "openstack", "volume", "list", "-f", "value").stdout.strip() == ""
 
 
-EVERYTHING = """heat_template_version: 2018-08-31
+FULL_TEMPLATE = """heat_template_version: 2018-08-31
 parameters: {word: {type: string, default: first}}
 resources:
   text: {type: OS::Heat::SoftwareConfig, properties: {config: {get_param: word}}}
@@ -119,7 +119,7 @@ HOOK = "resource_registry: {resources: {text: {hooks: pre-create}}}"
 def test_all_heatclient_commands(cloud: RunningCloud, tools: Path, tmp_path: Path) -> None:
     """Runs all 49 commands in a realistic sequence."""
     template, hook, text = (tmp_path / name for name in ("all.yaml", "hook.yaml", "text.sh"))
-    template.write_text(EVERYTHING)
+    template.write_text(FULL_TEMPLATE)
     hook.write_text(HOOK)
     text.write_text("echo hello")
     used = set()
@@ -129,11 +129,11 @@ def test_all_heatclient_commands(cloud: RunningCloud, tools: Path, tmp_path: Pat
         format_args = ("-f", "value", "-c", value) if value else ()
         return cloud.run(tools / "openstack", *command.split(), *format_args, *words).stdout.strip()
 
-    def until(expected: str, command: str, *words: str | Path, value: str = "") -> None:
-        looks = 0
+    def wait_for_output(expected: str, command: str, *words: str | Path, value: str = "") -> None:
+        attempts = 0
         while expected not in (output := run_command(command, *words, value=value)):
-            looks += 1
-            assert looks < 60, output
+            attempts += 1
+            assert attempts < 60, output
 
     assert run_command("orchestration build info")
     assert "OS::Heat::Value" in run_command("orchestration resource type list")
@@ -145,9 +145,9 @@ def test_all_heatclient_commands(cloud: RunningCloud, tools: Path, tmp_path: Pat
     assert "word" in run_command("orchestration template validate", "-t", template)
 
     run_command("stack create", "-t", template, "-e", hook, "all")
-    until("text", "stack hook poll", "all")
+    wait_for_output("text", "stack hook poll", "all")
     run_command("stack hook clear", "all", "text")
-    until("CREATE_COMPLETE", "stack show", "all", value="stack_status")
+    wait_for_output("CREATE_COMPLETE", "stack show", "all", value="stack_status")
     assert "all" in run_command("stack list")
     assert "hooks" in run_command("stack environment show", "all")
     run_command("stack file list", "all")
@@ -171,10 +171,10 @@ def test_all_heatclient_commands(cloud: RunningCloud, tools: Path, tmp_path: Pat
     run_command("stack suspend", "--wait", "all")
     run_command("stack resume", "--wait", "all")
     snapshot = run_command("stack snapshot create", "--name", "kept", "all", value="ID")
-    until("COMPLETE", "stack snapshot show", "all", snapshot, value="status")
+    wait_for_output("COMPLETE", "stack snapshot show", "all", snapshot, value="status")
     assert "kept" in run_command("stack snapshot list", "all")
     run_command("stack snapshot restore", "all", snapshot)
-    until("RESTORE_COMPLETE", "stack show", "all", value="stack_status")
+    wait_for_output("RESTORE_COMPLETE", "stack show", "all", value="stack_status")
     run_command("stack snapshot delete", "-y", "all", snapshot)
     # Recreated from a backup.
     disk = run_command("stack output show", "all", "disk", value="output_value")

@@ -32,32 +32,32 @@ HEADERS = {
 }
 
 
-def data() -> list[tuple[dict[str, str], list[tuple[int, float]]]]:
+def sample_series() -> list[tuple[dict[str, str], list[tuple[int, float]]]]:
     """Return counters with resets, gauges with gaps, and a histogram.
 
     Samples are about 15 seconds apart, with jitter.
     """
-    chance, all_series = random.Random(1), []
+    rng, all_series = random.Random(1), []
 
     def series(
         name: str, labels: dict[str, str], values: Iterator[float], *, holes: float = 0
     ) -> None:
         samples = [
-            (START_S * 1000 + number * 15_000 + chance.randrange(300), value)
+            (START_S * 1000 + number * 15_000 + rng.randrange(300), value)
             for number, value in zip(range(240), values, strict=False)
-            if chance.random() >= holes
+            if rng.random() >= holes
         ]
         all_series.append(({"__name__": name, **labels}, samples))
 
     def counter(step: float) -> Iterator[float]:
         value = 0.0
         while True:
-            value = 0.0 if chance.random() < 0.01 else value + chance.random() * step
+            value = 0.0 if rng.random() < 0.01 else value + rng.random() * step
             yield value
 
     def gauge(level: float) -> Iterator[float]:
         while True:
-            yield level + chance.gauss(0, 3)
+            yield level + rng.gauss(0, 3)
 
     for job in ("api", "web"):
         for instance in ("a", "b", "c"):
@@ -192,7 +192,7 @@ memory_bytes[5m]
 """.strip().splitlines()
 
 
-class Judge:
+class ReferencePrometheus:
     """A reference Prometheus server with temporary storage."""
 
     def __init__(self, directory: Path) -> None:
@@ -238,38 +238,38 @@ class Judge:
 
 
 @pytest.fixture(scope="module")
-def judge(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Judge]:
+def judge(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReferencePrometheus]:
     tool_install.debian(lambda: set() if which("prometheus") else {"prometheus"})
-    server = Judge(tmp_path_factory.mktemp("prometheus"))
+    server = ReferencePrometheus(tmp_path_factory.mktemp("prometheus"))
     server.wait()
-    assert server.request("/api/v1/write", encode_series(data()), HEADERS)[0] == 204
+    assert server.request("/api/v1/write", encode_series(sample_series()), HEADERS)[0] == 204
     yield server
     server.end()
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
-    meter_site = TelemetryHarness(tmp_path_factory.mktemp("meters"))
-    sent = meter_site.call(
+    harness = TelemetryHarness(tmp_path_factory.mktemp("meters"))
+    response = harness.call(
         "POST",
         "/api/v1/write",
-        raw=encode_series(data()),
+        raw=encode_series(sample_series()),
         prefix="/prometheus",
         content_type="application/x-protobuf",
     )
-    assert sent.status == 204, sent
-    yield meter_site
-    meter_site.close()
+    assert response.status == 204, response
+    yield harness
+    harness.close()
 
 
-def alike(actual: Any, expected: Any) -> bool:
+def approximately_equal(actual: Any, expected: Any) -> bool:
     """Return True if two results are equal within floating-point tolerance."""
     if isinstance(expected, dict):
         return actual.keys() == expected.keys() and all(
-            alike(actual[key], expected[key]) for key in expected
+            approximately_equal(actual[key], expected[key]) for key in expected
         )
     if isinstance(expected, list):
-        return len(actual) == len(expected) and all(map(alike, actual, expected))
+        return len(actual) == len(expected) and all(map(approximately_equal, actual, expected))
     if actual == expected:
         return True
     try:
@@ -278,7 +278,7 @@ def alike(actual: Any, expected: Any) -> bool:
         return False
 
 
-def in_order(data: Any, query: str) -> Any:
+def sort_series(data: Any, query: str) -> Any:
     """Sort the series of a result, unless the query defines their order."""
     if isinstance(data["result"], list) and data["resultType"] != "scalar" and "sort" not in query:
         data["result"].sort(key=lambda series: sorted(series["metric"].items()))
@@ -286,10 +286,15 @@ def in_order(data: Any, query: str) -> Any:
 
 
 @pytest.mark.parametrize("query", QUERIES)
-def test_query_result_matches_prometheus(judge: Judge, site: TelemetryHarness, query: str) -> None:
-    moment = {"query": query, "time": START_S + 2000.5}
-    steps = {"query": query, "start": START_S - 100, "end": END_S + 400, "step": "47"}
-    for path, parameters in (("/api/v1/query", moment), ("/api/v1/query_range", steps)):
+def test_query_result_matches_prometheus(
+    judge: ReferencePrometheus, site: TelemetryHarness, query: str
+) -> None:
+    instant_query = {"query": query, "time": START_S + 2000.5}
+    range_query = {"query": query, "start": START_S - 100, "end": END_S + 400, "step": "47"}
+    for path, parameters in (
+        ("/api/v1/query", instant_query),
+        ("/api/v1/query_range", range_query),
+    ):
         target = f"{path}?{urlencode(parameters)}"
         status, raw = judge.request(target)
         expected, reply = json.loads(raw), site.call("GET", target, prefix="/prometheus")
@@ -297,5 +302,8 @@ def test_query_result_matches_prometheus(judge: Judge, site: TelemetryHarness, q
         if status != 200:
             assert reply.body["errorType"] == expected["errorType"]
             continue
-        actual = in_order(reply.body["data"], query)
-        assert alike(actual, in_order(expected["data"], query)), (actual, expected["data"])
+        actual = sort_series(reply.body["data"], query)
+        assert approximately_equal(actual, sort_series(expected["data"], query)), (
+            actual,
+            expected["data"],
+        )

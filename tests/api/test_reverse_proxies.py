@@ -26,11 +26,11 @@ from tests.support.running_cloud import RunningCloud, create_file_tree, differen
 from tests.support.two_node_lab import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-PAGE = Path(__file__).parents[2] / "docs" / "operations/https.md"
-ODD = ("a b+c%20d.txt", "größe/é.txt", "q?&=#.txt", "dots/...txt")
+DOC_PAGE = Path(__file__).parents[2] / "docs" / "operations/https.md"
+UNUSUAL_NAMES = ("a b+c%20d.txt", "größe/é.txt", "q?&=#.txt", "dots/...txt")
 
 
-class Front:
+class ReverseProxySetup:
     """A local cloud with public URLs, and the files that a reverse proxy needs."""
 
     def __init__(self, directory: Path) -> None:
@@ -45,15 +45,15 @@ class Front:
         objects, apis = (f"https://127.0.0.1:{port}" for port in self.ports)
         public = ("--public-object-url", objects, "--public-url", apis)
         self.cloud.up(*public, "--trusted-proxy", "127.0.0.1")
-        believed = str(self.certificate)
-        self.cloud.env |= {"OS_CACERT": believed, "AWS_CA_BUNDLE": believed}
+        ca_bundle = str(self.certificate)
+        self.cloud.env |= {"OS_CACERT": ca_bundle, "AWS_CA_BUNDLE": ca_bundle}
         config = Installation(self.cloud.data).config()
         self.inside = config.object_port, config.api_port
 
     def configuration(self, server: str) -> list[str]:
         """Return the page's configuration blocks for a proxy, with local paths and ports."""
         blocks = re.findall(
-            rf"^```{server}\n(.*?)^```$", PAGE.read_text(), re.DOTALL | re.MULTILINE
+            rf"^```{server}\n(.*?)^```$", DOC_PAGE.read_text(), re.DOTALL | re.MULTILINE
         )
         changes = {
             "cloud.example.org": "127.0.0.1",
@@ -97,7 +97,7 @@ class Front:
                 self.command(server), stdout=sink, stderr=sink, env=environment
             )
         try:
-            until(lambda: all(map(listens, self.ports)) or running.poll() is not None, server)
+            until(lambda: all(map(is_listening, self.ports)) or running.poll() is not None, server)
             assert running.returncode is None, log.read_text()
             yield self.cloud
         finally:
@@ -105,15 +105,15 @@ class Front:
             running.wait()
 
 
-def listens(port: int) -> bool:
+def is_listening(port: int) -> bool:
     """Return True if the port accepts connections."""
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 @pytest.fixture(scope="module")
-def front(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Front]:
-    setup = Front(tmp_path_factory.mktemp("front"))
+def front(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReverseProxySetup]:
+    setup = ReverseProxySetup(tmp_path_factory.mktemp("front"))
     yield setup
     setup.cloud.end()
 
@@ -123,7 +123,7 @@ def odd_tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Small files, one multipart-sized file, and names that proxies tend to rewrite."""
     root = tmp_path_factory.mktemp("odd")
     create_file_tree(root, files_min=50, bytes_min=1_000_000)
-    for name in ODD:
+    for name in UNUSUAL_NAMES:
         (root / name).parent.mkdir(exist_ok=True)
         (root / name).write_text(name)
     (root / "large").write_bytes(os.urandom(20_000_000))
@@ -132,7 +132,7 @@ def odd_tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.parametrize("server", ["nginx", "caddy", "haproxy"])
 def test_clients_work_through_reverse_proxy(
-    server: str, front: Front, odd_tree: Path, tmp_path: Path
+    server: str, front: ReverseProxySetup, odd_tree: Path, tmp_path: Path
 ) -> None:
     """Covers both object APIs, a presigned URL and the OpenStack CLI.
 
@@ -148,9 +148,9 @@ def test_clients_work_through_reverse_proxy(
         cloud.run("swift", "upload", "-S", "8000000", f"{bucket}-2", ".", cwd=odd_tree)
         cloud.run("swift", "download", f"{bucket}-2", "-D", tmp_path / "swift")
         assert differences(odd_tree, tmp_path / "swift") == []
-        link = cloud.run("aws", "s3", "presign", f"s3://{bucket}/{ODD[0]}").stdout.strip()
+        link = cloud.run("aws", "s3", "presign", f"s3://{bucket}/{UNUSUAL_NAMES[0]}").stdout.strip()
         curl = ("curl", "-sSi", "--cacert", front.certificate)
-        assert cloud.run(*curl, link).stdout.endswith(ODD[0])
+        assert cloud.run(*curl, link).stdout.endswith(UNUSUAL_NAMES[0])
         cloud.run("openstack", "network", "create", server)
         cloud.run("openstack", "network", "create", f"{server}-2")
         token = cloud.run("openstack", "token", "issue", "-f", "value", "-c", "id").stdout.strip()
@@ -160,10 +160,10 @@ def test_clients_work_through_reverse_proxy(
             output += cloud.run(*curl, "-H", f"X-Auth-Token: {token}", apis + path).stdout
         assert f"{apis}/network/v2.0/networks?" in output
         assert [port for port in front.inside if f":{port}" in output] == []
-        asyncio.run(reaches_consoles(apis, front.certificate))
+        asyncio.run(check_console_websocket(apis, front.certificate))
 
 
-async def reaches_consoles(apis: str, certificate: Path) -> None:
+async def check_console_websocket(apis: str, certificate: Path) -> None:
     """Check that a WebSocket reaches the cloud, which rejects its invalid token."""
     trust = ssl.create_default_context(cafile=certificate)
     url = f"wss{apis.removeprefix('https')}/screen/vnc?token=bad"

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 SCENARIOS = r"telemetry_tempest_plugin\.scenario\..*\.test_autoscaling"
 INTERVAL_S = 15  # As in OpenStack's CI; guests are busy for only two minutes.
 GRANULARITY_S = 60
-BUSY_SHARE = 0.1  # Fraction of one CPU.
+BUSY_CPU_FRACTION = 0.1  # Fraction of one CPU.
 SERVICES = ("heat", "aodh", "gnocchi", "ceilometer", "sg_core")
 
 
@@ -51,8 +51,8 @@ def test_autoscaling_groups_follow_guest_load(
         scenario={"img_file": guest_image.ensure_image(), "img_disk_format": "raw"},
         telemetry={
             "alarm_granularity": GRANULARITY_S,
-            "alarm_threshold": int(BUSY_SHARE * GRANULARITY_S * 1e9),
-            "scaledown_alarm_threshold": int(BUSY_SHARE * 1e11),
+            "alarm_threshold": int(BUSY_CPU_FRACTION * GRANULARITY_S * 1e9),
+            "scaledown_alarm_threshold": int(BUSY_CPU_FRACTION * 1e11),
             "ceilometer_polling_interval": INTERVAL_S,
             "prometheus_scrape_interval": 2 * INTERVAL_S,
         },

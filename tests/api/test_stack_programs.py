@@ -13,7 +13,7 @@ import pytest
 from botocore.exceptions import ClientError, WaiterError
 
 from tests.api import test_ansible
-from tests.api.test_block_openstack import connection_of
+from tests.api.test_block_openstack import connect_as_admin
 from tests.api.test_orchestration import TEMPLATE, cloud, tools
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud
@@ -21,10 +21,10 @@ from tests.support.running_cloud import RunningCloud
 __all__ = ["cloud", "tools"]
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 PROGRAMS = Path(__file__).parent / "programs"
-HOME = Path(tempfile.gettempdir()) / "ringstack-stack-programs"
+TOOLS_DIR = Path(tempfile.gettempdir()) / "ringstack-stack-programs"
 PROVIDER = "github.com/terraform-provider-openstack/terraform-provider-openstack/v3@v3.4.0"
 TERRAFORM = shutil.which("tofu") or shutil.which("terraform")
-QUICKLY = {"Delay": 1, "MaxAttempts": 120}
+WAITER_CONFIG = {"Delay": 1, "MaxAttempts": 120}
 
 
 def test_heatclient_functional_tests_pass(cloud: RunningCloud, tools: Path) -> None:
@@ -33,11 +33,11 @@ def test_heatclient_functional_tests_pass(cloud: RunningCloud, tools: Path) -> N
         f"OS_HEATCLIENT_EXEC_DIR={tools}",
         f"OS_TENANT_NAME={cloud.env['OS_PROJECT_NAME']}",
     )
-    done = cloud.run(
+    result = cloud.run(
         "env", *variables, tools / "python", Path(__file__).with_name("heat_client.py")
     )
-    assert "Ran 38 tests" in done.stderr
-    assert done.stderr.endswith("\nOK\n")
+    assert "Ran 38 tests" in result.stderr
+    assert result.stderr.endswith("\nOK\n")
 
 
 @pytest.mark.skipif(
@@ -45,7 +45,7 @@ def test_heatclient_functional_tests_pass(cloud: RunningCloud, tools: Path) -> N
 )
 def test_terraform_stack_has_no_drift(cloud: RunningCloud, tmp_path: Path) -> None:
     """A second plan is empty, a change applies, import works and destroy leaves nothing."""
-    (tmp_path / "terraform-provider-openstack").symlink_to(tool_install.go(HOME, PROVIDER))
+    (tmp_path / "terraform-provider-openstack").symlink_to(tool_install.go(TOOLS_DIR, PROVIDER))
     override = f'"terraform-provider-openstack/openstack" = "{tmp_path}"'
     (tmp_path / "rc").write_text(
         f"provider_installation {{\ndev_overrides {{\n{override}\n}}\n}}\n"
@@ -79,7 +79,7 @@ def test_ansible_creates_updates_and_deletes_stack(cloud: RunningCloud, tmp_path
     commands = tool_install.environment(test_ansible.VENV, *test_ansible.PACKAGES)
     (tmp_path / "stack.yaml").write_text(TEMPLATE)
     shutil.copy(PROGRAMS / "stack.yml", tmp_path)
-    here = (
+    local_args = (
         "-i",
         "localhost,",
         "-c",
@@ -87,13 +87,13 @@ def test_ansible_creates_updates_and_deletes_stack(cloud: RunningCloud, tmp_path
         "-e",
         f"ansible_python_interpreter={commands}/python",
     )
-    cloud.run(commands / "ansible-playbook", *here, "stack.yml", cwd=tmp_path)
+    cloud.run(commands / "ansible-playbook", *local_args, "stack.yml", cwd=tmp_path)
 
 
 @pytest.mark.filterwarnings("ignore")  # The SDK's deprecation warnings.
 def test_openstacksdk_manages_stacks(cloud: RunningCloud) -> None:
     """Uses the SDK's waiters and pagination."""
-    with connection_of(cloud) as connection:
+    with connect_as_admin(cloud) as connection:
         heat: Any = connection.orchestration
         template = {
             "heat_template_version": "2018-08-31",
@@ -119,8 +119,11 @@ def test_openstacksdk_manages_stacks(cloud: RunningCloud) -> None:
         assert heat.get_stack_environment(first).parameters == {"word": "second"}
         assert heat.get_stack_files(first) == {}
         assert "one" in heat.export_stack(first)["resources"]
-        ended = heat.stack_events(first, resource_name="one", resource_status="COMPLETE")
-        assert [event.resource_status for event in ended] == ["CREATE_COMPLETE", "UPDATE_COMPLETE"]
+        completed_events = heat.stack_events(first, resource_name="one", resource_status="COMPLETE")
+        assert [event.resource_status for event in completed_events] == [
+            "CREATE_COMPLETE",
+            "UPDATE_COMPLETE",
+        ]
         for verb in ("check", "suspend", "resume"):
             getattr(heat, f"{verb}_stack")(first)
             heat.wait_for_status(heat.get_stack(first.id), f"{verb.upper()}_COMPLETE", interval=0.2)
@@ -148,7 +151,7 @@ def test_boto3_stack_waiters_and_paginators(cloud: RunningCloud) -> None:
         return {"TemplateBody": json.dumps({"Resources": resources, "Outputs": outputs})}
 
     def wait(name: str, **arguments: str) -> None:
-        aws.get_waiter(name).wait(WaiterConfig=QUICKLY, **arguments)
+        aws.get_waiter(name).wait(WaiterConfig=WAITER_CONFIG, **arguments)
 
     def paginate(action: str, key: str, **arguments: str) -> list[Any]:
         return list(aws.get_paginator(action).paginate(**arguments).search(key))

@@ -28,7 +28,7 @@ SETTINGS = {
 }
 OAUTH = "tempest.api.identity.admin.v3.test_oauth_consumers.OAUTHConsumersV3Test"
 # The optional OS-OAUTH1 extension is not implemented.
-NOT_PASSED = {
+KNOWN_FAILURES = {
     f"{OAUTH}.test_create_and_show_consumer",
     f"{OAUTH}.test_delete_consumer",
     f"{OAUTH}.test_list_consumers",
@@ -70,5 +70,5 @@ def test_tempest_identity_suite(strict_cloud: RunningCloud, tmp_path: Path) -> N
     counts = Counter(results.values())
     sys.stdout.write(f"tempest.api.identity: {dict(counts)}\n")
     assert len(results) >= TEST_COUNT_MIN, output[-6000:]
-    missed = {name for name, result in results.items() if result != "ok"}
-    assert missed == NOT_PASSED, output[-20_000:]
+    not_passed = {name for name, result in results.items() if result != "ok"}
+    assert not_passed == KNOWN_FAILURES, output[-20_000:]

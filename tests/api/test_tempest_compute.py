@@ -21,14 +21,14 @@ from tests.support import tempest_run
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.long
-PART = (
+DEFAULT_SUBSET = (
     r"^tempest\.api\.compute\.(flavors|keypairs|limits|admin\.test_flavors|admin\.test_aggregates"
     r"|admin\.test_quotas|servers\.test_create_server|servers\.test_server_metadata"
     r"|servers\.test_server_tags|servers\.test_list_server_filters"
     r"|volumes\.test_attach_volume\.AttachVolumeTestJSON)"
 )
 TEST_COUNT_MIN = 110
-FAILING = {  # See docs/reference/conformance-compute.md for the reasons.
+KNOWN_FAILURES = {  # See docs/reference/conformance-compute.md for the reasons.
     "admin.test_assisted_volume_snapshots.VolumesAssistedSnapshotsTest.test_volume_assisted_snapshot_create_delete",
     "servers.test_server_actions.ServerActionsV293TestJSON.test_rebuild_volume_backed_server",
 }
@@ -67,22 +67,22 @@ def create_resource(cloud: RunningCloud, *arguments: str | Path) -> str:
     return cloud.run("openstack", *arguments, "-f", "value", "-c", "id").stdout.strip()
 
 
-def image(cloud: RunningCloud, name: str) -> str:
+def create_image(cloud: RunningCloud, name: str) -> str:
     """Create a public raw image and return its ID."""
     path = cloud.data.parent / f"{name}.raw"
     path.write_bytes(os.urandom(1 << 20))
-    how = ("--disk-format", "raw", "--container-format", "bare", "--public", "--file")
-    return create_resource(cloud, "image", "create", *how, path, name)
+    options = ("--disk-format", "raw", "--container-format", "bare", "--public", "--file")
+    return create_resource(cloud, "image", "create", *options, path, name)
 
 
-def outside(cloud: RunningCloud) -> str:
+def create_external_network(cloud: RunningCloud) -> str:
     """Create an external network and a default subnet pool, and return the network ID."""
-    how = ("--external", "--default", "--provider-network-type", "flat")
-    name = create_resource(
-        cloud, "network", "create", *how, "--provider-physical-network", "public", "out"
+    options = ("--external", "--default", "--provider-network-type", "flat")
+    network_id = create_resource(
+        cloud, "network", "create", *options, "--provider-physical-network", "public", "out"
     )
-    where = ("--network", name, "--subnet-range", "172.24.6.0/24", "--no-dhcp")
-    create_resource(cloud, "subnet", "create", *where, "out")
+    subnet_options = ("--network", network_id, "--subnet-range", "172.24.6.0/24", "--no-dhcp")
+    create_resource(cloud, "subnet", "create", *subnet_options, "out")
     pool = (
         "--pool-prefix",
         "10.200.0.0/16",
@@ -92,7 +92,7 @@ def outside(cloud: RunningCloud) -> str:
         "--share",
     )
     create_resource(cloud, "subnet", "pool", "create", *pool, "pool")
-    return name
+    return network_id
 
 
 def configuration(cloud: RunningCloud, workspace: Path) -> str:
@@ -107,8 +107,8 @@ def configuration(cloud: RunningCloud, workspace: Path) -> str:
         *tempest_run.SERVICES,
         volume={"build_interval": 1, "max_microversion": "latest"},
         compute={
-            "image_ref": image(cloud, "one"),
-            "image_ref_alt": image(cloud, "two"),
+            "image_ref": create_image(cloud, "one"),
+            "image_ref_alt": create_image(cloud, "two"),
             "flavor_ref": flavors[0],
             "flavor_ref_alt": flavors[1],
             "build_interval": 1,
@@ -126,7 +126,7 @@ def configuration(cloud: RunningCloud, workspace: Path) -> str:
         network={
             "project_network_cidr": "10.100.0.0/16",
             "project_network_mask_bits": 28,
-            "public_network_id": outside(cloud),
+            "public_network_id": create_external_network(cloud),
             "floating_network_name": "out",
         },
         network_feature_enabled={"api_extensions": "all", "ipv6": False},
@@ -138,7 +138,7 @@ def configuration(cloud: RunningCloud, workspace: Path) -> str:
 def test_tempest_compute_suite(compute_cloud: RunningCloud, tmp_path: Path) -> None:
     """All selected tests pass, except the documented failures."""
     workspace = tmp_path / "workspace"
-    regex = os.environ.get("TEMPEST_COMPUTE", PART)
+    regex = os.environ.get("TEMPEST_COMPUTE", DEFAULT_SUBSET)
     results, output = tempest_run.run(
         workspace,
         configuration(compute_cloud, workspace),
@@ -153,5 +153,5 @@ def test_tempest_compute_suite(compute_cloud: RunningCloud, tmp_path: Path) -> N
         for name, result in results.items()
         if result == "FAILED"
     }
-    assert failed <= FAILING, f"{sorted(failed - FAILING)}\n{output[-20_000:]}"
+    assert failed <= KNOWN_FAILURES, f"{sorted(failed - KNOWN_FAILURES)}\n{output[-20_000:]}"
     assert counts["ok"] >= TEST_COUNT_MIN, output[-5000:]

@@ -26,7 +26,7 @@ from tests.support.web_server import WebServer
 TEST_COUNT_MIN = 53
 LIST_COUNT_MIN = 17
 API = "tempest.api.image.v2."
-LISTS = r"^tempest\.api\.image\.v2\.test_images\.ListUserImagesTest"
+LISTING_TESTS = r"^tempest\.api\.image\.v2\.test_images\.ListUserImagesTest"
 IMPORT = "test_images.ImportImagesTest"
 LOCATION = "test_images.LocationImportTest"
 SKIPPED = {
@@ -135,6 +135,6 @@ def test_tempest_image_listing_suite(
     """These tests upload random bytes, so they use only formats that allow any content."""
     workspace = tmp_path / "workspace"
     text = configuration(image_cloud, web, workspace, "raw,ami,ari,aki", enforced=False)
-    results, output = tempest_run.run(workspace, text, LISTS, concurrency=1, timeout_s=300)
+    results, output = tempest_run.run(workspace, text, LISTING_TESTS, concurrency=1, timeout_s=300)
     assert Counter(results.values())["ok"] >= LIST_COUNT_MIN, output[-5000:]
     assert set(results.values()) == {"ok"}, output[-20_000:]

@@ -46,7 +46,7 @@ def network_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningC
     running.end()
 
 
-def outside(cloud: RunningCloud) -> str:
+def create_external_network(cloud: RunningCloud) -> str:
     """Create an external network with a subnet, and return the network ID."""
     created = cloud.run(
         *("openstack", "network", "create", "--external", "--provider-network-type", "flat"),
@@ -97,7 +97,7 @@ catalog_type = network
 region = {env["OS_REGION_NAME"]}
 project_network_cidr = 10.100.0.0/16
 project_network_mask_bits = 28
-public_network_id = {outside(cloud)}
+public_network_id = {create_external_network(cloud)}
 floating_network_name = street
 project_networks_reachable = false
 build_timeout = 60

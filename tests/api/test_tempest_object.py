@@ -18,7 +18,7 @@ from tests.support.running_cloud import RunningCloud
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 TEST_COUNT_MIN = 120
 API = "tempest.api.object_storage."
-FAILING = {  # Features that /info does not advertise.
+KNOWN_FAILURES = {  # Features that /info does not advertise.
     "test_container_sync_middleware.ContainerSyncMiddlewareTest.test_container_synchronization",
     "test_crossdomain.CrossdomainTest.test_get_crossdomain_policy",
 }
@@ -46,5 +46,5 @@ def test_tempest_object_storage_suite(cloud: RunningCloud, tmp_path: Path) -> No
     counts = Counter(results.values())
     sys.stdout.write(f"tempest.api.object_storage: {dict(counts)}\n")
     failed = {name.removeprefix(API) for name, result in results.items() if result == "FAILED"}
-    assert failed == FAILING, f"{sorted(failed ^ FAILING)}\n{output[-30_000:]}"
+    assert failed == KNOWN_FAILURES, f"{sorted(failed ^ KNOWN_FAILURES)}\n{output[-30_000:]}"
     assert counts["ok"] >= TEST_COUNT_MIN, output[-5000:]

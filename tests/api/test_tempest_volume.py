@@ -45,7 +45,7 @@ def block_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningClo
     running.end()
 
 
-def image(cloud: RunningCloud, name: str) -> str:
+def create_image(cloud: RunningCloud, name: str) -> str:
     """Create a public raw image and return its ID."""
     path = cloud.data.parent / f"{name}.raw"
     path.write_bytes(os.urandom(1 << 20))
@@ -86,7 +86,10 @@ def configuration(cloud: RunningCloud, workspace: Path) -> str:
             "manage_snapshot": True,
             "volume_revert": True,
         },
-        compute={"image_ref": image(cloud, "one"), "image_ref_alt": image(cloud, "two")},
+        compute={
+            "image_ref": create_image(cloud, "one"),
+            "image_ref_alt": create_image(cloud, "two"),
+        },
     )
 
 

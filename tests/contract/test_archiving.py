@@ -20,17 +20,17 @@ from proxy.encryption.store import EncryptedStore
 from proxy.encryption.view import SseParameters
 from store.contract import Store
 from store.record import Draft, ListQuery, ObjectName, ObjectRecord
-from tests.contract.test_store import A, C, OnStore, on_store, put, read, refused, where
+from tests.contract.test_store import A, C, OnStore, expect_error, object_name, on_store, put, read
 
 __all__ = ["on_store"]
 # Encryption is layered above archiving here, as in a proxy.
 pytestmark = pytest.mark.parametrize("on_store", ["cluster", "model"], indirect=True)
-K = where("key")
+K = object_name("key")
 SIZES = (3, INLINE_BYTES_MAX + 1)
 
 
 @pytest.fixture(params=["plain", "encrypted"])
-def on_retaining(request: pytest.FixtureRequest, on_store: OnStore) -> OnStore:
+def on_archiving(request: pytest.FixtureRequest, on_store: OnStore) -> OnStore:
     """Run a coroutine with the store as the APIs use it. Container `C` archives to `old`."""
 
     async def prepared(below: Store, work) -> None:
@@ -38,8 +38,8 @@ def on_retaining(request: pytest.FixtureRequest, on_store: OnStore) -> OnStore:
         archiving = ArchivingStore(below, env)
         store: Store = archiving
         if request.param == "encrypted":
-            masters = FixedMasterKeys(b"m" * 32)
-            store = EncryptedStore(archiving, env, masters, StoredKeys(below, env, masters))
+            master_keys = FixedMasterKeys(b"m" * 32)
+            store = EncryptedStore(archiving, env, master_keys, StoredKeys(below, env, master_keys))
             archiving.copy_store = store
             rule = BucketEncryption("AES256", "", bucket_key=False, blocks_customer_keys=False)
             await store.update_container(A, C, {ENCRYPTION: encode_default(rule)})
@@ -50,28 +50,28 @@ def on_retaining(request: pytest.FixtureRequest, on_store: OnStore) -> OnStore:
     return lambda work: on_store(lambda below: prepared(below, work))
 
 
-async def archived(store: Store) -> list[tuple[bytes, str]]:
+async def list_archived(store: Store) -> list[tuple[bytes, str]]:
     rows = (await store.list_objects(A, "old", ListQuery())).rows
     return [
-        (await read(store, where(row.name, "old")), row.summary.content_type)
+        (await read(store, object_name(row.name, "old")), row.summary.content_type)
         for row in rows
         if row.summary is not None
     ]
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_stack_mode_archives_and_restores_versions(on_retaining: OnStore, size: int) -> None:
+def test_stack_mode_archives_and_restores_versions(on_archiving: OnStore, size: int) -> None:
     """Covers every write operation, and checks that metadata is restored too."""
 
     async def work(store: Store) -> None:
         await put(store, K, b"1" * size, attributes={"meta:n": "1"})
         await put(store, K, b"2" * size)
-        source = await put(store, where("source"), b"3" * size)
+        source = await put(store, object_name("source"), b"3" * size)
         await store.copy_object(source, K, Draft("a/b", {}))
         await store.put_bytes(K, b"4" * size, Draft("a/b", {}, etag="e"))
         pieces = [(source, 0, size)]
         await store.compose_object(K, pieces, Draft("a/b", {}, etag="e"))
-        assert [body for body, _ in await archived(store)] == [
+        assert [body for body, _ in await list_archived(store)] == [
             b"%d" % n * size for n in (1, 2, 3, 4)
         ]
         for number in (4, 3, 2, 1):
@@ -79,26 +79,26 @@ def test_stack_mode_archives_and_restores_versions(on_retaining: OnStore, size: 
             assert await read(store, K) == b"%d" % number * size
         assert (await store.get_object(K)).record.attributes["meta:n"] == "1"
         await store.delete_object(K)
-        await refused(store.delete_object(K), NotFound, "NoSuchObject")
-        assert await archived(store) == []
+        await expect_error(store.delete_object(K), NotFound, "NoSuchObject")
+        assert await list_archived(store) == []
 
-    on_retaining(work)
+    on_archiving(work)
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_history_mode_keeps_all_versions(on_retaining: OnStore, size: int) -> None:
+def test_history_mode_keeps_all_versions(on_archiving: OnStore, size: int) -> None:
     """The deletion is archived too, as a marker."""
 
     async def work(store: Store) -> None:
         await store.update_container(A, C, {ARCHIVE: "history/old"})
         await put(store, K, b"1" * size)
         await store.delete_object(K)
-        assert await archived(store) == [(b"1" * size, "text/plain"), (b"", DELETED_TYPE)]
+        assert await list_archived(store) == [(b"1" * size, "text/plain"), (b"", DELETED_TYPE)]
 
-    on_retaining(work)
+    on_archiving(work)
 
 
-def test_concurrent_writers_lose_no_version(on_retaining: OnStore) -> None:
+def test_concurrent_writers_lose_no_version(on_archiving: OnStore) -> None:
     """A writer retries if another write commits between its preparation and its commit."""
 
     async def work(store: Store) -> None:
@@ -112,21 +112,21 @@ def test_concurrent_writers_lose_no_version(on_retaining: OnStore) -> None:
 
         written = [result for result in await asyncio.gather(*map(write, range(12))) if result]
         assert written
-        archived_bodies = [body for body, _ in await archived(store)]
+        archived_bodies = [body for body, _ in await list_archived(store)]
         assert sorted([*set(archived_bodies), await read(store, K)]) == sorted(written)
 
-    on_retaining(work)
+    on_archiving(work)
 
 
-def test_overwrite_fails_if_archive_container_is_missing(on_retaining: OnStore) -> None:
+def test_overwrite_fails_if_archive_container_is_missing(on_archiving: OnStore) -> None:
 
     async def work(store: Store) -> None:
         await store.update_container(A, C, {ARCHIVE: "stack/none"})
         await put(store, K, b"1")
-        await refused(put(store, K, b"2"), PreconditionFailed, "NoArchive")
+        await expect_error(put(store, K, b"2"), PreconditionFailed, "NoArchive")
         assert await read(store, K) == b"1"
 
-    on_retaining(work)
+    on_archiving(work)
 
 
 def test_sse_c_object_is_neither_archived_nor_replaced(
@@ -136,16 +136,16 @@ def test_sse_c_object_is_neither_archived_nor_replaced(
 
     async def work(below: Store) -> None:
         env = RealEnv()
-        archiving, masters = ArchivingStore(below, env), FixedMasterKeys(b"m" * 32)
-        store = EncryptedStore(archiving, env, masters, StoredKeys(below, env, masters))
+        archiving, master_keys = ArchivingStore(below, env), FixedMasterKeys(b"m" * 32)
+        store = EncryptedStore(archiving, env, master_keys, StoredKeys(below, env, master_keys))
         archiving.copy_store = store
         await store.create_container(A, "old", policy=None, change={})
         await store.update_container(A, C, {ARCHIVE: "history/old"})
         secret = store.for_request(SseParameters(Method(CUSTOMER, customer_key=b"c" * 32)))
         await put(secret, K, b"1")
         for change in (put(store, K, b"2"), store.delete_object(K)):
-            await refused(change, Refused, "CustomerKeyRequired")
-        assert await archived(store) == []
+            await expect_error(change, Refused, "CustomerKeyRequired")
+        assert await list_archived(store) == []
         await store.update_container(A, C, {ARCHIVE: None})
         await store.delete_object(K)
 
@@ -171,7 +171,7 @@ def test_two_concurrent_deletes_restore_two_versions_back(on_store: OnStore) -> 
             await put(store, K, b"%d" % number)
         await asyncio.gather(store.delete_object(K), store.delete_object(K))
         assert await read(store, K) == b"2"
-        assert [body for body, _ in await archived(store)] == [b"0", b"1"]
+        assert [body for body, _ in await list_archived(store)] == [b"0", b"1"]
 
     on_store(work)
 
@@ -197,6 +197,6 @@ def test_history_records_no_marker_for_preempted_delete(on_store: OnStore) -> No
         await store.update_container(A, C, {ARCHIVE: "history/old"})
         await put(store, K, b"1")
         await store.delete_object(K)
-        assert [body for body, _ in await archived(store)] == [b"1", b"2", b""]
+        assert [body for body, _ in await list_archived(store)] == [b"1", b"2", b""]
 
     on_store(work)

@@ -57,7 +57,7 @@ def test_appends_are_read_back_in_order(on_disk) -> None:
         assert file.read_now(4, 4) == b"efgg"
         file.close()
 
-    on_disk(prepared(work))
+    on_disk(with_log_directory(work))
 
 
 def test_append_now_is_all_or_nothing(on_disk) -> None:
@@ -80,10 +80,10 @@ def test_append_now_is_all_or_nothing(on_disk) -> None:
         assert await read_all(again) == model
         again.close()
 
-    on_disk(prepared(work))
+    on_disk(with_log_directory(work))
 
 
-def prepared(work: Work) -> Work:
+def with_log_directory(work: Work) -> Work:
     async def with_directory(disk: Disk) -> Any:
         disk.make_directory("log")
         return await work(disk)
@@ -101,7 +101,7 @@ def test_append_of_more_than_iov_max_buffers(on_disk) -> None:
         file.close()
         return data
 
-    assert on_disk(prepared(work)) == b"".join(b"%04d" % n for n in range(3000))
+    assert on_disk(with_log_directory(work)) == b"".join(b"%04d" % n for n in range(3000))
 
 
 def test_punched_holes_read_as_zeros(on_disk) -> None:
@@ -119,7 +119,7 @@ def test_punched_holes_read_as_zeros(on_disk) -> None:
         assert file.size == 900_001
         file.close()
 
-    on_disk(prepared(work))
+    on_disk(with_log_directory(work))
 
 
 def test_reads_stop_at_end_of_file(on_disk) -> None:
@@ -137,7 +137,7 @@ def test_reads_stop_at_end_of_file(on_disk) -> None:
             assert cached is None or bytes(cached) == b"234"
         file.close()
 
-    on_disk(prepared(work))
+    on_disk(with_log_directory(work))
 
 
 def test_reopened_file_appends_after_existing_data(on_disk) -> None:
@@ -147,7 +147,7 @@ def test_reopened_file_appends_after_existing_data(on_disk) -> None:
         await file.append_synced([b"first"])
         file.close()
 
-    async def go_on(disk: Disk) -> bytes:
+    async def append_more(disk: Disk) -> bytes:
         file = disk.open_append("log/1")
         assert file.size == 5
         await file.append_synced([b"second"])
@@ -155,8 +155,8 @@ def test_reopened_file_appends_after_existing_data(on_disk) -> None:
         file.close()
         return data
 
-    on_disk(prepared(write))
-    assert on_disk(go_on) == b"firstsecond"
+    on_disk(with_log_directory(write))
+    assert on_disk(append_more) == b"firstsecond"
 
 
 def test_truncated_file_appends_at_new_end(on_disk) -> None:
@@ -172,7 +172,7 @@ def test_truncated_file_appends_at_new_end(on_disk) -> None:
         file.close()
         return data
 
-    assert on_disk(prepared(work)) == b"good new"
+    assert on_disk(with_log_directory(work)) == b"good new"
 
 
 def test_directory_listing_is_sorted_and_not_recursive(on_disk) -> None:
@@ -188,7 +188,7 @@ def test_directory_listing_is_sorted_and_not_recursive(on_disk) -> None:
         assert [name for name in names if name != "deeper"] == ["a", "b"]
         assert disk.list_directory("log/deeper") == ["c"]
 
-    on_disk(prepared(work))
+    on_disk(with_log_directory(work))
 
 
 def test_removed_files_are_gone(on_disk) -> None:
@@ -205,7 +205,7 @@ def test_removed_files_are_gone(on_disk) -> None:
         assert fresh.size == 0
         fresh.close()
 
-    on_disk(prepared(work))
+    on_disk(with_log_directory(work))
 
 
 def test_small_files_are_replaced_atomically(on_disk) -> None:
@@ -218,7 +218,7 @@ def test_small_files_are_replaced_atomically(on_disk) -> None:
             assert disk.read_file("log/identity") == text
         assert disk.list_directory("log") == ["identity"]
 
-    on_disk(prepared(work))
+    on_disk(with_log_directory(work))
 
 
 @pytest.mark.parametrize("kind", ["real", "simulated"])
@@ -288,11 +288,11 @@ def test_zero_preallocation_only_for_small_appends(tmp_path: Path) -> None:
         assert path.stat().st_size == file.size == 300_300
         for _ in range(SMALL_COUNT):
             await file.append_synced([b"s" * 100])
-        ahead = path.stat().st_size
-        assert ahead > file.size
+        preallocated_size = path.stat().st_size
+        assert preallocated_size > file.size
         for _ in range(20):
             await file.append_synced([b"t" * 100])
-        assert path.stat().st_size == ahead
+        assert path.stat().st_size == preallocated_size
         assert file.read_now(file.size - 100, 1000) == b"t" * 100
         assert file.read_cached(file.size, 10) in {b"", None}
         file.truncate(file.size)
@@ -322,54 +322,54 @@ def test_invalid_append_raises_and_writer_survives(tmp_path: Path) -> None:
 def test_power_loss_keeps_synced_data() -> None:
     """The simulated disk tears unsynced data only in ways that a real disk can."""
     for seed in range(200):
-        platter = DiskState(random.Random(seed), no_faults())
+        disk_state = DiskState(random.Random(seed), no_faults())
 
-        async def work(_: Any, platter: DiskState = platter) -> None:
-            disk = SimDisk(platter)
+        async def work(_: Any, disk_state: DiskState = disk_state) -> None:
+            disk = SimDisk(disk_state)
             file = disk.open_append("log/1")
             await file.append_synced([b"s" * 2000])
-            late = asyncio.ensure_future(file.append_synced([b"u" * 3000]))
+            unsynced_append = asyncio.ensure_future(file.append_synced([b"u" * 3000]))
             await asyncio.sleep(0)
             disk.dead = True
-            platter.crash()
+            disk_state.crash()
             with pytest.raises(OSError, match="has exited"):
-                await late
+                await unsynced_append
 
         run_virtually(work)
-        data = bytes(platter.files["log/1"])
+        data = bytes(disk_state.files["log/1"])
         assert data[:2000] == b"s" * 2000
         assert set(data[2000:]) <= {0, ord("u")}
 
 
-def in_memory(path: Path) -> bool:
+def is_in_page_cache(path: Path) -> bool:
     """Return True if a file's first page is in the page cache, without reading it."""
     libc = ctypes.CDLL(None)
     libc.mmap.restype = ctypes.c_void_p
     residency = ctypes.create_string_buffer(1)
     with path.open("rb") as file:
         size, fd = ctypes.c_size_t(mmap.PAGESIZE), file.fileno()
-        where = libc.mmap(None, size, mmap.PROT_READ, mmap.MAP_SHARED, fd, ctypes.c_long(0))
-        assert libc.mincore(ctypes.c_void_p(where), size, residency) == 0
-        libc.munmap(ctypes.c_void_p(where), size)
+        address = libc.mmap(None, size, mmap.PROT_READ, mmap.MAP_SHARED, fd, ctypes.c_long(0))
+        assert libc.mincore(ctypes.c_void_p(address), size, residency) == 0
+        libc.munmap(ctypes.c_void_p(address), size)
     return bool(residency.raw[0] & 1)
 
 
-def test_settle_evicts_page_containing_start_offset(tmp_path: Path) -> None:
+def test_flush_and_evict_drops_page_containing_start_offset(tmp_path: Path) -> None:
     """A small record may lie entirely within that first page."""
 
     async def work() -> None:
         file = RealDisk(tmp_path).open_append("log")
         await file.append_synced([b"x" * 1000])
-        assert in_memory(tmp_path / "log")
+        assert is_in_page_cache(tmp_path / "log")
         file.flush_and_evict(500)
-        assert not in_memory(tmp_path / "log")
+        assert not is_in_page_cache(tmp_path / "log")
         assert await read_all(file) == b"x" * 1000
         file.close()
 
     asyncio.run(work())
 
 
-def test_removed_file_has_no_name(on_disk: Callable[[Work], Any]) -> None:
+def test_removed_file_is_no_longer_at_its_path(on_disk: Callable[[Work], Any]) -> None:
     """An open handle to the file remains usable."""
 
     async def work(disk: Disk) -> tuple[bool, bool]:

@@ -52,21 +52,21 @@ Body = Callable[[Hypervisor, Path], Awaitable[None]]
 
 
 @asynccontextmanager
-async def in_memory(root: Path) -> AsyncIterator[Hypervisor]:
+async def fake_hypervisor(root: Path) -> AsyncIterator[Hypervisor]:
     del root
     yield FakeHypervisor(RealEnv(), CAPACITY)
 
 
 @asynccontextmanager
-async def by_libvirt(root: Path) -> AsyncIterator[Hypervisor]:
+async def libvirt_hypervisor(root: Path) -> AsyncIterator[Hypervisor]:
     """Run a private libvirtd in a network namespace with one tap device."""
     with tool_install.install_lock():
         compute_prerequisites.install()
     nbd_tools.install("qemu-img")
     name = f"rs-t{uuid.uuid4().hex[:8]}"
     await netns.ensure(name)
-    for words in (("tuntap", "add", TAP, "mode", "tap"), ("link", "set", TAP, "up")):
-        subprocess.run(["ip", "-n", name, *words], check=True)
+    for arguments in (("tuntap", "add", TAP, "mode", "tap"), ("link", "set", TAP, "up")):
+        subprocess.run(["ip", "-n", name, *arguments], check=True)
     daemon = Libvirtd(root / LIBVIRTD, name)
     (root / "m").mkdir()
     await daemon.start(str(uuid.uuid4()))
@@ -85,8 +85,8 @@ async def by_libvirt(root: Path) -> AsyncIterator[Hypervisor]:
 
 @pytest.fixture(
     params=[
-        in_memory,
-        pytest.param(by_libvirt, marks=[pytest.mark.slow]),
+        fake_hypervisor,
+        pytest.param(libvirt_hypervisor, marks=[pytest.mark.slow]),
     ]
 )
 def on_hypervisor(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Body], None]:
@@ -141,7 +141,7 @@ def test_guest_boots_with_uefi_and_legacy_hardware(tmp_path: Path) -> None:
     """The firmware prints to the serial console, with SATA, SCSI, IDE and e1000 devices."""
 
     async def work() -> None:
-        async with asyncio.timeout(120), by_libvirt(tmp_path) as hypervisor:
+        async with asyncio.timeout(120), libvirt_hypervisor(tmp_path) as hypervisor:
             exports = Exports(tmp_path, "abc")
             await exports.ready()
             disks = [
@@ -152,8 +152,10 @@ def test_guest_boots_with_uefi_and_legacy_hardware(tmp_path: Path) -> None:
                     ("c", "hda", "ide"),
                 )
             ]
-            card = Interface(PORT, "fa:16:3e:00:00:01", TAP, 1450, "e1000")
-            machine = Domain(SERVER, "instance-1", 128, 1, tuple(disks), (card,), firmware="uefi")
+            interface = Interface(PORT, "fa:16:3e:00:00:01", TAP, 1450, "e1000")
+            machine = Domain(
+                SERVER, "instance-1", 128, 1, tuple(disks), (interface,), firmware="uefi"
+            )
             await hypervisor.define(machine)
             await hypervisor.start(SERVER)
             while b"BdsDxe" not in await hypervisor.console_log(SERVER):
@@ -196,7 +198,7 @@ def test_guest_lifecycle(on_hypervisor: Callable[[Body], None]) -> None:
         (await hypervisor.console(SERVER, SERIAL)).close()
         screen.close()
         assert observed.started_us > 0
-        for verb, power in (
+        for operation, power in (
             (hypervisor.pause, PAUSED),
             (hypervisor.resume, RUNNING),
             (hypervisor.suspend, SUSPENDED),
@@ -205,8 +207,8 @@ def test_guest_lifecycle(on_hypervisor: Callable[[Body], None]) -> None:
             (hypervisor.stop, STOPPED),
         ):
             for _ in range(2):
-                await verb(SERVER)
-                assert (await observed_state(hypervisor)).power == power, verb
+                await operation(SERVER)
+                assert (await observed_state(hypervisor)).power == power, operation
         for _ in range(2):
             await hypervisor.detach_disk(SERVER, second.attachment_id)
             await hypervisor.detach_interface(SERVER, PORT)
@@ -219,8 +221,12 @@ def test_guest_lifecycle(on_hypervisor: Callable[[Body], None]) -> None:
             assert (await observed_state(hypervisor)).disks == (first.attachment_id,)
         await hypervisor.start(SERVER)
         await hypervisor.stop(SERVER)
-        facts = await hypervisor.diagnostics(SERVER)
-        assert (facts["state"], facts["num_cpus"], facts["num_disks"]) == ("shutdown", 1, 1)
+        diagnostics = await hypervisor.diagnostics(SERVER)
+        assert (diagnostics["state"], diagnostics["num_cpus"], diagnostics["num_disks"]) == (
+            "shutdown",
+            1,
+            1,
+        )
         assert isinstance(await hypervisor.console_log(SERVER), bytes)
         with pytest.raises(NotFound):
             await hypervisor.console(SERVER, VNC)
@@ -238,7 +244,7 @@ def test_unknown_guest_raises_not_found(on_hypervisor: Callable[[Body], None]) -
     async def work(hypervisor: Hypervisor, root: Path) -> None:
         disk = Disk("v", "a", "vdb", "x", str(root / "x"))
         interface = Interface(PORT, "fa:16:3e:00:00:01", TAP)
-        for verb in (
+        for operation in (
             hypervisor.start,
             hypervisor.shutdown,
             hypervisor.stop,
@@ -251,7 +257,7 @@ def test_unknown_guest_raises_not_found(on_hypervisor: Callable[[Body], None]) -
             hypervisor.diagnostics,
         ):
             with pytest.raises(NotFound):
-                await verb(SERVER)
+                await operation(SERVER)
         with pytest.raises(NotFound):
             await hypervisor.attach_disk(SERVER, disk)
         with pytest.raises(NotFound):
@@ -270,10 +276,10 @@ def test_conflicting_devices_are_rejected(on_hypervisor: Callable[[Body], None])
         exports = Exports(root, "ab")
         await exports.ready()
         first, second = exports.disk("a", "vda", 0), exports.disk("b", "vdb")
-        same_device, booted = exports.disk("b", "vda"), exports.disk("b", "vdb", 0)
-        for wrong in (same_device, booted):
+        same_device, second_boot_disk = exports.disk("b", "vda"), exports.disk("b", "vdb", 0)
+        for conflicting in (same_device, second_boot_disk):
             with pytest.raises(Refused):
-                await hypervisor.define(Domain(SERVER, "instance-1", 64, 1, (first, wrong)))
+                await hypervisor.define(Domain(SERVER, "instance-1", 64, 1, (first, conflicting)))
         assert await hypervisor.observe() == {}
         await hypervisor.define(Domain(SERVER, "instance-1", 64, 1, (first,)))
         for running in (False, True):
@@ -284,7 +290,7 @@ def test_conflicting_devices_are_rejected(on_hypervisor: Callable[[Body], None])
             assert (await observed_state(hypervisor)).disks == (first.attachment_id,)
         await hypervisor.stop(SERVER)
         # This disk takes over as the boot disk, as in a rescue.
-        await hypervisor.attach_disk(SERVER, booted)
+        await hypervisor.attach_disk(SERVER, second_boot_disk)
         await hypervisor.start(SERVER)
         assert set((await observed_state(hypervisor)).disks) == {
             first.attachment_id,
@@ -325,8 +331,13 @@ def test_paused_guest_keeps_its_devices(
         await exports.ready()
         disks = (exports.disk("a", "vda", 0), exports.disk("b", "vdb"))
         await hypervisor.define(Domain(SERVER, "instance-1", 64, 1, disks))
-        for verb in (hypervisor.pause, hypervisor.suspend, hypervisor.resume, hypervisor.shutdown):
-            await verb(SERVER)
+        for operation in (
+            hypervisor.pause,
+            hypervisor.suspend,
+            hypervisor.resume,
+            hypervisor.shutdown,
+        ):
+            await operation(SERVER)
             assert (await observed_state(hypervisor)).power == CRASHED
         with pytest.raises(Unavailable):
             await hypervisor.reset(SERVER)
@@ -349,14 +360,14 @@ def test_set_password_needs_guest_agent(on_hypervisor: Callable[[Body], None]) -
     async def work(hypervisor: Hypervisor, _: Path) -> None:
         with pytest.raises(NotFound):
             await hypervisor.set_password(SERVER, "root", "secret")
-        for promised in (True, False):
-            await hypervisor.define(Domain(SERVER, "instance-1", 64, 1, guest_agent=promised))
+        for has_agent in (True, False):
+            await hypervisor.define(Domain(SERVER, "instance-1", 64, 1, guest_agent=has_agent))
         await hypervisor.start(SERVER)
         with pytest.raises(Unavailable):
             await hypervisor.set_password(SERVER, "root", "secret")
-        for verb in (hypervisor.freeze, hypervisor.thaw):
+        for operation in (hypervisor.freeze, hypervisor.thaw):
             with pytest.raises(Unavailable):
-                await verb(SERVER)
+                await operation(SERVER)
         await hypervisor.stop(SERVER)
         assert await hypervisor.thaw(SERVER) == 0
 
@@ -385,7 +396,7 @@ def test_failed_start_reports_reason(tmp_path: Path) -> None:
     """A missing tap device gives an error message. The guest starts once that is fixed."""
 
     async def work() -> None:
-        async with asyncio.timeout(120), by_libvirt(tmp_path) as hypervisor:
+        async with asyncio.timeout(120), libvirt_hypervisor(tmp_path) as hypervisor:
             absent = Interface(PORT, "fa:16:3e:00:00:01", "tapabsent")
             await hypervisor.define(Domain(SERVER, "instance-1", 64, 1, (), (absent,)))
             with pytest.raises(RingstackError) as caught:

@@ -19,10 +19,10 @@ from objectd.index.lmdb import CLEAN, LAST_STATE, STARTS, LmdbIndex
 from objectd.index.memory import MemoryIndex
 from tests.support.small_disk import fill, small_disk
 
-BRANCH = 1  # The flag of an LMDB branch page.
+BRANCH_PAGE_FLAG = 1  # The flag of an LMDB branch page.
 
 
-class Maker(Protocol):
+class IndexFactory(Protocol):
     """A factory that opens an index and simulates failures."""
 
     def open(self) -> Index: ...
@@ -38,7 +38,7 @@ class Maker(Protocol):
     def close(self, index: Index) -> None: ...
 
 
-class LmdbMaker:
+class LmdbFactory:
     def __init__(self, path: Path) -> None:
         self.path = path
 
@@ -58,7 +58,7 @@ class LmdbMaker:
         index.close(clean=False)
 
 
-class MemoryMaker:
+class MemoryFactory:
     def open(self) -> Index:
         return MemoryIndex()
 
@@ -77,14 +77,16 @@ _numbers = itertools.count()
 
 
 @pytest.fixture(params=["lmdb", "memory"])
-def maker(request: pytest.FixtureRequest, tmp_path: Path) -> Maker:
+def maker(request: pytest.FixtureRequest, tmp_path: Path) -> IndexFactory:
     return (
-        LmdbMaker(tmp_path / f"index{next(_numbers)}") if request.param == "lmdb" else MemoryMaker()
+        LmdbFactory(tmp_path / f"index{next(_numbers)}")
+        if request.param == "lmdb"
+        else MemoryFactory()
     )
 
 
 @pytest.fixture
-def index(maker: Maker):
+def index(maker: IndexFactory):
     opened_index = maker.open()
     yield opened_index
     opened_index.close(clean=False)
@@ -114,9 +116,9 @@ def test_scans_use_byte_order_in_both_directions(index: Index) -> None:
     """The start is inclusive and the end is exclusive, in either direction."""
     for key in reversed(KEYS):
         index.put(key, key[::-1])
-    everything = sorted(KEYS)
-    for start, end in itertools.product([b"", *everything, b"zz"], [*everything, b"\xff" * 512]):
-        expected = [(key, key[::-1]) for key in everything if start <= key < end]
+    sorted_keys = sorted(KEYS)
+    for start, end in itertools.product([b"", *sorted_keys, b"zz"], [*sorted_keys, b"\xff" * 512]):
+        expected = [(key, key[::-1]) for key in sorted_keys if start <= key < end]
         assert list(index.scan(start, end)) == expected
         assert list(index.scan(start, end, reverse=True)) == expected[::-1]
 
@@ -138,7 +140,7 @@ def test_empty_or_overlong_key_is_rejected(index: Index, key: bytes) -> None:
         index.put(key, b"")
 
 
-def test_crash_keeps_exactly_the_committed_state(maker: Maker) -> None:
+def test_crash_keeps_exactly_the_committed_state(maker: IndexFactory) -> None:
     """A commit is atomic, and later puts and deletes are lost."""
     index = maker.open()
     index.put(b"kept", b"1")
@@ -152,14 +154,14 @@ def test_crash_keeps_exactly_the_committed_state(maker: Maker) -> None:
     maker.close(index)
 
 
-def test_close_does_not_commit(maker: Maker) -> None:
+def test_close_does_not_commit(maker: IndexFactory) -> None:
     """Uncommitted changes may be half of an update."""
     index = maker.open()
     index.put(b"half", b"1")
     assert maker.crash(index).get(b"half") is None
 
 
-def test_an_unsynced_index_is_not_trusted_after_a_power_loss(maker: Maker) -> None:
+def test_an_unsynced_index_is_not_trusted_after_a_power_loss(maker: IndexFactory) -> None:
     """The index reopens empty and is rebuilt from the log."""
     index = maker.open()
     index.put(b"k", b"1")
@@ -181,29 +183,29 @@ steps = st.lists(
 
 @settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(steps)
-def test_index_matches_dict_model(maker: Maker, history) -> None:
+def test_index_matches_dict_model(maker: IndexFactory, history) -> None:
     """Covers puts, deletes, commits and crashes in any order."""
     index = maker.open()
     for key in KEYS:
         index.delete(key)
     index.commit()
-    now: dict[bytes, bytes] = {}
+    current: dict[bytes, bytes] = {}
     committed: dict[bytes, bytes] = {}
     for operation, key, value in history:
         if operation == "put":
             index.put(key, value)
-            now[key] = value
+            current[key] = value
         elif operation == "delete":
             index.delete(key)
-            now.pop(key, None)
+            current.pop(key, None)
         elif operation == "commit":
             index.commit()
-            committed = dict(now)
+            committed = dict(current)
         else:
             index = maker.crash(index)
-            now = dict(committed)
+            current = dict(committed)
         assert list(index.scan(b"", b"\xff" * 3)) == sorted(
-            item for item in now.items() if item[0] < b"\xff" * 3
+            item for item in current.items() if item[0] < b"\xff" * 3
         )
     maker.close(index)
 
@@ -212,15 +214,15 @@ def write_until_full(index: Index) -> dict[bytes, bytes]:
     """Commit growing states until the disk is full, and return the last committed one."""
     committed: dict[bytes, bytes] = {}
     for number in range(1000):
-        now = dict(committed)
+        current = dict(committed)
         for key in range(40):
-            now[b"%d %d" % (number, key)] = bytes(3000)
+            current[b"%d %d" % (number, key)] = bytes(3000)
             index.put(b"%d %d" % (number, key), bytes(3000))
         try:
             index.commit()
         except OSError:
             return committed
-        committed = now
+        committed = current
         if isinstance(index, MemoryIndex) and number == 20:
             index.full = True
     raise AssertionError("the disk never got full")
@@ -278,7 +280,7 @@ def test_an_index_opens_on_a_full_disk(tmp_path: Path) -> None:
         index.close(clean=False)
 
 
-def test_distrusted_index_is_rebuilt(maker: Maker) -> None:
+def test_distrusted_index_is_rebuilt(maker: IndexFactory) -> None:
     """The next process discards the committed data, even after a clean stop."""
     index = maker.open()
     index.put(b"k", b"v")
@@ -298,7 +300,7 @@ def test_index_that_crashes_processes_is_rebuilt(tmp_path: Path) -> None:
     """For example, reading past the end of a truncated file raises a signal, not an error."""
     path = tmp_path / "index"
 
-    def opened() -> tuple[bytes | None, bool]:
+    def reopen() -> tuple[bytes | None, bool]:
         index = LmdbIndex(path)
         value, counted = index.get(b"k"), (path / STARTS).exists()
         index.put(b"k", b"1")
@@ -306,11 +308,11 @@ def test_index_that_crashes_processes_is_rebuilt(tmp_path: Path) -> None:
         index.close(clean=True)
         return value, counted
 
-    assert opened() == (None, True)
+    assert reopen() == (None, True)
     assert not (path / STARTS).exists()
     for starts, value in ((2, b"1"), (3, None), (0, b"1")):
         (path / STARTS).write_text(str(starts))
-        assert opened() == (value, True)
+        assert reopen() == (value, True)
 
 
 @pytest.mark.parametrize("reverse", [True, False])
@@ -326,7 +328,7 @@ def test_corrupt_page_pointer_is_detected(tmp_path: Path, reverse: bool) -> None
     for page in range(0, len(data), 4096):
         flags, lower = struct.unpack_from("<HH", data, page + 10)
         # A node's first bytes are its child's page number.
-        if flags == BRANCH and lower > 16 + 8:
+        if flags == BRANCH_PAGE_FLAG and lower > 16 + 8:
             second, third = struct.unpack_from("<HH", data, page + 16 + 2)
             data[page + second : page + second + 2] = data[page + third : page + third + 2]
     file.write_bytes(data)

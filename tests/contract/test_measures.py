@@ -58,12 +58,12 @@ def on_measures(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Wor
         env = FakeClockEnv()
         store = MemoryStore(env.wall_us, POLICIES)
         backend = InProcessMeasures(RingPoints(env, store), RingBatches(env, store))
-        calls = RpcServer(env, KEY, lambda: backend)
-        await calls.frames.listen(f"unix:{tmp_path}/meterd.sock")
+        server = RpcServer(env, KEY, lambda: backend)
+        await server.frames.listen(f"unix:{tmp_path}/meterd.sock")
         measures = DaemonMeasures(env, f"unix:{tmp_path}/meterd.sock", KEY)
         await work(measures)
         measures.close()
-        calls.frames.close()
+        server.frames.close()
 
     def run(work: Work) -> None:
         local = LocalMeasures(MemoryPoints())
@@ -85,8 +85,8 @@ def test_calculation_sees_written_points(on_measures: Any) -> None:
 
 def test_errors_keep_their_type_and_code(on_measures: Any) -> None:
     async def work(measures: Measures) -> None:
-        for request, family in (("none", NotFound), ("busy", Conflict)):
-            with pytest.raises(family, match="a message") as caught:
+        for request, error_type in (("none", NotFound), ("busy", Conflict)):
+            with pytest.raises(error_type, match="a message") as caught:
                 await measures.calculate("fail", request)
             assert caught.value.code == "Code"
         with pytest.raises(Refused, match="no calculation"):
@@ -135,8 +135,8 @@ def test_missing_daemon_raises_unavailable(tmp_path: Path, monkeypatch: pytest.M
 def test_malformed_calls_are_rejected(tmp_path: Path) -> None:
     async def work() -> None:
         env, address = FakeClockEnv(), f"unix:{tmp_path}/meterd.sock"
-        calls = RpcServer(env, KEY, lambda: LocalMeasures(MemoryPoints()))
-        await calls.frames.listen(address)
+        server = RpcServer(env, KEY, lambda: LocalMeasures(MemoryPoints()))
+        await server.frames.listen(address)
         link = Link(env, address, KEY)
         assert await link.wait_up(5)
         for operation in (
@@ -150,7 +150,7 @@ def test_malformed_calls_are_rejected(tmp_path: Path) -> None:
             for body in (b"", b"\xc1", msgspec.msgpack.encode({"a": 1})):
                 assert (await link.request(operation, 0, b"", body)).status == wire.MALFORMED
         link.close()
-        calls.frames.close()
+        server.frames.close()
 
     asyncio.run(work())
 
@@ -161,10 +161,14 @@ def test_cancelled_calculations_stop_and_release_slots(
     """The test starts more endless threaded calculations than there are slots."""
 
     async def work(measures: Measures) -> None:
-        loop, begun, ended = asyncio.get_running_loop(), asyncio.Semaphore(0), asyncio.Semaphore(0)
+        loop, started, ended = (
+            asyncio.get_running_loop(),
+            asyncio.Semaphore(0),
+            asyncio.Semaphore(0),
+        )
 
-        def for_ever(go_on: CancelCheck) -> None:
-            loop.call_soon_threadsafe(begun.release)
+        def run_forever(go_on: CancelCheck) -> None:
+            loop.call_soon_threadsafe(started.release)
             try:
                 while True:
                     go_on()
@@ -175,7 +179,7 @@ def test_cancelled_calculations_stop_and_release_slots(
             REQUESTER.set(who)
             return await measures.calculate(name, 1)
 
-        monkeypatch.setitem(CALCULATIONS, "endless", lambda *_: run_cancellable(for_ever))
+        monkeypatch.setitem(CALCULATIONS, "endless", lambda *_: run_cancellable(run_forever))
         monkeypatch.setitem(CALCULATIONS, "short", lambda *_: run_cancellable(lambda _: "done"))
         async with asyncio.timeout(30):
             for _ in range(CONCURRENT_CALCULATIONS):
@@ -184,7 +188,7 @@ def test_cancelled_calculations_stop_and_release_slots(
                     for _ in range(PER_PROJECT_MAX)
                 ]
                 for _ in tasks:
-                    await begun.acquire()
+                    await started.acquire()
                 assert await asyncio.create_task(calculate_as("modest", "short")) == "done"
                 for task in tasks:
                     task.cancel()

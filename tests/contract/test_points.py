@@ -21,11 +21,11 @@ from tests.support.local_cluster import POLICIES, LocalCluster
 
 A, B, C = (f"{letter * 8}-0000-4000-8000-{letter * 12}" for letter in "abc")
 DAY_S = 86_400
-Between = Callable[[], Awaitable[Any]]
-Work = Callable[[Points, Between], Coroutine[Any, Any, Any]]
+Maintenance = Callable[[], Awaitable[Any]]
+Work = Callable[[Points, Maintenance], Coroutine[Any, Any, Any]]
 
 
-async def nothing() -> None:
+async def no_maintenance() -> None:
     """Do nothing, so that written points stay in their current stage."""
 
 
@@ -36,7 +36,7 @@ def on_points(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Work]
     async def on_ring(work: Work, store: Any) -> Any:
         points = RingPoints(FakeClockEnv(), store)
 
-        async def between() -> None:
+        async def run_maintenance() -> None:
             if request.param != "log":
                 await points.compactor.seal()
             if request.param in {"merged", "cluster"}:
@@ -44,7 +44,7 @@ def on_points(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Work]
             if request.param == "reopened":
                 points.__init__(FakeClockEnv(), store)  # type: ignore[misc]
 
-        return await work(points, between)
+        return await work(points, run_maintenance)
 
     async def on_cluster(work: Work) -> Any:
         async with LocalCluster(tmp_path) as local:
@@ -52,7 +52,7 @@ def on_points(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Work]
 
     def run(work: Work) -> Any:
         if request.param == "memory":
-            return asyncio.run(work(MemoryPoints(), nothing))
+            return asyncio.run(work(MemoryPoints(), no_maintenance))
         if request.param == "cluster":
             return asyncio.run(on_cluster(work))
         return asyncio.run(on_ring(work, MemoryStore(FakeClockEnv().wall_us, POLICIES)))
@@ -60,7 +60,9 @@ def on_points(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Work]
     return run
 
 
-def some(timestamps: list[int], values: list[float] | None = None, keep_s: int = DAY_S) -> Incoming:
+def make_points(
+    timestamps: list[int], values: list[float] | None = None, keep_s: int = DAY_S
+) -> Incoming:
     return Incoming(timestamps, values or [float(timestamp) for timestamp in timestamps], keep_s)
 
 
@@ -73,10 +75,10 @@ async def read(points: Points, *metrics: str, **limits: int) -> dict[str, list[t
 
 
 def test_points_are_read_in_time_order(on_points: Any) -> None:
-    async def work(points: Points, between: Between) -> None:
-        await points.write({A: some([3, 1]), B: some([7])})
+    async def work(points: Points, between: Maintenance) -> None:
+        await points.write({A: make_points([3, 1]), B: make_points([7])})
         await between()
-        await points.write({A: some([2, -5])})
+        await points.write({A: make_points([2, -5])})
         await between()
         assert await read(points, A, C) == {A: [(-5, -5.0), (1, 1.0), (2, 2.0), (3, 3.0)]}
 
@@ -84,10 +86,10 @@ def test_points_are_read_in_time_order(on_points: Any) -> None:
 
 
 def test_later_write_of_same_timestamp_wins(on_points: Any) -> None:
-    async def work(points: Points, between: Between) -> None:
-        await points.write({A: some([1, 2, 2], [1, 2, 3])})
+    async def work(points: Points, between: Maintenance) -> None:
+        await points.write({A: make_points([1, 2, 2], [1, 2, 3])})
         await between()
-        await points.write({A: some([1], [9])})
+        await points.write({A: make_points([1], [9])})
         assert await read(points, A) == {A: [(1, 9.0), (2, 3.0)]}
         await between()
         assert await read(points, A) == {A: [(1, 9.0), (2, 3.0)]}
@@ -96,8 +98,8 @@ def test_later_write_of_same_timestamp_wins(on_points: Any) -> None:
 
 
 def test_range_includes_start_and_excludes_end(on_points: Any) -> None:
-    async def work(points: Points, between: Between) -> None:
-        await points.write({A: some([1, 2, 3, 4])})
+    async def work(points: Points, between: Maintenance) -> None:
+        await points.write({A: make_points([1, 2, 3, 4])})
         await between()
         assert await read(points, A, start_ns=2, stop_ns=4) == {A: [(2, 2.0), (3, 3.0)]}
         assert await read(points, A, start_ns=5) == {}
@@ -106,14 +108,14 @@ def test_range_includes_start_and_excludes_end(on_points: Any) -> None:
 
 
 def test_deleted_metric_stays_deleted_and_can_be_rewritten(on_points: Any) -> None:
-    async def work(points: Points, between: Between) -> None:
-        await points.write({A: some([1]), B: some([1])})
+    async def work(points: Points, between: Maintenance) -> None:
+        await points.write({A: make_points([1]), B: make_points([1])})
         await between()
         await points.delete([A, C])
         assert await read(points, A, B) == {B: [(1, 1.0)]}
         await between()
         assert await points.metric_ids() == [B]
-        await points.write({A: some([2])})
+        await points.write({A: make_points([2])})
         await between()
         assert await read(points, A) == {A: [(2, 2.0)]}
 
@@ -121,10 +123,10 @@ def test_deleted_metric_stays_deleted_and_can_be_rewritten(on_points: Any) -> No
 
 
 def test_newest_point_has_latest_timestamp(on_points: Any) -> None:
-    async def work(points: Points, between: Between) -> None:
-        await points.write({A: some([5]), B: some([1])})
+    async def work(points: Points, between: Maintenance) -> None:
+        await points.write({A: make_points([5]), B: make_points([1])})
         await between()
-        await points.write({A: some([4]), B: some([2])})
+        await points.write({A: make_points([4]), B: make_points([2])})
         await between()
         assert await points.newest([A, B, C]) == {A: 5, B: 2}
 
@@ -132,24 +134,24 @@ def test_newest_point_has_latest_timestamp(on_points: Any) -> None:
 
 
 def test_metrics_are_listed_in_pages(on_points: Any) -> None:
-    async def work(points: Points, between: Between) -> None:
+    async def work(points: Points, between: Maintenance) -> None:
         names = [f"{number:08x}-0000-4000-8000-000000000000" for number in range(9)]
-        await points.write({metric: some([1]) for metric in names[::2]})
+        await points.write({metric: make_points([1]) for metric in names[::2]})
         await between()
-        await points.write({metric: some([1]) for metric in names[1::2]})
+        await points.write({metric: make_points([1]) for metric in names[1::2]})
         await points.delete([names[3]])
-        left = [*names[:3], *names[4:]]
-        assert await points.metric_ids(limit=2) == left[:2]
-        assert await points.metric_ids(left[1], 4) == left[2:6]
-        assert await points.metric_ids(left[5]) == left[6:]
+        remaining = [*names[:3], *names[4:]]
+        assert await points.metric_ids(limit=2) == remaining[:2]
+        assert await points.metric_ids(remaining[1], 4) == remaining[2:6]
+        assert await points.metric_ids(remaining[5]) == remaining[6:]
 
     on_points(work)
 
 
 def test_special_float_values_are_preserved(on_points: Any) -> None:
-    async def work(points: Points, between: Between) -> None:
+    async def work(points: Points, between: Maintenance) -> None:
         values = [math.inf, -math.inf, -0.0, 5e-324, math.nan]
-        await points.write({A: some([1, 2, 3, 4, 5], values)})
+        await points.write({A: make_points([1, 2, 3, 4, 5], values)})
         await between()
         series = (await points.read([A]))[A]
         assert series.values.tobytes() == np.array(values).tobytes()
@@ -158,11 +160,11 @@ def test_special_float_values_are_preserved(on_points: Any) -> None:
 
 
 def test_long_series_is_read_completely(on_points: Any) -> None:
-    async def work(points: Points, between: Between) -> None:
+    async def work(points: Points, between: Maintenance) -> None:
         times = list(range(0, 40_000_000, 1000))
-        await points.write({A: some(times), B: some(times[:1])})
+        await points.write({A: make_points(times), B: make_points(times[:1])})
         await between()
-        await points.write({A: some([1, 39_999_999])})
+        await points.write({A: make_points([1, 39_999_999])})
         await between()
         series = (await points.read([A], start_ns=500))[A]
         assert series.timestamps.tolist() == [*sorted({*times[1:], 39_999_999})]
@@ -171,8 +173,8 @@ def test_long_series_is_read_completely(on_points: Any) -> None:
 
 
 def test_concurrent_writers_all_succeed(on_points: Any) -> None:
-    async def work(points: Points, between: Between) -> None:
-        await asyncio.gather(*(points.write({A: some([number])}) for number in range(20)))
+    async def work(points: Points, between: Maintenance) -> None:
+        await asyncio.gather(*(points.write({A: make_points([number])}) for number in range(20)))
         await between()
         assert len((await points.read([A]))[A].timestamps) == 20
 
@@ -182,7 +184,7 @@ def test_concurrent_writers_all_succeed(on_points: Any) -> None:
 def test_invalid_points_are_rejected() -> None:
     points = RingPoints(FakeClockEnv(), MemoryStore(FakeClockEnv().wall_us, POLICIES))
     for metric, incoming in [
-        ("../manifest", some([1])),
+        ("../manifest", make_points([1])),
         (A, Incoming([1 << 63], [1.0], 1)),
         (A, Incoming([1, 2], [1.0], 1)),
         (A, Incoming([1], [1.0], -1)),

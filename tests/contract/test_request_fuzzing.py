@@ -14,7 +14,7 @@ from tests.support.identity_harness import IdentityHarness
 from tests.support.image_harness import ImageHarness
 from tests.support.network_harness import NetworkHarness
 
-REQUESTS = 250
+REQUEST_COUNT = 250
 PATCH = {"content-type": "application/openstack-images-v2.1-json-patch"}
 NETWORK: dict[str, Any] = {
     "networks": {"network": {"name": "a", "mtu": 1400, "router:external": True}},
@@ -53,19 +53,27 @@ IMAGE_BODY = {"name": "a", "disk_format": "raw", "container_format": "bare", "ta
 Call = Callable[[str, str, Any], Any]
 
 
-def network(directory: Path) -> tuple[Any, Call, list[Any]]:
+def network_target(directory: Path) -> tuple[Any, Call, list[Any]]:
     site = NetworkHarness(directory)
-    right = [("POST", f"/v2.0/{plural}", body) for plural, body in NETWORK.items()]
-    return site, lambda method, path, body: site.call(method, f"/{path}", body, who="admin"), right
+    valid_requests = [("POST", f"/v2.0/{plural}", body) for plural, body in NETWORK.items()]
+    return (
+        site,
+        lambda method, path, body: site.call(method, f"/{path}", body, who="admin"),
+        valid_requests,
+    )
 
 
-def compute(directory: Path) -> tuple[Any, Call, list[Any]]:
+def compute_target(directory: Path) -> tuple[Any, Call, list[Any]]:
     site = ComputeHarness(directory)
-    right = [("POST", "/v2.1/servers", {"server": SERVER})]
-    return site, lambda *arguments: site.call(*arguments, who="admin", prefix="/compute"), right
+    valid_requests = [("POST", "/v2.1/servers", {"server": SERVER})]
+    return (
+        site,
+        lambda *arguments: site.call(*arguments, who="admin", prefix="/compute"),
+        valid_requests,
+    )
 
 
-def identity(directory: Path) -> tuple[Any, Call, list[Any]]:
+def identity_target(directory: Path) -> tuple[Any, Call, list[Any]]:
     site = IdentityHarness(directory)
     token = site.token("system")
     return (
@@ -75,9 +83,9 @@ def identity(directory: Path) -> tuple[Any, Call, list[Any]]:
     )
 
 
-def image(directory: Path) -> tuple[Any, Call, list[Any]]:
+def image_target(directory: Path) -> tuple[Any, Call, list[Any]]:
     site = ImageHarness(directory)
-    right = [
+    valid_requests = [
         ("POST", "/v2/images", IMAGE_BODY),
         ("PATCH", "/v2/images/{image_id}", [{"op": "add", "path": "/a~1b", "value": "x"}]),
     ]
@@ -86,19 +94,19 @@ def image(directory: Path) -> tuple[Any, Call, list[Any]]:
         headers = PATCH if method == "PATCH" else None
         return site.call(method, path, body, who="admin", headers=headers)
 
-    return site, call, right
+    return site, call, valid_requests
 
 
-@pytest.mark.parametrize("make", [network, compute, identity, image])
+@pytest.mark.parametrize("make", [network_target, compute_target, identity_target, image_target])
 def test_fuzzed_requests_cause_no_server_error(
     make: Callable[[Path], tuple[Any, Call, list[Any]]], tmp_path: Path
 ) -> None:
     """Requests run as an administrator, to reach the most code."""
-    site, call, right = make(tmp_path)
-    noise = ApiFuzzer(5, site.app.table.routes, right)
-    for _ in range(REQUESTS):
-        request_args = noise.request()
+    site, call, valid_requests = make(tmp_path)
+    fuzzer = ApiFuzzer(5, site.app.table.routes, valid_requests)
+    for _ in range(REQUEST_COUNT):
+        request_args = fuzzer.request()
         reply = call(*request_args)
         assert reply.status < 500 or reply.status == 501, request_args
-        noise.learn(reply.body)
+        fuzzer.learn(reply.body)
     site.close()

@@ -26,7 +26,7 @@ B = BLOCK_BYTES
 MIB = 1 << 20
 
 
-SMALL = Tuning(
+SMALL_TUNING = Tuning(
     batch_blocks=16,
     leaf_blocks=64,
     idle_s=0.01,
@@ -54,7 +54,7 @@ def create_volumes(kind: str) -> Volumes:
     env = RealEnv()
     if kind == "model":
         return MemoryVolumes(env.wall_us)
-    tuning = SMALL if kind == "small" else DEFAULT_TUNING
+    tuning = SMALL_TUNING if kind == "small" else DEFAULT_TUNING
     return volumes_on(env, MemoryStore(env.wall_us, POLICIES), MemoryKeys(env), tuning)
 
 
@@ -66,12 +66,12 @@ def on_volumes(request: pytest.FixtureRequest, tmp_path: Path) -> OnVolumes:
         if request.param != "cluster":
             return await work(create_volumes(request.param))
         async with LocalCluster(tmp_path) as local:
-            return await work(volumes_on(local.env, local.store, tmp_path / "keys", SMALL))
+            return await work(volumes_on(local.env, local.store, tmp_path / "keys", SMALL_TUNING))
 
     return lambda work: asyncio.run(run(work))
 
 
-def fill(number: int, length: int) -> bytes:
+def random_bytes(number: int, length: int) -> bytes:
     return random.Random(number).randbytes(length)
 
 
@@ -79,7 +79,7 @@ async def read_all(disk: Disk) -> bytes:
     return await disk.read(0, disk.size)
 
 
-def merged(extents: list[Extent]) -> list[tuple[int, int, bool]]:
+def merge_extents(extents: list[Extent]) -> list[tuple[int, int, bool]]:
     """Merge adjacent extents of the same type, so that results compare equal."""
     runs: list[tuple[int, int, bool]] = []
     for offset, length, data in extents:
@@ -106,7 +106,7 @@ def test_reads_return_written_data(on_volumes: OnVolumes) -> None:
             (B + 1, 9 * B),
         ]
         for number, (offset, length) in enumerate(pieces):
-            data = fill(number, length)
+            data = random_bytes(number, length)
             await disk.write(offset, data, durable=number == 3)
             model[offset : offset + length] = data
             assert await read_all(disk) == model
@@ -127,7 +127,7 @@ def test_zeroed_ranges_read_as_zeros_and_are_holes(on_volumes: OnVolumes) -> Non
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", 64 * B)
         disk = await volumes.attach("v", "test")
-        model = bytearray(fill(1, 64 * B))
+        model = bytearray(random_bytes(1, 64 * B))
         await disk.write(0, model)
         for offset, length in [
             (8 * B, 4 * B),
@@ -140,7 +140,7 @@ def test_zeroed_ranges_read_as_zeros_and_are_holes(on_volumes: OnVolumes) -> Non
             assert await read_all(disk) == model
         await disk.flush()
         assert await read_all(disk) == model
-        assert merged(await disk.extents(0, 64 * B)) == [
+        assert merge_extents(await disk.extents(0, 64 * B)) == [
             (0, 8 * B, True),
             (8 * B, 4 * B, False),
             (12 * B, 9 * B, True),
@@ -158,7 +158,7 @@ def unexpected_callback(_durable: bool) -> None:
     raise AssertionError
 
 
-async def synced(disk: Disk) -> None:
+async def write_and_flush(disk: Disk) -> None:
     disk.try_write(0, bytes(B), unexpected_callback)
     await disk.flush()
 
@@ -171,7 +171,7 @@ def test_small_writes_can_be_accepted_synchronously(on_volumes: OnVolumes) -> No
         disk = await volumes.attach("v", "me")
         model, accepted = bytearray(MIB), 0
         for number in range(300):
-            offset, data = number * 13 % 200 * B, fill(number, (1 + number % 3) * B)
+            offset, data = number * 13 % 200 * B, random_bytes(number, (1 + number % 3) * B)
             if disk.try_write(offset, data, unexpected_callback):
                 accepted += 1
                 model[offset : offset + len(data)] = data
@@ -184,7 +184,7 @@ def test_small_writes_can_be_accepted_synchronously(on_volumes: OnVolumes) -> No
         await volumes.attach("v", "another")
         for _ in range(2):  # The second attempt fails immediately.
             with pytest.raises(Fenced):
-                await synced(disk)
+                await write_and_flush(disk)
 
     on_volumes(work)
 
@@ -223,7 +223,7 @@ def test_new_volume_is_one_hole(on_volumes: OnVolumes) -> None:
         await disk.write(SIZE_MAX - B, b"x" * B)
         await disk.flush()
         assert await disk.read(SIZE_MAX - 2 * B, 2 * B) == bytes(B) + b"x" * B
-        assert merged(await disk.extents(0, SIZE_MAX)) == [
+        assert merge_extents(await disk.extents(0, SIZE_MAX)) == [
             (0, SIZE_MAX - B, False),
             (SIZE_MAX - B, B, True),
         ]
@@ -373,13 +373,13 @@ def test_operations_with_stale_writer_are_rejected(on_volumes: OnVolumes) -> Non
         disk = await volumes.attach("v", "user", old)
         await volumes.snapshot("v", "t")
         assert (await volumes.describe("v")).writer != old
-        for late in (
+        for stale_call in (
             volumes.attach("v", "late", old),
             volumes.revert("v", "s", old),
             volumes.delete("v", old),
         ):
             with pytest.raises(Overtaken):
-                await late
+                await stale_call
         await disk.write(0, b"a" * B, durable=True)
         await disk.close()
         now = (await volumes.describe("v")).writer
@@ -485,7 +485,7 @@ def test_a_flattened_clone_has_no_parent(on_volumes: OnVolumes) -> None:
     async def work(volumes: Volumes) -> None:
         await volumes.create("v", 64 * B)
         disk = await volumes.attach("v", "test")
-        data = fill(3, 64 * B)
+        data = random_bytes(3, 64 * B)
         await disk.write(0, data)
         await disk.zero(8 * B, B)
         await disk.close()
@@ -501,7 +501,7 @@ def test_a_flattened_clone_has_no_parent(on_volumes: OnVolumes) -> None:
         await volumes.delete("v")
         disk = await volumes.attach("c", "test")
         assert await read_all(disk) == b"c" * B + data[B : 8 * B] + bytes(B) + data[9 * B :]
-        assert merged(await disk.extents(8 * B, B)) == [(8 * B, B, False)]
+        assert merge_extents(await disk.extents(8 * B, B)) == [(8 * B, B, False)]
         await disk.close()
 
     on_volumes(work)
@@ -511,7 +511,7 @@ def test_reverted_flattened_clone_depends_on_parent_again(on_volumes: OnVolumes)
     """The reverted state is in the parent's objects, which must stay until the next flatten."""
 
     async def work(volumes: Volumes) -> None:
-        data = fill(3, 64 * B)
+        data = random_bytes(3, 64 * B)
         await volumes.create("v", 64 * B)
         disk = await volumes.attach("v", "test")
         await disk.write(0, data)
@@ -584,15 +584,15 @@ def test_changes_between_snapshots_are_listed(on_volumes: OnVolumes) -> None:
         await volumes.snapshot("v", "s2")
         await disk.write(0, b"later" + bytes(B - 5))
         extents = [extent async for extent in volumes.changes("v", "s1", "s2")]
-        assert merged(extents) == [
+        assert merge_extents(extents) == [
             (2 * B, B, True),
             (4 * B, 2 * B, False),
             (20 * B, B, True),
         ]
         extents = [extent async for extent in volumes.changes("v", None, "s1")]
-        assert merged(extents) == [(0, 8 * B, True)]
+        assert merge_extents(extents) == [(0, 8 * B, True)]
         await disk.flush()
-        changed = merged(await disk.changed(first.position, 0, 32 * B))
+        changed = merge_extents(await disk.changed(first.position, 0, 32 * B))
         assert changed == [
             (0, B, True),
             (B, B, False),
@@ -656,22 +656,22 @@ def test_random_operations_match_bytearray_model(
     """Covers writes, zeroing, flushes, snapshots and reattachments in random order."""
 
     async def work(volumes: Volumes) -> None:
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         size = 300 * B + 1000
         await volumes.create("v", size, encrypted=encrypted)
         model = bytearray(size)
         disk = await volumes.attach("v", "test")
         snapshots: dict[str, bytes] = {}
         for step in range(120):
-            offset = chance.randrange(size)
-            length = min(size - offset, chance.choice([1, 512, B, 5 * B, 70 * B]))
-            if chance.random() < 0.5:
+            offset = rng.randrange(size)
+            length = min(size - offset, rng.choice([1, 512, B, 5 * B, 70 * B]))
+            if rng.random() < 0.5:
                 offset -= offset % B
                 length = min(size - offset, -(-length // B) * B)
-            match chance.choice(["write"] * 6 + ["zero"] * 2 + ["flush", "pin", "again"]):
+            match rng.choice(["write"] * 6 + ["zero"] * 2 + ["flush", "pin", "again"]):
                 case "write":
-                    data = fill(step, length)
-                    await disk.write(offset, data, durable=chance.random() < 0.1)
+                    data = random_bytes(step, length)
+                    await disk.write(offset, data, durable=rng.random() < 0.1)
                     model[offset : offset + length] = data
                 case "zero":
                     await disk.zero(offset, length)
@@ -703,10 +703,10 @@ def test_services_cannot_access_each_others_volumes(on_volumes: OnVolumes) -> No
         owner, other = volumes.for_service("ours"), volumes.for_service("theirs")
         await owner.create("v", MIB)
         disk = await owner.attach("v", "guest")
-        await disk.write(0, fill(1, B))
+        await disk.write(0, random_bytes(1, B))
         await disk.close()
         await owner.snapshot("v", "s")
-        for verb in (
+        for operation in (
             other.describe("v"),
             other.delete("v"),
             other.resize("v", 2 * MIB),
@@ -721,19 +721,19 @@ def test_services_cannot_access_each_others_volumes(on_volumes: OnVolumes) -> No
             other.clone("c", "v", "s"),
         ):
             with pytest.raises(NotFound):
-                await verb
-        for verb in (other.create("v", MIB), other.clone("v", "v", "s", of="ours")):
+                await operation
+        for operation in (other.create("v", MIB), other.clone("v", "v", "s", of="ours")):
             with pytest.raises(Conflict):
-                await verb
+                await operation
         assert (await other.describe("v", of="ours")).size == MIB
         view = await other.view("v", snapshot_id="s", of="ours")
-        assert await view.read(0, B) == fill(1, B)
+        assert await view.read(0, B) == random_bytes(1, B)
         await view.close()
         await other.clone("c", "v", "s", of="ours")
         with pytest.raises(NotFound):
             await owner.describe("c")
         assert (await volumes.describe("c")).parent == "v"
-        assert await (await other.view("c")).read(0, B) == fill(1, B)
+        assert await (await other.view("c")).read(0, B) == random_bytes(1, B)
         assert [volume.id for volume in await other.list_all()] == ["c"]
         all_volumes = [(volume.id, volume.service) for volume in await volumes.list_all()]
         assert all_volumes == [("c", "theirs"), ("v", "ours")]
@@ -765,20 +765,22 @@ def test_snapshot_of_past_time(on_volumes: OnVolumes) -> None:
         env = RealEnv()
         await volumes.create("v", 8 * B, retention_s=3600)
         disk = await volumes.attach("v", "test")
-        await disk.write(0, fill(1, 4 * B), durable=True)
+        await disk.write(0, random_bytes(1, 4 * B), durable=True)
         then_us = env.wall_us()
         await asyncio.sleep(0.002)
-        await disk.write(B, fill(2, 4 * B), durable=True)
+        await disk.write(B, random_bytes(2, 4 * B), durable=True)
         first = await volumes.snapshot("v", "then", time_us=then_us)
         assert await volumes.snapshot("v", "then", time_us=env.wall_us()) == first
-        for turn in range(40):
-            await disk.write(turn % 8 * B, fill(turn, B), durable=True)
+        for number in range(40):
+            await disk.write(number % 8 * B, random_bytes(number, B), durable=True)
         await volumes.clone("copy", "v", "then")
         await volumes.drop_snapshot("v", "then")
         copy = await volumes.attach("copy", "test")
-        assert await read_all(copy) == fill(1, 4 * B) + bytes(4 * B)
-        await copy.write(0, fill(3, B), durable=True)
-        assert await read_all(copy) == fill(3, B) + fill(1, 4 * B)[B:] + bytes(4 * B)
+        assert await read_all(copy) == random_bytes(1, 4 * B) + bytes(4 * B)
+        await copy.write(0, random_bytes(3, B), durable=True)
+        assert await read_all(copy) == random_bytes(3, B) + random_bytes(1, 4 * B)[B:] + bytes(
+            4 * B
+        )
         with pytest.raises(Refused, match="retention"):
             await volumes.snapshot("v", "before", time_us=then_us - 3601_000_000)
         # A clone has no history from before its creation.

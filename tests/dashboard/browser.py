@@ -14,12 +14,12 @@ from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud
 
 PACKAGES = ("playwright==1.66.1", "axe-playwright-python==0.1.8")
-VIOLATIONS = """addEventListener("securitypolicyviolation", (event) =>
+CSP_VIOLATION_SCRIPT = """addEventListener("securitypolicyviolation", (event) =>
     console.error(`Content Security Policy: ${event.violatedDirective} ${event.blockedURI}`))"""
 
 
 @contextlib.contextmanager
-def started() -> Iterator[Any]:
+def launch() -> Iterator[Any]:
     """Start a headless browser, installing any missing dependencies."""
     tool_install.debian(lambda: set() if shutil.which("chromium") else {"chromium"})
     commands = tool_install.environment(Path("/var/tmp/ringstack-tests-browser"), *PACKAGES)
@@ -33,24 +33,24 @@ def started() -> Iterator[Any]:
         chromium.close()
 
 
-def site_of(cloud: RunningCloud) -> str:
+def origin_of(cloud: RunningCloud) -> str:
     """Return the console's origin."""
     return cloud.env["OS_AUTH_URL"].removesuffix("/identity/v3")
 
 
-def watch(context: Any, cloud: RunningCloud) -> list[str]:
+def watch_problems(context: Any, cloud: RunningCloud) -> list[str]:
     """Return a list that collects page problems as they occur.
 
     These are dialogs, script errors, CSP violations and requests outside the cloud's two origins.
     """
     problems: list[str] = []
-    allowed_origins = f"{site_of(cloud)}/", f"{cloud.env['AWS_ENDPOINT_URL']}/", "data:"
+    allowed_origins = f"{origin_of(cloud)}/", f"{cloud.env['AWS_ENDPOINT_URL']}/", "data:"
 
     def dialog(popup: Any) -> None:
         problems.append(f"dialog: {popup.message}")
         popup.dismiss()
 
-    context.add_init_script(VIOLATIONS)
+    context.add_init_script(CSP_VIOLATION_SCRIPT)
     context.on("dialog", dialog)
     context.on("weberror", lambda event: problems.append(f"script: {event.error}"))
     context.on(
@@ -64,10 +64,10 @@ def watch(context: Any, cloud: RunningCloud) -> list[str]:
     return problems
 
 
-def logged_in(context: Any, cloud: RunningCloud) -> Any:
+def log_in(context: Any, cloud: RunningCloud) -> Any:
     """Open a new tab and log in as the cloud's administrator."""
     page = context.new_page()
-    page.goto(f"{site_of(cloud)}/console")
+    page.goto(f"{origin_of(cloud)}/console")
     page.get_by_label("Name").fill("admin")
     page.get_by_label("Password").fill(cloud.env["OS_PASSWORD"])
     page.keyboard.press("Enter")

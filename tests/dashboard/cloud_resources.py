@@ -16,7 +16,7 @@ from tests.dashboard.test_foreign_content import api_request
 from tests.support.running_cloud import RunningCloud
 
 WAIT_S = 120
-LISTS = {
+LIST_PATHS = {
     "volume": "/volume/v3/{own}/volumes/detail",
     "snapshot": "/volume/v3/{own}/snapshots/detail",
     "backup": "/volume/v3/{own}/backups/detail",
@@ -38,24 +38,24 @@ LISTS = {
     "key": "/identity/v3/users/{me}/credentials/OS-EC2",
     "credential": "/identity/v3/users/{me}/application_credentials",
 }
-PASSING = re.compile(
+TRANSITIONAL_STATUS = re.compile(
     r'"(status|stack_status)": "((?!pending)\w+ing|backing-up|restoring-backup'
     r'|queued|reserved|BUILD|REBOOT|\w+IN_PROGRESS)"|task_state": "'
 )
 
 
-def wait(is_so: Callable[[], Any]) -> None:
-    """Poll until `is_so` returns true or `WAIT_S` seconds pass.
+def wait_until(condition: Callable[[], Any]) -> None:
+    """Poll until `condition` returns true or `WAIT_S` seconds pass.
 
     A timeout raises no error, so the caller's next assertion reports the actual state.
     """
-    end = time.monotonic() + WAIT_S
-    while not is_so() and time.monotonic() < end:
+    deadline = time.monotonic() + WAIT_S
+    while not condition() and time.monotonic() < deadline:
         time.sleep(0.2)
 
 
 class CloudResources:
-    """API client for the admin's resources. Each `kind` is a key of `LISTS`."""
+    """API client for the admin's resources. Each `kind` is a key of `LIST_PATHS`."""
 
     def __init__(self, cloud: RunningCloud) -> None:
         self.visitor, env = ConsoleClient(cloud), cloud.env
@@ -85,7 +85,7 @@ class CloudResources:
 
     def all(self, kind: str) -> list[dict[str, Any]]:
         """Return all resources of a kind."""
-        listing = self.api_request("GET", LISTS[kind])
+        listing = self.api_request("GET", LIST_PATHS[kind])
         if isinstance(listing, dict):
             [listing, *_] = (value for value in listing.values() if isinstance(value, list))
         return [
@@ -100,7 +100,7 @@ class CloudResources:
 
     def make(self, kind: str, wrapper: str, **attributes: Any) -> str:
         """Create a resource, wait until none of its kind is in transition, and return its ID."""
-        path = LISTS[kind].removesuffix("/detail")
+        path = LIST_PATHS[kind].removesuffix("/detail")
         created = self.api_request("POST", path, {wrapper: attributes} if wrapper else attributes)
         if kind != "image":  # An image stays queued until its data is uploaded.
             self.settle(kind)
@@ -109,10 +109,12 @@ class CloudResources:
 
     def settle(self, *kinds: str) -> None:
         """Wait until no resource of these kinds is in a transitional state."""
-        wait(lambda: not PASSING.search(json.dumps([self.all(kind) for kind in kinds])))
+        wait_until(
+            lambda: not TRANSITIONAL_STATUS.search(json.dumps([self.all(kind) for kind in kinds]))
+        )
 
 
-def fill(cloud: RunningCloud, bucket: str, names: list[str]) -> None:
+def create_empty_objects(cloud: RunningCloud, bucket: str, names: list[str]) -> None:
     """Create empty objects with the given names in a bucket."""
     s3 = CloudResources(cloud).s3
     with ThreadPoolExecutor(8) as pool:

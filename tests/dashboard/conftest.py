@@ -26,17 +26,17 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 @pytest.fixture
 def admin(cloud: RunningCloud) -> ConsoleClient:
     """The cloud's administrator, logged in."""
-    visitor = ConsoleClient(cloud)
-    assert visitor.log_in("admin", cloud.env["OS_PASSWORD"]).path == "/console/overview"
-    return visitor
+    client = ConsoleClient(cloud)
+    assert client.log_in("admin", cloud.env["OS_PASSWORD"]).path == "/console/overview"
+    return client
 
 
 @pytest.fixture
 def own_site(tmp_path: Path) -> Iterator[ConsoleHarness]:
     """An in-process control plane that a single test may modify freely."""
-    opened = ConsoleHarness(tmp_path, objects=True)
-    yield opened
-    opened.close()
+    harness = ConsoleHarness(tmp_path, objects=True)
+    yield harness
+    harness.close()
 
 
 @pytest.fixture(scope="module")
@@ -51,7 +51,7 @@ def guests(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 @pytest.fixture(scope="module")
 def chromium() -> Iterator[Any]:
     """A headless browser."""
-    with browser.started() as instance:
+    with browser.launch() as instance:
         yield instance
 
 
@@ -59,9 +59,9 @@ def chromium() -> Iterator[Any]:
 def page(chromium: Any, cloud: RunningCloud) -> Iterator[Any]:
     """A page logged in as the administrator.
 
-    Any problem that `browser.watch` records fails the test.
+    Any problem that `browser.watch_problems` records fails the test.
     """
     with chromium.new_context(accept_downloads=True) as context:
-        complaints = browser.watch(context, cloud)
-        yield browser.logged_in(context, cloud)
-    assert complaints == []
+        problems = browser.watch_problems(context, cloud)
+        yield browser.log_in(context, cloud)
+    assert problems == []

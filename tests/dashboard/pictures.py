@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.dashboard import browser
-from tests.dashboard.cloud_resources import CloudResources, wait
+from tests.dashboard.cloud_resources import CloudResources, wait_until
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud
 
-PICTURES = Path(__file__).parents[2] / "docs" / "pictures"
+PICTURES_DIR = Path(__file__).parents[2] / "docs" / "pictures"
 FILES = {
     "photos": [f"2026/lisbon/IMG_{4100 + 7 * number}.jpeg" for number in range(9)],
     "backups": [f"wiki/2026-03-{day:02}.tar.zst" for day in range(1, 8)],
@@ -33,7 +33,7 @@ class Picture(NamedTuple):
     height: int = 770
 
 
-WANTED = {
+SCREENSHOTS = {
     "overview": Picture("overview"),
     "bucket": Picture("bucket/photos?prefix=2026/lisbon/"),
     "server": Picture("server/{web}", "dark"),
@@ -42,41 +42,46 @@ WANTED = {
 }
 
 
-def fill(cloud: RunningCloud) -> dict[str, str]:
+def create_resources(cloud: RunningCloud) -> dict[str, str]:
     """Create the resources of a small team, and return the server IDs by name."""
-    resources, chance = CloudResources(cloud), random.Random(1)
+    resources, rng = CloudResources(cloud), random.Random(1)
     for bucket, names in FILES.items():
         resources.s3.create_bucket(Bucket=bucket)
         for name in names:
-            size = chance.randrange(2_000, 9_000) * (1 if bucket == "website" else 700)
-            resources.s3.put_object(Bucket=bucket, Key=name, Body=chance.randbytes(size))
+            size = rng.randrange(2_000, 9_000) * (1 if bucket == "website" else 700)
+            resources.s3.put_object(Bucket=bucket, Key=name, Body=rng.randbytes(size))
     post, private = resources.post, resources.id_of("network", "private")
     [router] = resources.all("router")
     post("/console/networks", name="backend", range="10.20.0.0/24", way=router["id"])
-    backend, outside = resources.id_of("network", "backend"), resources.id_of("network", "public")
-    kind = {"image": resources.id_of("image", "guest"), "flavor": resources.id_of("flavor", "tiny")}
-    post("/console/servers", name="database", network=backend, **kind)
-    post("/console/servers", name="web", network=private, outside=outside, key="*", **kind)
+    backend, external = resources.id_of("network", "backend"), resources.id_of("network", "public")
+    server_fields = {
+        "image": resources.id_of("image", "guest"),
+        "flavor": resources.id_of("flavor", "tiny"),
+    }
+    post("/console/servers", name="database", network=backend, **server_fields)
+    post(
+        "/console/servers", name="web", network=private, outside=external, key="*", **server_fields
+    )
     resources.settle("server")
     servers = {name: resources.id_of("server", name) for name in ("web", "database")}
     for name, server in (("uploads", "web"), ("tables", "database")):
         volume = resources.make("volume", "volume", name=name, size=20)
         post(f"/console/volume/{volume}/attach", server=servers[server])
     resources.settle("volume", "server")
-    wait(lambda: "login:" in resources.visitor.get(f"/console/server/{servers['web']}").main)
+    wait_until(lambda: "login:" in resources.visitor.get(f"/console/server/{servers['web']}").main)
     return servers
 
 
-def take(cloud: RunningCloud, servers: dict[str, str]) -> None:
+def take_screenshots(cloud: RunningCloud, servers: dict[str, str]) -> None:
     """Take the screenshots and reduce them to 64 colours, for a third of the file size."""
-    PICTURES.mkdir(exist_ok=True)
-    with browser.started() as chromium:
-        page = browser.logged_in(chromium.new_context(locale="en-GB", timezone_id="UTC"), cloud)
-        for name, picture in WANTED.items():
+    PICTURES_DIR.mkdir(exist_ok=True)
+    with browser.launch() as chromium:
+        page = browser.log_in(chromium.new_context(locale="en-GB", timezone_id="UTC"), cloud)
+        for name, picture in SCREENSHOTS.items():
             page.set_viewport_size({"width": picture.width, "height": picture.height})
             page.emulate_media(color_scheme=picture.scheme, reduced_motion="reduce")
-            page.goto(f"{browser.site_of(cloud)}/console/{picture.page.format_map(servers)}")
-            path = PICTURES / f"console-{name}.png"
+            page.goto(f"{browser.origin_of(cloud)}/console/{picture.page.format_map(servers)}")
+            path = PICTURES_DIR / f"console-{name}.png"
             page.screenshot(path=path)
             tool_install.run(
                 "pngquant", "--force", "--strip", "--nofs", "--output", path, "64", path
@@ -89,7 +94,7 @@ def main() -> None:
         cloud = RunningCloud(Path(directory) / "data")
         cloud.up("--name", "attic", guests=True)
         try:
-            take(cloud, fill(cloud))
+            take_screenshots(cloud, create_resources(cloud))
         finally:
             cloud.down()
 

@@ -14,20 +14,20 @@ from typing import Any
 import pytest
 
 from tests.dashboard import browser
-from tests.dashboard.cloud_resources import fill
+from tests.dashboard.cloud_resources import create_empty_objects
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-HOSTILE = "<img src=x onerror=alert(1)>.txt"
-PLACES = (
+HOSTILE_NAME = "<img src=x onerror=alert(1)>.txt"
+PAGE_PATHS = (
     *("buckets", "keys", "servers", "servers/new", "volumes", "networks", "none"),
     *("stacks", "stacks/new"),
     *("images", "images/new", "backups", "networks/map", "addresses", "security-groups"),
     *("overview", "ring", "ring/change", "nodes", "why"),
     *("people", "users", "projects", "providers", "limits", "account"),
 )
-OF_BUCKET = ("versions", "access", "lifecycle", "protection", "website")
-VIEWS = [(320, "light"), (320, "dark"), (1024, "dark"), (1600, "light")]
+BUCKET_TABS = ("versions", "access", "lifecycle", "protection", "website")
+VIEWPORTS = [(320, "light"), (320, "dark"), (1024, "dark"), (1600, "light")]
 
 
 def create_bucket(page: Any, name: str) -> None:
@@ -43,28 +43,28 @@ def test_files_upload_and_download(page: Any, cloud: RunningCloud, tmp_path: Pat
     create_bucket(page, "from-browser")
     large = tmp_path / "large.bin"
     large.write_bytes(os.urandom(40 << 20))
-    (tmp_path / HOSTILE).write_text("hello")
-    page.locator("input[type=file][multiple]").set_input_files([large, tmp_path / HOSTILE])
+    (tmp_path / HOSTILE_NAME).write_text("hello")
+    page.locator("input[type=file][multiple]").set_input_files([large, tmp_path / HOSTILE_NAME])
     os.kill(cloud.pid("proxy-0"), 9)
     page.get_by_role("link", name="large.bin", exact=True).wait_for(timeout=120_000)
-    page.get_by_title(HOSTILE).click()
-    assert page.get_by_role("heading", level=1).text_content() == HOSTILE
+    page.get_by_title(HOSTILE_NAME).click()
+    assert page.get_by_role("heading", level=1).text_content() == HOSTILE_NAME
     page.go_back()
     page.get_by_role("link", name="large.bin", exact=True).click()
     with page.expect_download() as download:
         page.get_by_role("link", name="Download").click()
-    back = Path(download.value.path()).read_bytes()
-    assert hashlib.sha256(back).digest() == hashlib.sha256(large.read_bytes()).digest()
+    downloaded = Path(download.value.path()).read_bytes()
+    assert hashlib.sha256(downloaded).digest() == hashlib.sha256(large.read_bytes()).digest()
 
 
 def test_upload_to_bucket_with_object_lock(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
     """The console offers this setting, so its uploads must keep working with it."""
     lock = {"Mode": "GOVERNANCE", "Days": 1}
     rule = json.dumps({"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": lock}})
-    about = "--bucket", "locking"
-    cloud.run("aws", "s3api", "create-bucket", *about, "--object-lock-enabled-for-bucket")
+    bucket_args = "--bucket", "locking"
+    cloud.run("aws", "s3api", "create-bucket", *bucket_args, "--object-lock-enabled-for-bucket")
     configuration = "--object-lock-configuration", rule
-    cloud.run("aws", "s3api", "put-object-lock-configuration", *about, *configuration)
+    cloud.run("aws", "s3api", "put-object-lock-configuration", *bucket_args, *configuration)
     page.goto(page.url.replace("overview", "bucket/locking"))
     (tmp_path / "small").write_text("x")
     page.locator("input[type=file][multiple]").set_input_files(tmp_path / "small")
@@ -137,7 +137,7 @@ def test_folder_upload_resumes_after_reload(page: Any, cloud: RunningCloud, tmp_
 def test_large_folder_is_deleted_in_batches(page: Any, cloud: RunningCloud) -> None:
     """The page continues automatically after each batch."""
     create_bucket(page, "stepwise")
-    fill(cloud, "stepwise", [f"all/{number}" for number in range(1100)])
+    create_empty_objects(cloud, "stepwise", [f"all/{number}" for number in range(1100)])
     page.reload()
     page.get_by_label("Select all/", exact=True).check()
     page.get_by_role("button", name="Delete…").click()
@@ -246,34 +246,40 @@ def test_every_page_is_accessible_and_responsive(page: Any, tmp_path: Path) -> N
     page.locator("tbody a.name").first.wait_for(timeout=60_000)
     bucket_url = page.url
     object_href = page.locator("tbody a.name").first.get_attribute("href")
-    top = bucket_url.partition("/console")[0]
-    page.goto(f"{top}/console/networks")
+    origin = bucket_url.partition("/console")[0]
+    page.goto(f"{origin}/console/networks")
     page.get_by_label("Name", exact=True).fill("looks")
     page.get_by_role("button", name="Create network").click()
-    page.goto(f"{top}/console/volumes")
+    page.goto(f"{origin}/console/volumes")
     page.get_by_role("button", name="Create volume").click()
     page.get_by_role("link", name="Attach").wait_for()
     assert page.get_by_text("None selected").first.is_visible()
     page.locator("tbody [type=checkbox]").first.check()
     assert page.get_by_text("1 selected").is_visible()
     resource_hrefs = [page.locator("tbody a.name").first.get_attribute("href")]
-    page.goto(f"{top}/console/networks/map")
+    page.goto(f"{origin}/console/networks/map")
     resource_hrefs += [link.get_attribute("href") for link in page.locator("tbody a.name").all()]
-    bucket = bucket_url.removeprefix(top)
-    resource_hrefs += (f"{bucket}/{name}" for name in OF_BUCKET)
-    places = (bucket, object_href, *resource_hrefs, *(f"/console/{name}" for name in PLACES))
-    for path in places:
-        page.goto(top + path)
-        for width, scheme in VIEWS:
+    bucket = bucket_url.removeprefix(origin)
+    resource_hrefs += (f"{bucket}/{name}" for name in BUCKET_TABS)
+    paths = (bucket, object_href, *resource_hrefs, *(f"/console/{name}" for name in PAGE_PATHS))
+    for path in paths:
+        page.goto(origin + path)
+        for width, scheme in VIEWPORTS:
             page.set_viewport_size({"width": width, "height": 900})
             page.emulate_media(color_scheme=scheme)
-            wide = page.evaluate("document.documentElement.scrollWidth - innerWidth")
+            overflow = page.evaluate("document.documentElement.scrollWidth - innerWidth")
             violations = axe.run(page).response["violations"]
             pictures = os.environ.get("RINGSTACK_PICTURES")
             if pictures:
                 name = path.strip("/").replace("/", "-").partition("?")[0]
                 page.screenshot(path=f"{pictures}/{name}-{width}-{scheme}.png")
-            assert (path, width, scheme, wide, [violation["id"] for violation in violations]) == (
+            assert (
+                path,
+                width,
+                scheme,
+                overflow,
+                [violation["id"] for violation in violations],
+            ) == (
                 *(path, width, scheme, 0),
                 [],
             )
@@ -321,11 +327,11 @@ def test_started_multipart_upload_needs_no_login(
     (tmp_path / "large").write_bytes(bytes(81 << 20))
     paused_routes: list[Any] = []
 
-    def cut(route: Any) -> None:
+    def abort_and_log_out(route: Any) -> None:
         page.context.clear_cookies()
         route.abort()
 
-    page.route("**/*partNumber=1&*", cut, times=1)
+    page.route("**/*partNumber=1&*", abort_and_log_out, times=1)
     if end == "cancelled":
         page.route("**/*partNumber=6&*", lambda route: paused_routes.append(route))  # noqa: PLW0108
     with page.expect_request("**/*partNumber=6&*") as last:
@@ -337,8 +343,8 @@ def test_started_multipart_upload_needs_no_login(
     else:
         page.wait_for_url("**/login?*", timeout=60_000)
         assert str(81 << 20) in cloud.run("aws", "s3", "ls", "s3://alone-stored").stdout
-    left = cloud.run("aws", "s3api", "list-multipart-uploads", "--bucket", f"alone-{end}").stdout
-    assert "UploadId" not in left
+    uploads = cloud.run("aws", "s3api", "list-multipart-uploads", "--bucket", f"alone-{end}").stdout
+    assert "UploadId" not in uploads
 
 
 def test_rejected_presigned_url_is_signed_again(page: Any, tmp_path: Path) -> None:
@@ -384,7 +390,7 @@ def test_upload_survives_token_revocation(page: Any, cloud: RunningCloud, tmp_pa
     page.route("**/sign?*", sign)
     page.locator("input[type=file][multiple]").set_input_files(tmp_path / "large")
     page.get_by_role("link", name="Log in again").wait_for()
-    browser.logged_in(page.context, cloud)
+    browser.log_in(page.context, cloud)
     page.get_by_role("link", name="large", exact=True).wait_for(timeout=60_000)
     cloud.run("aws", "s3", "cp", "s3://outlived/large", tmp_path / "back")
     assert filecmp.cmp(tmp_path / "large", tmp_path / "back", shallow=False)

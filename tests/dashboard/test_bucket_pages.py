@@ -14,10 +14,10 @@ from dashboard.pages.storage.lifecycle import describe_rule
 from dashboard.pages.storage.s3_client import element
 from dashboard.request_context import PageRequest, encode_form_name
 from tests.dashboard.console_client import LoadedPage
-from tests.dashboard.test_identity_pages import add_colleague
+from tests.dashboard.test_identity_pages import add_user
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
-VIEWS = ("versions", "access", "lifecycle", "protection", "website")
+BUCKET_TABS = ("versions", "access", "lifecycle", "protection", "website")
 ACTIONS = {
     "versions": "keep undelete purge suspend none",
     "version": "restore retain hold remove none",
@@ -26,7 +26,7 @@ ACTIONS = {
     "protection": "lock encryption none",
     "website": "serve allow forbid end none",
 }
-ODD = "²'\"<>&\0%"
+SPECIAL_CHARACTERS = "²'\"<>&\0%"
 FIELDS = (
     *(
         "id",
@@ -55,15 +55,15 @@ FIELDS = (
         "after",
     ),
 )
-OWN_CALLS_MAX = 6  # Excluding the login and project list calls that every page makes.
-HOSTILE = "a b/'; touch x; '<img src=x onerror=alert(1)>{{7*7}}é\n.txt"
+PAGE_CALLS_MAX = 6  # Excluding the login and project list calls that every page makes.
+HOSTILE_NAME = "a b/'; touch x; '<img src=x onerror=alert(1)>{{7*7}}é\n.txt"
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
-    opened = ConsoleHarness(tmp_path_factory.mktemp("buckets"), objects=True)
-    yield opened
-    opened.close()
+    harness = ConsoleHarness(tmp_path_factory.mktemp("buckets"), objects=True)
+    yield harness
+    harness.close()
 
 
 @pytest.fixture(scope="module")
@@ -112,18 +112,18 @@ def test_bucket_pages_make_few_api_calls(site: ConsoleHarness, admin: ConsoleUse
     bucket = NewBucket(site, admin, "fresh")
     bucket.swift_request("PUT", "a", b"1")
     assert site.objects is not None
-    for view in (*VIEWS, "object?name=a"):
+    for view in (*BUCKET_TABS, "object?name=a"):
         assert admin.get(f"{bucket.place}/{view}").status == 200
-        frame = {"GET /identity/v3/auth/tokens", "GET /identity/v3/auth/projects"}
-        page_calls = [call for call in site.calls if call not in frame]
-        assert len(page_calls) + len(site.objects.calls) <= OWN_CALLS_MAX, view
+        common_calls = {"GET /identity/v3/auth/tokens", "GET /identity/v3/auth/projects"}
+        page_calls = [call for call in site.calls if call not in common_calls]
+        assert len(page_calls) + len(site.objects.calls) <= PAGE_CALLS_MAX, view
 
 
 def test_bucket_names_are_global(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """A second project that reuses a name sees the error next to the form."""
     NewBucket(site, admin, "one-of-us")
-    refused = ConsoleUser(site, "demo", "demo").post("/console/buckets", name="one-of-us")
-    assert "name is not available" in refused.values("//p[@role='alert']/text()")[0]
+    rejected = ConsoleUser(site, "demo", "demo").post("/console/buckets", name="one-of-us")
+    assert "name is not available" in rejected.values("//p[@role='alert']/text()")[0]
 
 
 def test_old_versions_can_be_restored(site: ConsoleHarness, admin: ConsoleUser) -> None:
@@ -131,23 +131,23 @@ def test_old_versions_can_be_restored(site: ConsoleHarness, admin: ConsoleUser) 
     bucket = NewBucket(site, admin, "keeps")
     assert "Versioning is enabled" in admin.post(f"{bucket.place}/versions/keep").main
     for body in (b"first", b"second!"):
-        assert bucket.swift_request("PUT", HOSTILE, body) == 201
-    where = f"{bucket.place}/object?{urlencode({'name': HOSTILE})}"
-    _, oldest = versions_of(admin.get(where))
-    about = {"name": encode_form_name(HOSTILE), "id": oldest}
-    restored = admin.post(f"{bucket.place}/version/restore", **about)
+        assert bucket.swift_request("PUT", HOSTILE_NAME, body) == 201
+    object_path = f"{bucket.place}/object?{urlencode({'name': HOSTILE_NAME})}"
+    _, oldest = versions_of(admin.get(object_path))
+    object_ref = {"name": encode_form_name(HOSTILE_NAME), "id": oldest}
+    restored = admin.post(f"{bucket.place}/version/restore", **object_ref)
     assert "Size 5 bytes" in restored.main
     assert len(versions_of(restored)) == 3
-    assert bucket.swift_request("DELETE", HOSTILE) == 204
-    gone = admin.get(where)
+    assert bucket.swift_request("DELETE", HOSTILE_NAME) == 204
+    gone = admin.get(object_path)
     assert gone.main.count("This object is deleted. Restore one of its versions") == 1
     assert gone.values("//img") == []
     listed = admin.get(f"{bucket.place}/versions")
     [mark] = listed.values("//input[@name='mark']/@value")
     assert "None found." in admin.post(f"{bucket.place}/versions/undelete", mark=[mark]).main
-    assert "Size 5 bytes" in admin.get(where).main
-    confirmation = admin.post(f"{bucket.place}/version/remove", **about)
-    assert oldest in versions_of(admin.get(where))
+    assert "Size 5 bytes" in admin.get(object_path).main
+    confirmation = admin.post(f"{bucket.place}/version/remove", **object_ref)
+    assert oldest in versions_of(admin.get(object_path))
     fields = dict(
         zip(
             confirmation.values("//input/@name"), confirmation.values("//input/@value"), strict=True
@@ -172,12 +172,12 @@ def test_deleted_objects_are_listed_in_pages_of_100(
         if number != 50:
             bucket.swift_request("DELETE", f"{number:03}")
     first = admin.get(f"{bucket.place}/versions")
-    [further] = first.values("//a[text()='Continue scanning']/@href")
+    [next_link] = first.values("//a[text()='Continue scanning']/@href")
     marks = first.values("//input[@name='mark']/@value")
     assert len(marks) == 100
-    assert admin.get(further).values("//tbody//a/@title") == ["101", "102"]
-    left = admin.post(f"{bucket.place}/versions/undelete", mark=marks)
-    assert left.values("//tbody//a/@title") == ["101", "102"]
+    assert admin.get(next_link).values("//tbody//a/@title") == ["101", "102"]
+    remaining = admin.post(f"{bucket.place}/versions/undelete", mark=marks)
+    assert remaining.values("//tbody//a/@title") == ["101", "102"]
 
 
 def test_versioned_bucket_can_be_purged(site: ConsoleHarness, admin: ConsoleUser) -> None:
@@ -191,8 +191,8 @@ def test_versioned_bucket_can_be_purged(site: ConsoleHarness, admin: ConsoleUser
     assert "Versions tab" in admin.post(f"{bucket.place}/end").main
     assert "cannot be undone: a." in admin.post(f"{bucket.place}/versions/purge", mark=mark).main
     assert "None found" not in admin.get(f"{bucket.place}/versions").main
-    left = admin.post(f"{bucket.place}/versions/purge", mark=mark, sure="yes").main
-    assert "0 shown, 1 version scanned" in left
+    remaining = admin.post(f"{bucket.place}/versions/purge", mark=mark, sure="yes").main
+    assert "0 shown, 1 version scanned" in remaining
     again = admin.post(f"{bucket.place}/versions/purge", mark=f"{mark.split()[0]} a b", sure="yes")
     assert "is no longer deleted" in again.main
 
@@ -203,9 +203,9 @@ def test_removing_last_version_redirects_to_its_folder(
     bucket = NewBucket(site, admin, "single")
     admin.post(f"{bucket.place}/versions/keep")
     bucket.swift_request("PUT", "x/y", b"")
-    [only] = versions_of(admin.get(f"{bucket.place}/object?name=x/y"))
-    left = admin.post(f"{bucket.place}/version/remove", name="x/y", id=only, sure="yes")
-    assert (left.path, left.status) == (bucket.place, 200)
+    [version_id] = versions_of(admin.get(f"{bucket.place}/object?name=x/y"))
+    remaining = admin.post(f"{bucket.place}/version/remove", name="x/y", id=version_id, sure="yes")
+    assert (remaining.path, remaining.status) == (bucket.place, 200)
 
 
 def test_version_retention_and_legal_hold(site: ConsoleHarness, admin: ConsoleUser) -> None:
@@ -222,26 +222,26 @@ def test_version_retention_and_legal_hold(site: ConsoleHarness, admin: ConsoleUs
     assert "cannot be suspended" in admin.get(f"{bucket.place}/versions").main
     bucket.swift_request("PUT", "a", b"")
     page = admin.get(f"{bucket.place}/object?name=a")
-    [only] = versions_of(page)
+    [version_id] = versions_of(page)
     assert "(governance)" in page.main
-    about, version_path = {"name": "a", "id": only}, f"{bucket.place}/version"
-    assert "Retained until" in admin.get(f"{version_path}?{urlencode(about)}").main
-    assert admin.post(f"{version_path}/remove", **about, sure="yes").status == 400
-    assert "Not retained" in admin.post(f"{version_path}/retain", **about, bypass="yes").main
-    on_hold = admin.post(f"{version_path}/hold", **about, on="yes")
+    object_ref, version_path = {"name": "a", "id": version_id}, f"{bucket.place}/version"
+    assert "Retained until" in admin.get(f"{version_path}?{urlencode(object_ref)}").main
+    assert admin.post(f"{version_path}/remove", **object_ref, sure="yes").status == 400
+    assert "Not retained" in admin.post(f"{version_path}/retain", **object_ref, bypass="yes").main
+    on_hold = admin.post(f"{version_path}/hold", **object_ref, on="yes")
     assert "cannot be deleted while it is on legal hold" in on_hold.main
-    assert "No legal hold" in admin.post(f"{version_path}/hold", **about).main
-    firm = {**about, "mode": "COMPLIANCE", "until": "2999-01-01"}
-    assert "even by an administrator" in admin.post(f"{version_path}/retain", **firm).main
-    assert "Not retained" in admin.get(f"{version_path}?{urlencode(about)}").main
-    firm = admin.post(f"{version_path}/retain", **firm, sure="yes")
+    assert "No legal hold" in admin.post(f"{version_path}/hold", **object_ref).main
+    compliance = {**object_ref, "mode": "COMPLIANCE", "until": "2999-01-01"}
+    assert "even by an administrator" in admin.post(f"{version_path}/retain", **compliance).main
+    assert "Not retained" in admin.get(f"{version_path}?{urlencode(object_ref)}").main
+    compliance = admin.post(f"{version_path}/retain", **compliance, sure="yes")
     assert (
-        firm.values(
+        compliance.values(
             "//button[contains(., 'Delete permanently') or contains(., 'Remove retention')]"
         )
         == []
     )
-    assert admin.post(f"{version_path}/retain", **about, bypass="yes").status == 400
+    assert admin.post(f"{version_path}/retain", **object_ref, bypass="yes").status == 400
 
 
 def test_bucket_can_be_made_public_and_private(site: ConsoleHarness, admin: ConsoleUser) -> None:
@@ -276,8 +276,8 @@ def test_blocking_public_access_overrides_container_acl(
     bucket.swift_request("PUT", "a", b"")
     assert site.objects is not None
     headers = {"X-Auth-Token": admin.token, "X-Container-Read": ".r:*,.rlistings,other:*"}
-    where = f"/v1/AUTH_{'a' * 32}/{bucket.name}"
-    site.run(site.objects.call("POST", where, headers=headers))
+    container_path = f"/v1/AUTH_{'a' * 32}/{bucket.name}"
+    site.run(site.objects.call("POST", container_path, headers=headers))
     assert bucket.read_anonymously("a") == 200
     assert "Everyone may read, list (container ACL)" in admin.get(f"{bucket.place}/access").main
     blocked = admin.post(f"{bucket.place}/access/block").main
@@ -295,11 +295,11 @@ def test_policy_editor_saves_and_shows_errors(site: ConsoleHarness, admin: Conso
     saved = admin.post(f"{bucket.place}/access/policy", policy=text.replace("\n", "\r\n"))
     assert "project demo may write objects with the prefix “in/”" in saved.main
     wrong = text.replace("s3:PutObject", "s3:PutNothing")
-    refused = admin.post(f"{bucket.place}/access/policy", policy=wrong)
-    assert refused.values("//p[@role='alert']/text()") == [
+    rejected = admin.post(f"{bucket.place}/access/policy", policy=wrong)
+    assert rejected.values("//p[@role='alert']/text()") == [
         "Policy has invalid action: s3:PutNothing (line 10)"
     ]
-    assert refused.values("//textarea/text()")[0].strip() == wrong.strip()
+    assert rejected.values("//textarea/text()")[0].strip() == wrong.strip()
     broken = admin.post(f"{bucket.place}/access/policy", policy="{\n 'a': 1}")
     assert "(line 2: " in broken.main
     assert "Only members of admin" in admin.post(f"{bucket.place}/access/policy").main
@@ -326,9 +326,9 @@ def test_lifecycle_rules_can_be_added_and_removed(site: ConsoleHarness, admin: C
         "0": "positive integer",
         "": "at least one action",
     }.items():
-        refused = admin.post(f"{path}/add", below="kept", days=wrong)
-        assert message in refused.values("//p[@role='alert']/text()")[0]
-        assert refused.values("//input[@name='below']/@value") == ["kept"]
+        rejected = admin.post(f"{path}/add", below="kept", days=wrong)
+        assert message in rejected.values("//p[@role='alert']/text()")[0]
+        assert rejected.values("//input[@name='below']/@value") == ["kept"]
     first, second = two.values("//input[@name='rule']/@value")
     assert "begins with" not in admin.post(f"{path}/remove", rule=[first]).values("//tbody")[0]
     assert "No lifecycle rules" in admin.post(f"{path}/remove", rule=[second]).main
@@ -354,11 +354,11 @@ def test_transition_rules_are_described_in_words() -> None:
 def test_new_objects_are_encrypted(site: ConsoleHarness, admin: ConsoleUser) -> None:
     path = f"{NewBucket(site, admin, 'sealed').place}/protection"
     assert "New objects are encrypted" in admin.post(f"{path}/encryption", method="AES256").main
-    refused = admin.post(f"{path}/encryption", method="nonsense")
-    assert (refused.status, len(refused.values("//p[@role='alert']"))) == (400, 1)
+    rejected = admin.post(f"{path}/encryption", method="nonsense")
+    assert (rejected.status, len(rejected.values("//p[@role='alert']"))) == (400, 1)
     for method in ("", "AES256"):
-        refused = admin.post(f"{path}/encryption", method=method, key="named-key")
-        assert (refused.status, "applies only to SSE-KMS" in refused.main) == (400, True)
+        rejected = admin.post(f"{path}/encryption", method=method, key="named-key")
+        assert (rejected.status, "applies only to SSE-KMS" in rejected.main) == (400, True)
     assert "not encrypted" in admin.post(f"{path}/encryption", method="").main
 
 
@@ -367,11 +367,11 @@ def test_bucket_forms_reject_fields_that_would_have_no_effect(
 ) -> None:
     path = NewBucket(site, admin, "strict").place
     for mode, period in (("", "30"), ("GOVERNANCE", "")):
-        refused = admin.post(f"{path}/protection/lock", mode=mode, period=period, sure="yes")
-        assert (refused.status, "both a mode and a period" in refused.main) == (400, True)
-    refused = admin.get(f"{path}/access?template=public&project=demo")
-    assert (refused.status, "makes the bucket public" in refused.main) == (400, True)
-    assert "Principal" not in "".join(refused.values("//textarea/text()"))
+        rejected = admin.post(f"{path}/protection/lock", mode=mode, period=period, sure="yes")
+        assert (rejected.status, "both a mode and a period" in rejected.main) == (400, True)
+    rejected = admin.get(f"{path}/access?template=public&project=demo")
+    assert (rejected.status, "makes the bucket public" in rejected.main) == (400, True)
+    assert "Principal" not in "".join(rejected.values("//textarea/text()"))
 
 
 def test_website_and_cors_settings(site: ConsoleHarness, admin: ConsoleUser) -> None:
@@ -382,8 +382,8 @@ def test_website_and_cors_settings(site: ConsoleHarness, admin: ConsoleUser) -> 
     admin.post(f"{bucket}/access/open", sure="yes")
     assert "so visitors get an error" not in admin.get(path).main
     assert "http://pages.s3-website.cloud.test:8080/" in served.values("//a/@href")
-    refused = admin.post(f"{path}/serve", index="a/b")
-    assert "not well formed" in refused.values("//p[@role='alert']/text()")[0]
+    rejected = admin.post(f"{path}/serve", index="a/b")
+    assert "not well formed" in rejected.values("//p[@role='alert']/text()")[0]
     allowed = admin.post(f"{path}/allow", origin="https://app.example.org/", changes="yes")
     [rule] = allowed.values("//input[@name='rule']/@value")
     assert rule == "https://app.example.org may GET, HEAD, PUT, POST, DELETE"
@@ -404,10 +404,10 @@ def test_reader_is_offered_no_forbidden_action(site: ConsoleHarness, admin: Cons
     admin.post(f"{bucket.place}/access/open", sure="yes")
     admin.post(f"{bucket.place}/lifecycle/add", uploads="1")
     admin.post(f"{bucket.place}/website/serve", index="index.html")
-    [only] = versions_of(admin.get(f"{bucket.place}/object?name=a"))
-    reader = ConsoleUser(site, "rita", add_colleague(admin, "rita", "reader"))
-    about = "/object?name=a"
-    assert "an administrator can create for you" in reader.get(bucket.place + about).main
+    [version_id] = versions_of(admin.get(f"{bucket.place}/object?name=a"))
+    reader = ConsoleUser(site, "rita", add_user(admin, "rita", "reader"))
+    object_ref = "/object?name=a"
+    assert "an administrator can create for you" in reader.get(bucket.place + object_ref).main
     assert "An administrator can create one" in reader.get(f"{bucket.place}/versions").main
     keys = reader.get("/console/keys")
     assert "An administrator can create one for you" in keys.main
@@ -421,7 +421,12 @@ def test_reader_is_offered_no_forbidden_action(site: ConsoleHarness, admin: Cons
     user = validation.body["token"]["user"]["id"]
     path = f"/identity/v3/users/{user}/credentials/OS-EC2"
     assert site.call_api(admin, "POST", path, {"tenant_id": "a" * 32}).status == 201
-    views = (*(f"/{view}" for view in VIEWS), "", about, f"/version?name=a&id={only}")
+    views = (
+        *(f"/{view}" for view in BUCKET_TABS),
+        "",
+        object_ref,
+        f"/version?name=a&id={version_id}",
+    )
     changes = "//main//form[@method='post'][not(contains(@action, '/share'))]//button[not(@type)]"
     for view in views:
         page = reader.get(bucket.place + view)
@@ -432,8 +437,11 @@ def test_bucket_forms_never_return_server_error(site: ConsoleHarness, admin: Con
     """The object store rejects invalid input, and the page reports the error."""
     bucket = NewBucket(site, admin, "sent-odd-things")
     admin.post(f"{bucket.place}/versions/keep")
-    bucket.swift_request("PUT", ODD, b"")
-    fields = dict.fromkeys(FIELDS, ODD) | {"name": encode_form_name(ODD), "sure": "yes"}
+    bucket.swift_request("PUT", SPECIAL_CHARACTERS, b"")
+    fields = dict.fromkeys(FIELDS, SPECIAL_CHARACTERS) | {
+        "name": encode_form_name(SPECIAL_CHARACTERS),
+        "sure": "yes",
+    }
     failed = []
     for view, actions in ACTIONS.items():
         responses = [

@@ -13,14 +13,14 @@ from dashboard.pages.network.networks import free_cidr
 from tests.dashboard.console_client import ConsoleClient, LoadedPage
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
-PATIENCE_S = 120.0
+TIMEOUT_S = 120.0
 PUBLIC_KEY = "ssh-ed25519 " + b64encode(b"\0\0\0\x0bssh-ed25519\0\0\0 " + bytes(range(32))).decode()
 
 
-def until(fetch: Callable[[], LoadedPage], words: str) -> LoadedPage:
-    """Fetch a page repeatedly until it contains `words`, and return it."""
-    deadline = time.monotonic() + PATIENCE_S
-    while words not in (page := fetch()).main:
+def wait_for_text(fetch: Callable[[], LoadedPage], text: str) -> LoadedPage:
+    """Fetch a page repeatedly until it contains `text`, and return it."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while text not in (page := fetch()).main:
         assert time.monotonic() < deadline, page.main
         time.sleep(0.1)
     return page
@@ -30,28 +30,28 @@ def until(fetch: Callable[[], LoadedPage], words: str) -> LoadedPage:
 def test_volume_and_snapshot_lifecycle(admin: ConsoleClient) -> None:
     """Covers create, list, restore from snapshot and delete, and the display of errors."""
     assert "No volumes" in admin.get("/console/volumes").main
-    refused = admin.post("/console/volumes", name="none", size="0")
-    assert refused.status == 400
-    assert refused.values("//p[@role='alert']")
+    rejected = admin.post("/console/volumes", name="none", size="0")
+    assert rejected.status == 400
+    assert rejected.values("//p[@role='alert']")
     admin.post("/console/volumes", name="<b>data</b>", size="1")
-    page = until(lambda: admin.get("/console/volumes"), "available")
+    page = wait_for_text(lambda: admin.get("/console/volumes"), "available")
     [volume] = page.values("//input[@name='volume']/@value")
     admin.post(f"/console/volume/{volume}/snapshot", name="before")
-    page = until(lambda: admin.get("/console/volumes"), "UTC Create volume")
+    page = wait_for_text(lambda: admin.get("/console/volumes"), "UTC Create volume")
     [snapshot] = page.values("//input[@name='snapshot']/@value")
     admin.post("/console/volumes", snapshot=snapshot)
-    until(lambda: admin.get("/console/volumes"), "before available 1 GB")
+    wait_for_text(lambda: admin.get("/console/volumes"), "before available 1 GB")
     confirmation = admin.post("/console/volumes/delete", kind="snapshot", snapshot=[snapshot])
     assert "Delete this snapshot permanently? before" in confirmation.main
     admin.post("/console/volumes/delete", kind="snapshot", snapshot=[snapshot], sure="yes")
-    chosen = admin.get("/console/volumes").values("//input[@name='volume']/@value")
-    assert len(chosen) == 2
+    volume_ids = admin.get("/console/volumes").values("//input[@name='volume']/@value")
+    assert len(volume_ids) == 2
 
     def delete() -> LoadedPage:
-        admin.post("/console/volumes/delete", kind="volume", volume=chosen, sure="yes")
+        admin.post("/console/volumes/delete", kind="volume", volume=volume_ids, sure="yes")
         return admin.get("/console/volumes")
 
-    until(delete, "No volumes")
+    wait_for_text(delete, "No volumes")
 
 
 def test_server_without_valid_host_shows_error(own_site: ConsoleHarness) -> None:
@@ -77,9 +77,9 @@ def test_server_without_valid_host_shows_error(own_site: ConsoleHarness) -> None
     }
     refused = admin.post("/console/servers", name="web", public_key="no key", **fields)
     assert (refused.status, refused.values("//input[@name='name']/@value")) == (400, ["web"])
-    no_size = {**fields, "flavor": "none", "public_key": PUBLIC_KEY}
+    unknown_flavor = {**fields, "flavor": "none", "public_key": PUBLIC_KEY}
     for _ in range(2):  # The key from the first attempt must not cause a conflict.
-        again = admin.post("/console/servers", name="web", **no_size)
+        again = admin.post("/console/servers", name="web", **unknown_flavor)
         assert "already exists" not in again.values("//p[@role='alert']/text()")[0]
     created = admin.post("/console/servers", name="web", **fields)
     assert created.path.startswith("/console/server/")

@@ -21,10 +21,10 @@ from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 API_CALLS_MAX = 6
 PAGE_BYTES_MAX = 25_000
-FIRST_BYTES_MAX, FIRST_REQUESTS_MAX = 150_000, 8
+FIRST_VISIT_BYTES_MAX, FIRST_VISIT_REQUESTS_MAX = 150_000, 8
 # Pages for administrators only.
-OPERATED = ("/overview", "/ring", "/nodes", "/request", "/why")
-ODD = "²'\"<>&\0%"
+ADMIN_PAGES = ("/overview", "/ring", "/nodes", "/request", "/why")
+SPECIAL_CHARACTERS = "²'\"<>&\0%"
 FIELDS = (
     *("name", "kind", "size", "second", "begin", "port", "url", "format", "life", "project"),
     *("grant", "from", "after", "part", "in", "server", "network", "range", "snapshot", "member"),
@@ -34,9 +34,9 @@ FIELDS = (
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
-    opened = ConsoleHarness(tmp_path_factory.mktemp("pages"), ring=True, objects=True)
-    yield opened
-    opened.close()
+    harness = ConsoleHarness(tmp_path_factory.mktemp("pages"), ring=True, objects=True)
+    yield harness
+    harness.close()
 
 
 def test_pages_make_few_api_calls(site: ConsoleHarness) -> None:
@@ -46,8 +46,8 @@ def test_pages_make_few_api_calls(site: ConsoleHarness) -> None:
     call_counts = {}
     for method, path in PAGES:
         if method == "GET" and "{" not in path:
-            for person in (admin,) if path.startswith(OPERATED) else (admin, member):
-                assert person.get(f"/console{path}").status == 200
+            for user in (admin,) if path.startswith(ADMIN_PAGES) else (admin, member):
+                assert user.get(f"/console{path}").status == 200
                 call_counts[path] = max(call_counts.get(path, 0), len(site.calls))
     # The overview also queries each service for failures, all at the same time.
     call_counts["/overview"] -= len(failures.QUERIES)
@@ -64,12 +64,12 @@ def test_pages_are_small(site: ConsoleHarness) -> None:
             sizes[path] = site.sent_bytes
             assets.update(page.values("//script/@src | //link[@rel='stylesheet']/@href"))
     assert max(sizes.values()) <= PAGE_BYTES_MAX, sizes
-    assert len(assets) + 1 <= FIRST_REQUESTS_MAX
+    assert len(assets) + 1 <= FIRST_VISIT_REQUESTS_MAX
     total_bytes = max(sizes.values())
     for asset in assets:
         admin.get(asset)
         total_bytes += site.sent_bytes
-    assert total_bytes <= FIRST_BYTES_MAX
+    assert total_bytes <= FIRST_VISIT_BYTES_MAX
 
 
 def test_long_listing_is_small_when_compressed() -> None:
@@ -94,9 +94,9 @@ def test_long_listing_is_small_when_compressed() -> None:
         "more": "",
         "path": [("b", "")],
     }
-    visit = PageRequest(cast("ConsoleContext", None), request, {})
+    page_request = PageRequest(cast("ConsoleContext", None), request, {})
     page = render_anonymous(
-        visit,
+        page_request,
         "bucket.html",
         session=session,
         projects=[],
@@ -116,13 +116,13 @@ def test_long_listing_is_small_when_compressed() -> None:
     assert len(page.body) <= PAGE_BYTES_MAX
 
 
-def test_no_page_returns_server_error_for_odd_input(site: ConsoleHarness) -> None:
+def test_no_page_returns_server_error_for_special_characters(site: ConsoleHarness) -> None:
     """The page or the service that it calls must reject invalid input."""
     admin = ConsoleUser(site)
-    fields = dict.fromkeys(FIELDS, ODD)
+    fields = dict.fromkeys(FIELDS, SPECIAL_CHARACTERS)
     failed = []
     for method, pattern in PAGES:
-        path = "/console" + re.sub(r"\{\w+\}", quote(ODD, safe=""), pattern)
+        path = "/console" + re.sub(r"\{\w+\}", quote(SPECIAL_CHARACTERS, safe=""), pattern)
         if method == "GET":
             response = admin.get(f"{path}?{urlencode(fields)}")
         else:

@@ -25,8 +25,13 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.dashboard.browser import site_of
-from tests.dashboard.cloud_resources import LISTS, PASSING, CloudResources, wait
+from tests.dashboard.browser import origin_of
+from tests.dashboard.cloud_resources import (
+    LIST_PATHS,
+    TRANSITIONAL_STATUS,
+    CloudResources,
+    wait_until,
+)
 from tests.support import preloaded, tool_install
 from tests.support.running_cloud import BIN, RunningCloud
 from tests.support.web_server import WebServer
@@ -40,12 +45,12 @@ parameters: {size: {type: number}}
 resources: {disk: {type: OS::Cinder::Volume, properties: {size: {get_param: size}}}}
 """
 # Values that differ between any two resources: IDs, times of day, addresses and counters.
-OWN = re.compile(
+UNIQUE_VALUES = re.compile(
     r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|(?<=\d{4}-\d\d-\d\d)[T ][\d:.+]+Z?|(\w\w:){5}\w\w"
     r'|\b(10|172)([.-]\d+){3}|instance-\w+|\br-\w{8}|(segmentation_id|revision_number)": \d+'
 )
 # Prefix of the properties that the client adds to each image.
-NOTED = "owner_specified.openstack."
+CLIENT_PROPERTY_PREFIX = "owner_specified.openstack."
 
 
 class Flow(NamedTuple):
@@ -65,34 +70,34 @@ class Flow(NamedTuple):
     sure: str = ""  # The button of the confirmation that follows.
 
 
-def deleting(page: str, compared: str, name: str = "{name}") -> Flow:
+def delete_flow(page: str, compared: str, name: str = "{name}") -> Flow:
     """Return a flow that selects a resource and then confirms its deletion."""
     return Flow(page, "Delete", "delete", compared, first=(f"Select {name}", "Delete…"))
 
 
 BUCKET, OBJECT = "bucket/{name}", "bucket/{name}/object?name=it's here"
-VOLUME, SERVER, GUARD = "volume/{volume}", "server/{server}", "security-group/{guard}"
-NAMED, ROUTER = "name={name}", "router/{way}"
+VOLUME, SERVER, SECURITY_GROUP = "volume/{volume}", "server/{server}", "security-group/{guard}"
+NAME_FIELD, ROUTER = "name={name}", "router/{way}"
 # fmt: off
 FLOWS = {
-    "bucket": Flow("buckets", "Create bucket", "create", "bucket", NAMED),
+    "bucket": Flow("buckets", "Create bucket", "create", "bucket", NAME_FIELD),
     "upload": Flow(BUCKET, "Upload files…", "upload", "bucket", "file={files}/*", "FOLDER={files}"),
     "download": Flow(OBJECT, "Download", "download", "got"),
     "link": Flow(OBJECT, "Create link", "link", "link"),
-    "object deleted": deleting(BUCKET, "bucket", "it's here"),
+    "object deleted": delete_flow(BUCKET, "bucket", "it's here"),
     "bucket deleted": Flow(BUCKET, "Delete this bucket", "delete", "bucket"),
     "key": Flow("keys", "Create access key", "create S3 key", "key"),
     "key deleted": Flow(
         "keys", "Delete…", "delete S3 key", "key", "", "KEY={key}", ("Select {key}",), "Delete",
     ),
-    "credential": Flow("keys", "Create", "create", "credential", NAMED),
+    "credential": Flow("keys", "Create", "create", "credential", NAME_FIELD),
     "credential deleted": Flow("keys", "Delete", "delete", "credential", first=("Select {name}",)),
-    "project": Flow("projects", "Create project", "create", "project", NAMED),
+    "project": Flow("projects", "Create project", "create", "project", NAME_FIELD),
     "colleague": Flow(
         "project/{project}", "Add member", "add member", "user role", "name={name} role=member",
     ),
-    "group": Flow("users", "Create group", "create group", "group", NAMED),
-    "group joined": Flow("group/{group}", "Add user", "add user", "members", NAMED),
+    "group": Flow("users", "Create group", "create group", "group", NAME_FIELD),
+    "group joined": Flow("group/{group}", "Add user", "add user", "members", NAME_FIELD),
     "group left": Flow("group/{group}", "Remove", "remove", "members", first=("Select {name}",)),
     "locked out": Flow("user/{user}", "Disable", "disable", "user"),
     "role taken": Flow(
@@ -103,7 +108,7 @@ FLOWS = {
         "project/{project}", "Add member", "add group", "role", "name={name} role=member",
         first=("This is an existing group",),
     ),
-    "user deleted": deleting("users", "user"),
+    "user deleted": delete_flow("users", "user"),
     "limits": Flow(
         "project/{project}/limits", "Update quotas", "update", "limits",
         "Servers.cores=40 Volumes.volumes=20 Networks.network=10",
@@ -127,7 +132,7 @@ FLOWS = {
     "image of an address": Flow(
         "images/new", "Import", "URL", "image", "name={name} url={url}", "FORMAT=raw URL={url}",
     ),
-    "network": Flow("networks", "Create network", "create", "network subnet port", NAMED),
+    "network": Flow("networks", "Create network", "create", "network subnet port", NAME_FIELD),
     "router left": Flow(
         ROUTER, "Remove interface", "remove interface", "port", "", "SUBNET={name}",
         ("Select {gateway}",),
@@ -135,13 +140,13 @@ FLOWS = {
     "router joined": Flow(
         ROUTER, "Add interface", "add interface", "port", "subnet={subnet}", "SUBNET={name}",
     ),
-    "security group": Flow("security-groups", "Create group", "create", "guard", NAMED),
+    "security group": Flow("security-groups", "Create group", "create", "guard", NAME_FIELD),
     "rule": Flow(
-        GUARD, "Add rule", "add rule", "guard", "port=22 source=range range=192.0.2.0/24",
+        SECURITY_GROUP, "Add rule", "add rule", "guard", "port=22 source=range range=192.0.2.0/24",
         "RANGE=192.0.2.0/24",
     ),
     "rule ended": Flow(
-        GUARD, "Delete rules", "delete rule", "guard", "", "RULE={rule}",
+        SECURITY_GROUP, "Delete rules", "delete rule", "guard", "", "RULE={rule}",
         ("Select SSH from 192.0.2.0/24",),
     ),
     "server": Flow(
@@ -150,10 +155,10 @@ FLOWS = {
         "IMAGE=guest SIZE=tiny NETWORK={name} KEY=mine",
     ),
     "server guarded": Flow(
-        GUARD, "Add server", "add server", "server", "server={server}", "SERVER={name}",
+        SECURITY_GROUP, "Add server", "add server", "server", "server={server}", "SERVER={name}",
     ),
     "server unguarded": Flow(
-        GUARD, "Remove", "remove", "server", "", "SERVER={name}", ("Select {name}",),
+        SECURITY_GROUP, "Remove", "remove", "server", "", "SERVER={name}", ("Select {name}",),
     ),
     "address": Flow(SERVER, "Associate floating IP", "floating IP", "address"),
     "address detached": Flow(
@@ -174,8 +179,8 @@ FLOWS = {
         "name={name} server={server} url=https://example.org/hook",
         "SERVER={server} URL=https://example.org/hook",
     ),
-    "alarm deleted": deleting("alarms", "alarm"),
-    "volume": Flow("volumes", "Create volume", "create", "volume", NAMED),
+    "alarm deleted": delete_flow("alarms", "alarm"),
+    "volume": Flow("volumes", "Create volume", "create", "volume", NAME_FIELD),
     "attached by its server": Flow(
         SERVER, "Attach", "attach", "volume", "volume={volume}", "VOLUME={name}",
     ),
@@ -183,7 +188,7 @@ FLOWS = {
         SERVER, "Detach {name}", "detach", "volume", "", "VOLUME={name}",
     ),
     "attached": Flow(VOLUME, "Attach", "attach", "volume", "server={server}", "SERVER={name}"),
-    "snapshot": Flow(VOLUME, "Create snapshot", "snapshot", "snapshot", NAMED),
+    "snapshot": Flow(VOLUME, "Create snapshot", "snapshot", "snapshot", NAME_FIELD),
     "backup": Flow(
         "backups", "Create backup", "create", "backup volume", "name={name} volume={volume}",
         "VOLUME={name}",
@@ -200,19 +205,19 @@ FLOWS = {
         "name={name}-more volume={volume}", "NAME={name}-more VOLUME={name}",
         ("Incremental backup",),
     ),
-    "backup deleted": deleting("backups", "backup", "{name}-more"),
+    "backup deleted": delete_flow("backups", "backup", "{name}-more"),
     "snapshot restored": Flow(
         VOLUME, "Create volume from snapshot {name}", "restore", "volume", "", "SNAPSHOT={name}",
     ),
-    "volume deleted": deleting("volumes", "volume", "{name} restored"),
+    "volume deleted": delete_flow("volumes", "volume", "{name} restored"),
     "stopped": Flow(SERVER, "Stop", "stop", "server"),
     "image of a server": Flow(
         SERVER, "Create snapshot", "snapshot", "image", "name={name}-kept", "NAME={name}-kept",
     ),
     "started": Flow(SERVER, "Start", "start", "server"),
-    "server deleted": deleting("servers", "server"),
-    "security group deleted": deleting("security-groups", "guard"),
-    "network deleted": deleting("networks", "network subnet"),
+    "server deleted": delete_flow("servers", "server"),
+    "security group deleted": delete_flow("security-groups", "guard"),
+    "network deleted": delete_flow("networks", "network subnet"),
     "stack": Flow(
         "stacks/new", "Create", "create", "stack parameters",
         "name={name} template='{template}' parameters=size:1", "TEMPLATE={hot} KEY=size VALUE=1",
@@ -225,7 +230,7 @@ FLOWS = {
         "stack/{stack}", "Update stack", "update", "stack parameters",
         "template='{template}description: new'", "TEMPLATE={hot}.new",
     ),
-    "stack deleted": deleting("stacks", "stack"),
+    "stack deleted": delete_flow("stacks", "stack"),
     "disk staged": Flow(
         "ring/change", "Stage change", "add", "ring", "directory={mount}", "DIRECTORY={mount}",
     ),
@@ -264,29 +269,33 @@ class Twin(dict[str, str]):
         if kind in {"key", "address"}:
             [resource] = self.rows(kind)
             return str(resource.get("access") or resource["floating_ip_address"])
-        return str(WORDS[kind](self)) if kind in WORDS else self.things.id_of(kind, self.name)
+        return (
+            str(PLACEHOLDER_LOOKUPS[kind](self))
+            if kind in PLACEHOLDER_LOOKUPS
+            else self.things.id_of(kind, self.name)
+        )
 
     def rows(self, kind: str) -> Any:
         """Return the API representations of this twin's resources of one type."""
-        all_rows = self.things.all(kind) if kind in LISTS else []
+        all_rows = self.things.all(kind) if kind in LIST_PATHS else []
         if kind in {"key", "address"}:
             return [row for row in all_rows if (row["id"] or row["access"]) in self.known]
         if kind == "port":
             network_ids = [network["id"] for network in self.rows("network")]
             return [port["device_owner"] for port in all_rows if port["network_id"] in network_ids]
-        if kind in LISTS:
+        if kind in LIST_PATHS:
             return [row for row in all_rows if self.name in str(row["name"] or row)]
-        return OTHERS[kind](self)
+        return STATE_READERS[kind](self)
 
     def state(self, kinds: str) -> list[str]:
         """Return the twin's resources as sorted lines, without unique values."""
         dump = json.dumps([self.rows(kind) for kind in kinds.split()], indent=0, default=str)
         dump = re.sub(r'("(access|secret|self)": )".*"', r"\1", dump.replace(self.name, "TWIN"))
-        lines = OWN.sub("…", dump).replace(",\n", "\n").splitlines()
-        return sorted(line for line in lines if NOTED not in line)
+        lines = UNIQUE_VALUES.sub("…", dump).replace(",\n", "\n").splitlines()
+        return sorted(line for line in lines if CLIENT_PROPERTY_PREFIX not in line)
 
 
-def bucket_of(twin: Twin) -> Any:
+def read_bucket(twin: Twin) -> Any:
     s3 = twin.things.s3
     if twin.name not in [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]]:
         return None
@@ -297,40 +306,40 @@ def bucket_of(twin: Twin) -> Any:
     ]
 
 
-def link_of(twin: Twin) -> Any:
+def fetch_presigned_link(twin: Twin) -> Any:
     match = re.search(r"http://\S+Signature\S+", twin.said)
     if match is None:
         return None
     with urlopen(match[0], timeout=60) as response:  # Without authentication.
         query = dict(parse_qsl(urlsplit(match[0]).query))
-        left_s = int(query.get("X-Amz-Expires") or int(query["Expires"]) - time.time())
-        return response.read(), f"{left_s / 3600:.0f} h"
+        remaining_s = int(query.get("X-Amz-Expires") or int(query["Expires"]) - time.time())
+        return response.read(), f"{remaining_s / 3600:.0f} h"
 
 
-def limits_of(twin: Twin) -> Any:
+def get_quotas(twin: Twin) -> Any:
     page = twin.things.visitor.get(f"/console/project/{twin['project']}/limits")
     paths = "/compute/v2.1/os-quota-sets", "/volume/v3/{own}/os-quota-sets", "/network/v2.0/quotas"
     quotas = [twin.things.api_request("GET", f"{path}/{twin['project']}") for path in paths]
     return quotas, page.values("//input[@name='Objects.bytes']/@value")
 
 
-def disks_of(twin: Twin) -> Any:
+def get_staged_disks(twin: Twin) -> Any:
     devices = twin.things.api_request("GET", "/operate/v1/ring/plan")["wanted"]
     return [device for device in devices if device["path"] == twin["mount"]]
 
 
-WORDS: dict[str, Callable[[Twin], Any]] = {
-    "device": lambda twin: disks_of(twin)[0]["name"],
+PLACEHOLDER_LOOKUPS: dict[str, Callable[[Twin], Any]] = {
+    "device": lambda twin: get_staged_disks(twin)[0]["name"],
     "gateway": lambda twin: twin.rows("subnet")[0]["gateway_ip"],
     "rule": lambda twin: next(
         rule["id"] for rule in twin.rows("guard")[0]["security_group_rules"] if rule["protocol"]
     ),
 }
-OTHERS: dict[str, Callable[[Twin], Any]] = {
-    "bucket": bucket_of,
-    "link": link_of,
-    "limits": limits_of,
-    "ring": lambda twin: [[device["node"], device["weight"]] for device in disks_of(twin)],
+STATE_READERS: dict[str, Callable[[Twin], Any]] = {
+    "bucket": read_bucket,
+    "link": fetch_presigned_link,
+    "limits": get_quotas,
+    "ring": lambda twin: [[device["node"], device["weight"]] for device in get_staged_disks(twin)],
     "got": lambda twin: [path.read_text() for path in twin.home.glob("it's here")],
     "members": lambda twin: twin.things.api_request(
         "GET", f"/identity/v3/groups/{twin['group']}/users"
@@ -339,7 +348,7 @@ OTHERS: dict[str, Callable[[Twin], Any]] = {
         "GET", f"/image/v2/images/{twin['image']}/members"
     ),
     "parameters": lambda twin: [
-        twin.things.api_request("GET", f"{LISTS['stack']}/{twin.name}/{stack['id']}")["stack"][
+        twin.things.api_request("GET", f"{LIST_PATHS['stack']}/{twin.name}/{stack['id']}")["stack"][
             "parameters"
         ]
         for stack in twin.rows("stack")
@@ -356,23 +365,28 @@ def twins(cloud: RunningCloud) -> Iterator[tuple[Twin, Twin]]:
     (home / "hot.yaml.new").write_text(f"{TEMPLATE}description: new")
     web.files["/disk.raw"] = os.urandom(1 << 20)
     (home / "disk").write_bytes(web.files["/disk.raw"])
-    words = {"files": f"{home}/files", "hot": f"{home}/hot.yaml", "disk": f"{home}/disk"}
-    words |= {"guest": resources.id_of("image", "guest"), "tiny": resources.id_of("flavor", "tiny")}
-    words |= {
+    placeholders = {"files": f"{home}/files", "hot": f"{home}/hot.yaml", "disk": f"{home}/disk"}
+    placeholders |= {
+        "guest": resources.id_of("image", "guest"),
+        "tiny": resources.id_of("flavor", "tiny"),
+    }
+    placeholders |= {
         "demo": resources.id_of("project", "demo"),
         "way": resources.id_of("router", "router"),
     }
-    words |= {"url": f"{web.url}/disk.raw", "template": TEMPLATE}
-    first, second = (Twin(resources, home / name, name, **words) for name in (BY_FORM, BY_COMMAND))
+    placeholders |= {"url": f"{web.url}/disk.raw", "template": TEMPLATE}
+    first, second = (
+        Twin(resources, home / name, name, **placeholders) for name in (BY_FORM, BY_COMMAND)
+    )
     yield first, second
     web.close()
 
 
-def pairs(text: str, twin: Twin) -> dict[str, str]:
+def parse_pairs(text: str, twin: Twin) -> dict[str, str]:
     return dict(pair.split("=", 1) for pair in shlex.split(text.format_map(twin)))
 
 
-def control(page: Any, name: str, twin: Twin) -> Any:
+def find_control(page: Any, name: str, twin: Twin) -> Any:
     """Locate the control with this name. If there are several, use the twin's row."""
     main, name = page.locator("main"), name.format_map(twin)
     matches = main.get_by_label(name, exact=True).or_(
@@ -384,9 +398,9 @@ def control(page: Any, name: str, twin: Twin) -> Any:
     return row.get_by_role("button", name=name, exact=True)
 
 
-def by_form(page: Any, flow: Flow, twin: Twin) -> None:
-    button = control(page, flow.button, twin)
-    for name, value in pairs(flow.fields, twin).items():
+def submit_form(page: Any, flow: Flow, twin: Twin) -> None:
+    button = find_control(page, flow.button, twin)
+    for name, value in parse_pairs(flow.fields, twin).items():
         if flow.tab == "upload":
             button.set_input_files(list(Path(value).parent.iterdir()))
             page.get_by_label("Select all 1 shown").wait_for()
@@ -403,21 +417,21 @@ def by_form(page: Any, flow: Flow, twin: Twin) -> None:
         return
     for name in filter(None, (flow.button, flow.sure)):
         with page.expect_navigation() as navigation:
-            control(page, name, twin).click()
+            find_control(page, name, twin).click()
         assert navigation.value.ok, page.locator("main").inner_text()
     twin.said = page.content().replace("&amp;", "&").replace("<", " <")
 
 
-def by_command(page: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> None:
+def run_displayed_command(page: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> None:
     tab = page.locator(".cmd label").get_by_text(flow.tab, exact=True)
     tab.click()
     command = tab.locator("xpath=../..").locator("pre:visible").inner_text()
-    for word, value in ({"NAME": twin.name} | pairs(flow.words, twin)).items():
+    for word, value in ({"NAME": twin.name} | parse_pairs(flow.words, twin)).items():
         command = re.sub(rf"\b{word}\b", shlex.quote(value), command)
-    twin.said = in_terminal(command, cloud, twin.home)
+    twin.said = run_in_terminal(command, cloud, twin.home)
 
 
-def in_terminal(lines: str, cloud: RunningCloud, home: Path) -> str:
+def run_in_terminal(lines: str, cloud: RunningCloud, home: Path) -> str:
     """Run shell lines in a terminal, answering password prompts, and return the output.
 
     The lines must succeed.
@@ -428,25 +442,25 @@ def in_terminal(lines: str, cloud: RunningCloud, home: Path) -> str:
             Path("/var/tmp/ringstack-tests-console-clients"), *PLUGINS
         )
     env = {"PATH": f"{clients}:{BIN}:{os.environ['PATH']}", "HOME": str(home), **cloud.env}
-    (master, its), output = pty.openpty(), b""
-    files: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), its)
-    words = ["timeout", "300", "bash", "-ec", lines]
-    with subprocess.Popen(words, env=env, cwd=home, start_new_session=True, **files) as shell:
-        os.close(its)
+    (master, slave), output = pty.openpty(), b""
+    files: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), slave)
+    command = ["timeout", "300", "bash", "-ec", lines]
+    with subprocess.Popen(command, env=env, cwd=home, start_new_session=True, **files) as shell:
+        os.close(slave)
         with contextlib.suppress(OSError):  # Reading a closed terminal raises OSError.
-            while more := os.read(master, 65536):
-                output += more
-                if output.rstrip().endswith(b"Password:") and more.strip():
+            while chunk := os.read(master, 65536):
+                output += chunk
+                if output.rstrip().endswith(b"Password:") and chunk.strip():
                     os.write(master, f"{PASSWORD}\n".encode())
     os.close(master)
     assert shell.returncode == 0, f"{lines}\n{output.decode()}"
     return output.decode()
 
 
-def turn(page: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> list[str]:
+def run_flow(page: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> list[str]:
     """Run a flow for one twin, wait for its state to change, and return the state."""
 
-    def nameless() -> set[str]:
+    def unnamed_ids() -> set[str]:
         return {
             resource["id"] or resource["access"]
             for kind in ("key", "address")
@@ -454,20 +468,20 @@ def turn(page: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> list[str]:
         }
 
     def is_done() -> bool:
-        twin.known |= nameless() - others
+        twin.known |= unnamed_ids() - others
         now = twin.rows(flow.compared.split()[0]), twin.state(flow.compared)
-        return now != before and not PASSING.search("\n".join(now[1]))
+        return now != before and not TRANSITIONAL_STATUS.search("\n".join(now[1]))
 
-    before, others = (twin.rows(flow.compared.split()[0]), twin.state(flow.compared)), nameless()
-    page.goto(f"{site_of(cloud)}/console/{flow.page.format_map(twin)}")
+    before, others = (twin.rows(flow.compared.split()[0]), twin.state(flow.compared)), unnamed_ids()
+    page.goto(f"{origin_of(cloud)}/console/{flow.page.format_map(twin)}")
     for name in flow.first:
-        control(page, name, twin).click()
+        find_control(page, name, twin).click()
         page.wait_for_load_state()
     if twin.name == BY_FORM:
-        by_form(page, flow, twin)
+        submit_form(page, flow, twin)
     else:
-        by_command(page, flow, twin, cloud)
-    wait(is_done)
+        run_displayed_command(page, flow, twin, cloud)
+    wait_until(is_done)
     assert is_done()
     return twin.state(flow.compared)
 
@@ -476,5 +490,5 @@ def turn(page: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> list[str]:
 def test_command_has_same_effect_as_form(
     name: str, page: Any, twins: tuple[Twin, Twin], cloud: RunningCloud
 ) -> None:
-    formed, commanded = (turn(page, FLOWS[name], twin, cloud) for twin in twins)
-    assert commanded == formed
+    form_state, command_state = (run_flow(page, FLOWS[name], twin, cloud) for twin in twins)
+    assert command_state == form_state

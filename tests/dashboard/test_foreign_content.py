@@ -26,17 +26,17 @@ from tests.support.virtual_time import World, run
 
 
 def api_request(
-    visitor: ConsoleClient, method: str, path: str, body: Any = b"", **more: str
+    client: ConsoleClient, method: str, path: str, body: Any = b"", **extra_headers: str
 ) -> Any:
     """Send an API request with a console session's token and return the JSON body."""
-    kind = "application/octet-stream" if isinstance(body, bytes) else "application/json"
+    content_type = "application/octet-stream" if isinstance(body, bytes) else "application/json"
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
     headers = {
-        "X-Auth-Token": visitor.cookie() or "",
-        "Content-Type": kind,
-        **more,
+        "X-Auth-Token": client.cookie() or "",
+        "Content-Type": content_type,
+        **extra_headers,
     }
-    with urlopen(Asked(visitor.site + path, data, headers, method=method), timeout=60) as response:
+    with urlopen(Asked(client.site + path, data, headers, method=method), timeout=60) as response:
         return json.loads(response.read() or b"null")
 
 
@@ -68,8 +68,8 @@ def test_admin_is_not_defaulted_to_other_tenants_resources(own_site: ConsoleHarn
     assert form.values("//select[@name='network']/option/text()") == ["own"]
     assert "trap" not in admin.get("/console/networks").main
     admin.post("/console/networks/delete", network=["", network_id], sure="yes")
-    refused = admin.post("/console/servers/delete", server=["none"] * 1000)
-    assert refused.status == 400
+    rejected = admin.post("/console/servers/delete", server=["none"] * 1000)
+    assert rejected.status == 400
 
 
 @pytest.mark.slow
@@ -89,16 +89,19 @@ def test_service_rejection_breaks_no_page(admin: ConsoleClient, cloud: RunningCl
     data = json.dumps({"auth": {"identity": identity}}).encode()
     headers = {"Content-Type": "application/json"}
     with urlopen(Asked(f"{admin.site}/identity/v3/auth/tokens", data, headers)) as response:
-        narrow = response.headers["X-Subject-Token"]
-    visitor = ConsoleClient(cloud)
-    assert visitor.get("/console/servers", Cookie=f"{visitor.cookie_name}={narrow}").status == 200
-    refused = visitor.get("/console/images", Cookie=f"{visitor.cookie_name}={narrow}")
-    assert (refused.status, refused.path) == (200, "/console/login")
+        restricted_token = response.headers["X-Subject-Token"]
+    client = ConsoleClient(cloud)
+    assert (
+        client.get("/console/servers", Cookie=f"{client.cookie_name}={restricted_token}").status
+        == 200
+    )
+    rejected = client.get("/console/images", Cookie=f"{client.cookie_name}={restricted_token}")
+    assert (rejected.status, rejected.path) == (200, "/console/login")
 
 
 def test_free_range_is_found_quickly() -> None:
     """Regression test: with many ranges, the search blocked all APIs for 23 seconds."""
-    assert free_cidr([*(f"192.168.{at}.0/24" for at in range(100)), "10.0.0.0/8"]) == ""
+    assert free_cidr([*(f"192.168.{number}.0/24" for number in range(100)), "10.0.0.0/8"]) == ""
     assert (
         free_cidr(["10.0.1.128/25", "10.0.0.0/25", "10.0.0.0/16", "10.2.0.0/16"]) == "10.1.0.0/24"
     )
@@ -119,11 +122,11 @@ def test_volume_list_does_not_repeat_all_servers() -> None:
         "attachments": [],
         "created_at": created_at,
     }
-    rows = [{**volume, "id": str(at)} for at in range(100)]
+    rows = [{**volume, "id": str(number)} for number in range(100)]
     rows[7]["attachments"] = [{"server_id": "server-7"}]
     variables = {"rows": rows, "names": {}, "more": "", "snapshots": [], "is_changing": False}
     session = Session("", "", "a", "", "p")
-    servers = {f"server-{at}": f"name-{at}." for at in range(1000)}
+    servers = {f"server-{number}": f"name-{number}." for number in range(1000)}
     text = TEMPLATES.get_template("volumes.html").render(
         session=session,
         projects=[],

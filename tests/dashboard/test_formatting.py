@@ -30,8 +30,8 @@ def test_names_are_quoted_safely_in_commands(name: str) -> None:
     """A shell recovers the exact name, and the text contains no terminal control codes."""
     word = shell(name)
     assert word.isprintable()
-    done = subprocess.run(["bash", "-c", f"printf %s {word}"], capture_output=True, check=True)
-    assert done.stdout.decode() == name
+    result = subprocess.run(["bash", "-c", f"printf %s {word}"], capture_output=True, check=True)
+    assert result.stdout.decode() == name
 
 
 def test_option_like_and_traversal_names_are_unsafe() -> None:

@@ -10,12 +10,12 @@ import pytest
 
 from tests.dashboard import browser
 from tests.dashboard.console_client import ConsoleClient
-from tests.dashboard.test_browser import VIEWS
-from tests.dashboard.test_compute_pages import until
+from tests.dashboard.test_browser import VIEWPORTS
+from tests.dashboard.test_compute_pages import wait_for_text
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-WRITTEN = {  # Guest output, and the terminal lines that it produces.
+EXPECTED_LINES = {  # Guest output, and the terminal lines that it produces.
     "abc\rx\r\n\ty\b\bz": ["xbc", "       zy"],
     "abcd\x1b[2D\x1b[K": ["ab"],
     "abcd\b\b\x1b[1K": ["   d"],
@@ -25,7 +25,7 @@ WRITTEN = {  # Guest output, and the terminal lines that it produces.
     "\x1b]0;without an end\nseen": ["", "seen"],
     "\x1b[999999999Cxy": [" " * 999 + "x", "y"],
 }
-LINES = """async (several) => {
+RENDER_LINES_SCRIPT = """async (several) => {
     const { Terminal } = await import(document.querySelector("script[type=module]").src);
     return several.map((text) => {
         const terminal = new Terminal();
@@ -35,7 +35,7 @@ LINES = """async (several) => {
 }"""
 
 
-def type_into(page: Any) -> None:
+def check_terminal_input(page: Any) -> None:
     """Test line editing, history, interrupt, completion and paste in the terminal.
 
     Markup must stay text, and keyboard focus must be able to leave.
@@ -64,10 +64,10 @@ def type_into(page: Any) -> None:
     keys.press("Control+v")
     run("", "<img src=x onerror=alert(1)> é!")
     assert terminal.locator("img").count() == 0
-    for way in (["Shift+Tab"], ["Escape", "Tab"]):
+    for key_sequence in (["Shift+Tab"], ["Escape", "Tab"]):
         terminal.click()
         assert page.evaluate("document.activeElement.tagName") == "TEXTAREA"
-        for key in way:
+        for key in key_sequence:
             keys.press(key)
         assert page.evaluate("document.activeElement.tagName") != "TEXTAREA"
 
@@ -75,7 +75,7 @@ def type_into(page: Any) -> None:
 def check_layout(page: Any) -> None:
     """Check for overflow and axe violations in both themes and at three widths."""
     axe = importlib.import_module("axe_playwright_python.sync_playwright").Axe()
-    for width, scheme in VIEWS:
+    for width, scheme in VIEWPORTS:
         page.set_viewport_size({"width": width, "height": 900})
         page.emulate_media(color_scheme=scheme)
         if pictures := os.environ.get("RINGSTACK_PICTURES"):
@@ -84,61 +84,61 @@ def check_layout(page: Any) -> None:
         assert [violation["id"] for violation in axe.run(page).response["violations"]] == []
 
 
-def use_serial_line(
-    chromium: Any, cloud: RunningCloud, visitor: ConsoleClient, server_path: str
+def check_serial_console(
+    chromium: Any, cloud: RunningCloud, client: ConsoleClient, server_path: str
 ) -> None:
     """Exercise the serial console, and then stop the server."""
     with chromium.new_context(permissions=["clipboard-read", "clipboard-write"]) as context:
-        complaints = browser.watch(context, cloud)
-        page = browser.logged_in(context, cloud)
+        problems = browser.watch_problems(context, cloud)
+        page = browser.log_in(context, cloud)
         page.set_default_timeout(120_000)
-        page.goto(browser.site_of(cloud) + server_path)
+        page.goto(browser.origin_of(cloud) + server_path)
         page.get_by_role("link", name="Serial console").click()
-        type_into(page)
+        check_terminal_input(page)
         check_layout(page)
-        lines = page.evaluate(LINES, list(WRITTEN))
-        assert dict(zip(WRITTEN, lines, strict=True)) == WRITTEN
+        lines = page.evaluate(RENDER_LINES_SCRIPT, list(EXPECTED_LINES))
+        assert dict(zip(EXPECTED_LINES, lines, strict=True)) == EXPECTED_LINES
         page.reload()
         page.get_by_text("Connected", exact=True).wait_for()
         page.keyboard.type("\nseq 2500; echo $((1 + 2))rd\n")
         terminal = page.get_by_role("log").filter(has_text="2500 3rd")
         assert terminal.text_content().count("\n") == 2000
-        visitor.post(f"{server_path}/stop")
+        client.post(f"{server_path}/stop")
         page.get_by_text("Disconnected").wait_for()
-        until(lambda: visitor.get(server_path), "Stopped")
+        wait_for_text(lambda: client.get(server_path), "Stopped")
         page.get_by_role("link", name="Reconnect").click()
         page.get_by_text("Current state: stopped").wait_for()
-    assert complaints == []
+    assert problems == []
 
 
 def test_server_lifecycle_through_console(guests: RunningCloud, chromium: Any) -> None:
     """Covers create, floating IP, screen, serial console, volumes, power and delete."""
-    visitor = ConsoleClient(guests)
-    visitor.log_in("admin", guests.env["OS_PASSWORD"])
-    form = visitor.get("/console/servers/new")
+    client = ConsoleClient(guests)
+    client.log_in("admin", guests.env["OS_PASSWORD"])
+    form = client.get("/console/servers/new")
     fields = {
         name: form.values(f"//select[@name='{name}']/option[text()='{text}']/@value")[0]
         for name, text in {"image": "guest", "network": "private"}.items()
     }
     fields["flavor"] = form.values("//option[starts-with(text(), 'tiny')]/@value")[0]
     fields["outside"] = form.values("//select[@name='outside']/option/@value")[1]
-    server_path = visitor.post("/console/servers", name="web", **fields).path
-    running = until(lambda: visitor.get(server_path), "Running")
+    server_path = client.post("/console/servers", name="web", **fields).path
+    running = wait_for_text(lambda: client.get(server_path), "Running")
     assert "172.24." in running.main
     assert "Associate floating IP" not in running.main
-    assert "console.js" in visitor.get(f"{server_path}/screen").text
-    image = visitor.post(f"{server_path}/image", name="web as it is").path
-    assert "Launch server" in until(lambda: visitor.get(image), "Ready").main
-    visitor.post("/console/volumes", name="data", size="1")
-    page = until(lambda: visitor.get("/console/volumes"), "data available")
+    assert "console.js" in client.get(f"{server_path}/screen").text
+    image = client.post(f"{server_path}/image", name="web as it is").path
+    assert "Launch server" in wait_for_text(lambda: client.get(image), "Ready").main
+    client.post("/console/volumes", name="data", size="1")
+    page = wait_for_text(lambda: client.get("/console/volumes"), "data available")
     [data] = page.values("//tr[contains(., 'data')]//input[@name='volume']/@value")
     server = server_path.rpartition("/")[2]
-    visitor.post(f"/console/volume/{data}/attach", server=server)
-    until(lambda: visitor.get("/console/volumes"), "data in-use")
-    visitor.post(f"/console/volume/{data}/detach", server=server)
-    until(lambda: visitor.get("/console/volumes"), "data available")
-    use_serial_line(chromium, guests, visitor, server_path)
-    visitor.post(f"{server_path}/start")
-    until(lambda: visitor.get(server_path), "Running")
-    visitor.post("/console/servers/delete", server=[server], sure="yes")
-    until(lambda: visitor.get("/console/servers"), "No servers")
+    client.post(f"/console/volume/{data}/attach", server=server)
+    wait_for_text(lambda: client.get("/console/volumes"), "data in-use")
+    client.post(f"/console/volume/{data}/detach", server=server)
+    wait_for_text(lambda: client.get("/console/volumes"), "data available")
+    check_serial_console(chromium, guests, client, server_path)
+    client.post(f"{server_path}/start")
+    wait_for_text(lambda: client.get(server_path), "Running")
+    client.post("/console/servers/delete", server=[server], sure="yes")
+    wait_for_text(lambda: client.get("/console/servers"), "No servers")

@@ -25,9 +25,9 @@ API_CALLS_MAX = 6
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
-    opened = ConsoleHarness(tmp_path_factory.mktemp("people"))
-    yield opened
-    opened.close()
+    harness = ConsoleHarness(tmp_path_factory.mktemp("people"))
+    yield harness
+    harness.close()
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +41,7 @@ def login_details(page: LoadedPage) -> dict[str, str]:
     return dict(line.split(": ", 1) for line in text.splitlines()[1:])
 
 
-def add_colleague(
+def add_user(
     admin: ConsoleUser, name: str, role: str = "member", path: str = "/console/people"
 ) -> str:
     """Add a user through the form and return the generated password."""
@@ -58,16 +58,16 @@ def test_user_is_added_with_one_form(site: ConsoleHarness, admin: ConsoleUser) -
     again = admin.post("/console/people", name="ada", role="reader")
     assert again.values("//section[@role='status']") == []
     assert again.main.count("ada") == 2  # One row per role.
-    refused = admin.post("/console/people", name="ada", role="reader", password="other-secret")
-    assert "already exists" in refused.values("//p[@role='alert']/text()")[0]
+    rejected = admin.post("/console/people", name="ada", role="reader", password="other-secret")
+    assert "already exists" in rejected.values("//p[@role='alert']/text()")[0]
     set_by_admin = admin.post("/console/people", name="grace", role="reader", password="of-my-own")
     assert login_details(set_by_admin)["Password"] == "of-my-own"
 
 
 def test_failed_grant_leaves_no_user_behind(admin: ConsoleUser) -> None:
     """An unknown role is reported, and the new account is removed again."""
-    refused = admin.post("/console/people", name="nobody", role="nonsense")
-    assert (refused.status, refused.values("//input[@name='name']/@value")) == (400, ["nobody"])
+    rejected = admin.post("/console/people", name="nobody", role="nonsense")
+    assert (rejected.status, rejected.values("//input[@name='name']/@value")) == (400, ["nobody"])
     assert "nobody" not in admin.get("/console/users").main
     unknown = admin.post("/console/people", name="no-crew", role="member", kind="group")
     assert "There is no group named no-crew." in unknown.main
@@ -75,7 +75,7 @@ def test_failed_grant_leaves_no_user_behind(admin: ConsoleUser) -> None:
 
 def test_roles_can_be_revoked(admin: ConsoleUser) -> None:
     """A malformed grant path is rejected."""
-    add_colleague(admin, "leaver")
+    add_user(admin, "leaver")
     page = admin.get("/console/people")
     [grant] = page.values("//tr[contains(., 'leaver')]//input[@name='grant']/@value")
     left = admin.post("/console/people/take", grant=[grant], back="/console/people")
@@ -88,7 +88,7 @@ def test_roles_can_be_revoked(admin: ConsoleUser) -> None:
 
 def test_user_can_be_disabled_and_enabled(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The user's page also resets the password."""
-    old = add_colleague(admin, "margaret")
+    old = add_user(admin, "margaret")
     user_path = admin.get("/console/users").values("//a[text()='margaret']/@href")[0]
     assert "Disabled" in admin.post(f"{user_path}/lock").main
     assert "Log in" in ConsoleUser(site, "margaret", old).get("/console/keys").text
@@ -103,7 +103,7 @@ def test_user_can_be_disabled_and_enabled(site: ConsoleHarness, admin: ConsoleUs
 
 def test_group_role_gives_members_project_access(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The group is created, filled, granted a role on another project, and emptied."""
-    password = add_colleague(admin, "valentina")
+    password = add_user(admin, "valentina")
     group_path = admin.post("/console/groups", name="crew").path
     assert "There is no user named who." in admin.post(f"{group_path}/add", name="who").main
     assert "1 user in this group" in admin.post(f"{group_path}/add", name="valentina").main
@@ -116,38 +116,38 @@ def test_group_role_gives_members_project_access(site: ConsoleHarness, admin: Co
 
 def test_user_can_change_own_password(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The browser that changes it stays logged in, and all other sessions end."""
-    old = add_colleague(admin, "yuri")
-    here, elsewhere = ConsoleUser(site, "yuri", old), ConsoleUser(site, "yuri", old)
+    old = add_user(admin, "yuri")
+    session, other_session = ConsoleUser(site, "yuri", old), ConsoleUser(site, "yuri", old)
     fields = {"old": old, "password": "a new secret", "again": "a new secret"}
-    assert "do not match" in here.post("/console/account", **{**fields, "again": "x"}).main
+    assert "do not match" in session.post("/console/account", **{**fields, "again": "x"}).main
     assert (
         "current password is incorrect"
-        in here.post("/console/account", **{**fields, "old": "x"}).main
+        in session.post("/console/account", **{**fields, "old": "x"}).main
     )
-    assert "password was changed" in here.post("/console/account", **fields).main
-    assert elsewhere.get("/console/account").path == "/console/login"
+    assert "password was changed" in session.post("/console/account", **fields).main
+    assert other_session.get("/console/account").path == "/console/login"
 
 
 def test_expired_password_is_changed_at_login(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The user then continues to the requested page."""
-    password = add_colleague(admin, "alexei")
+    password = add_user(admin, "alexei")
     site.env.advance(91 * 86_400)
-    person = ConsoleUser(site, "alexei", "wrong")
-    refused = person.log_in("alexei", password)
-    assert "Your password has expired" in refused.main
-    [expired] = refused.values("//input[@name='expired']/@value")
+    user = ConsoleUser(site, "alexei", "wrong")
+    rejected = user.log_in("alexei", password)
+    assert "Your password has expired" in rejected.main
+    [expired] = rejected.values("//input[@name='expired']/@value")
     fields = {"name": "alexei", "expired": expired, "next": "/console/account"}
-    wrong = person.post("/console/login", **fields, password="wrong", new="a new secret")
+    wrong = user.post("/console/login", **fields, password="wrong", new="a new secret")
     assert wrong.values("//input[@name='expired']/@value") == [expired]
-    landing = person.post("/console/login", **fields, password=password, new="a new secret")
+    landing = user.post("/console/login", **fields, password=password, new="a new secret")
     site.env.ahead_us = 0
     assert landing.path == "/console/account"
 
 
 def test_domain_manager_can_manage_users(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The domain role applies, not the project role. The admin role cannot be granted."""
-    password = add_colleague(admin, "boss")
-    site.run(_manage_domain(site, "boss"))
+    password = add_user(admin, "boss")
+    site.run(_grant_domain_manager(site, "boss"))
     boss = ConsoleUser(site, "boss", password)
     page = boss.get("/console/people")
     assert len(site.calls) <= API_CALLS_MAX
@@ -157,17 +157,17 @@ def test_domain_manager_can_manage_users(site: ConsoleHarness, admin: ConsoleUse
         == "svetlana"
     )
     assert "admin" in boss.get("/console/users").main
-    refused = boss.post("/console/people", name="rasputin", role="admin")
-    assert refused.status == 400
+    rejected = boss.post("/console/people", name="rasputin", role="admin")
+    assert rejected.status == 400
     assert "rasputin" not in boss.get("/console/users").main
 
 
 def test_domain_manager_needs_no_project(site: ConsoleHarness, admin: ConsoleUser) -> None:
-    password = add_colleague(admin, "steward")
+    password = add_user(admin, "steward")
     page = admin.get("/console/people")
     grants = page.values("//tr[contains(., 'steward')]//input[@name='grant']/@value")
     admin.post("/console/people/take", grant=grants, back="/console/people")
-    site.run(_manage_domain(site, "steward"))
+    site.run(_grant_domain_manager(site, "steward"))
     steward = ConsoleUser(site, "steward", password)
     assert "You are not a member of any project" in steward.get("/console/people").main
     assert "user accounts" in steward.get("/console/users").main
@@ -175,7 +175,7 @@ def test_domain_manager_needs_no_project(site: ConsoleHarness, admin: ConsoleUse
     assert login_details(steward.post(project_path, name="neil", role="member"))["Name"] == "neil"
 
 
-async def _manage_domain(site: ConsoleHarness, name: str) -> None:
+async def _grant_domain_manager(site: ConsoleHarness, name: str) -> None:
     async with site.authority.database.write() as db:
         user = await users.get_by_name(db, "default", name)
         role = await roles.get_by_name(db, "", "manager")
@@ -186,7 +186,7 @@ async def _manage_domain(site: ConsoleHarness, name: str) -> None:
 
 def test_members_see_only_their_own_data(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """They see their projects and limits, but no other users and no forbidden forms."""
-    member = ConsoleUser(site, "plain", add_colleague(admin, "plain"))
+    member = ConsoleUser(site, "plain", add_user(admin, "plain"))
     assert "Administrators can view and add project members" in member.get("/console/people").main
     assert "You do not have permission to list users" in member.get("/console/users").main
     projects = member.get("/console/projects")
@@ -226,9 +226,9 @@ def test_limits_can_be_changed(site: ConsoleHarness, admin: ConsoleUser) -> None
     assert "Quota reached" not in page.main
     used_up = admin.post(limits_path, **{**fields, **changed, "Objects.bytes": "0.000001"})
     assert "Quota reached: Object storage" in used_up.main
-    for nonsense in ("many", "-3", "1e999", "nan"):
-        refused = admin.post(limits_path, **{**fields, **changed, "Servers.cores": nonsense})
-        assert "enter a number, or leave empty" in refused.values("//p[@role='alert']/text()")[0]
+    for invalid in ("many", "-3", "1e999", "nan"):
+        rejected = admin.post(limits_path, **{**fields, **changed, "Servers.cores": invalid})
+        assert "enter a number, or leave empty" in rejected.values("//p[@role='alert']/text()")[0]
 
 
 def test_application_credential_is_shown_as_clouds_yaml(
@@ -245,8 +245,8 @@ def test_application_credential_is_shown_as_clouds_yaml(
     row = page.values("//tr[contains(., 'backup')]//text()")
     assert "reader" in row
     assert page.values("//tr[contains(., 'backup')]//time") != []
-    chosen = page.values("//input[@name='credential']/@value")
-    assert "backup" not in admin.post("/console/credentials/delete", credential=chosen).main
+    credential_ids = page.values("//input[@name='credential']/@value")
+    assert "backup" not in admin.post("/console/credentials/delete", credential=credential_ids).main
 
 
 def test_heading_reports_exhausted_limits() -> None:
@@ -311,7 +311,7 @@ def test_identity_provider_can_be_managed(admin: ConsoleUser) -> None:
 
 
 def test_members_cannot_see_providers(site: ConsoleHarness, admin: ConsoleUser) -> None:
-    member = ConsoleUser(site, "visitor", add_colleague(admin, "visitor"))
+    member = ConsoleUser(site, "visitor", add_user(admin, "visitor"))
     assert "Only administrators" in member.get("/console/providers").main
     assert member.post("/console/mappings", name="own").status == 400
 
@@ -323,20 +323,20 @@ def test_stale_page_is_rejected_after_another_login(
 
     Uploads send the same `shown_in` value as forms, so they cannot continue as the next user.
     """
-    password, tabs = add_colleague(admin, "next"), ConsoleUser(site)
+    password, tabs = add_user(admin, "next"), ConsoleUser(site)
     page = tabs.get("/console/keys")
     [mark] = set(page.values("//input[@name='shown_in']/@value | //body/@data-mark"))
     assert tabs.post("/console/keys", shown_in=mark).status == 200
     tabs.log_in("next", password)
-    refused = tabs.post("/console/keys", shown_in=mark)
-    assert (refused.status, "you are now next in admin" in refused.main) == (409, True)
+    rejected = tabs.post("/console/keys", shown_in=mark)
+    assert (rejected.status, "you are now next in admin" in rejected.main) == (409, True)
     assert tabs.post(f"/console/bucket/any/sign?shown_in={mark}").status == 409
 
 
 def test_commands_for_administrators_use_user_ids(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """Names are user-controlled, and another domain may have the same name."""
     name = "x; touch owned"
-    password = add_colleague(admin, name, "reader")
+    password = add_user(admin, name, "reader")
     snippets = ConsoleUser(site, name, password).get("/console/keys").values("//code/text()")
     grants = f"//tr[contains(., '{name}')]//input[@name='grant']/@value"
     admin.post("/console/people/take", grant=admin.get("/console/people").values(grants))

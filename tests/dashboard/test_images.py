@@ -15,9 +15,9 @@ API_CALLS_MAX = 6
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
-    opened = ConsoleHarness(tmp_path_factory.mktemp("images"))
-    yield opened
-    opened.close()
+    harness = ConsoleHarness(tmp_path_factory.mktemp("images"))
+    yield harness
+    harness.close()
 
 
 @pytest.fixture(scope="module")
@@ -25,10 +25,10 @@ def admin(site: ConsoleHarness) -> ConsoleUser:
     return ConsoleUser(site)
 
 
-def uploaded(person: ConsoleUser, name: str, data: bytes = bytes(512)) -> str:
+def upload_image(user: ConsoleUser, name: str, data: bytes = bytes(512)) -> str:
     """Create an image with this data, and return the path of its page."""
-    image_path = person.post("/console/images", name=name, format="raw").path
-    assert person.put(f"{image_path}/file", data).status == 204
+    image_path = user.post("/console/images", name=name, format="raw").path
+    assert user.put(f"{image_path}/file", data).status == 204
     return image_path
 
 
@@ -49,10 +49,10 @@ def test_image_import_from_url(site: ConsoleHarness, admin: ConsoleUser) -> None
 
 def test_failed_url_import_shows_error(admin: ConsoleUser) -> None:
     """Immediate errors appear next to the form, and later ones on the image's page."""
-    refused = admin.post("/console/images", url="http://example.org/disk", name="unknown")
-    assert "Select a format" in refused.values("//p[@role='alert']/text()")[0]
-    refused = admin.post("/console/images", url="file:///etc/passwd", format="raw", name="secret")
-    assert refused.values("//input[@name='url']/@value") == ["file:///etc/passwd"]
+    rejected = admin.post("/console/images", url="http://example.org/disk", name="unknown")
+    assert "Select a format" in rejected.values("//p[@role='alert']/text()")[0]
+    rejected = admin.post("/console/images", url="file:///etc/passwd", format="raw", name="secret")
+    assert rejected.values("//input[@name='url']/@value") == ["file:///etc/passwd"]
     assert "secret" not in admin.get("/console/images").main
     image_path = admin.post("/console/images", url="http://does-not.invalid/a.raw").path
     assert "cannot be found" in admin.until(image_path, "The image import failed").main
@@ -60,18 +60,18 @@ def test_failed_url_import_shows_error(admin: ConsoleUser) -> None:
 
 def test_image_upload_from_file(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The upload is streamed, and a format mismatch shows the service's error message."""
-    image_path = uploaded(admin, "own")
+    image_path = upload_image(admin, "own")
     assert "Ready" in admin.get(image_path).main
     queued = admin.post("/console/images", name="wrong", format="qcow2").path
     assert "has no data" in admin.get(queued).main
-    refused = admin.put(f"{queued}/file", bytes(512))
-    assert refused.status == 415
-    assert "qcow2" in refused.text
+    rejected = admin.put(f"{queued}/file", bytes(512))
+    assert rejected.status == 415
+    assert "qcow2" in rejected.text
 
 
 def test_image_sharing(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """An image is offered to a project by name, accepted there, and then unshared."""
-    image_path = uploaded(admin, "shared")
+    image_path = upload_image(admin, "shared")
     unknown = admin.post(f"{image_path}/share", project="nowhere")
     assert "Project nowhere was not found" in unknown.values("//p[@role='alert']/text()")[0]
     assert "demo pending" in admin.post(f"{image_path}/share", project="demo").main
@@ -90,7 +90,7 @@ def test_image_sharing(site: ConsoleHarness, admin: ConsoleUser) -> None:
 
 def test_resources_created_from_image_are_listed(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """They appear on the image's page and in the delete confirmation."""
-    image_path = uploaded(admin, "base")
+    image_path = upload_image(admin, "base")
     image = image_path.rpartition("/")[2]
     attributes = {"name": "grown", "size": 1, "imageRef": image}
     reply = site.call_api(admin, "POST", f"/volume/v3/{'a' * 32}/volumes", {"volume": attributes})

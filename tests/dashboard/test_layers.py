@@ -7,7 +7,7 @@ from typing import Any
 from dashboard.charts.stack_graph import NODE_WIDTH, NODES_MAX, layout
 
 
-def listed(needs: dict[str, str], status: str = "CREATE_COMPLETE") -> list[dict[str, Any]]:
+def stack_resources(needs: dict[str, str], status: str = "CREATE_COMPLETE") -> list[dict[str, Any]]:
     """Return resources as the API lists them.
 
     Each value of `needs` is a string of one-letter dependency names.
@@ -24,17 +24,17 @@ def listed(needs: dict[str, str], status: str = "CREATE_COMPLETE") -> list[dict[
 
 def test_resource_is_drawn_right_of_its_dependencies() -> None:
     """Each is as close to its dependents as possible, and transitive edges are omitted."""
-    drawn = layout(listed({"a": "", "b": "a", "c": "ab", "d": "", "e": "cd"}))
-    assert drawn is not None
-    columns = {position.name: position.x // NODE_WIDTH for position in drawn.positions}
+    drawing = layout(stack_resources({"a": "", "b": "a", "c": "ab", "d": "", "e": "cd"}))
+    assert drawing is not None
+    columns = {position.name: position.x // NODE_WIDTH for position in drawing.positions}
     assert columns == {"a": 0, "b": 1, "c": 2, "d": 2, "e": 3}
-    assert len(drawn.lines) == 4
-    assert len({(position.x, position.y) for position in drawn.positions}) == 5
+    assert len(drawing.lines) == 4
+    assert len({(position.x, position.y) for position in drawing.positions}) == 5
 
 
 def test_empty_or_oversized_stack_is_not_drawn() -> None:
     assert layout([]) is None
-    assert layout(listed({f"r{at}": "" for at in range(NODES_MAX + 1)})) is None
-    circle = layout(listed({"a": "b", "b": "a"}))
-    assert circle is not None
-    assert len(circle.positions) == 2
+    assert layout(stack_resources({f"r{number}": "" for number in range(NODES_MAX + 1)})) is None
+    cycle = layout(stack_resources({"a": "b", "b": "a"}))
+    assert cycle is not None
+    assert len(cycle.positions) == 2

@@ -13,21 +13,32 @@ from urllib.parse import quote, urlencode, urlsplit
 import pytest
 
 from dashboard.app import PAGES, find_route
-from tests.dashboard.browser import site_of
-from tests.dashboard.cloud_resources import CloudResources, wait
+from tests.dashboard.browser import origin_of
+from tests.dashboard.cloud_resources import CloudResources, wait_until
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 # For fields that allow at most 64 characters and no slash.
-SHORT = "'\"><img id=owned src=x onerror=alert(1)>{{191*7}}"
-LONG = (
-    f"</title></textarea></pre></svg>{SHORT}<script src=//evil.test/a></script>{{% raw "
+SHORT_PAYLOAD = "'\"><img id=owned src=x onerror=alert(1)>{{191*7}}"
+LONG_PAYLOAD = (
+    f"</title></textarea></pre></svg>{SHORT_PAYLOAD}<script src=//evil.test/a></script>{{% raw "
     "%}${191*7}"
 )
-LINK = "javascript:alert(1)//https://evil.test/"
-QUERIES = ("begins", "below", "in", "name", "object", "part", "prefix", "project", "server", "id")
-LEFT_OUT = ("/download", "/screen")  # These paths lead away from the console.
-HARM = """() => [...document.querySelectorAll('#owned, [onerror], [href^="javascript:"], \
+LINK_PAYLOAD = "javascript:alert(1)//https://evil.test/"
+QUERY_PARAMETERS = (
+    "begins",
+    "below",
+    "in",
+    "name",
+    "object",
+    "part",
+    "prefix",
+    "project",
+    "server",
+    "id",
+)
+SKIPPED_PATHS = ("/download", "/screen")  # These paths lead away from the console.
+INJECTIONS = """() => [...document.querySelectorAll('#owned, [onerror], [href^="javascript:"], \
 [src*="evil.test"]')].map((one) => one.outerHTML)
     .concat(document.documentElement.textContent.match(/>1337|\\$1337/g) ?? [])"""
 
@@ -37,132 +48,153 @@ def cloud(guests: RunningCloud) -> RunningCloud:
     return guests
 
 
-def fill_objects(resources: CloudResources) -> None:
+def create_objects(resources: CloudResources) -> None:
     s3, bucket_args = resources.s3, {"Bucket": "hostile"}
     s3.create_bucket(**bucket_args)
     s3.put_bucket_versioning(**bucket_args, VersioningConfiguration={"Status": "Enabled"})
     object_args = {
-        "Metadata": {"note": LONG},
+        "Metadata": {"note": LONG_PAYLOAD},
         "Tagging": urlencode({"a": "b"}),
-        "Body": LONG.encode(),
+        "Body": LONG_PAYLOAD.encode(),
     }
-    for name, kind in {SHORT: "text/html", f"{SHORT}/{SHORT}": "image/svg+xml", LINK: LONG}.items():
+    for name, kind in {
+        SHORT_PAYLOAD: "text/html",
+        f"{SHORT_PAYLOAD}/{SHORT_PAYLOAD}": "image/svg+xml",
+        LINK_PAYLOAD: LONG_PAYLOAD,
+    }.items():
         s3.put_object(**bucket_args, Key=name, ContentType=kind, **object_args)
-    s3.put_object(**bucket_args, Key=f"{SHORT}.png", ContentType="image/png", **object_args)
-    s3.delete_object(**bucket_args, Key=f"{SHORT}.png")
+    s3.put_object(**bucket_args, Key=f"{SHORT_PAYLOAD}.png", ContentType="image/png", **object_args)
+    s3.delete_object(**bucket_args, Key=f"{SHORT_PAYLOAD}.png")
     s3.put_object(**bucket_args, Key="shown.png", ContentType="image/png", **object_args)
     bucket_path, post = "/console/bucket/hostile", resources.post
-    post(f"{bucket_path}/access/open", below=LONG, sure="yes")
-    post(f"{bucket_path}/lifecycle/add", below=LONG, days="30", sure="yes")
-    post(f"{bucket_path}/website/serve", index=SHORT, error=LONG)
-    rule = {"AllowedOrigins": [LONG.replace("*", "")], "AllowedMethods": ["GET"]}
+    post(f"{bucket_path}/access/open", below=LONG_PAYLOAD, sure="yes")
+    post(f"{bucket_path}/lifecycle/add", below=LONG_PAYLOAD, days="30", sure="yes")
+    post(f"{bucket_path}/website/serve", index=SHORT_PAYLOAD, error=LONG_PAYLOAD)
+    rule = {"AllowedOrigins": [LONG_PAYLOAD.replace("*", "")], "AllowedMethods": ["GET"]}
     s3.put_bucket_cors(**bucket_args, CORSConfiguration={"CORSRules": [rule]})
 
 
-def fill_machines(resources: CloudResources) -> str:
+def create_infrastructure(resources: CloudResources) -> str:
     """Create compute, network and volume resources with markup, and return the server ID."""
-    text_fields: dict[str, Any] = {"name": LONG, "description": LONG}
-    make, notes = resources.make, {SHORT: LONG}
+    text_fields: dict[str, Any] = {"name": LONG_PAYLOAD, "description": LONG_PAYLOAD}
+    make, metadata = resources.make, {SHORT_PAYLOAD: LONG_PAYLOAD}
     image = make(
         "image",
         "",
-        name=LONG,
+        name=LONG_PAYLOAD,
         disk_format="raw",
         container_format="bare",
-        os_distro=LONG,
-        tags=[SHORT],
+        os_distro=LONG_PAYLOAD,
+        tags=[SHORT_PAYLOAD],
     )
     resources.api_request("PUT", f"/image/v2/images/{image}/file", bytes(512))
     network = make("network", "network", **text_fields)
     subnet = make(
         "subnet", "subnet", network_id=network, ip_version=4, cidr="10.7.0.0/24", **text_fields
     )
-    outside = resources.id_of("network", "public")
-    router = make("router", "router", external_gateway_info={"network_id": outside}, **text_fields)
+    external = resources.id_of("network", "public")
+    router = make("router", "router", external_gateway_info={"network_id": external}, **text_fields)
     resources.api_request(
         "PUT", f"/network/v2.0/routers/{router}/add_router_interface", {"subnet_id": subnet}
     )
-    make("port", "port", network_id=network, device_id=LONG, device_owner=LONG, **text_fields)
-    make("address", "floatingip", floating_network_id=outside, description=LONG)
+    make(
+        "port",
+        "port",
+        network_id=network,
+        device_id=LONG_PAYLOAD,
+        device_owner=LONG_PAYLOAD,
+        **text_fields,
+    )
+    make("address", "floatingip", floating_network_id=external, description=LONG_PAYLOAD)
     make("guard", "security_group", **text_fields)
-    script = f"#!/bin/sh\ncat > /dev/console <<'END'\n{LONG}\nEND\n"
+    script = f"#!/bin/sh\ncat > /dev/console <<'END'\n{LONG_PAYLOAD}\nEND\n"
     server_fields = {"imageRef": resources.id_of("image", "guest"), "networks": [{"uuid": network}]}
-    server_fields |= {"flavorRef": resources.id_of("flavor", "tiny"), "metadata": {"note": LONG}}
+    server_fields |= {
+        "flavorRef": resources.id_of("flavor", "tiny"),
+        "metadata": {"note": LONG_PAYLOAD},
+    }
     server = make(
         "server",
         "server",
-        name=LONG,
+        name=LONG_PAYLOAD,
         user_data=base64.b64encode(script.encode()).decode(),
         **server_fields,
     )
-    kind = {"volume_type": {"name": SHORT, "extra_specs": {"ringstack:retention_s": "3600"}}}
+    kind = {
+        "volume_type": {"name": SHORT_PAYLOAD, "extra_specs": {"ringstack:retention_s": "3600"}}
+    }
     resources.api_request("POST", "/volume/v3/{own}/types", kind)
-    volume = make("volume", "volume", size=1, metadata=notes, volume_type=SHORT, **text_fields)
-    make("snapshot", "snapshot", volume_id=volume, metadata=notes, **text_fields)
+    volume = make(
+        "volume", "volume", size=1, metadata=metadata, volume_type=SHORT_PAYLOAD, **text_fields
+    )
+    make("snapshot", "snapshot", volume_id=volume, metadata=metadata, **text_fields)
     make("backup", "backup", volume_id=volume, **text_fields)
     resources.post(f"/console/volume/{volume}/attach", server=server)
-    watched = {"meter": "cpu_util", "side": "gt", "threshold": "1", "minutes": "1"}
+    alarm_fields = {"meter": "cpu_util", "side": "gt", "threshold": "1", "minutes": "1"}
     resources.post(
         "/console/alarms",
-        name=LONG,
+        name=LONG_PAYLOAD,
         server=server,
-        url=f"https://evil.test/{SHORT}".replace(" ", ""),
-        **watched,
+        url=f"https://evil.test/{SHORT_PAYLOAD}".replace(" ", ""),
+        **alarm_fields,
     )
-    template = {"heat_template_version": "2018-08-31", "description": LONG}
-    parts = {"resources": {SHORT: {"type": "OS::Heat::None"}}, "outputs": {LONG: {"value": LINK}}}
-    make("stack", "", stack_name="hostile", template=template | parts, tags=SHORT)
+    template = {"heat_template_version": "2018-08-31", "description": LONG_PAYLOAD}
+    parts = {
+        "resources": {SHORT_PAYLOAD: {"type": "OS::Heat::None"}},
+        "outputs": {LONG_PAYLOAD: {"value": LINK_PAYLOAD}},
+    }
+    make("stack", "", stack_name="hostile", template=template | parts, tags=SHORT_PAYLOAD)
     resources.settle("volume")
     return server
 
 
-def fill_people(resources: CloudResources) -> None:
-    text_fields, post = {"name": SHORT, "description": LONG}, resources.post
+def create_identities(resources: CloudResources) -> None:
+    text_fields, post = {"name": SHORT_PAYLOAD, "description": LONG_PAYLOAD}, resources.post
     project = resources.make("project", "project", **text_fields)
-    user = resources.make("user", "user", email=LONG, **text_fields)
+    user = resources.make("user", "user", email=LONG_PAYLOAD, **text_fields)
     group = resources.make("group", "group", **text_fields)
     role = resources.api_request("POST", "/identity/v3/roles", {"role": text_fields})["role"]["id"]
     resources.api_request("PUT", f"/identity/v3/groups/{group}/users/{user}")
-    for holder in (f"users/{user}", f"groups/{group}", "users/{me}"):
-        resources.api_request("PUT", f"/identity/v3/projects/{project}/{holder}/roles/{role}")
+    for actor in (f"users/{user}", f"groups/{group}", "users/{me}"):
+        resources.api_request("PUT", f"/identity/v3/projects/{project}/{actor}/roles/{role}")
     resources.make("credential", "application_credential", **text_fields)
     post(
         "/console/providers",
         name="hostile",
-        issuer=f"https://evil.test/{SHORT}",
+        issuer=f"https://evil.test/{SHORT_PAYLOAD}",
         claim="sub",
-        groups=SHORT,
+        groups=SHORT_PAYLOAD,
     )
 
 
-def look(page: Any, response: Any) -> None:
-    assert (response.status < 500, page.evaluate(HARM)) == (True, []), page.url
+def assert_not_injected(page: Any, response: Any) -> None:
+    assert (response.status < 500, page.evaluate(INJECTIONS)) == (True, []), page.url
 
 
 def open_confirmations(page: Any) -> int:
     """Select everything, press each button that opens a confirmation, and count them."""
-    here, buttons = page.url, page.locator("main button", has_text=re.compile("…$"))
+    url, buttons = page.url, page.locator("main button", has_text=re.compile("…$"))
     count = buttons.count()
     for number in range(count):
-        page.goto(here)
+        page.goto(url)
         for box in page.locator("tbody [type=checkbox]").all():
             box.check()
         if buttons.nth(number).is_enabled():
             with page.expect_navigation() as navigation:
                 buttons.nth(number).click()
-            look(page, navigation.value)
+            assert_not_injected(page, navigation.value)
     return int(count)
 
 
 def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> None:
     """The fixture also checks for dialogs, CSP violations and cross-origin requests."""
-    resources, top = CloudResources(cloud), f"{site_of(cloud)}/console"
-    fill_objects(resources)
-    fill_people(resources)
-    server = fill_machines(resources)
-    wait(
+    resources, console_url = CloudResources(cloud), f"{origin_of(cloud)}/console"
+    create_objects(resources)
+    create_identities(resources)
+    server = create_infrastructure(resources)
+    wait_until(
         lambda: (
-            LONG
+            LONG_PAYLOAD
             in "".join(
                 resources.visitor.get(f"/console/server/{server}").values(
                     "//pre[@class='log']/text()"
@@ -170,38 +202,53 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
             )
         )
     )
-    hostile_query = urlencode(dict.fromkeys(QUERIES, LONG))
-    left = [
-        f"{top}{path}?{hostile_query}"
+    hostile_query = urlencode(dict.fromkeys(QUERY_PARAMETERS, LONG_PAYLOAD))
+    pending = [
+        f"{console_url}{path}?{hostile_query}"
         for method, path in PAGES
         if method == "GET" and "{" not in path
     ]
-    left += [f"{top}/overview", f"{top}/bucket/{quote(SHORT)}", f"{top}/login?next={quote(LINK)}"]
-    visited, reached, marked, questions = set(left), set(), set(), 0
-    while left:
-        look(page, page.goto(left.pop()))
+    pending += [
+        f"{console_url}/overview",
+        f"{console_url}/bucket/{quote(SHORT_PAYLOAD)}",
+        f"{console_url}/login?next={quote(LINK_PAYLOAD)}",
+    ]
+    visited, reached, pages_with_payload, confirmations = set(pending), set(), set(), 0
+    while pending:
+        assert_not_injected(page, page.goto(pending.pop()))
         path = urlsplit(page.url).path.removeprefix("/console")
         if path == "/login":
             continue
         reached.add(find_route("GET", path)[0])
         if "onerror" in page.locator("main").text_content():
-            marked.add(path.split("/")[1])
+            pages_with_payload.add(path.split("/")[1])
         if hostile_query not in page.url:
             links = page.locator("a[href]").evaluate_all("all => all.map((one) => one.href)")
-            new_links = {link.partition("#")[0] for link in links if link.startswith(top)} - visited
+            new_links = {
+                link.partition("#")[0] for link in links if link.startswith(console_url)
+            } - visited
             visited |= new_links
-            left += (
+            pending += (
                 link
                 for link in new_links
-                if not re.search("|".join((*LEFT_OUT, "month=", "span=", "request\\?")), link)
+                if not re.search("|".join((*SKIPPED_PATHS, "month=", "span=", "request\\?")), link)
             )
-            questions += open_confirmations(page)
+            confirmations += open_confirmations(page)
     missed = {
         path
         for (method, path), handler in PAGES.items()
         if method == "GET" and handler not in reached
     }
-    assert {path for path in missed if not path.endswith(LEFT_OUT)} == set()
+    assert {path for path in missed if not path.endswith(SKIPPED_PATHS)} == set()
     kinds = ("bucket", "server", "volume", "image", "network", "router", "security-group", "stack")
-    assert marked >= {*kinds, "alarm", "backups", "user", "group", "project", "provider", "keys"}
-    assert questions >= 20
+    assert pages_with_payload >= {
+        *kinds,
+        "alarm",
+        "backups",
+        "user",
+        "group",
+        "project",
+        "provider",
+        "keys",
+    }
+    assert confirmations >= 20

@@ -10,23 +10,23 @@ import pytest
 from dashboard.app import PAGES
 from dashboard.services import REQUIRED_SERVICES, missing_for_page
 from tests.dashboard.console_client import ConsoleClient
-from tests.dashboard.test_compute_pages import until
+from tests.dashboard.test_compute_pages import wait_for_text
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
-MENU = "//nav[@id='places']//li/a/text()"
-OF_IDENTITY = (
+MENU_XPATH = "//nav[@id='places']//li/a/text()"
+IDENTITY_PAGES = (
     *("overview", "keys", "credentials", "people", "limits", "account"),
     *("user", "group", "provider", "mapping", "project"),
 )
 
 
-def ids_of(site: ConsoleHarness, admin: ConsoleUser, *kinds: str) -> list[str]:
+def get_service_ids(site: ConsoleHarness, admin: ConsoleUser, *kinds: str) -> list[str]:
     services = site.call_api(admin, "GET", "/identity/v3/services").body["services"]
     return [service["id"] for service in services if service["type"] in kinds]
 
 
-def disable(site: ConsoleHarness, admin: ConsoleUser, *kinds: str) -> None:
-    for service_id in ids_of(site, admin, *kinds):
+def disable_services(site: ConsoleHarness, admin: ConsoleUser, *kinds: str) -> None:
+    for service_id in get_service_ids(site, admin, *kinds):
         body = {"service": {"enabled": False}}
         assert (
             site.call_api(admin, "PATCH", f"/identity/v3/services/{service_id}", body).status == 200
@@ -34,8 +34,12 @@ def disable(site: ConsoleHarness, admin: ConsoleUser, *kinds: str) -> None:
 
 
 def test_each_page_declares_its_required_services() -> None:
-    free = {path for _, path in PAGES if not missing_for_page(path, frozenset(REQUIRED_SERVICES))}
-    assert {path for path in free if not path[1:].startswith(OF_IDENTITY)} == set()
+    without_requirements = {
+        path for _, path in PAGES if not missing_for_page(path, frozenset(REQUIRED_SERVICES))
+    }
+    assert {
+        path for path in without_requirements if not path[1:].startswith(IDENTITY_PAGES)
+    } == set()
     assert missing_for_page("/bucket/measurements", frozenset(REQUIRED_SERVICES)) == [
         "object-store"
     ]
@@ -47,18 +51,21 @@ def test_the_menu_follows_the_catalog(own_site: ConsoleHarness) -> None:
     A service with two types stays in the menu while either type remains.
     """
     site, admin = own_site, ConsoleUser(own_site)
-    before = admin.get("/console/people").values(MENU)
+    before = admin.get("/console/people").values(MENU_XPATH)
     calls = list(site.calls)
-    disable(site, admin, "orchestration", "block-storage")
-    [alarming], [image] = ids_of(site, admin, "alarming"), ids_of(site, admin, "image")
+    disable_services(site, admin, "orchestration", "block-storage")
+    [alarming], [image] = (
+        get_service_ids(site, admin, "alarming"),
+        get_service_ids(site, admin, "image"),
+    )
     site.call_api(admin, "DELETE", f"/identity/v3/services/{alarming}")
     endpoints = site.call_api(admin, "GET", f"/identity/v3/endpoints?service_id={image}")
     for endpoint in endpoints.body["endpoints"]:
         site.call_api(admin, "DELETE", f"/identity/v3/endpoints/{endpoint['id']}")
     page = admin.get("/console/people")
     assert site.calls == calls
-    assert set(before) - set(page.values(MENU)) == {"Stacks", "Alarms", "Images"}
-    assert page.values("//div[@id='keys']//dd/text()")[2:] == page.values(MENU)
+    assert set(before) - set(page.values(MENU_XPATH)) == {"Stacks", "Alarms", "Images"}
+    assert page.values("//div[@id='keys']//dd/text()")[2:] == page.values(MENU_XPATH)
     for response in (admin.get("/console/stacks"), admin.post("/console/stacks", name="s")):
         assert (response.status, response.values("//*[@role='alert']")) == (404, [])
         assert "not available This page requires orchestration" in response.main
@@ -69,10 +76,10 @@ def test_absent_service_is_not_reported_as_down(own_site: ConsoleHarness) -> Non
     """The operator API is not served here. With only identity, no link leads to a missing page."""
     site, admin = own_site, ConsoleUser(own_site)
     assert "Some data is unavailable" in admin.get("/console/overview").main
-    disable(site, admin, *REQUIRED_SERVICES, "volumev3")
+    disable_services(site, admin, *REQUIRED_SERVICES, "volumev3")
     page = admin.get("/console/overview")
     assert "Needs attention" not in page.main
-    assert page.values(MENU) == ["Overview", "Access keys", "Users", "Quotas"]
+    assert page.values(MENU_XPATH) == ["Overview", "Access keys", "Users", "Quotas"]
     assert page.values("//nav//h2/text()") == ["Storage", "Project"]
     for link in set(page.values("//a[starts-with(@href, '/')]/@href")):
         assert admin.get(link).status == 200
@@ -81,14 +88,14 @@ def test_absent_service_is_not_reported_as_down(own_site: ConsoleHarness) -> Non
 
 def test_server_form_is_hidden_without_compute_hosts(own_site: ConsoleHarness) -> None:
     member, admin = ConsoleUser(own_site, "demo", "demo"), ConsoleUser(own_site)
-    places = "/console/servers", "/console/servers/new"
-    for path in places:
+    paths = "/console/servers", "/console/servers/new"
+    for path in paths:
         page = member.get(path)
         assert "No compute hosts are available. An administrator can add" in page.main
         assert page.values("//main//form | //main//a[contains(@href, '/new')]") == []
         assert "--without compute" in admin.get(path).main
     own_site.add_host()
-    for path in places:
+    for path in paths:
         assert "No compute hosts" not in member.get(path).main
         assert len(own_site.calls) <= 6
 
@@ -112,6 +119,6 @@ def test_error_page_shows_request_ids(own_site: ConsoleHarness) -> None:
 @pytest.mark.slow
 def test_error_page_links_administrators_to_traces(admin: ConsoleClient) -> None:
     for path in ("/console/server/none", "/console/bucket/none"):
-        page_trace, part = admin.get(path).values("//a[contains(@href, '/request')]/@href")
-        until(partial(admin.get, page_trace), f"GET {path} took")
-        until(partial(admin.get, part), "returned 404")
+        page_trace, call_trace = admin.get(path).values("//a[contains(@href, '/request')]/@href")
+        wait_for_text(partial(admin.get, page_trace), f"GET {path} took")
+        wait_for_text(partial(admin.get, call_trace), "returned 404")

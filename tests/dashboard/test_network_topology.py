@@ -44,19 +44,19 @@ def test_api_responses_become_topology_nodes() -> None:
     ]
 
 
-def lane(kind: str, name: str, *places: str) -> TopologyNode:
-    return TopologyNode(kind, name, name, {network_id: [] for network_id in places or (name,)})
+def topology_node(kind: str, name: str, *network_ids: str) -> TopologyNode:
+    return TopologyNode(kind, name, name, {network_id: [] for network_id in network_ids or (name,)})
 
 
 def test_lane_runs_from_its_network_to_its_last_member() -> None:
     rows = layout(
         [
-            lane("network", "b"),
-            lane("network", "a"),
-            lane("outside", "world"),
-            lane("router", "way", "world", "a"),
-            lane("server", "web", "a"),
-            lane("server", "db", "a", "b"),
+            topology_node("network", "b"),
+            topology_node("network", "a"),
+            topology_node("outside", "world"),
+            topology_node("router", "way", "world", "a"),
+            topology_node("server", "web", "a"),
+            topology_node("server", "db", "a", "b"),
         ]
     )
     assert [row.node.name for row in rows] == ["world", "a", "way", "web", "b", "db"]
@@ -75,10 +75,10 @@ def test_lane_runs_from_its_network_to_its_last_member() -> None:
 def test_node_without_visible_network_comes_last() -> None:
     """Another project's network has no row, and therefore no lane."""
     nodes = [
-        lane("network", "b"),
-        lane("server", "hidden", "theirs"),
+        topology_node("network", "b"),
+        topology_node("server", "hidden", "theirs"),
         TopologyNode("server", "x", "x", {}),
-        lane("network", "a"),
+        topology_node("network", "a"),
     ]
     assert [node.name for node in ordered(nodes)] == ["a", "b", "hidden", "x"]
     assert [row.dots for row in layout(nodes)] == [(0,), (0,), (), ()]

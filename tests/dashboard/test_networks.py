@@ -27,10 +27,12 @@ class Cloud:
 
     def __init__(self, site: ConsoleHarness) -> None:
         self.site, self.admin = site, ConsoleUser(site)
-        world = self.make("network", name="world", **{"router:external": True})
-        self.make("subnet", network_id=world, ip_version=4, cidr="192.0.2.0/24", enable_dhcp=False)
-        way = f"new:{world}"
-        self.admin.post("/console/networks", name="own", range="10.0.7.0/24", way=way)
+        external = self.make("network", name="world", **{"router:external": True})
+        self.make(
+            "subnet", network_id=external, ip_version=4, cidr="192.0.2.0/24", enable_dhcp=False
+        )
+        router_choice = f"new:{external}"
+        self.admin.post("/console/networks", name="own", range="10.0.7.0/24", way=router_choice)
         map_path = "/console/networks/map"
         [network_href] = self.admin.get(map_path).values("//tr[@class='network']//a/@href")
         self.own = network_href.rpartition("/")[2]
@@ -38,10 +40,10 @@ class Cloud:
         image_id = site.call_api(self.admin, "POST", "/image/v2/images", image).body["id"]
         self.admin.put(f"/console/image/{image_id}/file", bytes(512))
         flavor = {"flavor": {"name": "tiny", "ram": 64, "vcpus": 1, "disk": 1}}
-        size = site.call_api(self.admin, "POST", "/compute/v2.1/flavors", flavor).body["flavor"][
-            "id"
-        ]
-        fields = {"name": "web", "image": image_id, "flavor": size, "network": self.own}
+        flavor_id = site.call_api(self.admin, "POST", "/compute/v2.1/flavors", flavor).body[
+            "flavor"
+        ]["id"]
+        fields = {"name": "web", "image": image_id, "flavor": flavor_id, "network": self.own}
         self.server = self.admin.post("/console/servers", **fields).path.rpartition("/")[2]
         # There is no host.
         self.admin.until(f"/console/server/{self.server}", "failed to start")
@@ -105,8 +107,8 @@ def test_router_interface_can_be_added_and_removed(cloud: Cloud) -> None:
     assert "10.0.8.1" not in cloud.admin.post(f"{links[0]}/leave", port=[port]).values(
         "//td/text()"
     )
-    refused = cloud.admin.post(f"{links[0]}/delete")
-    assert refused.values("//p[@role='alert']")
+    rejected = cloud.admin.post(f"{links[0]}/delete")
+    assert rejected.values("//p[@role='alert']")
 
 
 def test_floating_ip_lifecycle(cloud: Cloud) -> None:
@@ -117,19 +119,19 @@ def test_floating_ip_lifecycle(cloud: Cloud) -> None:
     form = cloud.admin.get("/console/addresses")
     assert len(cloud.site.calls) <= API_CALLS_MAX
     [network] = form.values("//select[@name='network']/option/@value")
-    refused = cloud.admin.post("/console/addresses", network=network, server=cloud.server)
-    assert "no network yet" in refused.values("//p[@role='alert']/text()")[0]
+    rejected = cloud.admin.post("/console/addresses", network=network, server=cloud.server)
+    assert "no network yet" in rejected.values("//p[@role='alert']/text()")[0]
     page = cloud.admin.post("/console/addresses", network=network)
     [address] = page.values("//input[@name='address']/@value")
-    led = {"floatingip": {"port_id": cloud.port}}
+    association = {"floatingip": {"port_id": cloud.port}}
     path = f"/network/v2.0/floatingips/{address}"
-    assert cloud.site.call_api(cloud.admin, "PUT", path, led).status == 200
+    assert cloud.site.call_api(cloud.admin, "PUT", path, association).status == 200
     assert cloud.admin.get("/console/addresses").values("//tbody//a/text()") == ["web"]
     assert cloud.admin.post(f"/console/address/{address}").values("//tbody//a/text()") == []
     confirmation = cloud.admin.post("/console/addresses/delete", address=[address])
     assert "Delete this address permanently? 192.0.2." in confirmation.main
-    left = cloud.admin.post("/console/addresses/delete", address=[address], sure="yes")
-    assert "No floating IPs" in left.main
+    remaining = cloud.admin.post("/console/addresses/delete", address=[address], sure="yes")
+    assert "No floating IPs" in remaining.main
 
 
 def test_security_group_rules_can_be_managed(cloud: Cloud) -> None:
@@ -141,16 +143,16 @@ def test_security_group_rules_can_be_managed(cloud: Cloud) -> None:
     page = cloud.admin.post(f"{group_path}/allow", **ports)
     assert "in TCP 8000 to 8080 servers in front" in page.main
     assert len(cloud.site.calls) <= API_CALLS_MAX
-    refused = cloud.admin.post(f"{group_path}/allow", **{**rule, "range": "nonsense"})
-    assert refused.values("//p[@role='alert']")
-    assert refused.values("//input[@name='range']/@value") == ["nonsense"]
+    rejected = cloud.admin.post(f"{group_path}/allow", **{**rule, "range": "nonsense"})
+    assert rejected.values("//p[@role='alert']")
+    assert rejected.values("//input[@name='range']/@value") == ["nonsense"]
     [ssh] = page.values("//tr[contains(., 'SSH')]//input/@value")
     assert "in SSH" not in cloud.admin.post(f"{group_path}/forbid", rule=[ssh]).main
     listed = cloud.admin.get("/console/security-groups")
     assert "front TCP 8000 to 8080 from servers in front" in listed.main
     [group] = listed.values("//tr[contains(., 'front')]//input/@value")
-    left = cloud.admin.post("/console/security-groups/delete", group=[group], sure="yes")
-    assert "front" not in left.main
+    remaining = cloud.admin.post("/console/security-groups/delete", group=[group], sure="yes")
+    assert "front" not in remaining.main
 
 
 def test_backup_is_restored_to_new_volume(cloud: Cloud) -> None:
@@ -176,8 +178,8 @@ def test_rules_are_described_in_words() -> None:
         return {"protocol": protocol, "port_range_min": first, "port_range_max": last}
 
     cases = [("tcp", 22, 22), ("tcp", 22, 23), ("udp", 53, 53), ("udp",), ("icmp",), (None,)]
-    words = ["SSH", "TCP 22 to 23", "UDP 53", "All UDP", "Ping", "All traffic"]
-    assert [describe_rule(rule(*case)) for case in cases] == words
+    descriptions = ["SSH", "TCP 22 to 23", "UDP 53", "All UDP", "Ping", "All traffic"]
+    assert [describe_rule(rule(*case)) for case in cases] == descriptions
     other = {"remote_group_id": "g", "remote_ip_prefix": None, "ethertype": "IPv4"}
     assert describe_remote(other, {}) == "servers in another group"
     assert describe_remote({**other, "remote_group_id": None}, {}) == "anywhere (IPv4)"
@@ -215,7 +217,7 @@ def test_pages_do_not_query_data_they_do_not_show(cloud: Cloud) -> None:
     """Administrators can see all projects' images and networks, which may be many."""
     statements: list[str] = []
 
-    def note(*arguments: Any) -> None:
+    def record_statement(*arguments: Any) -> None:
         statements.append(" ".join(arguments[2].split()))
 
     def conditions(path: str, table: str) -> list[str]:
@@ -224,12 +226,12 @@ def test_pages_do_not_query_data_they_do_not_show(cloud: Cloud) -> None:
         parts = (statement.partition(f" FROM {table} ") for statement in statements)
         return [rest for columns, _, rest in parts if rest and f"{table}.created_us" in columns]
 
-    sa.event.listen(sa.Engine, "before_cursor_execute", note)
+    sa.event.listen(sa.Engine, "before_cursor_execute", record_statement)
     try:
         images = conditions("/console/images", "image_image")
         networks = conditions("/console/addresses", "network_network")
     finally:
-        sa.event.remove(sa.Engine, "before_cursor_execute", note)
+        sa.event.remove(sa.Engine, "before_cursor_execute", record_statement)
     assert images
     assert all(
         re.search(r"image\.(owner =|visibility =|id IN)", condition) for condition in images

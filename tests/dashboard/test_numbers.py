@@ -8,15 +8,21 @@ from core.errors import Refused
 from dashboard.pages.network import security_groups
 from dashboard.pages.storage import lifecycle
 
-LONG = "9" * 5000
+LONG_NUMBER = "9" * 5000
 
 
 def test_extremely_long_number_is_rejected() -> None:
     """Python's `int` raises for such input, which would cause an internal error page."""
-    form = {"below": "", "days": LONG, "old_days": LONG, "newest": "", "uploads": LONG}
+    form = {
+        "below": "",
+        "days": LONG_NUMBER,
+        "old_days": LONG_NUMBER,
+        "newest": "",
+        "uploads": LONG_NUMBER,
+    }
     assert lifecycle.example_of(form) == {"Status": "Enabled", "Filter": {"Prefix": ""}}
     with pytest.raises(Refused, match="positive integer"):
         lifecycle.new_rule(form)
-    form = {"kind": "", "protocol": "tcp", "port": LONG, "source": "all", "range": ""}
+    form = {"kind": "", "protocol": "tcp", "port": LONG_NUMBER, "source": "all", "range": ""}
     with pytest.raises(Refused, match="number"):
         security_groups.rule_from_form(form, "g")

@@ -16,7 +16,7 @@ from tests.dashboard.console_client import ConsoleClient
 from tests.support.running_cloud import RunningCloud
 
 slow = pytest.mark.slow
-PLACES: dict[str, Any] = {
+PLACEMENT: dict[str, Any] = {
     "each": 1,
     "copies": [[0, 0, 0, 1], [1, 2, 2, 2], [3, 3, 3, 3]],
     "missing": [[2, 0]],
@@ -38,8 +38,8 @@ def test_overview_page_depends_on_role(admin: ConsoleClient, cloud: RunningCloud
     assert (page.status, page.values("//h1/text()")) == (200, ["No issues found in demo"])
     assert "disks" not in page.main
     assert not page.values("//nav//a[text()='Ring']")
-    refused = member.get("/console/ring")
-    assert (refused.status, "not authorized" in refused.main) == (400, True)
+    rejected = member.get("/console/ring")
+    assert (rejected.status, "not authorized" in rejected.main) == (400, True)
     assert member.post("/console/ring/pause").status == 400
 
 
@@ -86,7 +86,7 @@ def test_ring_change_can_be_staged_and_discarded(admin: ConsoleClient, tmp_path:
 
 
 @slow
-def test_why_and_nodes(admin: ConsoleClient) -> None:
+def test_placement_and_nodes_pages(admin: ConsoleClient) -> None:
     """The pages show an object's actual or expected placement, and the cloud's nodes."""
     admin.post("/console/buckets", name="where")
     page = admin.get("/console/why?object=where/some%20'name'")
@@ -103,15 +103,15 @@ def test_why_and_nodes(admin: ConsoleClient) -> None:
 
 def test_ring_chart_draws_every_slice_once() -> None:
     """Settled slices are drawn by device, with moving, next and missing ones on top."""
-    drawn = ring_chart.ring(PLACES)
-    outer = [stroke for stroke in drawn.strokes if stroke.radius == drawn.strokes[0].radius]
+    chart = ring_chart.ring(PLACEMENT)
+    outer = [stroke for stroke in chart.strokes if stroke.radius == chart.strokes[0].radius]
     assert [(stroke.kind, stroke.device, stroke.dashes) for stroke in outer] == [
         ("s1", 0, "3 5"),
         ("now", None, "0 3 1 4"),
     ]
-    assert [stroke.kind for stroke in drawn.strokes[2:]] == ["s2", "s3", "wait", "s4", "lost"]
-    assert drawn.spokes.count("M") == 3
-    small = ring_chart.ring(PLACES, small=True)
+    assert [stroke.kind for stroke in chart.strokes[2:]] == ["s2", "s3", "wait", "s4", "lost"]
+    assert chart.spokes.count("M") == 3
+    small = ring_chart.ring(PLACEMENT, small=True)
     assert [stroke.device for stroke in small.strokes] == [None] * len(small.strokes)
 
 

@@ -21,8 +21,8 @@ from tests.dashboard.test_browser import create_bucket
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.slow
-FILES = "input[type=file][multiple]"
-ENDLESS = """heat_template_version: 2018-08-31
+FILE_INPUT = "input[type=file][multiple]"
+SLOW_TEMPLATE = """heat_template_version: 2018-08-31
 resources: {slow: {type: OS::Heat::TestResource, properties: {action_wait_secs: {create: 3000}}}}
 """
 
@@ -65,12 +65,12 @@ def test_referer_is_checked_when_origin_is_missing(
 
 def test_login_returns_to_the_form_page(cloud: RunningCloud) -> None:
     """If that page was a form response, login leads to the overview. Logout needs no login."""
-    late = ConsoleClient(cloud)
-    for before, following in (("stacks/new", "stacks/new"), ("credentials", "overview")):
-        headers = {"Origin": late.site, "Referer": f"{late.site}/console/{before}"}
-        page = late.send("/console/stacks", b"name=app", headers)
-        assert page.values("//input[@name='next']/@value") == [f"/console/{following}"]
-    assert late.post("/console/logout").status == 200
+    anonymous = ConsoleClient(cloud)
+    for before, next_page in (("stacks/new", "stacks/new"), ("credentials", "overview")):
+        headers = {"Origin": anonymous.site, "Referer": f"{anonymous.site}/console/{before}"}
+        page = anonymous.send("/console/stacks", b"name=app", headers)
+        assert page.values("//input[@name='next']/@value") == [f"/console/{next_page}"]
+    assert anonymous.post("/console/logout").status == 200
 
 
 def test_password_forms_include_username_for_managers(admin: ConsoleClient) -> None:
@@ -95,9 +95,9 @@ def test_upload_works_at_ipv6_address(chromium: Any, cloud: RunningCloud, tmp_pa
     (tmp_path / "six").write_text("x")
     with chromium.new_context() as context:
         page = context.new_page()
-        log_in(page, cloud, f"http://[::ffff:7f00:1]:{urlsplit(browser.site_of(cloud)).port}")
+        log_in(page, cloud, f"http://[::ffff:7f00:1]:{urlsplit(browser.origin_of(cloud)).port}")
         create_bucket(page, "by-six")
-        page.locator(FILES).set_input_files(tmp_path / "six")
+        page.locator(FILE_INPUT).set_input_files(tmp_path / "six")
         page.get_by_role("link", name="six", exact=True).wait_for()
 
 
@@ -109,7 +109,7 @@ def test_upload_works_without_web_storage(page: Any, tmp_path: Path, absent: str
     create_bucket(page, f"forgetful-{absent[:5]}")
     assert page.get_by_text("Upload files…").is_visible()
     (tmp_path / "large").write_bytes(bytes(17 << 20))
-    page.locator(FILES).set_input_files(tmp_path / "large")
+    page.locator(FILE_INPUT).set_input_files(tmp_path / "large")
     page.get_by_role("link", name="large", exact=True).wait_for(timeout=60_000)
 
 
@@ -128,12 +128,12 @@ def test_unreachable_object_store_is_reported(
         route.continue_()
 
     page.route("**/sign?*", sign)
-    page.locator(FILES).set_input_files(tmp_path / "gone")
+    page.locator(FILE_INPUT).set_input_files(tmp_path / "gone")
     page.get_by_text("the file has changed or cannot be read").wait_for()
     assert not page.get_by_role("link", name=objects).is_visible()
     page.reload()
     page.route(f"{objects}/**", lambda route: route.abort())
-    page.locator(FILES).set_input_files(tmp_path / "late")
+    page.locator(FILE_INPUT).set_input_files(tmp_path / "late")
     page.get_by_role("link", name=objects).wait_for()
     page.unroute(f"{objects}/**")
     page.get_by_role("link", name="late", exact=True).wait_for(timeout=60_000)
@@ -149,10 +149,10 @@ def test_a_cancelled_upload_leaves_no_parts(page: Any, cloud: RunningCloud, tmp_
         route.abort()
 
     page.route("**/*partNumber=2*", cancel)
-    page.locator(FILES).set_input_files(tmp_path / "large")
+    page.locator(FILE_INPUT).set_input_files(tmp_path / "large")
     page.get_by_role("cell", name="cancelled").wait_for()
-    left = cloud.run("aws", "s3api", "list-multipart-uploads", "--bucket", "cancelled").stdout
-    assert "UploadId" not in left
+    uploads = cloud.run("aws", "s3api", "list-multipart-uploads", "--bucket", "cancelled").stdout
+    assert "UploadId" not in uploads
 
 
 @pytest.mark.long
@@ -161,7 +161,7 @@ def test_download_does_not_interrupt_upload(page: Any, tmp_path: Path) -> None:
     create_bucket(page, "both-ways")
     for name in ("first", "second"):
         (tmp_path / name).write_text(name)
-    page.locator(FILES).set_input_files(tmp_path / "first")
+    page.locator(FILE_INPUT).set_input_files(tmp_path / "first")
     page.get_by_role("link", name="first", exact=True).wait_for(timeout=60_000)
 
     def meanwhile(route: Any) -> None:
@@ -170,7 +170,7 @@ def test_download_does_not_interrupt_upload(page: Any, tmp_path: Path) -> None:
 
     page.route("**/sign?*", meanwhile)
     with page.expect_download() as download:
-        page.locator(FILES).set_input_files(tmp_path / "second")
+        page.locator(FILE_INPUT).set_input_files(tmp_path / "second")
     assert Path(download.value.path()).read_text() == "first"
     page.get_by_role("link", name="second", exact=True).wait_for(timeout=60_000)
 
@@ -179,14 +179,14 @@ def test_download_does_not_interrupt_upload(page: Any, tmp_path: Path) -> None:
 def test_failed_upload_stays_visible(page: Any, tmp_path: Path) -> None:
     """It stays despite many later uploads. An empty folder also gets a message."""
     create_bucket(page, "in-sight")
-    page.locator(FILES).dispatch_event("change")
+    page.locator(FILE_INPUT).dispatch_event("change")
     page.get_by_text("The selection contains no files.").wait_for()
     files = [tmp_path / f"{number:03}" for number in range(120)]
     for file in files:
         file.touch()
-    refusal = {"status": 403, "headers": {"Access-Control-Allow-Origin": "*"}}
-    page.route("**/in-sight/000?*", lambda route: route.fulfill(**refusal, body="<Error/>"))
-    page.locator(FILES).set_input_files(files)
+    error_response = {"status": 403, "headers": {"Access-Control-Allow-Origin": "*"}}
+    page.route("**/in-sight/000?*", lambda route: route.fulfill(**error_response, body="<Error/>"))
+    page.locator(FILE_INPUT).set_input_files(files)
     page.get_by_text("119 of 120 stored, 1 failed", exact=True).wait_for(timeout=60_000)
     assert page.locator("#tray tr:has(.bad) td").first.text_content() == "000"
 
@@ -212,7 +212,7 @@ def test_utf8_text_upload_gets_charset(page: Any, cloud: RunningCloud, tmp_path:
     texts = {"new.txt": ("中" * 30_000).encode(), "old.txt": "Grüße".encode("latin-1")}
     for name, text in texts.items():
         (tmp_path / name).write_bytes(text)
-    page.locator(FILES).set_input_files([tmp_path / name for name in texts])
+    page.locator(FILE_INPUT).set_input_files([tmp_path / name for name in texts])
     page.get_by_role("link", name="old.txt", exact=True).wait_for(timeout=60_000)
     head = "aws", "s3api", "head-object", "--bucket", "texts", "--key"
     kinds = [json.loads(cloud.run(*head, name).stdout)["ContentType"] for name in texts]
@@ -222,14 +222,14 @@ def test_utf8_text_upload_gets_charset(page: Any, cloud: RunningCloud, tmp_path:
 @pytest.mark.long
 def test_cached_page_is_shown_only_to_same_login(page: Any) -> None:
     """WebKit keeps pages for the back button, and a page may contain a new key's secret."""
-    turn = "(kind) => dispatchEvent(new PageTransitionEvent(kind, {persisted: true}))"
-    page.evaluate(turn, "pagehide")
+    dispatch_script = "(kind) => dispatchEvent(new PageTransitionEvent(kind, {persisted: true}))"
+    page.evaluate(dispatch_script, "pagehide")
     assert not page.locator("main").is_visible()
-    page.evaluate(turn, "pageshow")
+    page.evaluate(dispatch_script, "pageshow")
     page.locator("main").wait_for()
-    page.evaluate(turn, "pagehide")
+    page.evaluate(dispatch_script, "pagehide")
     page.context.clear_cookies()
-    page.evaluate(turn, "pageshow")
+    page.evaluate(dispatch_script, "pageshow")
     page.wait_for_url("**/console/login?*")
 
 
@@ -240,7 +240,7 @@ def test_form_can_be_resubmitted_after_new_login(page: Any, cloud: RunningCloud)
     page.context.clear_cookies()
     page.get_by_role("button", name="Create group").click()
     page.get_by_role("link", name="log in from another tab").wait_for()
-    browser.logged_in(page.context, cloud)
+    browser.log_in(page.context, cloud)
     page.reload()
     page.get_by_role("heading", name="outlived").wait_for()
 
@@ -263,7 +263,7 @@ def test_arrow_keys_do_not_switch_project_until_enter(page: Any) -> None:
 
 @pytest.mark.long
 def test_auto_refresh_pauses_while_form_has_input(page: Any, admin: ConsoleClient) -> None:
-    admin.post("/console/stacks", name="endless", template=ENDLESS)
+    admin.post("/console/stacks", name="endless", template=SLOW_TEMPLATE)
     page.clock.install()
     page.goto(page.url.replace("overview", "stacks"))
     assert page.locator("meta[http-equiv=refresh]").count() == 0
@@ -276,7 +276,7 @@ def test_auto_refresh_pauses_while_form_has_input(page: Any, admin: ConsoleClien
         page.get_by_role("button", name="Clear").click()
         page.clock.fast_forward(3000)
     [stack] = admin.get("/console/stacks").values("//input[@name='stack']/@value")
-    refused = admin.post(f"/console/stack/{stack}/preview", template="[")
-    assert "neither YAML nor JSON" in refused.main
-    assert refused.values("//meta[@content='3']") == []
+    rejected = admin.post(f"/console/stack/{stack}/preview", template="[")
+    assert "neither YAML nor JSON" in rejected.main
+    assert rejected.values("//meta[@content='3']") == []
     admin.post("/console/stacks/delete", stack=[stack], sure="yes")

@@ -13,42 +13,42 @@ import pytest
 from core.auth.s3_signature import FOR_ORIGIN
 from dashboard.pages.storage.buckets import DELETE_BATCH_SIZE, TEXT_PREVIEW_BYTES
 from dashboard.request_context import encode_form_name
-from tests.dashboard.cloud_resources import fill
+from tests.dashboard.cloud_resources import create_empty_objects
 from tests.dashboard.console_client import ConsoleClient, LoadedPage
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.slow
-HOSTILE = "a b/'; touch x; '<img src=x onerror=alert(1)>{{7*7}}é.txt"
+HOSTILE_NAME = "a b/'; touch x; '<img src=x onerror=alert(1)>{{7*7}}é.txt"
 
 
-def put(visitor: ConsoleClient, bucket: str, name: str, body: bytes) -> None:
+def upload_object(client: ConsoleClient, bucket: str, name: str, body: bytes) -> None:
     """Upload an object as the page's script does, regardless of bucket CORS rules."""
-    [url] = json.loads(visitor.sign(bucket, {"method": "PUT", "name": name}).text)
-    assert dict(parse_qsl(urlsplit(url).query))[FOR_ORIGIN] == visitor.site
+    [url] = json.loads(client.sign(bucket, {"method": "PUT", "name": name}).text)
+    assert dict(parse_qsl(urlsplit(url).query))[FOR_ORIGIN] == client.site
     with urlopen(Request(url, body, method="PUT"), timeout=60) as response:
         assert response.status == 200
 
 
 def test_bucket_lifecycle(admin: ConsoleClient) -> None:
     """Covers create, upload, view, download, share and delete, with a hostile name."""
-    refused = admin.post("/console/buckets", name="No_Good")
-    assert refused.status == 400
-    assert "lowercase letters" in refused.main
-    assert refused.values("//input[@name='name']/@value") == ["No_Good"]
+    rejected = admin.post("/console/buckets", name="No_Good")
+    assert rejected.status == 400
+    assert "lowercase letters" in rejected.main
+    assert rejected.values("//input[@name='name']/@value") == ["No_Good"]
     bucket = "/console/bucket/pictures"
     assert admin.post("/console/buckets", name="pictures").path == bucket
-    put(admin, "pictures", HOSTILE, b"hello")
+    upload_object(admin, "pictures", HOSTILE_NAME, b"hello")
     assert admin.get(bucket).values("//tbody//a[@class='name']/text()") == ["a b/"]
     page = admin.get(f"{bucket}?prefix=a%20b%2F")
-    assert page.values("//tbody//a/@title") == [HOSTILE.removeprefix("a b/")]
+    assert page.values("//tbody//a/@title") == [HOSTILE_NAME.removeprefix("a b/")]
     [link] = page.values("//tbody//a[@class='name']/@href")
     object_page = admin.get(link)
-    assert object_page.values("//h1/text()") == [HOSTILE.removeprefix("a b/")]
+    assert object_page.values("//h1/text()") == [HOSTILE_NAME.removeprefix("a b/")]
     assert object_page.values("//img") == []
     [command] = object_page.values("//pre[@class='c2']/text()")
-    assert command == "swift download pictures " + "'" + HOSTILE.replace("'", "'\"'\"'") + "'"
-    assert admin.get(f"{bucket}/download?name={quote(HOSTILE)}").text == "hello"
-    shared = admin.post(f"{bucket}/share", name=HOSTILE, life="a day")
+    assert command == "swift download pictures " + "'" + HOSTILE_NAME.replace("'", "'\"'\"'") + "'"
+    assert admin.get(f"{bucket}/download?name={quote(HOSTILE_NAME)}").text == "hello"
+    shared = admin.post(f"{bucket}/share", name=HOSTILE_NAME, life="a day")
     # Without authentication.
     with urlopen(shared.values("//pre/text()")[0], timeout=60) as response:
         assert response.read() == b"hello"
@@ -79,8 +79,8 @@ def test_object_preview_never_executes_content(admin: ConsoleClient) -> None:
     long = page_of("text/plain", "x" * 100_000)
     assert long.values("//pre[@class='beginning']/text()") == ["x" * TEXT_PREVIEW_BYTES]
     assert "The preview is truncated" in long.main
-    [film] = page_of("video/mp4", "film").values("//video/@src")
-    with urlopen(film, timeout=60) as response:
+    [video] = page_of("video/mp4", "film").values("//video/@src")
+    with urlopen(video, timeout=60) as response:
         assert response.read() == b"film"
     [picture] = page_of("image/png;a=b, text/html", markup).values("//a[img]/@href")
     # Given several types, browsers use the last.
@@ -96,7 +96,7 @@ def test_bulk_delete_runs_in_steps_with_progress(admin: ConsoleClient, cloud: Ru
     """Each step carries the remaining work. A folder with a similar name is kept."""
     admin.post("/console/buckets", name="crowded")
     names = [f"b/{number:04}" for number in range(DELETE_BATCH_SIZE)]
-    fill(cloud, "crowded", [*names, "a/1", "bb/1", "c/1", "loose"])
+    create_empty_objects(cloud, "crowded", [*names, "a/1", "bb/1", "c/1", "loose"])
     delete_path = "/console/bucket/crowded/delete"
     step = admin.post(delete_path, folder=["a/", "b/", "c/"], object=["loose"], sure="yes")
     assert step.values("//h1/text()") == ["1,000 objects deleted so far"]
@@ -116,13 +116,13 @@ def test_objects_are_listed_in_pages_of_100(admin: ConsoleClient) -> None:
         urlopen(Request(url, b"", method="PUT"), timeout=60).close()
     first = admin.get("/console/bucket/many")
     assert len(first.values("//tbody/tr")) == 100
-    [following] = first.values("//a[text()='Next objects']/@href")
-    assert admin.get(following).values("//tbody//a[@class='name']/text()") == ["100"]
-    begins = admin.get("/console/bucket/many?begins=03")
-    assert len(begins.values("//tbody/tr")) == 10
+    [next_link] = first.values("//a[text()='Next objects']/@href")
+    assert admin.get(next_link).values("//tbody//a[@class='name']/text()") == ["100"]
+    filtered = admin.get("/console/bucket/many?begins=03")
+    assert len(filtered.values("//tbody/tr")) == 10
 
 
-ODD = (
+UNUSUAL_NAMES = (
     "%0A",
     "//",
     "/a",
@@ -141,21 +141,23 @@ def test_unusual_object_names(admin: ConsoleClient) -> None:
     """Each has a page and is deleted individually. Deleting a folder marker keeps its contents."""
     bucket = "/console/bucket/odd-names"
     admin.post("/console/buckets", name="odd-names")
-    [*urls] = json.loads(admin.sign("odd-names", *({"method": "PUT", "name": n} for n in ODD)).text)
+    [*urls] = json.loads(
+        admin.sign("odd-names", *({"method": "PUT", "name": n} for n in UNUSUAL_NAMES)).text
+    )
     for url in urls:
         urlopen(Request(url, b"", method="PUT"), timeout=60).close()
-    for count, name in enumerate(ODD, 1):
+    for count, name in enumerate(UNUSUAL_NAMES, 1):
         page = admin.get(f"{bucket}/object?{urlencode({'name': name})}")
         assert page.status == 200
         assert len(page.values("//a[text()='Download']")) == (name not in {"./b", "c/.."})
         [value] = page.values("//input[@name='object']/@value")
         assert not set(value) & {"\r", "\n"}  # Browsers normalise these characters.
-        left = admin.post(f"{bucket}/delete", object=[value], sure="yes")
-        assert left.status == 200
+        remaining = admin.post(f"{bucket}/delete", object=[value], sure="yes")
+        assert remaining.status == 200
         assert admin.get(f"{bucket}/object?{urlencode({'name': name})}").status == 404
-        assert bool(left.values("//tbody/tr")) == (count < len(ODD))
-    for nothing in ("//object?name=a", "/odd-names%2Fx", "/odd-names/download?name="):
-        assert admin.get(f"/console/bucket{nothing}").status == 404
+        assert bool(remaining.values("//tbody/tr")) == (count < len(UNUSUAL_NAMES))
+    for missing_path in ("//object?name=a", "/odd-names%2Fx", "/odd-names/download?name="):
+        assert admin.get(f"/console/bucket{missing_path}").status == 404
 
 
 def test_key_creation_and_deletion(admin: ConsoleClient) -> None:
@@ -179,13 +181,13 @@ def test_key_creation_and_deletion(admin: ConsoleClient) -> None:
 
 def test_project_switcher_changes_scope(admin: ConsoleClient, cloud: RunningCloud) -> None:
     """The pages then show the other project, and the previous token is revoked."""
-    former = admin.cookie()
+    previous_token = admin.cookie()
     admin.post("/console/buckets", name="of-admin")
     chosen = admin.get("/console/buckets").values("//option[text()='demo']/@value")
     assert "of-admin" not in admin.post("/console/project", project=chosen[0]).main
     assert admin.post("/console/project", project="nonsense").status == 200
     outsider = ConsoleClient(cloud)
-    for token, path in ((former, "login"), (admin.cookie(), "keys")):
+    for token, path in ((previous_token, "login"), (admin.cookie(), "keys")):
         page = outsider.get("/console/keys", Cookie=f"{admin.cookie_name}={token}")
         assert page.path == f"/console/{path}"
 
@@ -198,13 +200,13 @@ def test_anonymous_visitor_is_redirected_to_login(cloud: RunningCloud) -> None:
         "/console/login",
         ["/console/keys"],
     )
-    for trap in (
+    for unsafe_url in (
         "https://evil.example",
         "//evil.example",
         "/console//evil.example",
         "/console/\\e",
     ):
-        login_page = anonymous.get(f"/console/login?next={quote(trap, safe='')}")
+        login_page = anonymous.get(f"/console/login?next={quote(unsafe_url, safe='')}")
         assert login_page.values("//input[@name='next']/@value") == ["/console/overview"]
     wrong = anonymous.log_in("admin", "wrong")
     assert "Invalid user name or password." in wrong.text
@@ -291,7 +293,7 @@ def test_displayed_bucket_commands_work(admin: ConsoleClient, cloud: RunningClou
     name, bucket_path = "by-command", "/console/bucket/by-command"
     admin.post("/console/buckets", name=name)
 
-    def work(page: str, *chosen: int) -> str:
+    def run_commands(page: str, *chosen: int) -> str:
         commands = [
             snippet
             for snippet in admin.get(page).values("//pre/text()")
@@ -301,23 +303,25 @@ def test_displayed_bucket_commands_work(admin: ConsoleClient, cloud: RunningClou
             cloud.run("bash", "-c", f"set -e\n{commands[at]}")
         return admin.get(page).main
 
-    assert "Versioning is enabled" in work(f"{bucket_path}/versions", 0, 1)
+    assert "Versioning is enabled" in run_commands(f"{bucket_path}/versions", 0, 1)
     for body in (b"1", b"2", b"3"):
-        put(admin, name, "it's", body)
+        upload_object(admin, name, "it's", body)
     versions = admin.get(f"{bucket_path}/object?name=it's").values(
         "//td/a[contains(., 'UTC')]/@href"
     )
-    assert "retained for 30 days" in work(f"{bucket_path}/protection")
-    assert "On legal hold" in work(versions[2], 0, 1, 3, 4)  # All except the removal.
-    work(versions[1], 2)
+    assert "retained for 30 days" in run_commands(f"{bucket_path}/protection")
+    assert "On legal hold" in run_commands(versions[2], 0, 1, 3, 4)  # All except the removal.
+    run_commands(versions[1], 2)
     listed = admin.get(f"{bucket_path}/object?name=it's").values("//td/a[contains(., 'UTC')]/@href")
     assert len(listed) == 3  # One version was restored and one removed.
-    assert "Everyone may read objects with the prefix “public/”" in work(f"{bucket_path}/access", 0)
-    assert "Only members of admin have access" in work(f"{bucket_path}/access", 1, 2)
-    assert "objects expire after 30 days" in work(f"{bucket_path}/lifecycle")
-    assert "https://app.example.org GET, HEAD" in work(f"{bucket_path}/website")
+    assert "Everyone may read objects with the prefix “public/”" in run_commands(
+        f"{bucket_path}/access", 0
+    )
+    assert "Only members of admin have access" in run_commands(f"{bucket_path}/access", 1, 2)
+    assert "objects expire after 30 days" in run_commands(f"{bucket_path}/lifecycle")
+    assert "https://app.example.org GET, HEAD" in run_commands(f"{bucket_path}/website")
     cloud.run("aws", "s3", "rm", f"s3://{name}/it's")
-    assert "None found" in work(f"{bucket_path}/versions")
+    assert "None found" in run_commands(f"{bucket_path}/versions")
 
 
 @pytest.mark.parametrize("name", ["file://secret", "-a?versionId=null"])
@@ -338,7 +342,7 @@ def test_commands_treat_object_names_literally(
     admin.post("/console/buckets", name=bucket)
     run(f"{bucket_path}/versions", "put-bucket-versioning")
     for body in (b"1", b"2"):
-        put(admin, bucket, name, body)
+        upload_object(admin, bucket, name, body)
     object_page = f"{bucket_path}/object?{urlencode({'name': name})}"
     run(admin.get(object_page).values("//td/a[contains(., 'UTC')]/@href")[-1], "copy-object")
     assert [

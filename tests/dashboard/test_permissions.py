@@ -22,11 +22,11 @@ from proxy.access.decision import AccessRequest, decide
 from proxy.access.principal import ANONYMOUS
 from proxy.access.public_access_block import ALL, ATTRIBUTE
 
-SWITCHES = frozenset({"IgnorePublicAcls", "RestrictPublicBuckets"})
+BLOCK_SETTINGS = frozenset({"IgnorePublicAcls", "RestrictPublicBuckets"})
 PROJECT = "b" * 32
 PUBLIC = public_read("pictures")
-PLACE = "arn:aws:s3:::pictures"
-NARROW = {"Condition": {"StringEquals": {"aws:UserAgent": "me"}}}
+BUCKET_ARN = "arn:aws:s3:::pictures"
+CONDITION = {"Condition": {"StringEquals": {"aws:UserAgent": "me"}}}
 
 
 def sentences(*policy_statements: dict[str, Any], **rules: Any) -> list[str]:
@@ -62,16 +62,17 @@ def policy_of(*policy_statements: dict[str, Any]) -> str:
             {"Principal": {"AWS": f"arn:aws:iam::{PROJECT}:role/backup"}},
             "role/backup of project demo may read all objects",
         ),
-        ({"Action": "s3:ListBucket", "Resource": PLACE}, "Everyone may list the bucket itself"),
-        ({"Action": "s3:*", "Resource": f"{PLACE}/a*"}, (
+        ({"Action": "s3:ListBucket", "Resource": BUCKET_ARN},
+         "Everyone may list the bucket itself"),
+        ({"Action": "s3:*", "Resource": f"{BUCKET_ARN}/a*"}, (
 "Everyone may perform all actions on objects with the "
 "prefix “a”"
 )),
-        ({"Action": "s3:Get*", **NARROW}, (
+        ({"Action": "s3:Get*", **CONDITION}, (
 "Everyone may use s3:Get* with all objects, with "
 "conditions"
 )),
-        ({"Resource": f"{PLACE}/a?b*"}, "Everyone may read “a?b*”"),
+        ({"Resource": f"{BUCKET_ARN}/a?b*"}, "Everyone may read “a?b*”"),
         ({"Principal": {"AWS": ["*", PROJECT]}}, "Everyone may read all objects"),
     ],
 )  # fmt: skip
@@ -88,7 +89,9 @@ def test_acls_are_described_in_words() -> None:
         "the project cccccccc… may write new objects (bucket ACL)",
         "members of project x may read, list (container ACL)",
     ]
-    blocked = list_permissions(AccessSettings(read=".r:*,*:*,x:*", block=SWITCHES), "pictures", {})
+    blocked = list_permissions(
+        AccessSettings(read=".r:*,*:*,x:*", block=BLOCK_SETTINGS), "pictures", {}
+    )
     assert [line.principal for line in blocked if not line.is_blocked] == ["members of project x"]
 
 
@@ -109,23 +112,25 @@ def test_public_summary_matches_actual_access(given: list[dict[str, Any]], block
     attributes = {"s3:policy": policy_of(*given)} if given else {}
     if blocked:
         attributes[ATTRIBUTE] = ALL.encoded()
-    question = AccessRequest(ANONYMOUS, "s3:GetObject", "AUTH_" + "a" * 32, "pictures", "a/b")
-    rules = AccessSettings(policy_of(*given), block=SWITCHES if blocked else frozenset())
+    request = AccessRequest(ANONYMOUS, "s3:GetObject", "AUTH_" + "a" * 32, "pictures", "a/b")
+    rules = AccessSettings(policy_of(*given), block=BLOCK_SETTINGS if blocked else frozenset())
     lines = list_permissions(rules, "pictures", {})
-    is_open = decide(question, attributes, {}).allowed
-    assert any(line.is_public for line in lines) == is_open
-    assert summary(lines, "own").startswith("Everyone") == is_open
+    is_allowed = decide(request, attributes, {}).allowed
+    assert any(line.is_public for line in lines) == is_allowed
+    assert summary(lines, "own").startswith("Everyone") == is_allowed
 
 
 def test_statements_can_be_added_and_removed() -> None:
     """Duplicates are ignored, and removing the last statement removes the policy."""
-    odd = public_read("pictures", "what?*")
-    assert odd["Resource"] == f"{PLACE}/what${{?}}${{*}}*"
-    both = with_statement(with_statement(with_statement("", PUBLIC), odd), odd)
-    assert statements(both) == [PUBLIC, odd]
-    left = without_statement(both, statement_hash(PUBLIC))
-    assert statements(left) == [odd]
-    assert without_statement(left, statement_hash(odd)) == ""
+    with_wildcards = public_read("pictures", "what?*")
+    assert with_wildcards["Resource"] == f"{BUCKET_ARN}/what${{?}}${{*}}*"
+    both = with_statement(
+        with_statement(with_statement("", PUBLIC), with_wildcards), with_wildcards
+    )
+    assert statements(both) == [PUBLIC, with_wildcards]
+    remaining = without_statement(both, statement_hash(PUBLIC))
+    assert statements(remaining) == [with_wildcards]
+    assert without_statement(remaining, statement_hash(with_wildcards)) == ""
 
 
 def test_error_location_in_policy_text() -> None:

@@ -22,64 +22,64 @@ outputs:
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[ConsoleHarness]:
-    opened = ConsoleHarness(tmp_path)
-    yield opened
-    opened.close()
+    harness = ConsoleHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
 def test_stack_lifecycle_through_console(site: ConsoleHarness) -> None:
     """Errors appear on the form, and a change is previewed before it is applied."""
-    person = ConsoleUser(site, "demo", "demo")
-    assert "heat_template_version" in person.get("/console/stacks/new").text
-    wrong = person.post("/console/stacks", name="app", template=f"{TEMPLATE} - [")
+    user = ConsoleUser(site, "demo", "demo")
+    assert "heat_template_version" in user.get("/console/stacks/new").text
+    wrong = user.post("/console/stacks", name="app", template=f"{TEMPLATE} - [")
     assert wrong.status == 400
     assert "neither YAML nor JSON" in wrong.main
-    refused = person.post(
+    rejected = user.post(
         "/console/stacks", name="app", template=TEMPLATE.replace("OS::Heat::Test", "OS::Heat::Tset")
     )
-    assert "did you mean OS::Heat::TestResource" in refused.text
-    created = person.post(
+    assert "did you mean OS::Heat::TestResource" in rejected.text
+    created = user.post(
         "/console/stacks", name="app", template=TEMPLATE, parameters="word: <b>two</b>"
     )
     stack_path = urlsplit(created.url).path
-    stack_page = person.until(stack_path, "two")
+    stack_page = user.until(stack_path, "two")
     assert "&lt;b&gt;two&lt;/b&gt;" in stack_page.text
     assert "<title>told</title>" in stack_page.text
-    preview = person.post(f"{stack_path}/preview", parameters="word: three")
+    preview = user.post(f"{stack_path}/preview", parameters="word: three")
     assert "Change preview" in preview.text
     assert preview.text.index(">told<") < preview.text.index(">kept<")
-    person.post(f"{stack_path}/update", parameters="word: three")
-    person.until(stack_path, "three")
+    user.post(f"{stack_path}/update", parameters="word: three")
+    user.until(stack_path, "three")
     name = stack_path.rpartition("/")[2]
-    assert "app" in person.post("/console/stacks/delete", stack=name).text
-    person.post("/console/stacks/delete", stack=name, sure="yes")
-    person.until("/console/stacks", "No stacks in demo yet")
+    assert "app" in user.post("/console/stacks/delete", stack=name).text
+    user.post("/console/stacks/delete", stack=name, sure="yes")
+    user.until("/console/stacks", "No stacks in demo yet")
 
 
 def test_parameter_input_is_never_dropped(site: ConsoleHarness) -> None:
     """A value may contain either separator. Malformed lines and output errors are reported."""
-    person = ConsoleUser(site, "demo", "demo")
+    user = ConsoleUser(site, "demo", "demo")
     template = f"{TEMPLATE}  other: {{value: {{get_param: wrod}}}}\n"
-    wrong = person.post("/console/stacks", name="app", template=template, parameters="\nword two")
+    wrong = user.post("/console/stacks", name="app", template=template, parameters="\nword two")
     assert "Line 2 of the parameters" in wrong.main
-    created = person.post("/console/stacks", name="app", template=template, parameters="word=a://b")
-    assert "did you mean word" in person.until(urlsplit(created.url).path, "a://b").text
+    created = user.post("/console/stacks", name="app", template=template, parameters="word=a://b")
+    assert "did you mean word" in user.until(urlsplit(created.url).path, "a://b").text
 
 
 def test_nested_stacks_are_linked_and_read_only(
     site: ConsoleHarness,
 ) -> None:
     """A group links to its nested stack and back. Nested and deleted stacks have no update form."""
-    person = ConsoleUser(site, "demo", "demo")
+    user = ConsoleUser(site, "demo", "demo")
     group = "{type: OS::Heat::ResourceGroup, properties: {resource_def: {type: OS::Heat::None}}}"
     template = TEMPLATE.replace("resources:", f"resources:\n  group: {group}")
-    stack_path = urlsplit(person.post("/console/stacks", name="app", template=template).url).path
-    outer = person.until(stack_path, "app create complete")
+    stack_path = urlsplit(user.post("/console/stacks", name="app", template=template).url).path
+    outer = user.until(stack_path, "app create complete")
     assert "Update stack" in outer.main
     [link] = outer.values("//td/a/@href")
-    inner = person.get(link)
+    inner = user.get(link)
     assert "OS::Heat::None" in inner.main
     assert stack_path in inner.values("//p[@class='crumbs']/a/@href")
     assert "Update stack" not in inner.main
-    person.post("/console/stacks/delete", stack=stack_path.rpartition("/")[2], sure="yes")
-    assert "Update stack" not in person.until(stack_path, "This stack is deleted").main
+    user.post("/console/stacks/delete", stack=stack_path.rpartition("/")[2], sure="yes")
+    assert "Update stack" not in user.until(stack_path, "This stack is deleted").main

@@ -24,9 +24,9 @@ COMPUTE, VOLUME, METRIC = "/compute/v2.1", "/volume/v3/{}", "/metric/v1"
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[ConsoleHarness]:
-    opened = ConsoleHarness(tmp_path)
-    yield opened
-    opened.close()
+    harness = ConsoleHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
 @pytest.mark.parametrize(
@@ -51,33 +51,31 @@ def test_chart_without_data_is_omitted() -> None:
     assert chart_of("Disks", [("read", [])], (0, 60, 60), str) is None
 
 
-def server_of(site: ConsoleHarness, person: ConsoleUser) -> str:
+def create_server(site: ConsoleHarness, user: ConsoleUser) -> str:
     """Create a server and return its ID. It finds no host, but still has a page."""
-    project = site.call_api(person, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
+    project = site.call_api(user, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
     prefix = VOLUME.format(project)
-    disk = site.call_api(person, "POST", f"{prefix}/volumes", {"volume": {"size": 1}}).body[
-        "volume"
-    ]
-    person.until("/console/volumes", "available")
+    disk = site.call_api(user, "POST", f"{prefix}/volumes", {"volume": {"size": 1}}).body["volume"]
+    user.until("/console/volumes", "available")
     boot = {"uuid": disk["id"], "source_type": "volume", "destination_type": "volume"}
-    size = {"name": "small", "vcpus": 1, "ram": 64, "disk": 0}
-    flavor = site.call_api(ConsoleUser(site), "POST", f"{COMPUTE}/flavors", {"flavor": size}).body[
-        "flavor"
-    ]["id"]
+    flavor_fields = {"name": "small", "vcpus": 1, "ram": 64, "disk": 0}
+    flavor = site.call_api(
+        ConsoleUser(site), "POST", f"{COMPUTE}/flavors", {"flavor": flavor_fields}
+    ).body["flavor"]["id"]
     attributes: dict[str, Any] = {"name": "web", "flavorRef": flavor, "networks": []}
     attributes["block_device_mapping_v2"] = [{**boot, "boot_index": 0}]
     site.call_api(
-        person,
+        user,
         "POST",
         f"{prefix}/volumes/{disk['id']}/action",
         {"os-set_bootable": {"bootable": True}},
     )
-    reply = site.call_api(person, "POST", f"{COMPUTE}/servers", {"server": attributes})
+    reply = site.call_api(user, "POST", f"{COMPUTE}/servers", {"server": attributes})
     assert reply.status == 202, reply
     return str(reply.body["server"]["id"])
 
 
-def measure(site: ConsoleHarness, server: str, meter: str, *values: float) -> None:
+def store_measures(site: ConsoleHarness, server: str, meter: str, *values: float) -> None:
     """Store `values` as if the host had reported them once a minute until now."""
     admin = ConsoleUser(site)
     project = site.call_api(ConsoleUser(site, "demo", "demo"), "GET", "/identity/v3/auth/projects")
@@ -94,8 +92,8 @@ def measure(site: ConsoleHarness, server: str, meter: str, *values: float) -> No
     assert created.status == 201, created
     now_s = site.env.wall_us() / 1_000_000 - 5
     measures = [
-        {"timestamp": now_s - 60 * back, "value": value}
-        for back, value in enumerate(reversed(values))
+        {"timestamp": now_s - 60 * minutes_ago, "value": value}
+        for minutes_ago, value in enumerate(reversed(values))
     ]
     metric = created.body["metrics"][meter]
     assert (
@@ -104,46 +102,44 @@ def measure(site: ConsoleHarness, server: str, meter: str, *values: float) -> No
 
 
 def test_server_metrics_page(site: ConsoleHarness) -> None:
-    person = ConsoleUser(site, "demo", "demo")
-    server = server_of(site, person)
+    user = ConsoleUser(site, "demo", "demo")
+    server = create_server(site, user)
     metrics_path = f"/console/server/{server}/measurements"
-    assert "No data for this period" in person.get(metrics_path).main
-    measure(site, server, "cpu_util", 10, 90, 30)
-    page = person.get(metrics_path)
+    assert "No data for this period" in user.get(metrics_path).main
+    store_measures(site, server, "cpu_util", 10, 90, 30)
+    page = user.get(metrics_path)
     assert "30 %" in page.main
     assert "max 90 %" in page.main
     assert len(site.calls) <= 4
-    assert person.get(f"{metrics_path}?span=month").status == 200
+    assert user.get(f"{metrics_path}?span=month").status == 200
     assert ConsoleUser(site).get("/console/server/none/measurements").status == 404
 
 
 def test_volume_page_links_to_its_metrics(site: ConsoleHarness) -> None:
-    person = ConsoleUser(site, "demo", "demo")
-    project = site.call_api(person, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
+    user = ConsoleUser(site, "demo", "demo")
+    project = site.call_api(user, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
     created = site.call_api(
-        person, "POST", f"{VOLUME.format(project)}/volumes", {"volume": {"size": 1}}
+        user, "POST", f"{VOLUME.format(project)}/volumes", {"volume": {"size": 1}}
     )
     volume_path = f"/console/volume/{created.body['volume']['id']}"
-    assert f"{volume_path}/measurements" in person.get(volume_path).values("//a/@href")
-    assert person.get(f"{volume_path}/measurements?span=week").status == 200
+    assert f"{volume_path}/measurements" in user.get(volume_path).values("//a/@href")
+    assert user.get(f"{volume_path}/measurements?span=week").status == 200
     assert ConsoleUser(site).get("/console/volume/none/measurements").status == 404
 
 
 def test_bucket_metrics_count_s3_and_swift_traffic(tmp_path: Path) -> None:
     """Rejected requests are not counted."""
     with contextlib.closing(ConsoleHarness(tmp_path, objects=True)) as site:
-        person, objects, apps = ConsoleUser(site, "demo", "demo"), site.objects, InProcessClient()
+        user, objects, apps = ConsoleUser(site, "demo", "demo"), site.objects, InProcessClient()
         assert objects is not None
         apps.add(*site.plane.apps)
-        project = site.call_api(person, "GET", "/identity/v3/auth/projects").body["projects"][0][
-            "id"
-        ]
+        project = site.call_api(user, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
         metrics_path, path = "/console/bucket/pages/measurements", f"/v1/AUTH_{project}/pages/a"
-        person.post("/console/buckets", name="pages")
-        assert "No data for this period" in person.get(metrics_path).main
+        user.post("/console/buckets", name="pages")
+        assert "No data for this period" in user.get(metrics_path).main
         before = objects.traffic.counters_of((f"AUTH_{project}", "pages")).requests
         assert before > 0  # The console uses the S3 API.
-        auth_headers = {"x-auth-token": person.token}
+        auth_headers = {"x-auth-token": user.token}
         site.run(objects.call("PUT", path, bytes(60_000), headers=auth_headers))
         for method, headers in (
             ("GET", auth_headers),
@@ -161,58 +157,58 @@ def test_bucket_metrics_count_s3_and_swift_traffic(tmp_path: Path) -> None:
 
         site.run(objects.traffic.report(send))
         site.env.advance(1)
-        page = person.get(metrics_path).main
+        page = user.get(metrics_path).main
         assert "max 200 B/s" in page
         assert re.search("max 40. B/s", page)  # Includes a listing.
         assert re.search(r"Requests per minute\s*scale: [125]\b", page)
-        assert person.get("/console/bucket/none/measurements").status == 404
+        assert user.get("/console/bucket/none/measurements").status == 404
 
 
 def test_alarm_lifecycle_through_console(site: ConsoleHarness) -> None:
     """Errors appear next to the form."""
-    person = ConsoleUser(site, "demo", "demo")
-    assert "No alarms" in person.get("/console/alarms").main
-    server = server_of(site, person)
+    user = ConsoleUser(site, "demo", "demo")
+    assert "No alarms" in user.get("/console/alarms").main
+    server = create_server(site, user)
     fields = {"name": "<b>busy</b>", "server": server, "meter": "cpu_util", "side": "gt"}
     fields |= {"minutes": "5", "url": "https://example.org/hook"}
-    wrong = person.post("/console/alarms", **fields, threshold="much")
+    wrong = user.post("/console/alarms", **fields, threshold="much")
     assert (wrong.status, "numbers" in wrong.main) == (400, True)
-    refused = person.post("/console/alarms", **fields | {"url": "gopher://x"}, threshold="80")
-    assert refused.status == 400
-    assert refused.values("//p[@role='alert']/text()")
-    page = person.post("/console/alarms", **fields, threshold="80")
+    rejected = user.post("/console/alarms", **fields | {"url": "gopher://x"}, threshold="80")
+    assert rejected.status == 400
+    assert rejected.values("//p[@role='alert']/text()")
+    page = user.post("/console/alarms", **fields, threshold="80")
     [alarm] = page.values("//input[@name='alarm']/@value")
-    alarm_page = person.get(f"/console/alarm/{alarm}")
+    alarm_page = user.get(f"/console/alarm/{alarm}")
     assert "&lt;b&gt;busy&lt;/b&gt;" in alarm_page.text
     assert "https://example.org/hook" in alarm_page.main
-    assert "busy" in person.post("/console/alarms/delete", alarm=alarm).text
-    person.post("/console/alarms/delete", alarm=alarm, sure="yes")
-    assert "No alarms" in person.get("/console/alarms").main
+    assert "busy" in user.post("/console/alarms/delete", alarm=alarm).text
+    user.post("/console/alarms/delete", alarm=alarm, sure="yes")
+    assert "No alarms" in user.get("/console/alarms").main
 
 
 def test_usage_page_sums_a_month(site: ConsoleHarness) -> None:
-    person = ConsoleUser(site, "demo", "demo")
-    assert "No usage in this month" in person.get("/console/usage").main
-    server_of(site, person)
-    assert "volume" in person.get("/console/usage").main
+    user = ConsoleUser(site, "demo", "demo")
+    assert "No usage in this month" in user.get("/console/usage").main
+    create_server(site, user)
+    assert "volume" in user.get("/console/usage").main
     for month in ("never", "9999-12", "0001-01"):
-        assert person.get(f"/console/usage?month={month}").status == 400
-    assert "January 2020" in person.get("/console/usage?month=2020-01").main
+        assert user.get(f"/console/usage?month={month}").status == 400
+    assert "January 2020" in user.get("/console/usage?month=2020-01").main
 
 
 def test_api_requests_are_counted_per_calling_project(site: ConsoleHarness) -> None:
     """Each request counts once, regardless of status. Other projects' counts are hidden."""
-    admin, person = ConsoleUser(site), ConsoleUser(site, "demo", "demo")
+    admin, user = ConsoleUser(site), ConsoleUser(site, "demo", "demo")
 
-    def counted() -> list[float]:
+    def request_counts() -> list[float]:
         site.env.advance(60)
         site.run(site.plane.requests.store())
-        samples = site.call_api(person, "GET", "/metering/v2/meters/api.request").body
+        samples = site.call_api(user, "GET", "/metering/v2/meters/api.request").body
         return [sample["counter_volume"] for sample in samples]
 
-    before = counted()
-    for caller, path in ((person, "flavors"), (person, "servers/none"), (admin, "flavors")):
+    before = request_counts()
+    for caller, path in ((user, "flavors"), (user, "servers/none"), (admin, "flavors")):
         site.call_api(caller, "GET", f"{COMPUTE}/{path}")
-    assert counted() == [3, *before]  # Includes the previous query.
-    (meter,) = site.call_api(person, "GET", "/metering/v2/meters?unique=true").body
+    assert request_counts() == [3, *before]  # Includes the previous query.
+    (meter,) = site.call_api(user, "GET", "/metering/v2/meters?unique=true").body
     assert (meter["name"], meter["type"]) == ("api.request", "delta")

@@ -20,9 +20,9 @@ API_CALLS_MAX = 6
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
-    opened = ConsoleHarness(tmp_path_factory.mktemp("past"))
-    yield opened
-    opened.close()
+    harness = ConsoleHarness(tmp_path_factory.mktemp("past"))
+    yield harness
+    harness.close()
 
 
 def create_volume(site: ConsoleHarness, admin: ConsoleUser, **attributes: Any) -> str:
@@ -34,13 +34,13 @@ def create_volume(site: ConsoleHarness, admin: ConsoleUser, **attributes: Any) -
     return str(reply.body["volume"]["id"])
 
 
-async def write(site: ConsoleHarness, volume: str, letter: bytes) -> None:
+async def write_block(site: ConsoleHarness, volume: str, letter: bytes) -> None:
     disk = await site.volumes.for_service(BLOCK_STORAGE).attach(volume, "test")
     await disk.write(0, letter * BLOCK_BYTES, durable=True)
     await disk.close()
 
 
-async def first_letter(site: ConsoleHarness, volume: str) -> bytes:
+async def read_first_byte(site: ConsoleHarness, volume: str) -> bytes:
     disk = await site.volumes.for_service(BLOCK_STORAGE).view(volume)
     return bytes(await disk.read(0, 1))
 
@@ -48,12 +48,12 @@ async def first_letter(site: ConsoleHarness, volume: str) -> bytes:
 def test_volume_can_be_restored_from_past_time(site: ConsoleHarness) -> None:
     """The time is chosen on a timeline, no data is copied, and the new page shows that time."""
     admin = ConsoleUser(site)
-    kind = {"name": "day-back", "extra_specs": {"ringstack:retention_s": "86400"}}
-    site.call_api(admin, "POST", f"/volume/v3/{'a' * 32}/types", {"volume_type": kind})
+    volume_type = {"name": "day-back", "extra_specs": {"ringstack:retention_s": "86400"}}
+    site.call_api(admin, "POST", f"/volume/v3/{'a' * 32}/types", {"volume_type": volume_type})
     volume = create_volume(site, admin, name="ledger", volume_type="day-back")
-    site.run(write(site, volume, b"a"))
+    site.run(write_block(site, volume, b"a"))
     site.env.advance(600)
-    site.run(write(site, volume, b"b"))
+    site.run(write_block(site, volume, b"b"))
     site.env.advance(600)
     page = admin.get(f"/console/volume/{volume}")
     assert len(site.calls) <= API_CALLS_MAX
@@ -62,12 +62,12 @@ def test_volume_can_be_restored_from_past_time(site: ConsoleHarness) -> None:
     admin.post(f"/console/volume/{volume}/then", begin=begin, second="300", name="before")
     listed = admin.until("/console/volumes", "before available")
     [copy] = listed.values("//a[text()='before']/@href")
-    assert site.run(first_letter(site, copy.rpartition("/")[2])) == b"a"
+    assert site.run(read_first_byte(site, copy.rpartition("/")[2])) == b"a"
     assert "As of" in admin.get(copy).main
     assert "Clones support only snapshots" in admin.get(copy).main
     for fields in ({"begin": begin, "second": "9999999"}, {"begin": "x", "second": "1"}):
-        refused = admin.post(f"/console/volume/{volume}/then", name="never", **fields)
-        assert refused.values("//p[@role='alert']")
+        rejected = admin.post(f"/console/volume/{volume}/then", name="never", **fields)
+        assert rejected.values("//p[@role='alert']")
 
 
 def test_volume_extend_snapshot_and_revert(site: ConsoleHarness) -> None:
@@ -79,14 +79,14 @@ def test_volume_extend_snapshot_and_revert(site: ConsoleHarness) -> None:
     assert admin.post(f"{volume_path}/grow", size="1").status == 400
     admin.post(f"{volume_path}/grow", size="3")
     admin.until("/console/volumes", "plain available 3 GB")
-    site.run(write(site, volume, b"a"))
+    site.run(write_block(site, volume, b"a"))
     admin.post(f"{volume_path}/snapshot", name="monday")
     page = admin.until(volume_path, "Revert to “monday”")
-    site.run(write(site, volume, b"b"))
+    site.run(write_block(site, volume, b"b"))
     [snapshot] = page.values("//input[@name='snapshot']/@value")
     admin.post(f"{volume_path}/revert", snapshot=snapshot)
     admin.until(volume_path, "plain available")
-    assert site.run(first_letter(site, volume)) == b"a"
+    assert site.run(read_first_byte(site, volume)) == b"a"
 
 
 def test_history_window_of_volume() -> None:
@@ -103,11 +103,11 @@ def test_history_window_of_volume() -> None:
 
 def test_page_refreshes_during_pending_operations(site: ConsoleHarness) -> None:
     """It refreshes during a snapshot, and briefly after a detach, which no API reports."""
-    admin, again = ConsoleUser(site), "//meta[@http-equiv='refresh']/@content"
+    admin, refresh_xpath = ConsoleUser(site), "//meta[@http-equiv='refresh']/@content"
     volume = create_volume(site, admin, name="busy")
     volume_path, path = f"/console/volume/{volume}", f"/volume/v3/{'a' * 32}"
     site.call_api(admin, "POST", f"{path}/snapshots", {"snapshot": {"volume_id": volume}})
-    assert not admin.until(volume_path, "Create volume").values(again)
+    assert not admin.until(volume_path, "Create volume").values(refresh_xpath)
 
     async def put(table: Any, status: str, chosen: Any) -> None:
         async with site.database.write() as db:
@@ -115,13 +115,13 @@ def test_page_refreshes_during_pending_operations(site: ConsoleHarness) -> None:
 
     for status in ("creating", "available"):
         site.run(put(snapshots.TABLE, status, snapshots.TABLE.c.volume_id == volume))
-        assert bool(admin.get(volume_path).values(again)) == (status == "creating")
+        assert bool(admin.get(volume_path).values(refresh_xpath)) == (status == "creating")
     site.run(put(volumes.TABLE, "in-use", volumes.TABLE.c.id == volume))
     after = (
         f"{volume_path}?"
         f"{detach_query(PageRequest(site.site, Request('GET', '/', '', {}), {}), volume)}"
     )
     page = admin.get(after)
-    assert ("busy detaching" in page.main, page.values(again)) == (True, ["3"])
+    assert ("busy detaching" in page.main, page.values(refresh_xpath)) == (True, ["3"])
     site.env.advance(DETACH_S + 1)
-    assert not admin.get(after).values(again)
+    assert not admin.get(after).values(refresh_xpath)

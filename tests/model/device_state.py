@@ -46,7 +46,7 @@ RegisterKey = tuple[bytes, bytes]  # (range ID, name)
 BlobKey = tuple[bytes, int]  # (blob ID, fragment)
 
 
-class State:
+class DeviceModel:
     """The expected registers, blobs, range stages and promise ceiling of a device."""
 
     def __init__(self) -> None:
@@ -56,12 +56,12 @@ class State:
         self.floors: dict[bytes, bytes] = {}
         self.ceiling_us = 0
 
-    def copy(self) -> State:
-        twin = State()
-        twin.registers, twin.blobs = dict(self.registers), dict(self.blobs)
-        twin.stages, twin.ceiling_us = defaultdict(int, self.stages), self.ceiling_us
-        twin.floors = dict(self.floors)
-        return twin
+    def copy(self) -> DeviceModel:
+        copied = DeviceModel()
+        copied.registers, copied.blobs = dict(self.registers), dict(self.blobs)
+        copied.stages, copied.ceiling_us = defaultdict(int, self.stages), self.ceiling_us
+        copied.floors = dict(self.floors)
+        return copied
 
     def accept(self, key: RegisterKey, register: StoredRegister) -> None:
         current = self.registers.get(key)
@@ -78,7 +78,7 @@ class State:
         self.stages[range_id] = max(self.stages[range_id], stage_of(floor))
 
     def __eq__(self, other: object) -> bool:
-        assert isinstance(other, State)
+        assert isinstance(other, DeviceModel)
         return (
             self.registers == other.registers
             and self.blobs == other.blobs
@@ -91,9 +91,9 @@ class State:
     __hash__ = None  # type: ignore[assignment]
 
 
-def state_of(device: Device) -> State:
+def read_state(device: Device) -> DeviceModel:
     """Read a device's full state from its log via its index, verifying every byte."""
-    state = State()
+    state = DeviceModel()
     for key, value in device.index.scan(rows.REGISTER_TABLE, b"S"):
         row = rows.unpack_register(value)
         assert not row.damaged
@@ -104,15 +104,15 @@ def state_of(device: Device) -> State:
         assert logged == key[1:17] + name, "a row points at another record"
         body = raw[row.position.length - row.total_body_bytes :]
         assert wire.digest_of(body) == row.digest
-        front = row.summary_bytes + row.meta_bytes
+        inline_offset = row.summary_bytes + row.meta_bytes
         register = StoredRegister(
             row.ballot,
             row.flags,
             row.size,
             row.expires_s,
             body[: row.summary_bytes],
-            body[row.summary_bytes : front],
-            body[front:],
+            body[row.summary_bytes : inline_offset],
+            body[inline_offset:],
         )
         assert row.summary == register.summary
         assert row.meta in {b"", register.meta}
@@ -136,7 +136,7 @@ def state_of(device: Device) -> State:
     return state
 
 
-def check_derived(device: Device, state: State) -> None:
+def check_derived(device: Device, state: DeviceModel) -> None:
     """Assert that the device's derived data matches its records.
 
     This covers statistics, expiries, digests, counts and live bytes per segment.
@@ -190,17 +190,17 @@ def check_tallies(device: Device) -> None:
         row, partition = rows.unpack_blob(value), int.from_bytes(key[1:5], "big")
         if row.bad:
             continue
-        where = rows.piece_tally_key(row.policy, partition, key[-1])
-        count, size, digest = pieces[where]
+        tally_key = rows.piece_tally_key(row.policy, partition, key[-1])
+        count, size, digest = pieces[tally_key]
         folded = rows.xor_digests(digest, rows.piece_digest(key[5:-1]))
-        pieces[where] = rows.PartitionDigest(count + 1, size + row.body_bytes, folded)
+        pieces[tally_key] = rows.PartitionDigest(count + 1, size + row.body_bytes, folded)
     ranges: dict[bytes, rows.PartitionDigest] = defaultdict(rows.PartitionDigest)
     for range_id in device.ranges():
         stats = device.stats(range_id)
-        where = rows.range_tally_key(device.partition_of(range_id))
-        count, size, digest = ranges[where]
+        tally_key = rows.range_tally_key(device.partition_of(range_id))
+        count, size, digest = ranges[tally_key]
         folded = rows.xor_digests(digest, rows.range_digest(range_id, stats))
-        ranges[where] = rows.PartitionDigest(
+        ranges[tally_key] = rows.PartitionDigest(
             count + (not stats.empty), size + stats.stored_count, folded
         )
     for table, counted in ((rows.PIECE_TALLY_TABLE, pieces), (rows.RANGE_TALLY_TABLE, ranges)):

@@ -59,12 +59,12 @@ class Entry(NamedTuple):
     version: bytes
 
 
-def merged(attributes: dict[str, str], change: AttributeChange) -> dict[str, str]:
+def merge_attributes(attributes: dict[str, str], change: AttributeChange) -> dict[str, str]:
     result = {**attributes, **{key: value for key, value in change.items() if value is not None}}
     return {key: value for key, value in result.items() if change.get(key, value) is not None}
 
 
-def select(names: Sequence[str], query: ListQuery) -> tuple[list[tuple[str, bool]], bool]:
+def select_rows(names: Sequence[str], query: ListQuery) -> tuple[list[tuple[str, bool]], bool]:
     """Return the rows of a listing page and whether more rows follow.
 
     Each row is a pair of a name and a flag that is True for a common prefix.
@@ -142,14 +142,16 @@ class MemoryStore:
         check_names(account)
         now = self._clock()
         old = self._accounts.get(account) or AccountRecord(now, now, {})
-        self._accounts[account] = AccountRecord(now, old.created_us, merged(old.attributes, change))
+        self._accounts[account] = AccountRecord(
+            now, old.created_us, merge_attributes(old.attributes, change)
+        )
 
     async def list_containers(self, account: str, query: ListQuery) -> ContainerPage:
         check_names(account)
         names = [name for owner, name in self._containers if owner == account]
-        rows, more = select(names, query)
+        rows, truncated = select_rows(names, query)
         return ContainerPage(
-            [ContainerRow(n, None if p else self._info(account, n)) for n, p in rows], more
+            [ContainerRow(n, None if p else self._info(account, n)) for n, p in rows], truncated
         )
 
     async def part_bytes(self, account: str, container: str = "") -> dict[str, int]:
@@ -194,7 +196,11 @@ class MemoryStore:
         now = self._clock()
         if old is None:
             self._containers[account, container] = ContainerRecord(
-                now, now, chosen_policy.id, merged({}, change), b"%016d" % next(self._count)
+                now,
+                now,
+                chosen_policy.id,
+                merge_attributes({}, change),
+                b"%016d" % next(self._count),
             )
             return True
         if only_new:
@@ -229,7 +235,7 @@ class MemoryStore:
             self._clock(),
             old.created_us,
             old.policy,
-            merged(old.attributes, change),
+            merge_attributes(old.attributes, change),
             old.incarnation,
             old.stage,
         )
@@ -251,7 +257,7 @@ class MemoryStore:
             for w, entry in self._objects.items()
             if w[:2] == (account, container) and w.space == space and not entry.record.is_marker
         ]
-        rows, more = select(names, query)
+        rows, truncated = select_rows(names, query)
         result = []
         for name, is_prefix in rows:
             summary = None
@@ -259,7 +265,7 @@ class MemoryStore:
                 record = self._objects[ObjectName(account, container, name, space)].record
                 summary = version_summary(record)
             result.append(ObjectRow(name, summary))
-        return ObjectPage(result, more)
+        return ObjectPage(result, truncated)
 
     async def list_versions(
         self, account: str, container: str, query: ListQuery, *, after: bytes | None = None
@@ -272,7 +278,7 @@ class MemoryStore:
         rows: list[VersionRow] = []
         if after is not None and version_order.lists_marker_key(query):
             rows = self._rows(ObjectName(account, container, query.marker), query, after)
-        for name, is_prefix in select([w.name for w in object_names], unbounded)[0]:
+        for name, is_prefix in select_rows([w.name for w in object_names], unbounded)[0]:
             if is_prefix:
                 rows.append(VersionRow(name, None))
             else:
@@ -545,7 +551,7 @@ class MemoryStore:
         if check is not None:
             check(entry.record)
         self._check_policy(policy)
-        attributes = merged(entry.record.attributes, change)
+        attributes = merge_attributes(entry.record.attributes, change)
         record = msgspec.structs.replace(entry.record, attributes=attributes)
         new = Entry(record, entry.body, b"%016d" % next(self._count))
         self._keep(where, [new if existing is entry else existing for existing in self._all(where)])
@@ -611,13 +617,13 @@ class MemoryStore:
         self._current(where)
         entries = self._all(where)
         chosen = choose([entry.record for entry in entries])
-        gone = [
+        removed = [
             entry
             for entry in entries
             if any(entry.record is record for record in chosen)
             and not is_locked(entry.record.attributes, self._clock())
         ]
-        if gone and gone[0] is entries[0] and len(gone) < len(entries):
-            del gone[0]
-        self._remove(where, {entry.record.version_id for entry in gone})
-        return [entry.record for entry in gone]
+        if removed and removed[0] is entries[0] and len(removed) < len(entries):
+            del removed[0]
+        self._remove(where, {entry.record.version_id for entry in removed})
+        return [entry.record for entry in removed]

@@ -31,10 +31,10 @@ def device(
 
 def devices(zones: int, nodes: int, per_node: int, *, first_id: int = 0) -> tuple[Device, ...]:
     """Return equal devices: `zones` zones of `nodes` nodes of `per_node` devices."""
-    places = itertools.product(range(zones), range(nodes), range(per_node))
+    positions = itertools.product(range(zones), range(nodes), range(per_node))
     return tuple(
         device(first_id + number, zone=zone, node=zone * 100 + node)
-        for number, (zone, node, _) in enumerate(places)
+        for number, (zone, node, _) in enumerate(positions)
     )
 
 
@@ -76,7 +76,7 @@ def domains(ring_device: Device) -> tuple[tuple[int | str, ...], ...]:
     return tuple(name[: level + 1] for level in range(4))
 
 
-def is_farthest(row: Sequence[int], all_devices: Sequence[Device]) -> bool:
+def is_maximally_dispersed(row: Sequence[int], all_devices: Sequence[Device]) -> bool:
     """Return whether a partition's replicas are spread as widely as possible.
 
     That holds if no replica could move to a sibling domain that has at least two fewer replicas and
@@ -102,19 +102,19 @@ def shares_by_weight(weights: Sequence[float], width: int) -> list[Fraction]:
     The excess above the cap is redistributed by weight among the other devices.
     """
     shares = [Fraction(0)] * len(weights)
-    full: set[int] = set()
+    capped: set[int] = set()
     while True:
-        open_ = [n for n, weight in enumerate(weights) if weight > 0 and n not in full]
-        rest = Fraction(width - len(full))
-        weight_sum = sum(Fraction(weights[n]) for n in open_)
-        for n in open_:
+        uncapped = [n for n, weight in enumerate(weights) if weight > 0 and n not in capped]
+        rest = Fraction(width - len(capped))
+        weight_sum = sum(Fraction(weights[n]) for n in uncapped)
+        for n in uncapped:
             shares[n] = rest * Fraction(weights[n]) / weight_sum
-        over = [n for n in open_ if shares[n] > 1]
+        over = [n for n in uncapped if shares[n] > 1]
         if not over:
             return shares
         for n in over:
             shares[n] = Fraction(1)
-        full.update(over)
+        capped.update(over)
 
 
 def fewest_moves(
@@ -130,16 +130,16 @@ def fewest_moves(
     legal = [
         choice
         for choice in itertools.combinations(usable, width)
-        if is_farthest(choice, all_devices)
+        if is_maximally_dispersed(choice, all_devices)
     ]
     states: dict[tuple[int, ...], int] = {tuple(totals[device_id] for device_id in usable): 0}
     for row in before:
-        following: dict[tuple[int, ...], int] = {}
-        for left, cost in states.items():
+        next_states: dict[tuple[int, ...], int] = {}
+        for remaining, cost in states.items():
             for choice in legal:
-                rest = tuple(n - (i in choice) for i, n in zip(usable, left, strict=True))
+                rest = tuple(n - (i in choice) for i, n in zip(usable, remaining, strict=True))
                 if min(rest) >= 0:
-                    price = cost + len(set(choice) - set(row))
-                    following[rest] = min(price, following.get(rest, price))
-        states = following
+                    new_cost = cost + len(set(choice) - set(row))
+                    next_states[rest] = min(new_cost, next_states.get(rest, new_cost))
+        states = next_states
     return states[(0,) * len(usable)]

@@ -27,7 +27,7 @@ from sim.disk import DiskState, SimDisk
 from sim.env import SimEnv
 from sim.faults import no_faults
 from sim.loop import SimLoop
-from tests.model.device_state import State, StoredRegister, check_derived, state_of
+from tests.model.device_state import DeviceModel, StoredRegister, check_derived, read_state
 
 IDENTITY = DeviceIdentity(0, "d0", "test", 2, 9)
 RANGES = (b"r" * 16, b"s" * 16)
@@ -36,36 +36,36 @@ BLOBS = tuple(b"%016d" % number for number in range(3))
 CAPACITY = FULL_RESERVE_BYTES + (1 << 20)
 
 
-def register_of(
+def register_write(
     range_number: int, name_number: int, version: int
 ) -> tuple[str, Any, StoredRegister]:
     """Return a register write derived deterministically from the arguments.
 
     A ballot must always identify the same value.
     """
-    chance = random.Random(f"{range_number} {name_number} {version}")
+    rng = random.Random(f"{range_number} {name_number} {version}")
     register = StoredRegister(
         pack_ballot(0, version * 1000, version % 3),
-        chance.choice((0, wire.LIVE, wire.LIVE)),
-        chance.randrange(1000),
-        chance.choice((0, 0, 500, 600)),
-        chance.randbytes(chance.randrange(60)),
-        chance.randbytes(chance.choice((1, 60, 3000))),
-        chance.randbytes(chance.randrange(60)),
+        rng.choice((0, wire.LIVE, wire.LIVE)),
+        rng.randrange(1000),
+        rng.choice((0, 0, 500, 600)),
+        rng.randbytes(rng.randrange(60)),
+        rng.randbytes(rng.choice((1, 60, 3000))),
+        rng.randbytes(rng.randrange(60)),
     )
     return "register", (RANGES[range_number], NAMES[name_number]), register
 
 
-def blob_of(number: int, fragment: int) -> tuple[str, Any, bytes]:
+def blob_write(number: int, fragment: int) -> tuple[str, Any, bytes]:
     """Return a blob write whose bytes depend only on its ID, as blobs are immutable."""
     size = (0, 1, 5000, 70_000)[(number + fragment) % 4]
     return "blob", (BLOBS[number], fragment), bytes((number,)) * size
 
 
 registers = st.builds(
-    register_of, st.integers(0, 1), st.integers(0, len(NAMES) - 1), st.integers(1, 30)
+    register_write, st.integers(0, 1), st.integers(0, len(NAMES) - 1), st.integers(1, 30)
 )
-blobs = st.builds(blob_of, st.integers(0, len(BLOBS) - 1), st.integers(0, 2))
+blobs = st.builds(blob_write, st.integers(0, len(BLOBS) - 1), st.integers(0, 2))
 drops = st.tuples(st.just("drop"), st.lists(st.sampled_from(BLOBS), min_size=1), st.none())
 fences = st.tuples(st.just("fence"), st.sampled_from(RANGES), st.integers(1, 4))
 floors = st.builds(
@@ -91,18 +91,18 @@ class DeviceHistory(RuleBasedStateMachine):
         super().__init__()
         self.loop = SimLoop()
         asyncio.set_event_loop(self.loop)
-        self.state = State()
+        self.state = DeviceModel()
         self.forgotten: dict[Any, bytes] = {}
 
     @initialize(seed=st.integers(0, 2**32))
     def make(self, seed: int) -> None:
-        self.platter = DiskState(random.Random(seed), no_faults(), CAPACITY)
+        self.disk_state = DiskState(random.Random(seed), no_faults(), CAPACITY)
         self.index = MemoryIndex()
         self.env = SimEnv(self.loop, random.Random(seed))
         self.open()
 
     def open(self) -> None:
-        self.disk = SimDisk(self.platter)
+        self.disk = SimDisk(self.disk_state)
         self.device = Device(self.env, self.disk, self.index, IDENTITY)
 
     def run(self, work: Any) -> Any:
@@ -118,12 +118,12 @@ class DeviceHistory(RuleBasedStateMachine):
 
     # -- Operations -------------------------------------------------------------------------------
 
-    def begin(self, write: tuple[str, Any, Any], answers: list[tuple[Any, OSError | None]]) -> None:
-        """Queue one write, and append its result to `answers` when it completes."""
+    def begin(self, write: tuple[str, Any, Any], results: list[tuple[Any, OSError | None]]) -> None:
+        """Queue one write, and append its result to `results` when it completes."""
         kind, key, value = write
 
         def done(error: OSError | None) -> None:
-            answers.append((write, error))
+            results.append((write, error))
 
         device = self.device
         if kind == "register":
@@ -143,16 +143,16 @@ class DeviceHistory(RuleBasedStateMachine):
             device.write_ceiling(value, done)
 
     def start(
-        self, group: list[tuple[str, Any, Any]], answers: list[tuple[Any, OSError | None]]
+        self, group: list[tuple[str, Any, Any]], results: list[tuple[Any, OSError | None]]
     ) -> None:
         async def begin_all() -> None:
             for write in group:
-                self.begin(write, answers)
+                self.begin(write, results)
 
         self.run(begin_all())
 
     @staticmethod
-    def apply(state: State, write: tuple[str, Any, Any]) -> None:
+    def apply(state: DeviceModel, write: tuple[str, Any, Any]) -> None:
         kind, key, value = write
         if kind == "register":
             state.accept(key, value)
@@ -185,10 +185,10 @@ class DeviceHistory(RuleBasedStateMachine):
                 permitted.append(write)
         return permitted
 
-    def finish(self, answers: list[tuple[Any, OSError | None]], count: int) -> None:
+    def finish(self, results: list[tuple[Any, OSError | None]], count: int) -> None:
         self.run(self.device.log.wait_idle())
-        assert len(answers) == count
-        for write, error in answers:
+        assert len(results) == count
+        for write, error in results:
             if error is None:
                 self.apply(self.state, write)
 
@@ -196,9 +196,9 @@ class DeviceHistory(RuleBasedStateMachine):
     def write(self, group: list[tuple[str, Any, Any]]) -> None:
         """Write a group of records that share one sync."""
         group = self.allowed(group)
-        answers: list[tuple[Any, OSError | None]] = []
-        self.start(group, answers)
-        self.finish(answers, len(group))
+        results: list[tuple[Any, OSError | None]] = []
+        self.start(group, results)
+        self.finish(results, len(group))
 
     @rule()
     def commit(self) -> None:
@@ -239,12 +239,12 @@ class DeviceHistory(RuleBasedStateMachine):
 
         Each write either succeeds or is rejected entirely.
         """
-        self.platter.capacity_bytes = self.platter.used_bytes() + size
+        self.disk_state.capacity_bytes = self.disk_state.used_bytes() + size
         group = [("blob", (b"%016d" % 99, 0), bytes(1 << 16)), ("fence", RANGES[0], 1)]
-        answers: list[tuple[Any, OSError | None]] = []
-        self.start(group, answers)
-        self.finish(answers, len(group))
-        self.platter.capacity_bytes = CAPACITY
+        results: list[tuple[Any, OSError | None]] = []
+        self.start(group, results)
+        self.finish(results, len(group))
+        self.disk_state.capacity_bytes = CAPACITY
 
     # -- Crashes ----------------------------------------------------------------------------------
 
@@ -254,17 +254,17 @@ class DeviceHistory(RuleBasedStateMachine):
         Also check that a second recovery changes nothing.
         """
         self.open()
-        recovered = state_of(self.device)
+        recovered = read_state(self.device)
         check_derived(self.device, recovered)
         assert any(
             recovered == candidate
-            for candidate in possible(self.state, in_flight, order_kept=order_kept)
+            for candidate in possible_states(self.state, in_flight, order_kept=order_kept)
         )
         self.state = recovered
         self.disk.dead = True
         self.index = self.index.crash()
         self.open()
-        assert state_of(self.device) == recovered
+        assert read_state(self.device) == recovered
         assert self.device.recovered_records == 0
 
     @rule()
@@ -277,7 +277,7 @@ class DeviceHistory(RuleBasedStateMachine):
     @rule()
     def power_loss(self) -> None:
         self.disk.dead = True
-        self.platter.crash()
+        self.disk_state.crash()
         self.index = MemoryIndex()
         self.reopen(in_flight=[], order_kept=True)
 
@@ -288,18 +288,18 @@ class DeviceHistory(RuleBasedStateMachine):
         Each write must be either complete or absent.
         """
         group = self.allowed(group)
-        answers: list[tuple[Any, OSError | None]] = []
-        self.start(group, answers)
+        results: list[tuple[Any, OSError | None]] = []
+        self.start(group, results)
         self.run(asyncio.sleep(0))
         self.run(asyncio.sleep(0))
         self.disk.dead = True
         if power:
-            self.platter.crash()
+            self.disk_state.crash()
             self.index = MemoryIndex()
         else:
             self.index = self.index.crash()
         self.run(asyncio.sleep(1))
-        acknowledged = [write for write, error in answers if error is None]
+        acknowledged = [write for write, error in results if error is None]
         assert not acknowledged
         self.reopen(in_flight=group, order_kept=not power)
 
@@ -326,14 +326,14 @@ class DeviceHistory(RuleBasedStateMachine):
     def everything_acknowledged_is_there(self) -> None:
         if not hasattr(self, "device"):
             return
-        actual = state_of(self.device)
+        actual = read_state(self.device)
         assert actual == self.state
         check_derived(self.device, actual)
 
 
-def possible(
-    state: State, in_flight: list[tuple[str, Any, Any]], *, order_kept: bool
-) -> list[State]:
+def possible_states(
+    state: DeviceModel, in_flight: list[tuple[str, Any, Any]], *, order_kept: bool
+) -> list[DeviceModel]:
     """Return the states that a crash may leave, given the writes in flight.
 
     Each write of the last group is either present or absent. A process crash truncates the group at
@@ -343,9 +343,9 @@ def possible(
     for write in in_flight:
         applied = []
         for base_state in result[-1:] if order_kept else result:
-            twin = base_state.copy()
-            DeviceHistory.apply(twin, write)
-            applied.append(twin)
+            copied = base_state.copy()
+            DeviceHistory.apply(copied, write)
+            applied.append(copied)
         result += applied
     return result
 

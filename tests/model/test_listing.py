@@ -20,7 +20,7 @@ from objectd.log.record import LogPosition
 from store.majority import Majority, simple_majority
 from store.ranges import ListedRow, _Merge
 from store.record import ListQuery
-from tests.model.memory_store import select
+from tests.model.memory_store import select_rows
 from tests.support.virtual_time import World, run
 
 RANGE = b"r" * 16
@@ -88,7 +88,7 @@ def put(index: MemoryIndex, name: str, version: int, *, live: bool, damaged: boo
     index.put(rows.register_key(RANGE, raw), rows.pack_register(row))
 
 
-def neighbours(index: MemoryIndex) -> None:
+def insert_unrelated_rows(index: MemoryIndex) -> None:
     """Insert rows of other ranges and tables on both sides of the test range."""
     for owner in (b"q" * 16, OTHER):
         index.put(rows.register_key(owner, b"a"), b"not ours")
@@ -104,11 +104,11 @@ def test_a_page_is_a_slice_of_the_sorted_names(held: dict[str, bool], query: Lis
     Tombstones are not listed and produce no prefix.
     """
     index = MemoryIndex()
-    neighbours(index)
+    insert_unrelated_rows(index)
     for name, live in held.items():
         put(index, name, 1, live=live)
     page = decode(list_page(index, call_of(query)))
-    expected, truncated = select([name for name, live in held.items() if live], query)
+    expected, truncated = select_rows([name for name, live in held.items() if live], query)
     assert [(row.name, bool(row.witness)) for row in page.rows] == expected
     assert page.truncated == truncated
     for row in page.rows:
@@ -118,8 +118,12 @@ def test_a_page_is_a_slice_of_the_sorted_names(held: dict[str, bool], query: Lis
             assert held[row.witness]
         else:
             assert row.summary == f"{row.name} 1"
-    bare = decode(list_page(index, call_of(query, digest_only=True)))
-    assert (bare.rows, bare.truncated, bare.digest) == ([], truncated, page.digest)
+    digest_page = decode(list_page(index, call_of(query, digest_only=True)))
+    assert (digest_page.rows, digest_page.truncated, digest_page.digest) == (
+        [],
+        truncated,
+        page.digest,
+    )
 
 
 @settings(max_examples=100)
@@ -131,7 +135,7 @@ def test_listing_for_a_merge_includes_tombstones(held: dict[str, bool], query: L
         put(index, name, 1, live=live)
     query = query._replace(delimiter="")
     page = decode(list_page(index, call_of(query, dead=True)))
-    expected, truncated = select(list(held), query)
+    expected, truncated = select_rows(list(held), query)
     assert [(row.name, False) for row in page.rows] == expected
     assert page.truncated == truncated
     assert all((row.summary is not None) == held[row.name] for row in page.rows)
@@ -147,7 +151,7 @@ def test_page_is_truncated_at_the_byte_limit(
     index = MemoryIndex()
     for name in held:
         put(index, name, 1, live=True)
-    expected, truncated = select(held, query)
+    expected, truncated = select_rows(held, query)
     listed_names: list[str] = []
     page = None
     while page is None or (page.truncated and len(listed_names) < len(expected)):
@@ -211,7 +215,7 @@ class FakeReplicas:
         self._indexes = []
         for versions in contents:
             index = MemoryIndex()
-            neighbours(index)
+            insert_unrelated_rows(index)
             for name, (version, live) in versions.items():
                 put(index, name, version, live=live)
             self._indexes.append(index)
@@ -270,25 +274,25 @@ def test_merged_page_contains_the_newest_rows(
         return await _Merge(world, call_of(query), str, batch_rows=batch_rows).run()
 
     listed = run(work)
-    truth = world.truth
-    expected, truncated = select(list(truth), query)
+    live_versions = world.truth
+    expected, truncated = select_rows(list(live_versions), query)
     assert [(row.name, row.summary is None) for row in listed.rows] == expected
     assert listed.truncated == truncated
     for row in listed.rows:
         if row.summary is not None:
-            assert row.summary == f"{row.name} {truth[row.name]}"
+            assert row.summary == f"{row.name} {live_versions[row.name]}"
 
 
 def test_rows_on_a_majority_need_no_quorum_read() -> None:
     """A row that is identical on two of three replicas is already decided."""
     same = {"a": (1, True), "b": (2, True)}
-    world = FakeReplicas([same, same, {**same, "c": (1, True)}], None)
+    fake_replicas = FakeReplicas([same, same, {**same, "c": (1, True)}], None)
 
     async def work(_: World) -> Any:
-        return await _Merge(world, call_of(ListQuery()), str).run()
+        return await _Merge(fake_replicas, call_of(ListQuery()), str).run()
 
     assert [row.name for row in run(work).rows] == ["a", "b", "c"]
-    assert world.settled == ["c"]
+    assert fake_replicas.settled == ["c"]
 
 
 def test_a_lost_summary_is_taken_from_another_replica() -> None:
@@ -296,13 +300,13 @@ def test_a_lost_summary_is_taken_from_another_replica() -> None:
 
     Two damaged rows are resolved by a quorum read.
     """
-    world = FakeReplicas([{"a": (1, True)}] * 3, None)
+    fake_replicas = FakeReplicas([{"a": (1, True)}] * 3, None)
     for damaged_count in (1, 2):
         for number in range(damaged_count):
-            put(world._indexes[number], "a", 1, live=True, damaged=True)
+            put(fake_replicas._indexes[number], "a", 1, live=True, damaged=True)
 
         async def work(_: World) -> Any:
-            return await _Merge(world, call_of(ListQuery()), str).run()
+            return await _Merge(fake_replicas, call_of(ListQuery()), str).run()
 
         assert run(work).rows == [ListedRow("a", "a 1")]
 

@@ -23,7 +23,7 @@ from objectd.log import record as records
 from objectd.state import DeviceState, save_state
 from sim.disk import DiskState, SimDisk
 from sim.faults import no_faults
-from tests.model.device_state import State, StoredRegister, check_derived, state_of
+from tests.model.device_state import DeviceModel, StoredRegister, check_derived, read_state
 from tests.support.virtual_time import World, run
 
 IDENTITY = DeviceIdentity(0, "d0", "test", 2, 9)
@@ -38,7 +38,7 @@ def register(number: int, version: int = 1) -> tuple[bytes, StoredRegister]:
     return b"name %d" % number, record
 
 
-class Built:
+class WrittenLog:
     """A device's files after several write groups, with the expected state after each group."""
 
     def __init__(
@@ -48,13 +48,13 @@ class Built:
         ahead_bytes: int = 0,
         closed: bool = False,
     ) -> None:
-        self.platter = DiskState(random.Random(1), no_faults())
-        self.platter.preallocate_bytes = ahead_bytes
-        self.states = [State()]
+        self.disk_state = DiskState(random.Random(1), no_faults())
+        self.disk_state.preallocate_bytes = ahead_bytes
+        self.states = [DeviceModel()]
         self.starts: list[int] = []
 
         async def work(world: World) -> None:
-            device = Device(world.env(), SimDisk(self.platter), MemoryIndex(), IDENTITY)
+            device = Device(world.env(), SimDisk(self.disk_state), MemoryIndex(), IDENTITY)
             for number, group in enumerate(groups):
                 self.starts.append(device.log.position[1])
                 await self._write(device, group)
@@ -68,18 +68,18 @@ class Built:
 
     async def _write(self, device: Device, group: list[tuple[str, Any]]) -> None:
         state = self.states[-1].copy()
-        answers: list[OSError | None] = []
+        results: list[OSError | None] = []
         for kind, value in group:
             if kind == "register":
                 name, record = value
-                device.write_register(record.accept(RANGE, name), record.body, answers.append)
+                device.write_register(record.accept(RANGE, name), record.body, results.append)
                 state.accept((RANGE, name), record)
             else:
                 head = wire.PutBlob(value[0], 0, RANGE, len(value[1]), block_sums(value[1]))
-                device.write_blob(head, value[1], answers.append)
+                device.write_blob(head, value[1], results.append)
                 state.blobs[value[0], 0] = value[1]
         await device.log.wait_idle()
-        assert answers == [None] * len(group)
+        assert results == [None] * len(group)
         self.states.append(state)
 
     def recover(self, data: bytes, segment: str = SEGMENT, unreadable: range = range(0)) -> Device:
@@ -87,22 +87,24 @@ class Built:
 
         Also check that a second recovery changes nothing.
         """
-        platter = DiskState(random.Random(1), no_faults())
-        platter.unreadable[segment] = unreadable
-        platter.files = {path: bytearray(content) for path, content in self.platter.files.items()}
-        platter.files[segment] = bytearray(data)
+        disk_state = DiskState(random.Random(1), no_faults())
+        disk_state.unreadable[segment] = unreadable
+        disk_state.files = {
+            path: bytearray(content) for path, content in self.disk_state.files.items()
+        }
+        disk_state.files[segment] = bytearray(data)
 
         async def work(world: World) -> Device:
             index = MemoryIndex()
-            Device(world.env(), SimDisk(platter), index, IDENTITY)
-            again = Device(world.env(), SimDisk(platter), index.crash(), IDENTITY)
+            Device(world.env(), SimDisk(disk_state), index, IDENTITY)
+            again = Device(world.env(), SimDisk(disk_state), index.crash(), IDENTITY)
             assert again.recovered_records == 0
-            return Device(world.env(), SimDisk(platter), MemoryIndex(), IDENTITY)
+            return Device(world.env(), SimDisk(disk_state), MemoryIndex(), IDENTITY)
 
         return run(work)
 
 
-LAST = [
+LAST_GROUP = [
     ("register", register(1, 2)),
     ("blob", (b"b" * 16, b"bytes of a blob" * 4)),
     ("register", register(3)),
@@ -114,10 +116,10 @@ def test_truncation_in_last_group_preserves_earlier_groups() -> None:
 
     Zeros follow every second cut, as they do where small groups overwrite preallocated zeros.
     """
-    built = Built([("register", register(0)), ("register", register(1))], LAST)
-    data = bytes(built.platter.files[SEGMENT])
-    allowed = [built.states[1]]
-    for kind, value in LAST:
+    written = WrittenLog([("register", register(0)), ("register", register(1))], LAST_GROUP)
+    data = bytes(written.disk_state.files[SEGMENT])
+    allowed = [written.states[1]]
+    for kind, value in LAST_GROUP:
         state = allowed[-1].copy()
         if kind == "register":
             state.accept((RANGE, value[0]), value[1])
@@ -125,9 +127,9 @@ def test_truncation_in_last_group_preserves_earlier_groups() -> None:
             state.blobs[value[0], 0] = value[1]
         allowed.append(state)
     reached_states = set()
-    for length in range(built.starts[1], len(data) + 1):
-        device = built.recover(data[:length] + bytes(500 * (length % 2)))
-        state = state_of(device)
+    for length in range(written.starts[1], len(data) + 1):
+        device = written.recover(data[:length] + bytes(500 * (length % 2)))
+        state = read_state(device)
         check_derived(device, state)
         assert state in allowed, f"cut at {length}"
         reached_states.add(allowed.index(state))
@@ -136,26 +138,26 @@ def test_truncation_in_last_group_preserves_earlier_groups() -> None:
 
 def test_sealed_segments_contain_no_preallocated_zeros() -> None:
     """Preallocated zeros follow only the last segment, and recovery truncates them."""
-    built = Built([("register", register(0))], LAST, roll_after=0, ahead_bytes=500)
-    segments = sorted(name for name in built.platter.files if name.endswith(".seg"))
-    first, second = (bytes(built.platter.files[name]) for name in segments)
+    written = WrittenLog([("register", register(0))], LAST_GROUP, roll_after=0, ahead_bytes=500)
+    segments = sorted(name for name in written.disk_state.files if name.endswith(".seg"))
+    first, second = (bytes(written.disk_state.files[name]) for name in segments)
     assert not first.endswith(bytes(500))
     assert second.endswith(bytes(500))
-    device = built.recover(second, "log/00000002.seg")
-    assert state_of(device) == built.states[-1]
+    device = written.recover(second, "log/00000002.seg")
+    assert read_state(device) == written.states[-1]
     assert device.log.position == (2, len(second) - 500)
 
 
 def test_hole_in_last_group_preserves_earlier_groups() -> None:
     """An unwritten sector in the last group loses only records of that group."""
-    built = Built([("register", register(0)), ("register", register(1))], LAST)
-    data = bytes(built.platter.files[SEGMENT])
-    for start in range(built.starts[1], len(data), 7):
+    written = WrittenLog([("register", register(0)), ("register", register(1))], LAST_GROUP)
+    data = bytes(written.disk_state.files[SEGMENT])
+    for start in range(written.starts[1], len(data), 7):
         holed = data[:start] + bytes(min(64, len(data) - start)) + data[start + 64 :]
-        device = built.recover(holed[: len(data)])
-        state = state_of(device)
+        device = written.recover(holed[: len(data)])
+        state = read_state(device)
         check_derived(device, state)
-        before, after = built.states[1], built.states[2]
+        before, after = written.states[1], written.states[2]
         for key, record in state.registers.items():
             assert record in {before.registers.get(key), after.registers[key]}
         assert before.registers.keys() <= state.registers.keys()
@@ -174,7 +176,7 @@ def body_ranges(data: bytes) -> list[tuple[int, int]]:
     return ranges
 
 
-FIRST = [
+FIRST_GROUP = [
     ("register", register(0)),
     ("blob", (b"a" * 16, b"first blob" * 9)),
     ("register", register(1)),
@@ -187,21 +189,23 @@ def test_bad_byte_in_synced_body_affects_only_its_record(sealed: bool) -> None:
 
     A corrupted blob fails verification. All other records are intact.
     """
-    built = Built(FIRST, LAST, [("register", register(9))], roll_after=0 if sealed else -1)
-    data = bytes(built.platter.files[SEGMENT])
-    end = built.starts[1] or len(data)
+    written = WrittenLog(
+        FIRST_GROUP, LAST_GROUP, [("register", register(9))], roll_after=0 if sealed else -1
+    )
+    data = bytes(written.disk_state.files[SEGMENT])
+    end = written.starts[1] or len(data)
     # The third record was overwritten later, so damage to it has no effect.
     costs = (1, 1, 0)
     for (start, stop), cost in zip(body_ranges(data[:end]), costs, strict=True):
         for at in (start, (start + stop) // 2, stop - 1):
-            device = built.recover(data[:at] + bytes((data[at] ^ 0x10,)) + data[at + 1 :])
+            device = written.recover(data[:at] + bytes((data[at] ^ 0x10,)) + data[at + 1 :])
             damaged = bad = 0
             for number in (0, 1, 3, 9):
                 row = device.register(RANGE, b"name %d" % number)
                 assert row is not None
-                assert row.ballot == built.states[-1].registers[RANGE, b"name %d" % number].ballot
+                assert row.ballot == written.states[-1].registers[RANGE, b"name %d" % number].ballot
                 damaged += row.damaged
-            for (blob, fragment), content in built.states[-1].blobs.items():
+            for (blob, fragment), content in written.states[-1].blobs.items():
                 blob_row = device.blob(blob, fragment)
                 assert blob_row is not None
                 body = device.log.read_record(blob_row.position)[-blob_row.body_bytes :]
@@ -216,12 +220,12 @@ def test_flipped_bit_affects_at_most_one_record(sealed: bool) -> None:
 
     This holds in a sealed segment and in the last group of the active segment.
     """
-    built = Built(FIRST, LAST, roll_after=0 if sealed else -1)
-    data = bytes(built.platter.files[SEGMENT])
-    final = built.states[-1]
+    written = WrittenLog(FIRST_GROUP, LAST_GROUP, roll_after=0 if sealed else -1)
+    data = bytes(written.disk_state.files[SEGMENT])
+    final = written.states[-1]
     for at in range(len(data)):
-        spoiled = data[:at] + bytes((data[at] ^ 0x01,)) + data[at + 1 :]
-        device = built.recover(spoiled)
+        corrupted = data[:at] + bytes((data[at] ^ 0x01,)) + data[at + 1 :]
+        device = written.recover(corrupted)
         assert not device.state.doubt
         for (_, name), record in final.registers.items():
             row = device.register(RANGE, name)
@@ -241,13 +245,13 @@ def test_flipped_bit_affects_at_most_one_record(sealed: bool) -> None:
 def test_hole_in_synced_data_loses_only_nearby_records(hole_bytes: int, filler: bytes) -> None:
     """A device that may have lost a register enters doubt and joins no quorum."""
     groups = [[("register", register(2 * n)), ("register", register(2 * n + 1))] for n in range(6)]
-    built = Built(*groups, [("register", register(99))])
-    data = bytes(built.platter.files[SEGMENT])
-    record_bytes = built.starts[1] // 2
+    written = WrittenLog(*groups, [("register", register(99))])
+    data = bytes(written.disk_state.files[SEGMENT])
+    record_bytes = written.starts[1] // 2
     hit = 2 + hole_bytes // record_bytes
-    for start in range(0, built.starts[6] - hole_bytes, 13):
+    for start in range(0, written.starts[6] - hole_bytes, 13):
         end = start + hole_bytes
-        device = built.recover(data[:start] + filler * hole_bytes + data[end:])
+        device = written.recover(data[:start] + filler * hole_bytes + data[end:])
         missing = [n for n in range(12) if device.register(RANGE, b"name %d" % n) is None]
         assert len(missing) <= 2 * hit, start
         assert bool(device.state.doubt) == bool(missing)
@@ -259,11 +263,11 @@ def test_hole_in_synced_data_loses_only_nearby_records(hole_bytes: int, filler: 
 def test_hole_in_sealed_segment_loses_at_most_its_tail(hole_bytes: int, filler: bytes) -> None:
     """No later group allows recovery to resynchronize, but the device still opens."""
     groups = [[("register", register(2 * n)), ("register", register(2 * n + 1))] for n in range(3)]
-    built = Built(*groups, [("register", register(99))], roll_after=2)
-    data = bytes(built.platter.files[SEGMENT])
+    written = WrittenLog(*groups, [("register", register(99))], roll_after=2)
+    data = bytes(written.disk_state.files[SEGMENT])
     for start in range(0, len(data), 13):
         end = min(start + hole_bytes, len(data))
-        device = built.recover(data[:start] + filler * (end - start) + data[end:])
+        device = written.recover(data[:start] + filler * (end - start) + data[end:])
         missing = [n for n in range(6) if device.register(RANGE, b"name %d" % n) is None]
         assert bool(device.state.doubt) >= bool(missing), start
         assert device.register(RANGE, b"name 99") is not None
@@ -273,39 +277,39 @@ def test_hole_in_sealed_segment_loses_at_most_its_tail(hole_bytes: int, filler: 
 def test_unreadable_sector_is_treated_as_damage(sealed: bool) -> None:
     """The device opens without the lost records, enters doubt and accepts writes."""
     groups = [[("register", register(2 * n)), ("register", register(2 * n + 1))] for n in range(30)]
-    built = Built(*groups, [("register", register(99))], roll_after=29 if sealed else -1)
-    data = bytes(built.platter.files[SEGMENT])
+    written = WrittenLog(*groups, [("register", register(99))], roll_after=29 if sealed else -1)
+    data = bytes(written.disk_state.files[SEGMENT])
     for start in range(0, len(data) - 4096, 4096):
-        device = built.recover(data, unreadable=range(start, start + 4096))
+        device = written.recover(data, unreadable=range(start, start + 4096))
         missing = [n for n in range(60) if device.register(RANGE, b"name %d" % n) is None]
         assert device.state.doubt
         assert 0 < len(missing) < 30
 
         async def write(_: World, device: Device = device) -> None:
-            answers: list[OSError | None] = []
+            results: list[OSError | None] = []
             name, record = register(100)
-            device.write_register(record.accept(RANGE, name), record.body, answers.append)
+            device.write_register(record.accept(RANGE, name), record.body, results.append)
             await device.log.wait_idle()
-            assert answers == [None]
+            assert results == [None]
 
         run(write)
 
 
 def test_completely_unreadable_disk_is_not_opened() -> None:
     """Widespread read errors indicate a disk fault, so the data is not discarded."""
-    built = Built([("blob", (b"e" * 16, bytes(500_000)))], [("register", register(0))])
-    data = bytes(built.platter.files[SEGMENT])
+    written = WrittenLog([("blob", (b"e" * 16, bytes(500_000)))], [("register", register(0))])
+    data = bytes(written.disk_state.files[SEGMENT])
     with pytest.raises(OSError, match="cannot be read"):
-        built.recover(data, unreadable=range(len(data)))
+        written.recover(data, unreadable=range(len(data)))
 
 
 @pytest.mark.parametrize("closed", [True, False])
 def test_hole_in_last_group_is_damage_if_a_mark_follows(closed: bool) -> None:
     """Without a mark, recovery cannot know that the group was synced and acknowledged."""
-    built = Built([("register", register(0))], [("register", register(1))], closed=closed)
-    data = bytes(built.platter.files[SEGMENT])
+    written = WrittenLog([("register", register(0))], [("register", register(1))], closed=closed)
+    data = bytes(written.disk_state.files[SEGMENT])
     at = data.index(b"name 1")
-    device = built.recover(data[: at - 30] + b"?" * 60 + data[at + 30 :])
+    device = written.recover(data[: at - 30] + b"?" * 60 + data[at + 30 :])
     assert device.register(RANGE, b"name 1") is None
     assert bool(device.state.doubt) == closed
 
@@ -321,25 +325,25 @@ def test_flipped_bit_in_large_body_spares_rest_of_last_group(
     meta = random.Random(1).randbytes(body_bytes)
     large = StoredRegister(pack_ballot(0, 1000, 1), wire.LIVE, 7, 0, b"sum", meta, b"inline")
     group = [("register", register(1)), ("register", (b"large", large)), ("register", register(2))]
-    built = Built([("register", register(0))], group)
-    data = built.platter.files[SEGMENT]
+    written = WrittenLog([("register", register(0))], group)
+    data = written.disk_state.files[SEGMENT]
     at = data.index(meta) + 5000
-    device = built.recover(data[:at] + bytes((data[at] ^ 1,)) + data[at + 1 :])
+    device = written.recover(data[:at] + bytes((data[at] ^ 1,)) + data[at + 1 :])
     assert device.register_count == 4
     row = device.register(RANGE, b"large")
     assert row is not None
     assert row.damaged
-    device = built.recover(data[:at] + bytes(512) + data[at + 512 :])
+    device = written.recover(data[:at] + bytes(512) + data[at + 512 :])
     assert device.register_count == 2, "it may never have been acknowledged"
 
 
 def test_damaged_drop_list_does_not_cause_doubt() -> None:
     """A corrupt entry matches no blob, and the record cannot have held a register."""
-    built = Built([("register", register(0))])
+    written = WrittenLog([("register", register(0))])
     blobs = [random.Random(n).randbytes(16) for n in range(3000)]
 
     async def drop(world: World) -> None:
-        device = Device(world.env(), SimDisk(built.platter), MemoryIndex(), IDENTITY)
+        device = Device(world.env(), SimDisk(written.disk_state), MemoryIndex(), IDENTITY)
         device.write_blob(
             wire.PutBlob(blobs[0], 0, RANGE, 1, block_sums(b"x")), b"x", lambda _: None
         )
@@ -348,9 +352,9 @@ def test_damaged_drop_list_does_not_cause_doubt() -> None:
         await device.log.wait_idle()
 
     run(drop)
-    data = built.platter.files[SEGMENT]
+    data = written.disk_state.files[SEGMENT]
     at = data.index(blobs[2000])
-    device = built.recover(data[:at] + b"?" + data[at + 1 :])
+    device = written.recover(data[:at] + b"?" + data[at + 1 :])
     assert not device.state.doubt
     assert device.blob_count == 0
 
@@ -362,12 +366,12 @@ def test_hole_is_damage_once_next_group_was_started(torn_bytes: int) -> None:
     Only the records that the hole hit are lost.
     """
     groups = [[("register", register(n)) for n in range(5 * k, 5 * k + 5)] for k in range(3)]
-    built = Built(*groups)
-    data = bytearray(built.platter.files[SEGMENT])
-    at, start = data.index(b"name 6"), built.starts[2]
+    written = WrittenLog(*groups)
+    data = bytearray(written.disk_state.files[SEGMENT])
+    at, start = data.index(b"name 6"), written.starts[2]
     data[at - 30 : at + 30] = b"?" * 60
     data[start : start + torn_bytes] = bytes(torn_bytes)
-    device = built.recover(bytes(data))
+    device = written.recover(bytes(data))
     missing = [n for n in range(10) if device.register(RANGE, b"name %d" % n) is None]
     assert missing == [6]
     assert device.state.doubt
@@ -375,38 +379,38 @@ def test_hole_is_damage_once_next_group_was_started(torn_bytes: int) -> None:
 
 def test_hole_in_last_group_is_damage_after_reopen() -> None:
     """The previous process did not write a closing mark, so the next process does."""
-    built = Built([("register", register(0))], [("register", register(1))])
+    written = WrittenLog([("register", register(0))], [("register", register(1))])
 
     async def work(world: World) -> None:
-        device = Device(world.env(), SimDisk(built.platter), MemoryIndex(), IDENTITY)
+        device = Device(world.env(), SimDisk(written.disk_state), MemoryIndex(), IDENTITY)
         device.log.close_group()
         await device.log.wait_idle()
 
     run(work)
-    data = built.platter.files[SEGMENT]
+    data = written.disk_state.files[SEGMENT]
     at = data.index(b"name 1")
-    device = built.recover(data[: at - 30] + b"?" * 60 + data[at + 30 :])
+    device = written.recover(data[: at - 30] + b"?" * 60 + data[at + 30 :])
     assert device.register(RANGE, b"name 1") is None
     assert device.state.doubt
 
 
 def test_marks_are_found_after_device_loses_its_key() -> None:
     """The marks before a hole reveal the key of the marks after it."""
-    built = Built(*([("register", register(n))] for n in range(50)))
-    del built.platter.files["state.json"]
-    save_state(SimDisk(built.platter), DeviceState(b"another key" + bytes(5)))
-    data, at = bytes(built.platter.files[SEGMENT]), built.starts[5]
-    device = built.recover(data[:at] + bytes(400) + data[at + 400 :])
+    written = WrittenLog(*([("register", register(n))] for n in range(50)))
+    del written.disk_state.files["state.json"]
+    save_state(SimDisk(written.disk_state), DeviceState(b"another key" + bytes(5)))
+    data, at = bytes(written.disk_state.files[SEGMENT]), written.starts[5]
+    device = written.recover(data[:at] + bytes(400) + data[at + 400 :])
     assert device.register_count > 45
     assert device.state.doubt
 
 
 def test_device_killed_during_recovery_stays_in_doubt() -> None:
     """The index may claim to cover the whole log only after the doubt is persisted."""
-    built = Built(*([("register", register(n))] for n in range(4)))
-    platter = built.platter
-    at = platter.files[SEGMENT].index(b"name 1")
-    platter.files[SEGMENT][at - 30 : at + 30] = b"?" * 60
+    built = WrittenLog(*([("register", register(n))] for n in range(4)))
+    disk_state = built.disk_state
+    at = disk_state.files[SEGMENT].index(b"name 1")
+    disk_state.files[SEGMENT][at - 30 : at + 30] = b"?" * 60
 
     class Killed(SimDisk):
         """Disk of a process that dies just before it persists its doubt."""
@@ -419,8 +423,8 @@ def test_device_killed_during_recovery_stays_in_doubt() -> None:
     async def work(world: World) -> None:
         index = MemoryIndex()
         with pytest.raises(OSError, match="killed"):
-            Device(world.env(), Killed(platter), index, IDENTITY)
-        device = Device(world.env(), SimDisk(platter), index.crash(), IDENTITY)
+            Device(world.env(), Killed(disk_state), index, IDENTITY)
+        device = Device(world.env(), SimDisk(disk_state), index.crash(), IDENTITY)
         assert device.register(RANGE, b"name 1") is None
         assert device.state.doubt
 
@@ -429,16 +433,16 @@ def test_device_killed_during_recovery_stays_in_doubt() -> None:
 
 def test_record_lost_during_index_replay_causes_doubt() -> None:
     """A failed index commit replays the log, in which a record has become corrupt."""
-    built = Built([("register", register(0))])
+    written = WrittenLog([("register", register(0))])
 
     async def work(world: World) -> None:
         index = MemoryIndex()
-        device = Device(world.env(), SimDisk(built.platter), index, IDENTITY)
+        device = Device(world.env(), SimDisk(written.disk_state), index, IDENTITY)
         for number in range(1, 4):
             name, record = register(number)
             device.write_register(record.accept(RANGE, name), record.body, lambda _: None)
             await device.log.wait_idle()
-        data = built.platter.files[SEGMENT]
+        data = written.disk_state.files[SEGMENT]
         at = data.index(b"name 1")
         data[at - 30 : at + 30] = b"?" * 60
         index.full = True
@@ -452,11 +456,11 @@ def test_record_lost_during_index_replay_causes_doubt() -> None:
 
 def test_next_accept_repairs_damaged_register() -> None:
     """An accept with the same or a newer ballot restores the register."""
-    built = Built(FIRST, LAST, roll_after=0)
-    data = bytearray(built.platter.files[SEGMENT])
+    written = WrittenLog(FIRST_GROUP, LAST_GROUP, roll_after=0)
+    data = bytearray(written.disk_state.files[SEGMENT])
     start, _ = body_ranges(bytes(data))[0]
     data[start] ^= 1
-    device = built.recover(bytes(data))
+    device = written.recover(bytes(data))
     name, record = register(0)
     row = device.register(RANGE, name)
     assert row is not None
@@ -464,14 +468,14 @@ def test_next_accept_repairs_damaged_register() -> None:
     assert row.summary == row.meta == b""
 
     async def heal(_: World) -> None:
-        answers: list[OSError | None] = []
-        device.write_register(record.accept(RANGE, name), record.body, answers.append)
+        results: list[OSError | None] = []
+        device.write_register(record.accept(RANGE, name), record.body, results.append)
         await device.log.wait_idle()
-        assert answers == [None]
+        assert results == [None]
 
     run(heal)
-    assert state_of(device) == built.states[-1]
-    check_derived(device, built.states[-1])
+    assert read_state(device) == written.states[-1]
+    check_derived(device, written.states[-1])
 
 
 def test_forged_record_inside_body_is_never_recovered() -> None:
@@ -484,11 +488,11 @@ def test_forged_record_inside_body_is_never_recovered() -> None:
     )
     forged = records.encode_prefix(records.REGISTER, RANGE + name, head, len(record.body), 0)
     body = (forged + record.body) * 5
-    built = Built([("blob", (b"e" * 16, body))], [("register", register(0))])
-    data = bytes(built.platter.files[SEGMENT])
+    written = WrittenLog([("blob", (b"e" * 16, body))], [("register", register(0))])
+    data = bytes(written.disk_state.files[SEGMENT])
     for at in range(48, data.index(forged) + 20):
         try:
-            device = built.recover(data[:at] + bytes((data[at] ^ 0x02,)) + data[at + 1 :])
+            device = written.recover(data[:at] + bytes((data[at] ^ 0x02,)) + data[at + 1 :])
         except Corrupt:
             continue
         assert device.register(RANGE, name) is None
@@ -497,33 +501,36 @@ def test_forged_record_inside_body_is_never_recovered() -> None:
 @pytest.mark.parametrize("listed", [True, False])
 def test_log_shorter_than_index_causes_doubt(listed: bool) -> None:
     """The index is rejected, and the device reopens without it and in doubt."""
-    platter = Built(FIRST, LAST).platter
+    disk_state = WrittenLog(FIRST_GROUP, LAST_GROUP).disk_state
 
     async def work(world: World) -> None:
         index = MemoryIndex()
-        Device(world.env(), SimDisk(platter), index, IDENTITY)
-        del platter.files[SEGMENT][-10:]
+        Device(world.env(), SimDisk(disk_state), index, IDENTITY)
+        del disk_state.files[SEGMENT][-10:]
         if not listed:
-            del platter.files["log/segments"]
+            del disk_state.files["log/segments"]
         index = index.crash()
         with pytest.raises(Corrupt, match="some of the log is missing"):
-            Device(world.env(), SimDisk(platter), index, IDENTITY)
-        assert Device(world.env(), SimDisk(platter), index.crash(), IDENTITY).state.doubt
+            Device(world.env(), SimDisk(disk_state), index, IDENTITY)
+        assert Device(world.env(), SimDisk(disk_state), index.crash(), IDENTITY).state.doubt
 
     run(work)
 
 
 def test_index_of_another_log_is_rebuilt() -> None:
     """The foreign index ends on a record boundary, so its length does not reveal it."""
-    local, foreign = Built([("register", register(1))]), Built([("register", register(2))])
+    local, foreign = (
+        WrittenLog([("register", register(1))]),
+        WrittenLog([("register", register(2))]),
+    )
 
     async def work(world: World) -> None:
-        save_state(SimDisk(foreign.platter), DeviceState(b"t" * 16))
+        save_state(SimDisk(foreign.disk_state), DeviceState(b"t" * 16))
         index = MemoryIndex()
-        Device(world.env(), SimDisk(foreign.platter), index, IDENTITY)
+        Device(world.env(), SimDisk(foreign.disk_state), index, IDENTITY)
         with pytest.raises(Corrupt, match="another log"):
-            Device(world.env(), SimDisk(local.platter), index, IDENTITY)
-        device = Device(world.env(), SimDisk(local.platter), index.crash(), IDENTITY)
+            Device(world.env(), SimDisk(local.disk_state), index, IDENTITY)
+        device = Device(world.env(), SimDisk(local.disk_state), index.crash(), IDENTITY)
         assert device.register(RANGE, b"name 1") is not None
         assert device.register(RANGE, b"name 2") is None
 
@@ -537,22 +544,22 @@ def test_corrupt_kind_byte_never_silently_loses_a_record(kind: int, more: bool) 
 
     This holds even if a second header byte is corrupt (`more`).
     """
-    platter = DiskState(random.Random(1), no_faults())
+    disk_state = DiskState(random.Random(1), no_faults())
 
     async def work(world: World) -> None:
-        device = Device(world.env(), SimDisk(platter), MemoryIndex(), IDENTITY)
+        device = Device(world.env(), SimDisk(disk_state), MemoryIndex(), IDENTITY)
         record = register(1)[1]
         device.write_ceiling(10**17, lambda _: None)
         device.write_register(record.accept(RANGE, b"n"), record.body, lambda _: None)
         await device.log.wait_idle()
         device.log.close_group()
         await device.log.wait_idle()
-        original_files = dict(platter.files)
-        for met in list(device.log.scan(1)):
-            platter.files = {path: bytearray(data) for path, data in original_files.items()}
-            platter.files[SEGMENT][met.position.offset + len(records.MAGIC)] = kind
-            platter.files[SEGMENT][met.position.offset + 16] ^= 0xFF * more
-            again = Device(world.env(), SimDisk(platter), MemoryIndex(), IDENTITY)
+        original_files = dict(disk_state.files)
+        for scanned in list(device.log.scan(1)):
+            disk_state.files = {path: bytearray(data) for path, data in original_files.items()}
+            disk_state.files[SEGMENT][scanned.position.offset + len(records.MAGIC)] = kind
+            disk_state.files[SEGMENT][scanned.position.offset + 16] ^= 0xFF * more
+            again = Device(world.env(), SimDisk(disk_state), MemoryIndex(), IDENTITY)
             has_all = again.stored_ceiling_us == 10**17 and again.register(RANGE, b"n") is not None
             assert (again.state.doubt or has_all) if more else has_all
 
@@ -564,10 +571,10 @@ def test_misdirected_index_row_is_detected_by_key() -> None:
 
     The object server's tests cover the same case.
     """
-    built = Built([("blob", (b"a" * 16, b"one")), ("blob", (b"b" * 16, b"two"))])
-    device = built.recover(bytes(built.platter.files[SEGMENT]))
+    written = WrittenLog([("blob", (b"a" * 16, b"one")), ("blob", (b"b" * 16, b"two"))])
+    device = written.recover(bytes(written.disk_state.files[SEGMENT]))
     other = device.index.get(device.blob_key(b"b" * 16, 0))
     assert other is not None
     device.index.put(device.blob_key(b"a" * 16, 0), other)
     with pytest.raises(AssertionError):
-        state_of(device)
+        read_state(device)

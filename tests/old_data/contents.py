@@ -18,13 +18,13 @@ from botocore.config import Config
 
 PASSWORD = "a password of long ago"
 USER, PROJECT, VOLUME, SNAPSHOT, IMAGE = "alice", "demo", "data", "before", "disk"
-VERSIONS = {"compute": "2.79", "volume": "3.60"}
+MICROVERSIONS = {"compute": "2.79", "volume": "3.60"}
 PART_BYTES = 5 << 20
-BODIES = {
+OBJECT_SIZES = {
     "replicated": {"empty": 0, "small": 100, "inline": 4000, "large": 9_000_000, "a/b c/ü": 70_000},
     "coded": {"short": 3000, "long": 5_000_000},
 }
-PARTS = 2
+PART_COUNT = 2
 
 
 def body(name: str, size: int) -> bytes:
@@ -33,7 +33,7 @@ def body(name: str, size: int) -> bytes:
     return (line * (size // len(line) + 1))[:size]
 
 
-def disk() -> bytes:
+def disk_contents() -> bytes:
     """Return the contents of the image and of the volume created from it."""
     return body(IMAGE, 3 << 20)
 
@@ -53,8 +53,8 @@ class Api:
         """Send a request and return the response body, decoded if it is JSON."""
         service = path.split("/")[1]
         headers = {"X-Auth-Token": self._token}
-        if service in VERSIONS:
-            headers["OpenStack-API-Version"] = f"{service} {VERSIONS[service]}"
+        if service in MICROVERSIONS:
+            headers["OpenStack-API-Version"] = f"{service} {MICROVERSIONS[service]}"
         _, response_headers, data = self._send(method, path, body, headers)
         return (
             json.loads(data)
@@ -81,8 +81,8 @@ class Api:
     def _send(self, method: str, path: str, body: Any, headers: dict[str, str]) -> Any:
         raw = isinstance(body, bytes)
         data = body if raw or body is None else json.dumps(body).encode()
-        kind = "application/octet-stream" if raw else "application/json"
-        sent = {"Content-Type": kind, **headers}
+        content_type = "application/octet-stream" if raw else "application/json"
+        sent = {"Content-Type": content_type, **headers}
         request = urllib.request.Request(self._base + path, data, sent, method=method)
         try:
             with urllib.request.urlopen(request) as response:
@@ -91,15 +91,15 @@ class Api:
             raise AssertionError(f"{method} {path}: {error.code} {error.read()!r}") from None
 
 
-def password(name: str, text: str) -> dict[str, Any]:
+def password_identity(name: str, text: str) -> dict[str, Any]:
     """Return the `identity` object for password authentication."""
     user = {"name": name, "domain": {"id": "default"}, "password": text}
     return {"methods": ["password"], "password": {"user": user}}
 
 
-def administrator(env: dict[str, str]) -> Api:
+def admin_client(env: dict[str, str]) -> Api:
     """Return an administrator client, using the credentials from `ringstack env`."""
-    identity = password(env["OS_USERNAME"], env["OS_PASSWORD"])
+    identity = password_identity(env["OS_USERNAME"], env["OS_PASSWORD"])
     return Api(env["OS_AUTH_URL"], identity, env["OS_PROJECT_NAME"])
 
 
@@ -117,6 +117,6 @@ def s3(env: dict[str, str]) -> Any:
 
 def objects() -> Iterator[tuple[str, str, bytes]]:
     """Yield the bucket, name and contents of every object except the multipart one."""
-    for bucket, sizes in BODIES.items():
+    for bucket, sizes in OBJECT_SIZES.items():
         for name, size in sizes.items():
             yield bucket, name, body(name, size)

@@ -15,58 +15,58 @@ import tempfile
 import urllib.request
 from pathlib import Path
 
-from tests.old_data import contents as was
+from tests.old_data import contents
 
 COMMAND = (sys.executable, "-m", "cli.main")
-DERIVED = ("index", "logs", "run", "lock", "*.hint")
+DERIVED_FILES = ("index", "logs", "run", "lock", "*.hint")
 
 
-def fill(env: dict[str, str]) -> None:
+def populate(env: dict[str, str]) -> None:
     """Create one example of every kind of stored data."""
-    store = was.s3(env)
+    store = contents.s3(env)
     store.create_bucket(Bucket="replicated")
-    admin = was.administrator(env)
+    admin = contents.admin_client(env)
     coded = urllib.request.Request(
-        f"{env['ST_AUTH'].removesuffix('/auth/v1.0')}/v1/{account_of(env)}/coded",
+        f"{env['ST_AUTH'].removesuffix('/auth/v1.0')}/v1/{get_account_name(env)}/coded",
         headers={"X-Auth-Token": admin._token, "X-Storage-Policy": "erasure-4-2"},
         method="PUT",
     )
     urllib.request.urlopen(coded).close()
-    for bucket, name, data in was.objects():
+    for bucket, name, data in contents.objects():
         store.put_object(Bucket=bucket, Key=name, Body=data, Metadata={"made": "long ago"})
     upload = store.create_multipart_upload(Bucket="replicated", Key="parts")["UploadId"]
-    where = {"Bucket": "replicated", "Key": "parts", "UploadId": upload}
+    upload_args = {"Bucket": "replicated", "Key": "parts", "UploadId": upload}
     parts = []
-    for number in range(1, was.PARTS + 1):
-        data = was.body(f"part {number}", was.PART_BYTES)
-        tag = store.upload_part(**where, PartNumber=number, Body=data)["ETag"]
+    for number in range(1, contents.PART_COUNT + 1):
+        data = contents.body(f"part {number}", contents.PART_BYTES)
+        tag = store.upload_part(**upload_args, PartNumber=number, Body=data)["ETag"]
         parts.append({"PartNumber": number, "ETag": tag})
-    store.complete_multipart_upload(**where, MultipartUpload={"Parts": parts})
+    store.complete_multipart_upload(**upload_args, MultipartUpload={"Parts": parts})
     store.put_object(Bucket="replicated", Key="deleted", Body=b"x")
     store.delete_object(Bucket="replicated", Key="deleted")
-    fill_control_plane(admin)
+    populate_control_plane(admin)
 
 
-def fill_control_plane(admin: was.Api) -> None:
+def populate_control_plane(admin: contents.Api) -> None:
     """Create a user, an image, a volume with a snapshot, and a network."""
-    user = {"name": was.USER, "password": was.PASSWORD}
+    user = {"name": contents.USER, "password": contents.PASSWORD}
     user_id = admin.call("POST", "/identity/v3/users", {"user": user})["user"]["id"]
-    project = admin.named("/identity/v3/projects", "projects", was.PROJECT)
+    project = admin.named("/identity/v3/projects", "projects", contents.PROJECT)
     role = admin.named("/identity/v3/roles", "roles", "member")
     admin.call("PUT", f"/identity/v3/projects/{project}/users/{user_id}/roles/{role}")
-    form = {"name": was.IMAGE, "disk_format": "raw", "container_format": "bare"}
-    image = admin.call("POST", "/image/v2/images", form)["id"]
-    admin.call("PUT", f"/image/v2/images/{image}/file", was.disk())
-    request = {"name": was.VOLUME, "size": 1, "imageRef": image}
+    image_fields = {"name": contents.IMAGE, "disk_format": "raw", "container_format": "bare"}
+    image = admin.call("POST", "/image/v2/images", image_fields)["id"]
+    admin.call("PUT", f"/image/v2/images/{image}/file", contents.disk_contents())
+    request = {"name": contents.VOLUME, "size": 1, "imageRef": image}
     volume = admin.call("POST", "/volume/v3/volumes", {"volume": request})["volume"]["id"]
     admin.until(f"/volume/v3/volumes/{volume}", "volume", "available")
-    request = {"name": was.SNAPSHOT, "volume_id": volume}
+    request = {"name": contents.SNAPSHOT, "volume_id": volume}
     snapshot = admin.call("POST", "/volume/v3/snapshots", {"snapshot": request})["snapshot"]["id"]
     admin.until(f"/volume/v3/snapshots/{snapshot}", "snapshot", "available")
     admin.call("POST", "/network/v2.0/networks", {"network": {"name": "net"}})
 
 
-def account_of(env: dict[str, str]) -> str:
+def get_account_name(env: dict[str, str]) -> str:
     """Return the administrator's account name, from Swift's v1 authentication."""
     headers = {"X-Auth-User": env["ST_USER"], "X-Auth-Key": env["ST_KEY"]}
     request = urllib.request.Request(env["ST_AUTH"], headers=headers)
@@ -89,11 +89,11 @@ def main() -> None:
             "up", "--detach", "--devices", "6", "--name", "old", "--without", "compute", *ports
         )
         try:
-            fill(json.loads(ringstack("env", "--format", "json")))
+            populate(json.loads(ringstack("env", "--format", "json")))
         finally:
             ringstack("down")
-        leave_out = [f"--exclude={name}" for name in DERIVED]
-        subprocess.run(["tar", "-C", directory, "-cJf", target, *leave_out, "data"], check=True)
+        excludes = [f"--exclude={name}" for name in DERIVED_FILES]
+        subprocess.run(["tar", "-C", directory, "-cJf", target, *excludes, "data"], check=True)
 
 
 if __name__ == "__main__":

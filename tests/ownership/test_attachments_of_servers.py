@@ -19,7 +19,7 @@ from tests.support.compute_harness import ComputeHarness
 CONNECTOR = {"host": "compute1", "mountpoint": "/dev/vdb"}
 
 
-class Attaching:
+class PendingAttachment:
     """A server with a volume attachment in progress."""
 
     def __init__(self, site: ComputeHarness) -> None:
@@ -43,12 +43,12 @@ class Attaching:
 
 
 @pytest.fixture
-def one(tmp_path: Path) -> Iterator[Attaching]:
+def one(tmp_path: Path) -> Iterator[PendingAttachment]:
     with contextlib.closing(ComputeHarness(tmp_path)) as site:
-        yield Attaching(site)
+        yield PendingAttachment(site)
 
 
-def test_volume_actions_cannot_detach_from_server(one: Attaching) -> None:
+def test_volume_actions_cannot_detach_from_server(one: PendingAttachment) -> None:
     """Legacy and forced detach actions are rejected, even for an administrator."""
     one.site.run_until_idle()
     for body in (
@@ -65,7 +65,7 @@ def test_volume_actions_cannot_detach_from_server(one: Attaching) -> None:
 
 
 @pytest.mark.parametrize("who", ["admin", "service"])
-def test_force_does_not_delete_the_volume_of_a_server(one: Attaching, who: str) -> None:
+def test_force_does_not_delete_the_volume_of_a_server(one: PendingAttachment, who: str) -> None:
     """Cinder answers 400 for an attached volume. Compute protects an attachment in progress."""
 
     def statuses() -> set[int]:
@@ -82,7 +82,7 @@ def test_force_does_not_delete_the_volume_of_a_server(one: Attaching, who: str) 
     assert one.status == "in-use"
 
 
-def test_client_cannot_change_pending_server_attachment(one: Attaching) -> None:
+def test_client_cannot_change_pending_server_attachment(one: PendingAttachment) -> None:
     """A client cannot complete the attachment, reassign it or open its export."""
     before = one.site.volumes.rows(attachments.TABLE)
     for request in (
@@ -95,7 +95,7 @@ def test_client_cannot_change_pending_server_attachment(one: Attaching) -> None:
     assert one.site.volumes.rows(attachments.TABLE) == before
 
 
-def test_server_attachment_is_protected_without_instance_id(one: Attaching) -> None:
+def test_server_attachment_is_protected_without_instance_id(one: PendingAttachment) -> None:
     """Compute's records decide, because clients can set `instance_uuid` freely."""
     one.site.volumes.do(
         lambda db: rows.update(db, attachments.TABLE, one.id, {"instance_id": None})

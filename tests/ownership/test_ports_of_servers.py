@@ -54,8 +54,8 @@ def test_port_belongs_to_only_one_server(site: ComputeHarness) -> None:
     networks = [{"port": port.id}]
     first = site.begin(networks=networks)
     server = {"name": "two", "flavorRef": "1", "imageRef": site.show(first)["image"]["id"]}
-    refused = site.call("POST", "/servers", {"server": {**server, "networks": networks}})
-    assert refused.status == 409, refused
+    rejected = site.call("POST", "/servers", {"server": {**server, "networks": networks}})
+    assert rejected.status == 409, rejected
     site.run_until_idle()
     assert site.status(first) == "ACTIVE"
     assert site.networks.ports[port.id].device_id == first

@@ -59,14 +59,14 @@ class AcceptorRules(RuleBasedStateMachine):
         """Prepare a whole range. All keys belong to the range with the empty ID."""
         if self.writing or stage_of(ballot) < self.stage:
             return
-        highest_held = max(self.held.values())
+        highest_accepted = max(self.held.values())
         blocking = self.acceptor.series_blocker(
-            b"", ballot, b"" if highest_held == ZERO else highest_held
+            b"", ballot, b"" if highest_accepted == ZERO else highest_accepted
         )
         if blocking is not None:
             assert blocking >= ballot, "a refusal names what stands in the way"
             return
-        assert highest_held == ZERO
+        assert highest_accepted == ZERO
         self.stage = stage_of(ballot)
         needed_us = self.acceptor.required_ceiling(ballot)
         if needed_us is not None:

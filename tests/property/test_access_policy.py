@@ -16,7 +16,7 @@ from proxy.access.decision import AccessRequest, decide, needs_object
 from proxy.access.pattern import can_extend_to_match, matches, wildcards
 from proxy.access.principal import ANONYMOUS, Principal, canonical_id
 
-PEOPLE = [
+PRINCIPALS = [
     ANONYMOUS,
     Principal("AUTH_own", "1", "olga", operator=True),
     Principal("AUTH_own", "2", "rita", reader=True),
@@ -25,9 +25,10 @@ PEOPLE = [
     Principal("", "5", "lone"),
     Principal("AUTH_third", "6", "ada", administrator=True),
 ]
-SMALL = st.text("ab*?", max_size=6)
+SHORT_PATTERNS = st.text("ab*?", max_size=6)
 VALUES = st.one_of(
-    SMALL, st.sampled_from(["1", "true", "10.0.0.0/8", "2026-01-01", "${s3:prefix}", "${*}"])
+    SHORT_PATTERNS,
+    st.sampled_from(["1", "true", "10.0.0.0/8", "2026-01-01", "${s3:prefix}", "${*}"]),
 )
 OPERATOR_NAMES = st.builds(
     "".join,
@@ -84,17 +85,17 @@ OBJECTS = st.one_of(
         },
     ),
 )
-QUESTIONS = st.builds(
+REQUESTS = st.builds(
     lambda principal, action, context: AccessRequest(
         principal, action, "AUTH_own", "b", "k" if ACTIONS[action] == "object" else "", context,
     ),
-    st.sampled_from(PEOPLE),
+    st.sampled_from(PRINCIPALS),
     st.sampled_from(sorted(ACTIONS)),
     st.dictionaries(st.sampled_from(sorted(KEYS)), st.lists(VALUES, max_size=2), max_size=3),
 )  # fmt: skip
 
 
-def reads(text):
+def is_valid_policy(text):
     """Return True if the text parses as a policy. Only MalformedPolicy may be raised."""
     try:
         policy.parse(text, "b")
@@ -105,29 +106,29 @@ def reads(text):
     return not code
 
 
-def readable(statements):
+def policy_text_if_valid(statements):
     """Return the policy text for these statements, or None if it is rejected."""
     text = json.dumps({"Version": "2012-10-17", "Statement": statements})
-    return text if reads(text) else None
+    return text if is_valid_policy(text) else None
 
 
-@given(QUESTIONS, st.lists(STATEMENTS, min_size=1, max_size=2), STATEMENTS, BUCKETS, OBJECTS)
+@given(REQUESTS, st.lists(STATEMENTS, min_size=1, max_size=2), STATEMENTS, BUCKETS, OBJECTS)
 @settings(max_examples=500, deadline=None)
 def test_adding_deny_statement_never_grants_access(question, statements, another, bucket, object_):
     """This also checks that no request, policy or record causes an exception."""
-    before = readable(statements)
-    after = readable([*statements, another | {"Effect": "Deny"}])
+    before = policy_text_if_valid(statements)
+    after = policy_text_if_valid([*statements, another | {"Effect": "Deny"}])
     if before is None or after is None:
         return
     allowed = decide(question, bucket | {"s3:policy": after}, object_).allowed
     assert not allowed or decide(question, bucket | {"s3:policy": before}, object_).allowed
 
 
-@given(QUESTIONS, st.lists(STATEMENTS, max_size=2), BUCKETS, OBJECTS)
+@given(REQUESTS, st.lists(STATEMENTS, max_size=2), BUCKETS, OBJECTS)
 @settings(max_examples=500, deadline=None)
 def test_decision_ignores_object_unless_needs_object(question, statements, bucket, object_):
     """Objects have a foreign owner only in buckets that allowed foreign writes."""
-    text = readable(statements) if statements else None
+    text = policy_text_if_valid(statements) if statements else None
     bucket = bucket if text is None else bucket | {"s3:policy": text}
     if object_ is not None and "s3:foreign-writes" not in bucket:
         object_ = {key: value for key, value in object_.items() if key != "s3:owner"}
@@ -135,7 +136,7 @@ def test_decision_ignores_object_unless_needs_object(question, statements, bucke
         assert decide(question, bucket, object_) == decide(question, bucket)
 
 
-@given(QUESTIONS, BUCKETS, OBJECTS)
+@given(REQUESTS, BUCKETS, OBJECTS)
 @settings(max_examples=500, deadline=None)
 def test_anonymous_never_has_more_access_than_authenticated(question, bucket, object_):
     """No policy is used, because policy conditions may depend on the principal."""
@@ -166,17 +167,17 @@ FIELDS = [
 @given(st.one_of(st.text(max_size=50), JSON.map(json.dumps)))
 @settings(max_examples=500, deadline=None)
 def test_any_text_parses_or_raises_malformed_policy(text):
-    reads(text)
+    is_valid_policy(text)
 
 
 @given(STATEMENTS, st.sampled_from(FIELDS), JSON)
 @settings(max_examples=500, deadline=None)
 def test_any_field_value_parses_or_raises_malformed_policy(statement, field, value):
     """Each field of a valid statement is replaced with arbitrary JSON."""
-    readable([statement | {field: value}])
+    policy_text_if_valid([statement | {field: value}])
 
 
-@given(SMALL, st.text("ab", max_size=8))
+@given(SHORT_PATTERNS, st.text("ab", max_size=8))
 @settings(max_examples=2000, deadline=None)
 def test_wildcard_patterns_match_like_regular_expressions(pattern, text):
     """The reference translates `*` to `.*` and `?` to `.`."""

@@ -23,18 +23,18 @@ JSON = st.recursive(
 )
 
 
-async def nothing(call: Any) -> None:
+async def noop_handler(call: Any) -> None:
     del call
 
 
 TABLE = RouteTable(
     [
-        Route("GET", "/v3/users", PUBLIC, nothing),
-        Route("POST", "/v3/users", PUBLIC, nothing),
-        Route("GET", "/v3/users/{user_id}", PUBLIC, nothing),
-        Route("GET", "/v3/users/me", PUBLIC, nothing),
-        Route("PUT", "/v3/users/{user_id}/roles/{role_id}", PUBLIC, nothing),
-        Route("GET", "/", PUBLIC, nothing),
+        Route("GET", "/v3/users", PUBLIC, noop_handler),
+        Route("POST", "/v3/users", PUBLIC, noop_handler),
+        Route("GET", "/v3/users/{user_id}", PUBLIC, noop_handler),
+        Route("GET", "/v3/users/me", PUBLIC, noop_handler),
+        Route("PUT", "/v3/users/{user_id}/roles/{role_id}", PUBLIC, noop_handler),
+        Route("GET", "/", PUBLIC, noop_handler),
     ]
 )
 SEGMENT = st.one_of(
@@ -100,7 +100,7 @@ def test_pages_concatenate_to_full_list(limit, count):
     assert listed_ids == [row["id"] for row in rows]
 
 
-THING = ObjectSchema(
+SAMPLE_SCHEMA = ObjectSchema(
     {
         "name": schema.NAME,
         "enabled": schema.boolean,
@@ -119,7 +119,7 @@ THING = ObjectSchema(
 def test_any_json_matches_schema_or_returns_400(value):
     """No other exception is raised, and the error message is short."""
     try:
-        THING(value, "thing")
+        SAMPLE_SCHEMA(value, "thing")
     except Fault as fault:
         assert_bad_request(fault)
     else:

@@ -37,7 +37,7 @@ GRANTS = st.lists(
     ),
     max_size=8,
 )
-WORLDS = st.builds(
+GRAPHS = st.builds(
     AssignmentGraph,
     st.fixed_dictionaries({name: st.sets(st.sampled_from(USERS)) for name in GROUPS}),
     st.just({"d": PROJECTS, "p1": ["p2"]}),
@@ -46,7 +46,7 @@ WORLDS = st.builds(
 )
 
 
-@given(GRANTS, WORLDS)
+@given(GRANTS, GRAPHS)
 def test_effective_assignments_are_unique_and_per_user(
     grants: list[Assignment], world: AssignmentGraph
 ) -> None:
@@ -72,7 +72,7 @@ def test_effective_assignments_are_unique_and_per_user(
         )
 
 
-@given(GRANTS, WORLDS)
+@given(GRANTS, GRAPHS)
 def test_adding_grant_never_removes_effective_assignment(
     grants: list[Assignment], world: AssignmentGraph
 ) -> None:

@@ -9,7 +9,9 @@ from authd.federation.mapping import check_rules, claims_of, map_claims
 from core.api.fault import Fault
 
 TEXT = st.text(st.characters(exclude_characters="\0", codec="utf-8"), max_size=12)
-PLACE = st.one_of(TEXT, st.sampled_from(["{0}", "{1}", "a {0} b", "{0.__class__}", "{}", "{0}{1}"]))
+TEMPLATE_TEXT = st.one_of(
+    TEXT, st.sampled_from(["{0}", "{1}", "a {0} b", "{0.__class__}", "{}", "{0}{1}"])
+)
 JSON = st.recursive(
     st.one_of(st.none(), st.booleans(), st.integers(), TEXT),
     lambda inner: st.one_of(st.lists(inner, max_size=3), st.dictionaries(TEXT, inner, max_size=3)),
@@ -19,10 +21,14 @@ DOMAIN = st.fixed_dictionaries({}, optional={"id": TEXT, "name": TEXT})
 LOCAL = st.fixed_dictionaries(
     {},
     optional={
-        "user": st.fixed_dictionaries({}, optional={"name": PLACE, "id": PLACE, "email": PLACE}),
-        "group": st.fixed_dictionaries({}, optional={"name": PLACE, "id": PLACE, "domain": DOMAIN}),
-        "groups": PLACE,
-        "group_ids": PLACE,
+        "user": st.fixed_dictionaries(
+            {}, optional={"name": TEMPLATE_TEXT, "id": TEMPLATE_TEXT, "email": TEMPLATE_TEXT}
+        ),
+        "group": st.fixed_dictionaries(
+            {}, optional={"name": TEMPLATE_TEXT, "id": TEMPLATE_TEXT, "domain": DOMAIN}
+        ),
+        "groups": TEMPLATE_TEXT,
+        "group_ids": TEMPLATE_TEXT,
         "domain": DOMAIN,
     },
 )
@@ -57,11 +63,11 @@ def test_mapping_rules_are_rejected_or_applied(rules, claims):
         mapped = map_claims(rules, claims_of(claims))
     except Fault as fault:
         event(str(fault.status))
-        refused = fault.status
+        status = fault.status
     else:
-        refused = 0
-    assert refused in {0, 400, 401}
-    if refused:
+        status = 0
+    assert status in {0, 400, 401}
+    if status:
         return
     assert mapped.user.name
     assert all(isinstance(name, str) and name for name in mapped.group_ids)

@@ -51,13 +51,13 @@ def test_lockout_follows_failures_and_expires(
             break
         count = password_rules.next_failure_count(settings, state, now_us)
         state = {**state, "failed_count": count, "failed_us": now_us}
-    excepted = bool(user["options"].get("ignore_lockout_failure_attempts"))
+    exempt = bool(user["options"].get("ignore_lockout_failure_attempts"))
     lockout_enabled = settings.lockout_failure_attempts > 0 and settings.lockout_duration_s > 0
-    if lockout_enabled and not excepted:
+    if lockout_enabled and not exempt:
         assert password_rules.is_locked(settings, state, now_us)
     end_us = state["failed_us"] + settings.lockout_duration_s * password_rules.SECOND_US
     assert not password_rules.is_locked(settings, state, max(end_us, now_us))
-    if excepted:
+    if exempt:
         assert not password_rules.is_locked(settings, state, now_us)
 
 

@@ -50,17 +50,17 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdentityHarness]:
     harness.close()
 
 
-def like(shape: Any) -> st.SearchStrategy[Any]:
+def bodies_for_schema(body_schema: Any) -> st.SearchStrategy[Any]:
     """Return a strategy for bodies with a schema's attributes and arbitrary values."""
-    if not isinstance(shape, ObjectSchema):
+    if not isinstance(body_schema, ObjectSchema):
         return VALUES
-    attributes = {name: like(check) for name, check in shape.attributes.items()}
-    needed = {name: attributes.pop(name) for name in shape.required if name in attributes}
-    objects = st.fixed_dictionaries(needed, optional=attributes)
+    attributes = {name: bodies_for_schema(check) for name, check in body_schema.attributes.items()}
+    required = {name: attributes.pop(name) for name in body_schema.required if name in attributes}
+    objects = st.fixed_dictionaries(required, optional=attributes)
     return st.one_of(objects, objects, VALUES)
 
 
-def path_of(data: st.DataObject, route: Route) -> str:
+def draw_path(data: st.DataObject, route: Route) -> str:
     """Return a route's path with random values for its variables."""
     return "/".join(
         quote(data.draw(SEGMENTS), safe="") if part.startswith("{") else part
@@ -75,9 +75,9 @@ def test_no_request_causes_internal_error(site: IdentityHarness, data: st.DataOb
     # OAuth 2.0 routes use their own error format (RFC 6749).
     routes = [route for route in site.app.table.routes if "OS-OAUTH2" not in route.path]
     route = data.draw(st.sampled_from(routes))
-    path = path_of(data, route)
+    path = draw_path(data, route)
     query = urlencode(data.draw(st.dictionaries(NAMES, st.text(max_size=40), max_size=3)))
-    body = json.dumps(data.draw(like(route.body))).encode() if route.body else None
+    body = json.dumps(data.draw(bodies_for_schema(route.body))).encode() if route.body else None
     reply = site.call(route.method, f"{path}?{query}", raw=body, token=site.token("system"))
     if reply.status == 401:  # The example revoked its own token.
         site._tokens.clear()

@@ -16,7 +16,7 @@ from core.auth.identity import Identity
 COUNTS = st.one_of(st.none(), st.integers(0, 6))
 TIMES = st.one_of(st.none(), st.integers(1, 10**6))
 ROLES = st.frozensets(st.sampled_from(("r1", "r2", "r3")))
-GIVEN = st.fixed_dictionaries(
+TRUST_REQUESTS = st.fixed_dictionaries(
     {
         "impersonation": st.booleans(),
         "project_id": st.sampled_from(("p1", "p2")),
@@ -29,7 +29,7 @@ GIVEN = st.fixed_dictionaries(
 )
 
 
-@given(GIVEN, st.integers(0, 5), TIMES, TIMES, ROLES, ROLES, st.booleans())
+@given(TRUST_REQUESTS, st.integers(0, 5), TIMES, TIMES, ROLES, ROLES, st.booleans())
 def test_redelegated_trust_never_exceeds_its_parent(
     given_: dict[str, Any],
     depth: int,
@@ -42,12 +42,12 @@ def test_redelegated_trust_never_exceeds_its_parent(
     """Depth, expiry, roles, impersonation and project are all bound by the parent."""
     parent = {"id": "t", "project_id": "p1", "impersonation": impersonation}
     try:
-        below = redelegation.child_depth(depth, given_)
+        remaining_depth = redelegation.child_depth(depth, given_)
         end_us = redelegation.child_expiry(parent_us, wanted_us)
         redelegation.check_child(parent, given_, parent_roles=parent_roles, roles=roles)
     except Fault:
         return
-    assert 0 <= below < depth <= redelegation.REDELEGATION_MAX
+    assert 0 <= remaining_depth < depth <= redelegation.REDELEGATION_MAX
     assert parent_us is None or (end_us is not None and end_us <= parent_us)
     assert roles <= parent_roles
     assert impersonation or not given_["impersonation"]
@@ -60,17 +60,17 @@ def test_strict_limit_checks_agree_for_project_and_domain(
 ) -> None:
     """The project check and the domain check reject exactly the same pairs of limits."""
 
-    def refused(check: Any, *arguments: Any) -> bool:
+    def is_rejected(check: Any, *arguments: Any) -> bool:
         try:
             check("strict_two_level", *arguments)
         except Fault:
             return True
         return False
 
-    project = refused(limit_models.check_project, limit, bound)
-    assert project == refused(limit_models.check_domain, bound, [limit])
+    project = is_rejected(limit_models.check_project, limit, bound)
+    assert project == is_rejected(limit_models.check_domain, bound, [limit])
     if project:
-        assert refused(limit_models.check_domain, bound, [*others, limit])
+        assert is_rejected(limit_models.check_domain, bound, [*others, limit])
     limit_models.check_project("flat", limit, bound)
 
 
@@ -106,14 +106,14 @@ def test_delegated_identity_cannot_create_credentials(
         trust_id=trust_id,
         application_credential_id=credential_id,
     )
-    lent = {"application_credential", "ec2credential"} & set(methods)
-    if trust_id or credential_id or lent:
+    delegated_methods = {"application_credential", "ec2credential"} & set(methods)
+    if trust_id or credential_id or delegated_methods:
         with pytest.raises(Fault):
             delegation.reject_delegated(identity)
     else:
         delegation.reject_delegated(identity)
         delegation.reject_for_trusts(identity)
         delegation.reject_for_application_credentials(identity, change=True)
-    if credential_id or lent:
+    if credential_id or delegated_methods:
         with pytest.raises(Fault):
             delegation.reject_for_trusts(identity)

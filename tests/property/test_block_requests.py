@@ -62,7 +62,7 @@ FIELD = st.sampled_from(
         "new_type",
     ]
 )
-PART = st.dictionaries(FIELD, JSON, max_size=4)
+BODY_FIELDS = st.dictionaries(FIELD, JSON, max_size=4)
 
 
 @given(JSON)
@@ -81,10 +81,10 @@ def test_records_times_and_locations_parse_or_reject(text):
     try:
         decode_record(text)
     except Fault as fault:
-        refused = fault.status
+        status = fault.status
     else:
-        refused = 400
-    assert refused == 400
+        status = 400
+    assert status == 400
     time_us = times.parse_time(text)
     assert time_us is None or isinstance(time_us, int)
     location = locations.parse_location(text)
@@ -146,17 +146,19 @@ def test_no_request_causes_internal_error(site, data):
         path = head + name + rest.partition("}")[2]
     key = path.rpartition("/")[2]
     body = {
-        data.draw(st.sampled_from([ROOTS.get(key, "volume"), *ROOTS.values()])): data.draw(PART)
+        data.draw(st.sampled_from([ROOT_KEYS.get(key, "volume"), *ROOT_KEYS.values()])): data.draw(
+            BODY_FIELDS
+        )
     }
     query = data.draw(
         st.sampled_from(["", "?limit=x", "?marker=%00", "?sort=id:asc&limit=1", "?name~=%25"])
     )
-    sent = None if route.method in {"GET", "DELETE"} else body
-    reply = site.call(route.method, (path or "/") + query, sent, who="admin")
+    payload = None if route.method in {"GET", "DELETE"} else body
+    reply = site.call(route.method, (path or "/") + query, payload, who="admin")
     assert reply.status < 500 or reply.status == 501, (route, reply)
 
 
-ROOTS = {
+ROOT_KEYS = {
     "volumes": "volume",
     "snapshots": "snapshot",
     "backups": "backup",

@@ -28,12 +28,12 @@ steps = st.lists(
 RECORD = msgspec.msgpack.encode({"a": 1})
 
 
-def history(moves: list[tuple[int, int]]) -> tuple[list[bytes], list[Envelope]]:
+def build_history(increments: list[tuple[int, int]]) -> tuple[list[bytes], list[Envelope]]:
     """Return request IDs with increasing clocks, and the envelope after each one."""
     clock = 10**15
     ids: list[bytes] = []
     envelopes = [EMPTY]
-    for advance, proposer in moves:
+    for advance, proposer in increments:
         clock += advance
         ids.append(pack_ballot(0, clock, proposer))
         envelopes.append(child_envelope(envelopes[-1], ids[-1], RECORD))
@@ -43,7 +43,7 @@ def history(moves: list[tuple[int, int]]) -> tuple[list[bytes], list[Envelope]]:
 @given(steps)
 def test_envelope_never_denies_an_applied_request(moves: list[tuple[int, int]]) -> None:
     """`was_applied` returns True while the lineage has the request and None after that."""
-    ids, envelopes = history(moves)
+    ids, envelopes = build_history(moves)
     for position, envelope in enumerate(envelopes):
         assert was_applied(envelope, ids[position]) is True
         for request in ids[: position + 1]:
@@ -55,12 +55,12 @@ def test_unapplied_request_is_denied_or_unknown(
     moves: list[tuple[int, int]], at: int, proposer: int
 ) -> None:
     """For an ID that was never accepted, the result is certain above the lineage floor."""
-    ids, envelopes = history(moves)
+    ids, envelopes = build_history(moves)
     chosen = ids[at % len(ids)]
-    never = pack_ballot(0, clock_of(chosen), 100 + proposer)
-    result = was_applied(envelopes[-1], never)
+    unapplied = pack_ballot(0, clock_of(chosen), 100 + proposer)
+    result = was_applied(envelopes[-1], unapplied)
     assert result is not True
-    assert (result is None) == (never <= envelopes[-1].floor)
+    assert (result is None) == (unapplied <= envelopes[-1].floor)
 
 
 @given(steps)
@@ -69,7 +69,7 @@ def test_lineage_is_bounded_and_recent(moves: list[tuple[int, int]]) -> None:
 
     It has at most LINEAGE_MAX IDs, and the floor never decreases.
     """
-    _, envelopes = history(moves)
+    _, envelopes = build_history(moves)
     floor = ZERO
     for envelope in envelopes:
         lineage = list(envelope.lineage)
@@ -101,9 +101,9 @@ def test_repeated_request_leaves_envelope_unchanged() -> None:
 
 @given(steps)
 def test_envelope_round_trips(moves: list[tuple[int, int]]) -> None:
-    envelope = history(moves)[1][-1]
-    back = decode_envelope(encode_envelope(envelope))
-    assert (back.floor, back.lineage, bytes(back.record)) == (
+    envelope = build_history(moves)[1][-1]
+    decoded = decode_envelope(encode_envelope(envelope))
+    assert (decoded.floor, decoded.lineage, bytes(decoded.record)) == (
         envelope.floor,
         envelope.lineage,
         RECORD,

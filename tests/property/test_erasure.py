@@ -28,8 +28,8 @@ def test_any_k_fragments_are_enough(
     fragments = coder.encode(stripe)
     assert len(fragments) == k + m
     assert len({len(fragment) for fragment in fragments}) == 1
-    left = data.draw(st.permutations(range(k + m)))[: data.draw(st.integers(k, k + m))]
-    assert coder.decode({number: fragments[number] for number in left}, size) == stripe
+    remaining = data.draw(st.permutations(range(k + m)))[: data.draw(st.integers(k, k + m))]
+    assert coder.decode({number: fragments[number] for number in remaining}, size) == stripe
 
 
 @pytest.mark.parametrize("codec", CODECS)

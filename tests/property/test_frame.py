@@ -18,9 +18,9 @@ from tests.support.virtual_time import World, run
 KEY = b"the key of this installation...."
 ADDRESS = "tcp:o0:7000"
 
-word = st.integers(0, 0xFFFFFFFF)
-byte = st.integers(0, 0xFF)
-frames = st.builds(Frame, word, byte, byte, word, word, st.binary(max_size=300), st.binary())
+u32 = st.integers(0, 0xFFFFFFFF)
+u8 = st.integers(0, 0xFF)
+frames = st.builds(Frame, u32, u8, u8, u32, u32, st.binary(max_size=300), st.binary())
 
 
 @given(frames)
@@ -141,9 +141,9 @@ def attack(data: bytes, *, proven: bool) -> tuple[list[Frame], bool]:
         await world.loop.create_connection(lambda: attacker, "o0", 7000)
         await asyncio.sleep(60)
         attacker_calls = len(calls)
-        honest = Link(world.env(), ADDRESS, KEY)
-        assert await honest.wait_up(5)
-        assert (await honest.request(1, 0, b"alive")).status == 0
+        client = Link(world.env(), ADDRESS, KEY)
+        assert await client.wait_up(5)
+        assert (await client.request(1, 0, b"alive")).status == 0
         del calls[attacker_calls:]
         return attacker.lost
 

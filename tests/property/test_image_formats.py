@@ -21,36 +21,38 @@ from imaged.formats.finding import READ_BYTES_MAX, VIRTUAL_BYTES_MAX, Finding
 from imaged.ingest.format_check import READ_COUNT_MAX
 from imaged.metadefs.schemas import CHECK_NAMESPACE
 from imaged.patch import MEDIA_TYPES, parse, parse_pointer
-from tests.support import disk_images as made
+from tests.support import disk_images
 
 SEEDS = [
-    made.qcow2(),
-    made.qcow2(backing=b"/etc/passwd"),
-    made.qcow2(extension=(0x44415441, b"/etc/passwd")),
-    made.vmdk(made.DESCRIPTOR),
-    made.DESCRIPTOR.encode(),
-    made.vhd_footer(3, offset=512) + b"cxsparse".ljust(1024, b"\0") + made.vhd_footer(3),
-    bytes(4096) + made.vhd_footer(2),
+    disk_images.qcow2(),
+    disk_images.qcow2(backing=b"/etc/passwd"),
+    disk_images.qcow2(extension=(0x44415441, b"/etc/passwd")),
+    disk_images.vmdk(disk_images.DESCRIPTOR),
+    disk_images.DESCRIPTOR.encode(),
+    disk_images.vhd_footer(3, offset=512)
+    + b"cxsparse".ljust(1024, b"\0")
+    + disk_images.vhd_footer(3),
+    bytes(4096) + disk_images.vhd_footer(2),
     b"vhdxfile".ljust(192 << 10, b"\0") + b"regi" + bytes(70_000),
     bytes(64) + b"\x7f\x10\xda\xbe" + bytes(600),
-    made.iso(64 << 10),
-    made.partitioned(4096),
-    made.tar("a.ovf"),
+    disk_images.iso(64 << 10),
+    disk_images.partitioned(4096),
+    disk_images.tar("a.ovf"),
     b"LUKS\xba\xbe\0\1".ljust(4096, b"\0"),
 ]
 
 
-def outcome(work: Callable[[], object], *statuses: int) -> object:
-    """Return the result of `work`, or None if it raises a Fault with an allowed status."""
+def result_or_none(action: Callable[[], object], *statuses: int) -> object:
+    """Return the result of `action`, or None if it raises a Fault with an allowed status."""
     try:
-        return work()
+        return action()
     except Fault as fault:
         status = fault.status
     assert status in statuses
     return None
 
 
-def bounded(data: bytes) -> Finding:
+def detect_within_limits(data: bytes) -> Finding:
     """Run format detection as image screening does, and assert its read limits."""
     parser = detect(len(data))
     try:
@@ -79,7 +81,7 @@ def test_mangled_image_yields_bounded_finding(
         position = offset % max(1, len(data))
         data[position : position + len(piece)] = piece
     for version in (bytes(data), bytes(data[:cut])):
-        finding = bounded(version)
+        finding = detect_within_limits(version)
         size = finding.virtual_size
         assert size is None or 0 <= size <= max(VIRTUAL_BYTES_MAX, len(version))
         for declared in ("raw", "qcow2", "vmdk", None):
@@ -89,7 +91,7 @@ def test_mangled_image_yields_bounded_finding(
 @given(st.binary(max_size=2000))
 def test_data_accepted_as_raw_has_no_format_magic(data: bytes) -> None:
     """Otherwise a tool could interpret a raw image as another format."""
-    if rejection_reason("raw", "bare", bounded(data)) is None:
+    if rejection_reason("raw", "bare", detect_within_limits(data)) is None:
         assert not data.startswith(
             (b"QFI\xfb", b"KDMV", b"COWD", b"vhdxfile", b"conectix", b"QED\0")
         )
@@ -124,7 +126,7 @@ NAMES = st.sampled_from(
 @given(st.sampled_from([*MEDIA_TYPES, "application/json", ""]), JSON)
 def test_any_patch_parses_or_is_rejected(kind: str, body: object) -> None:
     """The result is a list of changes, or a 400, 403 or 415 error."""
-    changes = outcome(lambda: parse(kind, body), 400, 403, 415)
+    changes = result_or_none(lambda: parse(kind, body), 400, 403, 415)
     assert changes is None or isinstance(changes, list)
 
 
@@ -142,7 +144,7 @@ def test_any_patch_parses_or_is_rejected(kind: str, body: object) -> None:
 )
 def test_any_patch_operation_parses_or_is_rejected(body: list[dict[str, object]]) -> None:
     """These inputs are closer to valid JSON Patch operations."""
-    changes = outcome(lambda: parse(MEDIA_TYPES[1], body), 400, 403)
+    changes = result_or_none(lambda: parse(MEDIA_TYPES[1], body), 400, 403)
     assert changes is None or all(change.name for change in changes)
 
 
@@ -165,9 +167,9 @@ def test_json_pointer_unescapes_its_parts(parts: list[str]) -> None:
 @given(st.dictionaries(NAMES | st.text(max_size=300), JSON, max_size=5))
 def test_any_new_image_body_parses_or_is_rejected(body: dict[str, object]) -> None:
     """Every attribute is either a standard attribute or a string property."""
-    described = outcome(lambda: split_attributes(dict(body)), 400, 403)
-    if described is not None:
-        base, properties = described
+    parsed = result_or_none(lambda: split_attributes(dict(body)), 400, 403)
+    if parsed is not None:
+        base, properties = parsed
         assert all(isinstance(value, str) for value in properties.values())
         json.dumps([base, properties])
 
@@ -175,25 +177,27 @@ def test_any_new_image_body_parses_or_is_rejected(body: dict[str, object]) -> No
 @given(st.text(max_size=200))
 def test_any_image_query_parses_or_returns_400(raw: str) -> None:
     for query in (raw, f"sort={raw}", f"created_at={raw}", f"name=in:{raw}", f"limit={raw}"):
-        parsed_query = outcome(lambda query=query: listing.parse_list_query(Query(query)), 400)
+        parsed_query = result_or_none(
+            lambda query=query: listing.parse_list_query(Query(query)), 400
+        )
         assert parsed_query is None or 0 <= parsed_query.limit <= listing.LIMIT_MAX
 
 
 @given(JSON)
 def test_any_namespace_validates_or_returns_400(body: object) -> None:
-    outcome(lambda: CHECK_NAMESPACE(body, ""), 400)
+    result_or_none(lambda: CHECK_NAMESPACE(body, ""), 400)
 
 
 @given(st.text(max_size=100), st.sampled_from(["", "http://", "https://", "http://[", "ftp://"]))
 def test_any_url_parses_safely_or_is_rejected(text: str, begin: str) -> None:
     """An accepted URL cannot inject extra lines into an HTTP request."""
     try:
-        where = parse_url(begin + text)
-        check_literal(where, (), ())
+        url = parse_url(begin + text)
+        check_literal(url, (), ())
     except Refused:
         return
-    assert where.scheme in {"http", "https"}
-    assert not set("\r\n \t") & set(where.target + where.authority)
+    assert url.scheme in {"http", "https"}
+    assert not set("\r\n \t") & set(url.target + url.authority)
 
 
 @given(st.ip_addresses())

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from store.keyed_lock import KeyedLock
 from tests.support.virtual_time import World, run
 
-visitors = st.lists(
+lock_requests = st.lists(
     st.tuples(
         st.sampled_from("ab"),  # Key.
         st.integers(0, 30),  # Arrival time in ms.
@@ -23,35 +23,37 @@ visitors = st.lists(
 )
 
 
-@given(visitors)
+@given(lock_requests)
 def test_lock_is_exclusive_and_granted_in_arrival_order(plan) -> None:
-    inside: dict[str, int] = {"a": 0, "b": 0}
+    holders: dict[str, int] = {"a": 0, "b": 0}
     served: dict[str, list[int]] = {"a": [], "b": []}
     arrived: dict[str, list[int]] = {"a": [], "b": []}
 
-    async def visit(gate: KeyedLock, number: int, key: str, at: int, hold: int, patience: int):
+    async def acquire_and_hold(
+        gate: KeyedLock, number: int, key: str, at: int, hold: int, patience: int
+    ):
         await asyncio.sleep(at / 1000 + number / 1e6)
         arrived[key].append(number)
         async with gate.hold(key, patience / 1000):
-            inside[key] += 1
-            assert inside[key] == 1
+            holders[key] += 1
+            assert holders[key] == 1
             served[key].append(number)
             try:
                 await asyncio.sleep(hold / 1000)
             finally:
-                inside[key] -= 1
+                holders[key] -= 1
 
     async def work(world: World) -> KeyedLock:
         gate = KeyedLock()
         tasks = []
-        for number, (key, at, hold, gives_up, patience) in enumerate(plan):
-            task = world.loop.create_task(visit(gate, number, key, at, hold, patience))
+        for number, (key, at, hold, cancel_ms, patience) in enumerate(plan):
+            task = world.loop.create_task(acquire_and_hold(gate, number, key, at, hold, patience))
             tasks.append(task)
-            if gives_up is not None:
-                world.loop.call_later(gives_up / 1000 + 5e-7, task.cancel)
+            if cancel_ms is not None:
+                world.loop.call_later(cancel_ms / 1000 + 5e-7, task.cancel)
         results = await asyncio.gather(*tasks, return_exceptions=True)
-        wrong = [r for r in results if isinstance(r, AssertionError)]
-        assert not wrong, wrong
+        failures = [r for r in results if isinstance(r, AssertionError)]
+        assert not failures, failures
         return gate
 
     gate = run(work)
@@ -65,10 +67,10 @@ def test_waiting_for_lock_times_out() -> None:
     """The waiter gets TimeoutError, and the holder continues."""
 
     async def work(_: World) -> str:
-        gate = KeyedLock()
-        async with gate.hold("k", 1):
+        lock = KeyedLock()
+        async with lock.hold("k", 1):
             try:
-                async with gate.hold("k", 0.1):
+                async with lock.hold("k", 0.1):
                     return "entered"
             except TimeoutError:
                 return "refused"

@@ -24,7 +24,7 @@ def negotiation(*, tls: bool) -> Negotiation:
     return Negotiation(find, lambda: [OFFER], tls=tls)
 
 
-def text(value: bytes) -> bytes:
+def length_prefixed(value: bytes) -> bytes:
     return struct.pack(">I", len(value)) + value
 
 
@@ -33,11 +33,15 @@ numbers = st.integers(0, 3)
 bodies = st.one_of(
     st.binary(max_size=64),
     st.builds(
-        lambda name, count: text(name) + struct.pack(">H", count) * (count + 1), names, numbers
+        lambda name, count: length_prefixed(name) + struct.pack(">H", count) * (count + 1),
+        names,
+        numbers,
     ),
     st.builds(
         lambda name, queries: (
-            text(name) + struct.pack(">I", len(queries)) + b"".join(map(text, queries))
+            length_prefixed(name)
+            + struct.pack(">I", len(queries))
+            + b"".join(map(length_prefixed, queries))
         ),
         names,
         st.lists(st.sampled_from([b"base:", b"base:allocation", b"ringstack:"]), max_size=4),
@@ -55,7 +59,7 @@ conversations = st.builds(
 )
 
 
-def run(data: bytes, cuts: list[int], *, tls: bool) -> tuple[bytes | None, Negotiation]:
+def run_handshake(data: bytes, cuts: list[int], *, tls: bool) -> tuple[bytes | None, Negotiation]:
     """Feed a conversation in pieces. The reply is None if the client was disconnected."""
     handshake = negotiation(tls=tls)
     reply = b""
@@ -72,8 +76,8 @@ def run(data: bytes, cuts: list[int], *, tls: bool) -> tuple[bytes | None, Negot
 @given(conversations, st.lists(st.integers(0, 400), max_size=6))
 def test_any_handshake_gets_reply_or_disconnect(data: bytes, cuts: list[int]) -> None:
     """The outcome does not depend on how the input is split into pieces."""
-    reply, handshake = run(data, cuts, tls=False)
-    again, other = run(data, [], tls=False)
+    reply, handshake = run_handshake(data, cuts, tls=False)
+    again, other = run_handshake(data, [], tls=False)
     assert reply == again
     assert (handshake.negotiated, handshake.closed) == (other.negotiated, other.closed)
 
@@ -81,7 +85,7 @@ def test_any_handshake_gets_reply_or_disconnect(data: bytes, cuts: list[int]) ->
 @given(conversations)
 def test_nothing_is_revealed_before_tls(data: bytes) -> None:
     """No export's name or existence is revealed, and transmission never starts."""
-    reply, handshake = run(data, [], tls=True)
+    reply, handshake = run_handshake(data, [], tls=True)
     assert handshake.negotiated is None
     for word in (b"secret-export", b"words", b"monday", b"base:"):
         assert word not in (reply or b"")

@@ -45,7 +45,7 @@ NETS_V6 = st.builds(
     st.integers(48, 128),
 )
 NETS = NETS_V4 | NETS_V6
-ANYTHING = st.recursive(
+JSON_VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False) | st.text(max_size=20),
     lambda inner: (
         st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=8), inner, max_size=3)
@@ -54,14 +54,14 @@ ANYTHING = st.recursive(
 )
 
 
-def space(net: Any, name: str = "s", **more: Any) -> AddressSpace:
+def make_address_space(net: Any, name: str = "s", **more: Any) -> AddressSpace:
     """Return a subnet with its default allocation pools."""
     pools = default_pools(net, default_gateway(net))
     ranges = tuple((number(pool["start"]), number(pool["end"])) for pool in pools)
     return AddressSpace(name, net, ranges, **more)
 
 
-def tried(action: Callable[[], Any]) -> tuple[bool, Any]:
+def try_action(action: Callable[[], Any]) -> tuple[bool, Any]:
     """Return (True, result), or (False, HTTP status) if the action raises a Fault."""
     try:
         return True, action()
@@ -76,8 +76,8 @@ def test_default_pools_are_all_hosts_but_the_gateway(net: Any) -> None:
     pools = default_pools(net, gateway)
     assert check_pools(net, pools, gateway) == pools
     count = sum(number(pool["end"]) - number(pool["start"]) + 1 for pool in pools)
-    left_out = 0 if net.num_addresses <= 2 else (3 if net.version == 4 else 2)
-    assert count == net.num_addresses - left_out
+    excluded = 0 if net.num_addresses <= 2 else (3 if net.version == 4 else 2)
+    assert count == net.num_addresses - excluded
     if gateway is not None:
         assert is_host(net, number(gateway))
 
@@ -96,7 +96,7 @@ def test_no_address_is_allocated_twice(
         for at, net in enumerate(nets)
         if not any(net.overlaps(earlier) for earlier in nets[:at])
     ]
-    spaces = [space(net, f"s{at}") for at, net in enumerate(nets)]
+    spaces = [make_address_space(net, f"s{at}") for at, net in enumerate(nets)]
     allocated: dict[str, set[int]] = {subnet.id: set() for subnet in spaces}
     for request_kind in wishes:
         requested: Any = None
@@ -111,22 +111,22 @@ def test_no_address_is_allocated_twice(
             continue
         for allocation in chosen:
             value = number(allocation.address)
-            home = next(item for item in spaces if item.id == allocation.subnet_id)
+            owning_subnet = next(item for item in spaces if item.id == allocation.subnet_id)
             assert value not in allocated[allocation.subnet_id]
-            assert is_host(home.net, value)
+            assert is_host(owning_subnet.net, value)
             allocated[allocation.subnet_id].add(value)
 
 
 @given(NETS_V4.filter(lambda net: 24 <= net.prefixlen <= 30))
 def test_every_pool_address_can_be_allocated(net: Any) -> None:
     """Allocation succeeds until the pool is empty, and then fails with 409."""
-    spaces, allocated = [space(net)], {"s": set[int]()}
+    spaces, allocated = [make_address_space(net)], {"s": set[int]()}
     for _ in range(net.num_addresses - 3):
         (allocation,) = allocate(spaces, allocated, None, AddressRequest("n", MAC))
         allocated["s"].add(number(allocation.address))
-    with pytest.raises(Fault) as refused:
+    with pytest.raises(Fault) as caught:
         allocate(spaces, allocated, None, AddressRequest("n", MAC))
-    assert refused.value.status == 409
+    assert caught.value.status == 409
 
 
 @given(st.binary(min_size=6, max_size=6), st.integers(0, 2**64 - 1))
@@ -154,14 +154,14 @@ def test_allocated_prefixes_are_inside_pool_and_disjoint(nets: list[Any], length
         allocated.append(prefix)
 
 
-SMALL = st.builds(
+SMALL_CIDRS = st.builds(
     lambda base, bits: str(ipaddress.ip_network((0x0A000000 + base, bits), strict=False)),
     st.integers(0, 1023),
     st.integers(24, 32),
 )
 
 
-@given(st.lists(SMALL, min_size=1, max_size=6), st.lists(SMALL, max_size=6))
+@given(st.lists(SMALL_CIDRS, min_size=1, max_size=6), st.lists(SMALL_CIDRS, max_size=6))
 def test_removing_prefixes_leaves_exactly_the_rest(nets: list[str], gone: list[str]) -> None:
     """The result is compared address by address. Removed addresses are outside it."""
 
@@ -203,12 +203,12 @@ CONVERTERS = [
 ]
 
 
-@given(ANYTHING)
+@given(JSON_VALUES)
 @settings(max_examples=200)
 def test_converters_accept_or_return_400(value: Any) -> None:
     """An accepted value is in normal form, so converting it again changes nothing."""
     for convert in CONVERTERS:
-        accepted, result = tried(lambda converter=convert: converter(value, "x"))
+        accepted, result = try_action(lambda converter=convert: converter(value, "x"))
         assert accepted or result == 400
         if not accepted:
             continue
@@ -248,7 +248,7 @@ def test_accepted_security_rules_are_consistent(rule: dict[str, Any]) -> None:
 
     Port ranges need a protocol and are in order.
     """
-    accepted, result = tried(lambda: security.check(rule))
+    accepted, result = try_action(lambda: security.check(rule))
     if not accepted:
         assert result == 400
         return
@@ -310,16 +310,18 @@ def test_pages_concatenate_to_sorted_list(
 def test_any_list_query_is_accepted_or_rejected(fields: list[tuple[str, str]]) -> None:
     """The only errors are 400 and 404."""
     view = {"id": "a", "name": "b", "tags": ["c"], "fixed_ips": []}
-    accepted, result = tried(lambda: listing.page([view], listing.parse_list_query(fields, view)))
+    accepted, result = try_action(
+        lambda: listing.page([view], listing.parse_list_query(fields, view))
+    )
     assert accepted or result in {400, 404}
 
 
-def some_rows(shuffled: random.Random) -> Rows:
+def shuffled_rows(rng: random.Random) -> Rows:
     """Return the rows of a small cloud in a random order."""
 
     def mixed(items: dict[str, Any]) -> dict[str, Any]:
         names = list(items)
-        shuffled.shuffle(names)
+        rng.shuffle(names)
         return {name: items[name] for name in names}
 
     base = {"project_id": "p", "admin_state_up": True, "tags": []}
@@ -372,5 +374,5 @@ def some_rows(shuffled: random.Random) -> Rows:
 @given(st.randoms(use_true_random=False))
 def test_the_order_of_rows_does_not_matter(chance: random.Random) -> None:
     """The same rows give the same host state and version in any order."""
-    first: HostState = compose("h", some_rows(random.Random(0)))
-    assert compose("h", some_rows(chance)) == first
+    first: HostState = compose("h", shuffled_rows(random.Random(0)))
+    assert compose("h", shuffled_rows(chance)) == first

@@ -17,7 +17,7 @@ from networkd.plan.state import plan
 from networkd.protocols import NUMBERS
 from tests.support.network_harness import Item, NetworkHarness
 
-GROUND = HostConfig(
+HOST_CONFIG = HostConfig(
     "rs-12345678", tunnel_address="192.0.2.1", nat=True, name_servers=("192.0.2.53",)
 )
 V4, V6 = ("10.1.0.0/31", "10.1.0.0/24", "10.2.0.0/16"), ("2001:db8::/48", "2001:db8:1::/64")
@@ -27,7 +27,7 @@ NAMES = st.sampled_from([*dhcp_options.NAMES[4], *dhcp_options.NAMES[6], "150", 
 PORTS = st.integers(1, 90).flatmap(
     lambda low: st.sampled_from([0, 1, 9]).map(lambda more: f"{low}:{low + more}")
 )
-THINGS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
+ATTRIBUTE_STRATEGIES: dict[str, dict[str, st.SearchStrategy[Any]]] = {
     "port": {
         "dns_name": TEXTS,
         "extra_dhcp_opts": st.lists(
@@ -79,28 +79,28 @@ def site() -> Iterator[Site]:
         port = api.make("port", who="admin", network_id=net["id"], **bound)
         group = api.list("security_group", "name=default", who="admin")[0]["id"]
         floating = api.make("floatingip", who="admin", floating_network_id=public["id"])
-        always = {
+        required = {
             "port": {"network_id": net["id"], **bound},
             "subnet": {"network_id": net["id"]},
             "security_group_rule": {"security_group_id": group, "direction": "ingress"},
             "port_forwarding": {"protocol": "tcp", "internal_port_id": port["id"]},
         }
         path = f"/floatingips/{floating['id']}/port_forwardings"
-        yield Site(api, always, router["id"], path)
+        yield Site(api, required, router["id"], path)
         api.close()
 
 
 def faults(site: Site) -> dict[str, str]:
     """Return the faults in the plan for the guest's host."""
-    return plan(site.api.state("node1"), GROUND).faults
+    return plan(site.api.state("node1"), HOST_CONFIG).faults
 
 
 @settings(max_examples=80, deadline=None)
 @given(data=st.data())
 def test_accepted_resources_can_be_realized_on_host(site: Site, data: st.DataObject) -> None:
     """Invalid ports, subnets, rules and port forwardings are rejected at request time."""
-    kind = data.draw(st.sampled_from(sorted(THINGS)))
-    attributes = data.draw(st.fixed_dictionaries({}, optional=THINGS[kind]))
+    kind = data.draw(st.sampled_from(sorted(ATTRIBUTE_STRATEGIES)))
+    attributes = data.draw(st.fixed_dictionaries({}, optional=ATTRIBUTE_STRATEGIES[kind]))
     paths = {"port": "/ports", "subnet": "/subnets", "port_forwarding": site.forwardings}
     path = paths.get(kind, "/security-group-rules")
     reply = site.api.admin("POST", path, {kind: {**site.always[kind], **attributes}})
@@ -117,7 +117,7 @@ def test_accepted_routes_appear_in_router_plan(site: Site, hops: list[tuple[str,
     routes = [{"destination": destination, "nexthop": hop} for destination, hop in hops]
     reply = site.api.admin("PUT", f"/routers/{site.router}", {"router": {"routes": routes}})
     if reply.status == 200:
-        host_plan = plan(site.api.state("node1"), GROUND)
-        ways = {way.via for way in host_plan.spaces[host_plan.routers[site.router]].paths}
+        host_plan = plan(site.api.state("node1"), HOST_CONFIG)
+        next_hops = {way.via for way in host_plan.spaces[host_plan.routers[site.router]].paths}
         assert host_plan.faults == {}
-        assert {hop for _, hop in hops} <= ways
+        assert {hop for _, hop in hops} <= next_hops

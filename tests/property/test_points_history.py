@@ -32,7 +32,7 @@ STEP = st.one_of(
 )
 
 
-async def all_of(points: Points) -> dict[str, Any]:
+async def read_all_series(points: Points) -> dict[str, Any]:
     series = await points.read(METRICS)
     return {
         metric_id: (series[metric_id].timestamps.tolist(), series[metric_id].values.tolist())
@@ -60,7 +60,7 @@ def test_two_processes_and_the_model_agree(history: list[tuple[int, tuple[str, A
                 case _:
                     await getattr(points.compactor, step)()
         for points in (*processes, RingPoints(env, store)):
-            assert await all_of(points) == await all_of(model)
+            assert await read_all_series(points) == await read_all_series(model)
             assert await points.metric_ids() == await model.metric_ids()
             assert await points.newest(METRICS) == await model.newest(METRICS)
 

@@ -40,7 +40,7 @@ def rejection_frame(status: int, ballot: bytes) -> Frame:
 def rounds(draw: st.DrawFn) -> tuple[int, dict[int, Frame], dict[int, int], dict[int, bytes]]:
     """Generate (replica count, replies, requested parts, ballots of positive replies)."""
     count = draw(st.sampled_from(COUNTS))
-    replies, wants, yes = {}, {}, {}
+    replies, wants, granted = {}, {}, {}
     for position in range(count):
         wants[position] = draw(st.sampled_from((wire.WANT_BALLOT, wire.WANT_META, wire.WANT_ALL)))
         kind = draw(st.sampled_from(("silent", "yes", "yes", "yes", "no", "full", "broken")))
@@ -48,7 +48,7 @@ def rounds(draw: st.DrawFn) -> tuple[int, dict[int, Frame], dict[int, int], dict
             ballot = draw(st.sampled_from(BALLOTS))
             spoiled = draw(st.integers(0, 5)) == 0
             replies[position] = state_frame(ballot, wants[position], spoiled=spoiled)
-            yes[position] = ballot
+            granted[position] = ballot
         elif kind == "no":
             replies[position] = rejection_frame(wire.REFUSED, draw(st.sampled_from(BALLOTS)))
         elif kind == "full":
@@ -56,7 +56,7 @@ def rounds(draw: st.DrawFn) -> tuple[int, dict[int, Frame], dict[int, int], dict
         elif kind == "broken":
             status = draw(st.sampled_from((wire.FAILED, wire.CORRUPT, wire.BAD, 255)))
             replies[position] = rejection_frame(status, ZERO)
-    return count, replies, wants, yes
+    return count, replies, wants, granted
 
 
 @given(rounds())
@@ -65,45 +65,45 @@ def test_round_needs_majority_and_takes_highest_ballot(round_) -> None:
 
     It is confirmed only if a majority holds its ballot.
     """
-    count, replies, wants, yes = round_
-    judged = propose.evaluate_replies(replies, simple_majority(count), wants)
-    if len(yes) * 2 <= count:
-        assert isinstance(judged, Blocked)
+    count, replies, wants, granted = round_
+    result = propose.evaluate_replies(replies, simple_majority(count), wants)
+    if len(granted) * 2 <= count:
+        assert isinstance(result, Blocked)
         return
-    assert isinstance(judged, QuorumValue)
-    best = max(yes.values())
-    assert judged.state.ballot == best
-    same = sum(ballot == best for ballot in yes.values())
-    assert judged.confirmed == (same * 2 > count)
-    settled = propose.ReadEvaluator(simple_majority(count), wants).is_decided(replies)
-    assert settled == (judged.confirmed and judged.complete)
+    assert isinstance(result, QuorumValue)
+    best = max(granted.values())
+    assert result.state.ballot == best
+    same = sum(ballot == best for ballot in granted.values())
+    assert result.confirmed == (same * 2 > count)
+    decided = propose.ReadEvaluator(simple_majority(count), wants).is_decided(replies)
+    assert decided == (result.confirmed and result.complete)
 
 
 @given(rounds())
 def test_complete_body_belongs_to_chosen_ballot(round_) -> None:
     """Bytes come only from a replica with the chosen ballot, and full bodies are verified."""
     count, replies, wants, _ = round_
-    judged = propose.evaluate_replies(replies, simple_majority(count), wants)
-    if not isinstance(judged, QuorumValue) or not judged.complete or judged.state.ballot == ZERO:
+    result = propose.evaluate_replies(replies, simple_majority(count), wants)
+    if not isinstance(result, QuorumValue) or not result.complete or result.state.ballot == ZERO:
         return
-    body = bytes(judged.body)
+    body = bytes(result.body)
     assert len(body) in {len(SUMMARY + META), len(SUMMARY + META + INLINE) + 8}
     if len(body) > len(SUMMARY + META):
-        assert body == SUMMARY + META + INLINE + judged.state.ballot[-8:]
+        assert body == SUMMARY + META + INLINE + result.state.ballot[-8:]
 
 
 @given(rounds())
 def test_rejection_is_never_counted_as_grant(round_) -> None:
     """`summarize_failure` reports the highest blocking ballot and the lost and full replicas."""
-    count, replies, _, yes = round_
+    count, replies, _, granted = round_
     blockers = propose.summarize_failure(replies, count)
-    refused = [f for f in replies.values() if f.status == wire.REFUSED]
-    expected = max((wire.decode_rejection(f.head).ballot for f in refused), default=ZERO)
+    rejections = [f for f in replies.values() if f.status == wire.REFUSED]
+    expected = max((wire.decode_rejection(f.head).ballot for f in rejections), default=ZERO)
     assert blockers.above == expected
     assert blockers.full == any(frame.status == wire.FULL for frame in replies.values())
     full = sum(frame.status == wire.FULL for frame in replies.values())
-    assert blockers.lost == count - len(yes) - len(refused) - full
-    assert simple_majority(count).granted(replies) == (len(yes) * 2 > count)
+    assert blockers.lost == count - len(granted) - len(rejections) - full
+    assert simple_majority(count).granted(replies) == (len(granted) * 2 > count)
 
 
 @given(rounds(), st.integers(1, 9), st.integers(0, 4))

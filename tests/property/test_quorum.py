@@ -25,42 +25,42 @@ def test_write_state_is_correct_for_any_event_order(
     shape: tuple[int, int, int], data: st.DataObject
 ) -> None:
     """`done` requires enough distinct durable pieces, and `cannot_succeed` is final."""
-    width, needed, spare = shape
+    width, needed, handoff_count = shape
     primaries = tuple(f"p{n}" for n in range(width))
-    write = BlobWrite(primaries, iter([f"h{n}" for n in range(spare)]), needed)
-    at_work: list[Send[str]] = write.start()
-    assert [send.device for send in at_work] == list(primaries)
+    write = BlobWrite(primaries, iter([f"h{n}" for n in range(handoff_count)]), needed)
+    in_flight: list[Send[str]] = write.start()
+    assert [send.device for send in in_flight] == list(primaries)
     durable: dict[int, set[str]] = {}
     used = set(primaries)
-    was_hopeless = was_full = False
-    while at_work:
-        send = at_work.pop(data.draw(st.integers(0, len(at_work) - 1)))
+    was_impossible = was_full = False
+    while in_flight:
+        send = in_flight.pop(data.draw(st.integers(0, len(in_flight) - 1)))
         event = data.draw(st.sampled_from(("stored", "failed", "full", "slow")))
-        following = None
+        next_send = None
         if event == "stored":
             write.stored(send.piece)
             durable.setdefault(send.piece, set()).add(send.device)
         elif event == "slow":
-            at_work.append(send)
-            following = write.slow(send.piece)
-            if following is None:  # No handoff is left, so fail the slow send.
-                at_work.remove(send)
+            in_flight.append(send)
+            next_send = write.slow(send.piece)
+            if next_send is None:  # No handoff is left, so fail the slow send.
+                in_flight.remove(send)
                 write.failed(send.piece)
         else:
-            following = write.failed(send.piece, full=event == "full")
+            next_send = write.failed(send.piece, full=event == "full")
             was_full = was_full or event == "full"
-        if following is not None:
-            assert following.piece == send.piece
-            assert following.device not in used, "no device gets two pieces"
-            used.add(following.device)
-            at_work.append(following)
+        if next_send is not None:
+            assert next_send.piece == send.piece
+            assert next_send.device not in used, "no device gets two pieces"
+            used.add(next_send.device)
+            in_flight.append(next_send)
         assert write.done == (len(durable) >= needed)
         assert not (write.done and write.cannot_succeed)
         assert write.full == was_full
-        possible = set(durable) | {pending.piece for pending in at_work}
+        possible = set(durable) | {pending.piece for pending in in_flight}
         assert write.cannot_succeed == (len(possible) < needed)
-        assert write.cannot_succeed or not was_hopeless, "hopeless is final"
-        was_hopeless = write.cannot_succeed
+        assert write.cannot_succeed or not was_impossible, "hopeless is final"
+        was_impossible = write.cannot_succeed
     assert write.done or write.cannot_succeed
 
 

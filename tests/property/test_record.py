@@ -74,10 +74,10 @@ def test_register_body_is_verified_by_head_digest(body: bytes, data: st.DataObje
     )
     assert records.body_matches(header, head, body)
     assert not records.body_matches(header, head, body[:-1])
-    spoiled = bytearray(body)
+    corrupted = bytearray(body)
     bit = data.draw(st.integers(0, len(body) * 8 - 1))
-    spoiled[bit // 8] ^= 1 << bit % 8
-    assert not records.body_matches(header, head, bytes(spoiled))
+    corrupted[bit // 8] ^= 1 << bit % 8
+    assert not records.body_matches(header, head, bytes(corrupted))
 
 
 @given(st.integers(0, 3 * SUM_BLOCK_BYTES), st.data())

@@ -56,13 +56,13 @@ def test_token_is_revoked_if_any_event_matches(events, identity, order):
 @given(events=st.lists(EVENT, max_size=20), identity=IDENTITY, before=st.integers(0, 11))
 def test_purging_old_events_does_not_affect_newer_tokens(events, identity, before):
     """Only events that affect no token issued after the cutoff are removed."""
-    purged, all_of_them = RevocationList(), RevocationList()
+    purged, unpurged = RevocationList(), RevocationList()
     for event in events:
         purged.add(event)
-        all_of_them.add(event)
+        unpurged.add(event)
     purged.purge_before(before)
     if identity.issued_us >= before:
-        assert purged.revoked(identity) == all_of_them.revoked(identity)
+        assert purged.revoked(identity) == unpurged.revoked(identity)
 
 
 SEGMENT = st.text("ab*{}/.+x", max_size=6)

@@ -27,13 +27,15 @@ WEIGHTS = st.sampled_from([0.0, 0.1, 1.0, 1.0, 1.0, 2.0, 5.0])
 
 @st.composite
 def device_lists(draw: st.DrawFn, width: int) -> tuple[Device, ...]:
-    places = st.tuples(st.integers(1, 2), st.integers(1, 3), st.integers(1, 4), WEIGHTS)
-    drawn = draw(st.lists(places, min_size=width, max_size=14))
+    locations = st.tuples(st.integers(1, 2), st.integers(1, 3), st.integers(1, 4), WEIGHTS)
+    drawn = draw(st.lists(locations, min_size=width, max_size=14))
     usable = sum(weight > 0 for *_, weight in drawn)
     devices = []
     for number, (region, zone, node, weight) in enumerate(drawn):
-        raised = weight or (1.0 if usable < width else 0.0)
-        devices.append(rings.device(number, region=region, zone=zone, node=node, weight=raised))
+        usable_weight = weight or (1.0 if usable < width else 0.0)
+        devices.append(
+            rings.device(number, region=region, zone=zone, node=node, weight=usable_weight)
+        )
     return tuple(devices)
 
 
@@ -50,7 +52,7 @@ def drafts(draw: st.DrawFn, overloads: tuple[float | None, ...] = (None,)) -> Dr
 
 
 @st.composite
-def changed(draw: st.DrawFn, before: Draft) -> Draft:
+def changed_drafts(draw: st.DrawFn, before: Draft) -> Draft:
     """Generate a draft in which devices are removed, added or reweighted.
 
     Enough usable devices always remain.
@@ -69,7 +71,7 @@ def changed(draw: st.DrawFn, before: Draft) -> Draft:
     return dataclasses.replace(before, devices=tuple(devices))
 
 
-def assert_settled(draft: Draft, epoch: Epoch) -> None:
+def assert_balanced(draft: Draft, epoch: Epoch) -> None:
     """Assert distinct replica devices and shares that are met within one partition."""
     weights = [device.weight for device in epoch.devices]
     for width in draft.widths:
@@ -86,9 +88,11 @@ def assert_settled(draft: Draft, epoch: Epoch) -> None:
 def test_first_ring_is_balanced_and_maximally_dispersed(draft: Draft) -> None:
     """Every device is within one partition of its share, with optimal dispersion."""
     epoch = build(draft, None).epoch
-    assert_settled(draft, epoch)
+    assert_balanced(draft, epoch)
     for width in draft.widths:
-        assert all(rings.is_farthest(row, epoch.devices) for row in rings.rows(epoch, width))
+        assert all(
+            rings.is_maximally_dispersed(row, epoch.devices) for row in rings.rows(epoch, width)
+        )
         assert report_table(epoch, width).dispersion_percent == 0
 
 
@@ -109,7 +113,7 @@ def test_zero_overload_distributes_by_weight_only(draft: Draft) -> None:
 def test_a_change_reaches_its_goal_one_replica_at_a_time(data: st.DataObject, draft: Draft) -> None:
     """At most one replica of a partition moves per epoch, and the last epoch is stable."""
     epoch = build(draft, None).epoch
-    goal = data.draw(changed(draft))
+    goal = data.draw(changed_drafts(draft))
     for change in build_all(goal, epoch):
         per_partition = Counter((move.width, move.partition) for move in change.moves)
         assert set(per_partition.values()) <= {1}
@@ -124,7 +128,7 @@ def test_a_change_reaches_its_goal_one_replica_at_a_time(data: st.DataObject, dr
         pending = change.pending
         assert change.moves or not pending
     assert epoch.devices == goal.devices
-    assert_settled(goal, epoch)
+    assert_balanced(goal, epoch)
     assert build_all(goal, epoch) == []
 
 
@@ -133,13 +137,13 @@ def test_a_change_reaches_its_goal_one_replica_at_a_time(data: st.DataObject, dr
 def test_intermediate_epochs_never_reduce_dispersion(data: st.DataObject, draft: Draft) -> None:
     """A partition with optimal dispersion on the new devices keeps it in every epoch."""
     epoch = build(draft, None).epoch
-    goal = data.draw(changed(draft))
+    goal = data.draw(changed_drafts(draft))
     for change in build_all(goal, epoch):
         for width in goal.widths:
             before = rings.rows(epoch, width)
             for number, row in enumerate(rings.rows(change.epoch, width)):
-                if rings.is_farthest(before[number], change.epoch.devices):
-                    assert rings.is_farthest(row, change.epoch.devices)
+                if rings.is_maximally_dispersed(before[number], change.epoch.devices):
+                    assert rings.is_maximally_dispersed(row, change.epoch.devices)
         epoch = change.epoch
 
 
@@ -156,12 +160,12 @@ def test_removal_moves_mainly_the_removed_devices_partitions(
     flat = tuple(dataclasses.replace(device, region=1, zone=1, node="one") for device in flat)
     draft = dataclasses.replace(draft, devices=flat)
     epoch = build(draft, None).epoch
-    gone = data.draw(st.sampled_from(flat))
-    goal = draft.without_device(gone.id)
+    removed = data.draw(st.sampled_from(flat))
+    goal = draft.without_device(removed.id)
     changes = build_all(goal, epoch)
     moves = [move for change in changes for move in change.moves]
-    lost = sum(rings.partition_counts(epoch, width)[gone.id] for width in goal.widths)
-    assert sum(move.source == gone.id for move in moves) == lost
+    lost = sum(rings.partition_counts(epoch, width)[removed.id] for width in goal.widths)
+    assert sum(move.source == removed.id for move in moves) == lost
     others = len(moves) - lost
     # A few extra moves occur when no device can take the remaining partitions directly.
     assert others <= 0.1 * lost + 3
@@ -171,9 +175,9 @@ def test_removal_moves_mainly_the_removed_devices_partitions(
 @given(st.data(), st.integers(2, 3))
 def test_small_changes_move_close_to_the_minimum(data: st.DataObject, width: int) -> None:
     """An exhaustive search over a tiny ring gives the minimum number of moves."""
-    places = st.tuples(st.integers(1, 2), st.integers(1, 2))
-    start = data.draw(st.lists(places, min_size=width, max_size=4))
-    extra = data.draw(st.lists(places, min_size=1, max_size=2))
+    locations = st.tuples(st.integers(1, 2), st.integers(1, 2))
+    start = data.draw(st.lists(locations, min_size=width, max_size=4))
+    extra = data.draw(st.lists(locations, min_size=1, max_size=2))
     all_devices = [
         rings.device(number, zone=zone, node=10 * zone + node, weight=1.0)
         for number, (zone, node) in enumerate((*start, *extra))
@@ -184,10 +188,10 @@ def test_small_changes_move_close_to_the_minimum(data: st.DataObject, width: int
     changes = build_all(goal, epoch)
     last = changes[-1].epoch
     moved = sum(len(change.moves) for change in changes)
-    least = rings.fewest_moves(
+    minimum = rings.fewest_moves(
         rings.rows(epoch, width), last.devices, rings.partition_counts(last, width)
     )
-    assert least <= moved <= least + 3
+    assert minimum <= moved <= minimum + 3
 
 
 @settings(max_examples=30)
@@ -197,7 +201,7 @@ def test_ring_build_is_deterministic(data: st.DataObject, draft: Draft) -> None:
     first = build(draft, None).epoch
     bytes_first = encode_epoch(first)
     assert bytes_first == encode_epoch(build(draft, None).epoch)
-    goal = data.draw(changed(draft))
+    goal = data.draw(changed_drafts(draft))
     again = decode_epoch(bytes_first, "ring")
     reread = decode_draft(encode_draft(goal), "draft")
     assert reread == goal
@@ -288,10 +292,10 @@ def test_handoffs_list_all_other_usable_devices_farthest_first(
     for position, handoff in enumerate(order):
         for level in range(3):
             fresh = rings.domains(handoff)[level] not in used[level]
-            could = any(
+            unused_remains = any(
                 rings.domains(other)[level] not in used[level] for other in order[position:]
             )
-            assert fresh or not could
+            assert fresh or not unused_remains
             if fresh:
                 break
         for level in range(3):

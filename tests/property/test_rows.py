@@ -10,11 +10,11 @@ from objectd.index.rows import BlobRow, PartitionDigest, RegisterRow, StatsRow
 from objectd.log.record import LogPosition
 from objectd.wire import NAME_BYTES_MAX
 
-sixteen = st.binary(min_size=16, max_size=16)
+bytes16 = st.binary(min_size=16, max_size=16)
 u16 = st.integers(0, 2**16 - 1)
 u32 = st.integers(0, 2**32 - 1)
 u64 = st.integers(0, 2**64 - 1)
-places = st.builds(LogPosition, u32, u64, u32)
+positions = st.builds(LogPosition, u32, u64, u32)
 texts = st.text(st.characters(blacklist_categories=("Cs",)), min_size=1, max_size=400)
 names = st.one_of(
     texts.map(str.encode),
@@ -27,12 +27,12 @@ def register_rows(draw: st.DrawFn) -> RegisterRow:
     summary, meta = draw(st.binary(max_size=80)), draw(st.binary(max_size=80))
     in_row = draw(st.booleans())
     return RegisterRow(
-        draw(sixteen),
+        draw(bytes16),
         draw(st.integers(0, 255)),
         draw(u64),
         draw(u64),
-        draw(sixteen),
-        draw(places),
+        draw(bytes16),
+        draw(positions),
         len(summary),
         len(meta) if in_row else draw(u32),
         draw(u32),
@@ -54,10 +54,10 @@ def test_register_row_round_trips(row: RegisterRow) -> None:
 
 
 blobs = st.builds(
-    BlobRow, places, u32, u32, u64, policy=u16, total=u32, bad=st.booleans(), stamp=u32
+    BlobRow, positions, u32, u32, u64, policy=u16, total=u32, bad=st.booleans(), stamp=u32
 )
-statistics = st.builds(StatsRow, u64, u64, sixteen, sixteen, u64, u64, sixteen)
-tallies = st.builds(PartitionDigest, u64, u64, sixteen)
+statistics = st.builds(StatsRow, u64, u64, bytes16, bytes16, u64, u64, bytes16)
+tallies = st.builds(PartitionDigest, u64, u64, bytes16)
 
 
 @given(blobs, statistics, tallies)
@@ -69,7 +69,7 @@ def test_blob_stats_and_tally_rows_round_trip(
     assert rows.unpack_stats(rows.pack_stats(stats)) == stats
 
 
-@given(names, names, sixteen, u64)
+@given(names, names, bytes16, u64)
 def test_every_name_has_unique_key_within_lmdb_limit(
     one: bytes, other: bytes, range_id: bytes, at_s: int
 ) -> None:
@@ -89,7 +89,7 @@ def test_keys_sort_like_names_up_to_truncation(one: bytes, other: bytes) -> None
         assert (rows.name_key(one) < rows.name_key(other)) == (one < other)
 
 
-@given(st.lists(sixteen, max_size=6), st.randoms())
+@given(st.lists(bytes16, max_size=6), st.randoms())
 def test_digest_fold_is_commutative_and_self_inverse(digests: list[bytes], chance: object) -> None:
     """A range's digest depends only on the set of its members."""
     shuffled = list(digests)

@@ -36,14 +36,14 @@ NOW_S = 1_700_000_000
 SECRET = "secret"
 
 
-def refuses_or_returns(function, *arguments):
+def result_or_none(function, *arguments):
     """Call a function and return its result, or None for a 4xx or 501 S3Error."""
-    refusal = None
+    rejection = None
     try:
         return function(*arguments)
     except S3Error as error:
-        refusal = error
-    assert refusal.status in {*range(400, 500), 501}, refusal
+        rejection = error
+    assert rejection.status in {*range(400, 500), 501}, rejection
     return None
 
 
@@ -58,10 +58,10 @@ def authorizations():
     return st.one_of(HEADER_BYTES, st.lists(pieces, max_size=14).map(b"".join))
 
 
-STAMPS = st.one_of(st.just(b"20231114T221320Z"), HEADER_BYTES)
+TIMESTAMPS = st.one_of(st.just(b"20231114T221320Z"), HEADER_BYTES)
 
 
-@given(authorization=authorizations(), stamp=STAMPS, payload=HEADER_BYTES, query=LINE)
+@given(authorization=authorizations(), stamp=TIMESTAMPS, payload=HEADER_BYTES, query=LINE)
 @settings(max_examples=400, deadline=None)
 @example(
     b"AWS4-HMAC-SHA256 Credential=a/b/c/d/aws4_request,SignedHeaders=\xff,Signature=\xe9",
@@ -77,7 +77,7 @@ def test_hostile_authorization_header_is_rejected(authorization, stamp, payload,
         b"x-amz-date": stamp,
         b"x-amz-content-sha256": payload,
     }
-    assert not _accepted(Message("GET", "/", route.query_pairs(query), headers))
+    assert not _is_accepted(Message("GET", "/", route.query_pairs(query), headers))
 
 
 QUERY_VALUES = st.one_of(
@@ -109,11 +109,11 @@ NAMES = (
 def test_hostile_presigned_query_is_rejected(values, more):
     """The queries include repeated and unknown parameter names."""
     message = Message("GET", "/", [*values.items(), *more], {b"host": b"h"})
-    assert not _accepted(message)
+    assert not _is_accepted(message)
 
 
-def _accepted(message: Message) -> bool:
-    signed = refuses_or_returns(sigv4.parse, message)
+def _is_accepted(message: Message) -> bool:
+    signed = result_or_none(sigv4.parse, message)
     if signed is None:
         return False
 
@@ -126,7 +126,7 @@ def _accepted(message: Message) -> bool:
             now_s=NOW_S,
         )
 
-    return refuses_or_returns(verify) is not None
+    return result_or_none(verify) is not None
 
 
 @given(path=LINE)
@@ -144,20 +144,20 @@ def test_canonical_path_preserves_decoded_name(path):
 @settings(max_examples=400, deadline=None)
 def test_any_target_and_operation_resolves_or_is_rejected(path, host, query):
     """Paths, hosts and queries use any characters allowed in a request line."""
-    target = refuses_or_returns(route.target_of, "/" + path, host, ("localhost", "s3.localhost"))
+    target = result_or_none(route.target_of, "/" + path, host, ("localhost", "s3.localhost"))
     if target is not None:
         assert "\0" not in target.bucket + target.key
         assert len(target.key.encode()) <= 1024
     pairs = route.query_pairs(query)
-    parameters = refuses_or_returns(route.parameters, pairs)
+    parameters = result_or_none(route.parameters, pairs)
     if parameters is not None:
         for method in ("GET", "PUT", "POST", "DELETE", "HEAD", "PATCH"):
-            name = refuses_or_returns(route.operation_of, method, route.OBJECT, parameters, {})
+            name = result_or_none(route.operation_of, method, route.OBJECT, parameters, {})
             assert name is None or route.OPERATIONS[name].built
 
 
 MODES = st.sampled_from([chunked.SIGNED, chunked.SIGNED_TRAILER, chunked.UNSIGNED_TRAILER])
-CHUNKY = st.lists(
+CHUNK_PIECES = st.lists(
     st.one_of(
         st.binary(max_size=20),
         st.sampled_from(
@@ -174,11 +174,11 @@ CHUNKY = st.lists(
 
 def decoder_of(mode: str, length: int) -> Decoder:
     chain = SignatureChain(b"k", "t", "s", "seed") if mode != chunked.UNSIGNED_TRAILER else None
-    announced = frozenset({"x-amz-checksum-crc32"}) if mode != chunked.SIGNED else frozenset()
-    return Decoder(mode, length, chain=chain, declared_trailers=announced)
+    trailers = frozenset({"x-amz-checksum-crc32"}) if mode != chunked.SIGNED else frozenset()
+    return Decoder(mode, length, chain=chain, declared_trailers=trailers)
 
 
-@given(mode=MODES, pieces=CHUNKY, length=st.integers(0, 40))
+@given(mode=MODES, pieces=CHUNK_PIECES, length=st.integers(0, 40))
 @settings(max_examples=600, deadline=None)
 def test_hostile_chunked_body_is_rejected_or_has_declared_length(mode, pieces, length):
     """The decoder never yields more than the declared length.
@@ -195,7 +195,7 @@ def test_hostile_chunked_body_is_rejected_or_has_declared_length(mode, pieces, l
         decoder.finish()
         return True
 
-    done = refuses_or_returns(run)
+    done = result_or_none(run)
     assert len(out) <= length
     if done:
         assert mode == chunked.UNSIGNED_TRAILER
@@ -259,11 +259,11 @@ def grants_of(node):
 def test_any_xml_document_parses_or_is_malformed(body):
     """MalformedXML is the only error. An accepted document has no entity or DOCTYPE."""
     for root in ("Delete", "Tagging", "AccessControlPolicy", "a"):
-        node = refuses_or_returns(xml.parse, body, root)
+        node = result_or_none(xml.parse, body, root)
         if node is not None:
             assert b"<!DOCTYPE" not in body.partition(b"<" + root.encode())[0]
-            refuses_or_returns(tagging.parse_document, node, 10)
-            refuses_or_returns(grants_of, node)
+            result_or_none(tagging.parse_document, node, 10)
+            result_or_none(grants_of, node)
 
 
 @given(text=st.text(st.characters(exclude_categories=["Cs"]), max_size=50))
@@ -292,11 +292,11 @@ RANGES = st.one_of(
 @settings(max_examples=500, deadline=None)
 def test_ranges_lie_inside_the_object(header, size):
     """A served range always exists in the object. A copy range must be exact."""
-    span = refuses_or_returns(range_.span_of, header, size)
+    span = result_or_none(range_.span_of, header, size)
     if span is not None:
         assert 0 <= span.start < size
         assert 1 <= span.length <= size - span.start
-    span = refuses_or_returns(range_.copy_span, header, size)
+    span = result_or_none(range_.copy_span, header, size)
     if span is not None:
         assert span.start >= 0
         assert 1 <= span.length <= size - span.start
@@ -306,7 +306,7 @@ def test_ranges_lie_inside_the_object(header, size):
 @settings(max_examples=400, deadline=None)
 def test_copy_source_has_bucket_and_key_or_is_rejected(header):
     """Neither part is empty, contains NUL or is too long."""
-    source = refuses_or_returns(parse_copy_source, header)
+    source = result_or_none(parse_copy_source, header)
     if source is not None:
         bucket, key, _ = source
         assert bucket
@@ -325,7 +325,7 @@ def test_tokens_round_trip(name):
 @given(token=LINE)
 @settings(max_examples=200, deadline=None)
 def test_any_continuation_token_decodes_or_is_rejected(token):
-    refuses_or_returns(decode_token, token)
+    result_or_none(decode_token, token)
 
 
 TAG_TEXT = st.text("abcü0 +-=._:/@", min_size=1, max_size=20)
@@ -346,7 +346,7 @@ def test_tags_round_trip(tags):
 @given(value=LINE)
 @settings(max_examples=300, deadline=None)
 def test_any_tagging_header_parses_or_is_rejected(value):
-    refuses_or_returns(tagging.parse_header, value)
+    result_or_none(tagging.parse_header, value)
 
 
 @given(
@@ -358,14 +358,14 @@ def test_conditions_never_crash(fields, etag):
     """Invalid dates are ignored, and ETags are compared as strings."""
     names = (b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since")
     headers = {name: value for name, value in zip(names, fields, strict=True) if value is not None}
-    parsed = refuses_or_returns(condition.read_condition, headers)
+    parsed = result_or_none(condition.read_condition, headers)
     if parsed is not None:
-        refuses_or_returns(parsed.decide, etag, 1_000_000)
+        result_or_none(parsed.decide, etag, 1_000_000)
     size_names = (b"x-amz-if-match-size", b"x-amz-if-match-last-modified-time")
     more = {
         name: value for name, value in zip(size_names, fields, strict=False) if value is not None
     }
-    refuses_or_returns(condition.delete_condition, more)
+    result_or_none(condition.delete_condition, more)
 
 
 @given(
@@ -382,7 +382,7 @@ def test_conditions_never_crash(fields, etag):
 @settings(max_examples=300, deadline=None)
 def test_any_checksum_header_parses_or_is_rejected(headers):
     """An accepted value is a valid digest for its algorithm."""
-    requested = refuses_or_returns(checksum.requested_checksum, headers)
+    requested = result_or_none(checksum.requested_checksum, headers)
     if requested is not None and requested.value is not None:
         assert checksum.check_value(requested.algorithm, requested.value)
 
@@ -415,7 +415,7 @@ def test_any_multipart_form_parses_or_is_rejected(pieces):
         parser.feed(b"")
         parser.finish()
 
-    refuses_or_returns(run)
+    result_or_none(run)
 
 
 JSON = st.recursive(
@@ -439,22 +439,21 @@ def test_any_post_policy_parses_or_is_rejected(document, raw):
     import base64
     import json
 
-    refuses_or_returns(post_policy.parse, raw)
-    parsed = refuses_or_returns(
+    result_or_none(post_policy.parse, raw)
+    parsed = result_or_none(
         post_policy.parse, base64.b64encode(json.dumps(document).encode()).decode()
     )
     if parsed is not None:
-        refuses_or_returns(parsed.check, {"key": "k"}, NOW_S)
+        result_or_none(parsed.check, {"key": "k"}, NOW_S)
     fields = {"policy": raw, "x-amz-signature": raw, "x-amz-credential": raw, "x-amz-date": raw}
     digest = hashlib.sha256(raw.encode()).hexdigest()
 
     def verify(form_fields):
         return post_policy.verify(form_fields, secret=SECRET, region="us-east-1")
 
-    assert refuses_or_returns(verify, fields) is None
+    assert result_or_none(verify, fields) is None
     for name in ("signature", "awsaccesskeyid"):
         fields[name] = digest
     assert (
-        refuses_or_returns(verify, {"policy": raw, "awsaccesskeyid": "a", "signature": digest})
-        is None
+        result_or_none(verify, {"policy": raw, "awsaccesskeyid": "a", "signature": digest}) is None
     )

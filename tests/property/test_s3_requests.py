@@ -119,7 +119,7 @@ def test_no_signed_request_causes_internal_error(
 
     env = FixedEnv()
     store = MemoryStore(env.wall_us, POLICIES)
-    front = S3Api(store, env, StaticAuthenticator(env, CREDENTIALS))
+    api = S3Api(store, env, StaticAuthenticator(env, CREDENTIALS))
     signer = Signer("localhost")
     signer.now = datetime.fromtimestamp(1_700_000_000, UTC)
 
@@ -131,7 +131,7 @@ def test_no_signed_request_causes_internal_error(
         if wire.body:
             request.body.feed(wire.body)
         request.body.finish()
-        response = await front.handle(request)
+        response = await api.handle(request)
         data = response.body
         if not isinstance(data, bytes):
             data = b"".join([piece async for piece in data])

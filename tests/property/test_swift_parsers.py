@@ -42,12 +42,12 @@ TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=40)
 SPEC = st.tuples(st.integers(0, 60) | st.none(), st.integers(0, 60) | st.none())
 
 
-def written(spec):
+def format_range(spec):
     first, last = spec
     return f"{'' if first is None else first}-{'' if last is None else last}"
 
 
-def chosen(spec, size):
+def selected_offsets(spec, size):
     """Return the offsets that a range selects, or None if it is unsatisfiable."""
     first, last = spec
     if first is None:
@@ -59,7 +59,7 @@ def chosen(spec, size):
 
 @given(st.lists(SPEC, min_size=1, max_size=5), st.integers(0, 50))
 def test_ranges_select_same_bytes_as_oracle(specs, size):
-    header = "bytes=" + ",".join(map(written, specs))
+    header = "bytes=" + ",".join(map(format_range, specs))
     parsed = ranges.parse(header)
     malformed = any(
         (f is None and la is None) or (f is not None and la is not None and la < f)
@@ -69,7 +69,7 @@ def test_ranges_select_same_bytes_as_oracle(specs, size):
     if parsed is None:
         return
     spans = ranges.satisfiable(parsed, size)
-    expected = [picked for spec in specs if (picked := chosen(spec, size)) is not None]
+    expected = [picked for spec in specs if (picked := selected_offsets(spec, size)) is not None]
     if spans or not expected:
         assert [list(range(s, s + n)) for s, n in spans] == expected
     else:
@@ -86,7 +86,7 @@ def test_any_range_header_is_parsed_or_ignored(text):
                 assert 0 < length <= 1000 - start
 
 
-def test_egregious_ranges_are_not_served():
+def test_abusive_range_requests_are_not_served():
     assert ranges.satisfiable([(i, i) for i in range(51)], 100) == []
     assert len(ranges.satisfiable([(i, i) for i in range(50)], 100)) == 50
     assert ranges.satisfiable([(0, 9)] * 4, 100) == []

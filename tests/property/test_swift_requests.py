@@ -31,7 +31,7 @@ async def body_of(data: bytes):
     yield data
 
 
-async def furnish(store: MemoryStore) -> None:
+async def populate(store: MemoryStore) -> None:
     """Create a container with plain objects, dynamic large objects and symlinks."""
     await store.create_container("AUTH_a", "c", policy=None, change={})
     for name, data, attributes in (
@@ -47,11 +47,11 @@ async def furnish(store: MemoryStore) -> None:
         await store.put_object(where, body_of(data), lambda d, a=attributes: Draft("t/x", a))
 
 
-def front() -> SwiftApi:
+def create_api() -> SwiftApi:
     store = MemoryStore(ENV.wall_us, POLICIES)
-    swift_front = SwiftApi(store, ENV, StaticAuthenticator(ENV, CREDENTIALS))
-    asyncio.run(furnish(store))
-    return swift_front
+    api = SwiftApi(store, ENV, StaticAuthenticator(ENV, CREDENTIALS))
+    asyncio.run(populate(store))
+    return api
 
 
 def request_of(method, path, query, headers, body) -> Request:
@@ -64,7 +64,7 @@ def request_of(method, path, query, headers, body) -> Request:
     return request
 
 
-async def spend(response: Response) -> bytes:
+async def read_body(response: Response) -> bytes:
     """Read a complete response body, as the HTTP engine would."""
     if isinstance(response.body, bytes):
         return response.body
@@ -206,24 +206,22 @@ CALL = st.tuples(METHODS, PATH, QUERY, st.lists(HEADER, max_size=4), BODY, st.bo
 @settings(max_examples=400)
 @given(st.lists(CALL, min_size=1, max_size=6))
 def test_no_request_sequence_causes_internal_error(calls):
-    asyncio.run(play(calls))
+    asyncio.run(send_requests(calls))
 
 
-async def play(calls) -> None:
+async def send_requests(calls) -> None:
     store = MemoryStore(ENV.wall_us, POLICIES)
-    swift_front = SwiftApi(store, ENV, StaticAuthenticator(ENV, CREDENTIALS))
-    await furnish(store)
+    api = SwiftApi(store, ENV, StaticAuthenticator(ENV, CREDENTIALS))
+    await populate(store)
     for method, path, query, headers, body, signed in calls:
-        given_headers = {b"host": b"h", **dict(headers)}
+        request_headers = {b"host": b"h", **dict(headers)}
         if signed:
-            given_headers[b"x-auth-token"] = TOKEN
-        response = await swift_front.handle(request_of(method, path, query, given_headers, body))
+            request_headers[b"x-auth-token"] = TOKEN
+        response = await api.handle(request_of(method, path, query, request_headers, body))
         assert response.status < 500 or response.status == 501, (method, path, query, headers)
         for name, value in response.headers:
             assert "\n" not in name + value
             assert "\r" not in name + value
-        await spend(response)
-    response = await swift_front.handle(
-        request_of("GET", "/v1/AUTH_a", "", {b"x-auth-token": TOKEN}, b"")
-    )
+        await read_body(response)
+    response = await api.handle(request_of("GET", "/v1/AUTH_a", "", {b"x-auth-token": TOKEN}, b""))
     assert response.status in {200, 204}

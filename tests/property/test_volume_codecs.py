@@ -102,10 +102,12 @@ def test_delta_round_trips_in_order(found: list[Entry]) -> None:
 parts = st.builds(
     CheckpointPart, st.text("abc", min_size=1, max_size=3), st.text("xyz", max_size=3)
 )
-places = st.builds(LeafAddress, parts, st.integers(0, 1 << 40), st.integers(0, 1 << 20))
+leaf_addresses = st.builds(LeafAddress, parts, st.integers(0, 1 << 40), st.integers(0, 1 << 20))
 
 
-@given(st.dictionaries(st.integers(0, 1 << 18), places, max_size=10), st.binary(max_size=50))
+@given(
+    st.dictionaries(st.integers(0, 1 << 18), leaf_addresses, max_size=10), st.binary(max_size=50)
+)
 def test_root_round_trips(found: dict[int, LeafAddress], front: bytes) -> None:
     """The address of every leaf is preserved."""
     leaf_parts, rows = pack_leaf_addresses(found)

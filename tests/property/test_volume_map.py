@@ -19,9 +19,9 @@ from volume.leaf import Leaf
 from volume.log_state import LogState
 from volume.space_accounting import Ledger, RetainedPosition
 
-LEAF = 16
+LEAF_BLOCKS = 16
 BLOCKS = 70
-FAR = 1 << 23  # Too far apart for a narrow leaf to encode.
+FAR_OBJECT_NUMBER = 1 << 23  # Too far apart for a narrow leaf to encode.
 
 
 @st.composite
@@ -30,22 +30,22 @@ def runs(draw: Any) -> tuple[int, int, int]:
     unit = draw(st.sampled_from([1, 1, 2, 4, 8, 16]))
     block = draw(st.integers(0, (BLOCKS - unit) // unit)) * unit
     length = draw(st.integers(1, max(1, (BLOCKS - block) // unit))) * unit
-    number = draw(st.integers(1, 9) | st.integers(FAR, FAR + 9))
+    number = draw(st.integers(1, 9) | st.integers(FAR_OBJECT_NUMBER, FAR_OBJECT_NUMBER + 9))
     offset = draw(st.sampled_from([HOLE]) | st.integers(0, 500))
     return block, min(length, BLOCKS - block), address_of(number, offset)
 
 
-def expected(work: list[tuple[int, int, int]]) -> list[int]:
+def expected_addresses(operations: list[tuple[int, int, int]]) -> list[int]:
     """Return the expected block addresses. Zero writes to absent leaves are ignored."""
     model, leaves = [NEVER] * BLOCKS, set[int]()
-    for block, length, address in work:
+    for block, length, address in operations:
         for number in range(length):
             data = holds_data(address)
-            if not data and (block + number) // LEAF not in leaves:
+            if not data and (block + number) // LEAF_BLOCKS not in leaves:
                 continue
             model[block + number] = address + number if data else address
         if holds_data(address):
-            leaves |= {at // LEAF for at in range(block, block + length)}
+            leaves |= {at // LEAF_BLOCKS for at in range(block, block + length)}
     return model
 
 
@@ -55,10 +55,10 @@ def test_extent_map_matches_list_model(work: list[tuple[int, int, int]], compact
 
     `assign` reports the displaced blocks.
     """
-    extents, model = ExtentMap(LEAF), [NEVER] * BLOCKS
+    extents, model = ExtentMap(LEAF_BLOCKS), [NEVER] * BLOCKS
     for number, (block, length, address) in enumerate(work):
         before = model
-        model = expected(work[: number + 1])
+        model = expected_addresses(work[: number + 1])
         displaced = extents.assign(block, length, address)
         lost: dict[int, int] = {}
         for old in before[block : block + length]:
@@ -69,25 +69,25 @@ def test_extent_map_matches_list_model(work: list[tuple[int, int, int]], compact
             extents.coarsen()
     assert [extents.address(block) for block in range(BLOCKS)] == model
     assert extents.addresses(0, BLOCKS).tolist() == model
-    spread = [
+    expanded = [
         run.address + number * run.data
         for run in extents.runs(0, BLOCKS)
         for number in range(run.length)
     ]
-    assert spread == model
+    assert expanded == model
     counts: dict[int, int] = {}
     for address in model:
         if holds_data(address):
             counts[address >> 10] = counts.get(address >> 10, 0) + 1
     assert extents.live_counts() == counts
     for leaf in extents.leaves.values():
-        again = Leaf.decode(LEAF, leaf.encode())
-        assert again.addresses(0, LEAF).tolist() == leaf.addresses(0, LEAF).tolist()
+        again = Leaf.decode(LEAF_BLOCKS, leaf.encode())
+        assert again.addresses(0, LEAF_BLOCKS).tolist() == leaf.addresses(0, LEAF_BLOCKS).tolist()
 
 
 def test_adjacent_runs_are_merged() -> None:
     """Runs merge across leaves, and a span without leaves is a single run."""
-    extents = ExtentMap(LEAF)
+    extents = ExtentMap(LEAF_BLOCKS)
     for block in range(0, 64, 4):
         extents.assign(block, 4, address_of(3, block))
     assert [(run.block, run.length) for run in extents.runs(0, 1 << 32)] == [
@@ -110,7 +110,7 @@ def test_regular_leaf_stores_one_number_per_extent() -> None:
 
 
 @st.composite
-def batch_work(draw: Any) -> list[tuple[str, int, int, int]]:
+def batch_operations(draw: Any) -> list[tuple[str, int, int, int]]:
     return [
         (
             draw(st.sampled_from(["write", "write", "zero"])),
@@ -122,7 +122,7 @@ def batch_work(draw: Any) -> list[tuple[str, int, int, int]]:
     ]
 
 
-@given(batch_work())
+@given(batch_operations())
 def test_batches_over_a_map_read_like_a_bytearray(work: list[tuple[str, int, int, int]]) -> None:
     """Full batches are sealed. They read correctly both as overlays and once applied."""
     model = bytearray(50 * BLOCK_BYTES)
@@ -134,8 +134,8 @@ def test_batches_over_a_map_read_like_a_bytearray(work: list[tuple[str, int, int
             else bytes(length * BLOCK_BYTES)
         )
         model[block * BLOCK_BYTES : (block + length) * BLOCK_BYTES] = data
-        room = batches[-1].can_write if kind == "write" else batches[-1].can_zero
-        if not room(block, length):
+        has_room = batches[-1].can_write if kind == "write" else batches[-1].can_zero
+        if not has_room(block, length):
             batches.append(Batch(40))
         if kind == "write":
             batches[-1].write(block, memoryview(data))
@@ -185,17 +185,17 @@ def test_ledger_counts_match_map_references(
 
     Dead objects are those that the map does not reference.
     """
-    progress = LogState(ExtentMap(LEAF), Ledger(1), 0, 0)
+    state = LogState(ExtentMap(LEAF_BLOCKS), Ledger(1), 0, 0)
     for number, pieces in enumerate(work, 1):
         offset, written = 0, []
         move = data.draw(st.booleans())
         for block, length in pieces:
-            source = int(progress.map.address(block)) if move else 0
+            source = int(state.map.address(block)) if move else 0
             written.append(EntryRun(block, length, offset, source, 1))
             offset += length
         entry = Entry(MOVE if move else DATA, "0" * 16, number, number, 0, offset, written)
-        progress.apply(entry)
-        ledger, live = progress.ledger, progress.map.live_counts()
+        state.apply(entry)
+        ledger, live = state.ledger, state.map.live_counts()
         assert ledger.live_blocks == sum(live.values())
         assert ledger.dead_since.keys() == {
             sequence for sequence in range(1, number + 1) if sequence not in live
@@ -247,13 +247,13 @@ def test_a_branch_table_finds_the_row_of_an_entry(gaps: list[int], sequence: int
         rows.append(BranchRow(first, "v", f"{number:016x}"))
         first += gap
     table = BranchTable(rows)
-    slow = [row for row in rows if row.first <= sequence][-1]
-    assert table.row(sequence) == slow
+    linear_result = [row for row in rows if row.first <= sequence][-1]
+    assert table.row(sequence) == linear_result
     following = [row.first for row in rows if row.first > sequence]
     assert table.end_of(sequence) == (following[0] - 1 if following else None)
     fork = BranchRow(sequence + 1, "clone", "f" * 16)
     forked = BranchTable([*table.until(sequence), fork])
-    assert forked.row(sequence) == slow
+    assert forked.row(sequence) == linear_result
     assert forked.row(sequence + 5) == fork
 
 
@@ -265,15 +265,15 @@ def test_block_address_encodes_object_offset_and_hole() -> None:
 
 
 @given(st.integers(0, 40), st.lists(st.booleans(), min_size=1, max_size=80))
-def test_only_zero_stretches_are_cut_out(block: int, kinds: list[bool]) -> None:
+def test_split_zero_runs_separates_only_aligned_zero_runs(block: int, kinds: list[bool]) -> None:
     """The pieces cover every block once and in order.
 
     Zero pieces are aligned, long enough and really zero.
     """
     data = b"".join((b"\0" if zero else b"\1") * BLOCK_BYTES for zero in kinds)
-    stretches = split_zero_runs(block, memoryview(data))
+    pieces = split_zero_runs(block, memoryview(data))
     at = block
-    for low, count, zero in stretches:
+    for low, count, zero in pieces:
         assert low == at
         at += count
         if zero:
@@ -285,4 +285,4 @@ def test_only_zero_stretches_are_cut_out(block: int, kinds: list[bool]) -> None:
         -(-block // ZERO_RUN_BLOCKS) * ZERO_RUN_BLOCKS, at - ZERO_RUN_BLOCKS + 1, ZERO_RUN_BLOCKS
     ):
         if all(kinds[low - block : low - block + ZERO_RUN_BLOCKS]):
-            assert any(zero and first <= low < first + count for first, count, zero in stretches)
+            assert any(zero and first <= low < first + count for first, count, zero in pieces)

@@ -24,8 +24,8 @@ from computed.placement.app import routes_of as placement_routes
 from core.api.action import Actions
 from core.api.route import Route, RouteTable
 from proxy.swift import app as swift_app
-from tests.access.cloud import SERVICES, Cloud, Reply
-from tests.access.victim_resources import PLACE
+from tests.access.cloud import SERVICES, Reply, VictimCloud
+from tests.access.victim_resources import PLACEHOLDER
 from tests.api.test_tempest_compute import memory_hosts
 from tests.support.block_harness import BlockStorageHarness
 from tests.support.compute_harness import ComputeHarness
@@ -37,8 +37,8 @@ from tests.support.orchestration_harness import OrchestrationHarness
 from tests.support.running_cloud import RunningCloud
 from tests.support.telemetry_harness import TelemetryHarness
 
-ROWS = Path(__file__).parents[1] / "access"
-SITES = {
+ROWS_DIR = Path(__file__).parents[1] / "access"
+HARNESSES = {
     "alarming": TelemetryHarness,
     "compute": ComputeHarness,
     "identity": IdentityHarness,
@@ -47,11 +47,11 @@ SITES = {
     "orchestration": OrchestrationHarness,
     "volume": BlockStorageHarness,
 }
-READING = {"GET", "HEAD"}
+READ_METHODS = {"GET", "HEAD"}
 # Matches a route that may duplicate another one with the project in its path.
-TWIN = re.compile(r"(/v[0-9.]+)/\{\w+\}")
+PROJECT_IN_PATH = re.compile(r"(/v[0-9.]+)/\{\w+\}")
 # Some services return 400 if the body, and not the path, names another project's resource.
-FOREIGN = re.compile(
+FOREIGN_RESOURCE_ERROR = re.compile(
     "other than the authenticated project|could not be found|unable to access requested image"
     "|token has no project|token is not project-scoped|images: status 403|with invalid auth key"
 )
@@ -81,7 +81,7 @@ class Row(NamedTuple):
 def rows() -> Iterator[Row]:
     """Yield the rows of all service files."""
     for service in SERVICES:
-        for entry in yaml.safe_load((ROWS / f"{service}.yaml").read_text()):
+        for entry in yaml.safe_load((ROWS_DIR / f"{service}.yaml").read_text()):
             ((operation, body),) = entry.items()
             method, path, version = (*operation.split(), "latest")[:3]
             yield Row(service, method, path, version, body)
@@ -93,13 +93,14 @@ def actions_of(route: Route) -> list[str]:
     return list(inner.actions) if isinstance(inner, Actions) else [""]
 
 
-def changing(table: RouteTable) -> set[tuple[str, str, str]]:
+def mutating_operations(table: RouteTable) -> set[tuple[str, str, str]]:
     """Return the method, path and action of every mutating operation."""
     paths = {route.path for route in table.routes}
     return {
         (route.method, route.path, name)
         for route in table.routes
-        if route.method not in READING and TWIN.sub(r"\1", route.path) not in paths - {route.path}
+        if route.method not in READ_METHODS
+        and PROJECT_IN_PATH.sub(r"\1", route.path) not in paths - {route.path}
         for name in actions_of(route)
     }
 
@@ -107,9 +108,9 @@ def changing(table: RouteTable) -> set[tuple[str, str, str]]:
 def test_every_mutating_operation_has_a_row(tmp_path: Path) -> None:
     """The rows must match the routing tables exactly, including individual actions."""
     tables = {}
-    for service, site_of in SITES.items():
+    for service, harness_class in HARNESSES.items():
         (tmp_path / service).mkdir()
-        site = site_of(tmp_path / service)
+        site = harness_class(tmp_path / service)
         tables[service] = (
             site.apps[f"/{service}"].table
             if isinstance(site, OrchestrationHarness)
@@ -127,24 +128,28 @@ def test_every_mutating_operation_has_a_row(tmp_path: Path) -> None:
             depth = min(row.path.strip("/").count("/"), 3)
             listed["object"].add((row.method, depth))
             continue
-        route = tables[row.service].find(row.method, PLACE.sub("x", row.path)).route
+        route = tables[row.service].find(row.method, PLACEHOLDER.sub("x", row.path)).route
         action = row.action if row.action in actions_of(route) else ""
         listed[row.service].add((row.method, route.path, action))
     for service, table in tables.items():
-        assert listed[service] == changing(table)
+        assert listed[service] == mutating_operations(table)
     levels = enumerate(
         (swift_app.ACCOUNT_HANDLERS, swift_app.CONTAINER_HANDLERS, swift_app.OBJECT_HANDLERS), 1
     )
     swift = {(method, depth) for depth, table in levels for method in table}
-    assert listed["object"] == {operation for operation in swift if operation[0] not in READING}
+    assert listed["object"] == {
+        operation for operation in swift if operation[0] not in READ_METHODS
+    }
 
 
-def is_refused(reply: Reply) -> bool:
+def is_denied(reply: Reply) -> bool:
     """Return True if a request was denied for authorization and not for being invalid."""
     text = str(reply.body)
     if reply.status == 404:
         return NO_ROUTE not in text
-    return reply.status in {401, 403} or (reply.status == 400 and bool(FOREIGN.search(text)))
+    return reply.status in {401, 403} or (
+        reply.status == 400 and bool(FOREIGN_RESOURCE_ERROR.search(text))
+    )
 
 
 def test_no_caller_can_change_another_projects_resources(
@@ -154,23 +159,23 @@ def test_no_caller_can_change_another_projects_resources(
 
     The victim's resources must be unchanged afterwards.
     """
-    allowed = yaml.safe_load((ROWS / "allowed.yaml").read_text())
+    allowed = yaml.safe_load((ROWS_DIR / "allowed.yaml").read_text())
     running = RunningCloud(tmp_path_factory.mktemp("access") / "data")
     running.up("--without", "compute")
     try:
         with memory_hosts(running, 1):
-            cloud = Cloud(running)
+            cloud = VictimCloud(running)
             before = cloud.state()
-            opened = defaultdict(list)
+            succeeded = defaultdict(list)
             for row in rows():
                 path, body = cloud.filled(row.path), cloud.filled(row.body)
                 for caller, token in cloud.callers.items():
                     reply = cloud.call(token, row.method, row.service, path, body, row.version)
-                    if not is_refused(reply):
-                        opened[row.name].append(caller)
+                    if not is_denied(reply):
+                        succeeded[row.name].append(caller)
                         # Diagnostic output, shown if the test fails.
                         print(row.name, caller, reply.status, reply.body)
-            assert opened == {name: callers.split(", ") for name, callers in allowed.items()}
+            assert succeeded == {name: callers.split(", ") for name, callers in allowed.items()}
             assert cloud.state() == before
     finally:
         running.end()

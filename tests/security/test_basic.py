@@ -27,7 +27,7 @@ def site(tmp_path: Path) -> Iterator[IdentityHarness]:
     harness.close()
 
 
-def come(site: IdentityHarness, name: str, secret: str) -> Identity | int | None:
+def authenticate(site: IdentityHarness, name: str, secret: str) -> Identity | int | None:
     """Authenticate with Basic credentials, and return the identity or error status."""
     by_token = partial(authenticator, site.authority)("metric-storage", "/prometheus")
     encoded = base64.b64encode(f"{name}:{secret}".encode())
@@ -42,7 +42,7 @@ def come(site: IdentityHarness, name: str, secret: str) -> Identity | int | None
     return identity
 
 
-def credential(site: IdentityHarness, **more: Any) -> dict[str, Any]:
+def create_credential(site: IdentityHarness, **more: Any) -> dict[str, Any]:
     """Create an application credential for the demo user."""
     user = site.demo("GET", "/v3/auth/tokens", headers={"X-Subject-Token": site.token("demo")})
     path = f"/v3/users/{user.body['token']['user']['id']}"
@@ -53,13 +53,13 @@ def credential(site: IdentityHarness, **more: Any) -> dict[str, Any]:
 
 
 def test_application_credential_authenticates_as_its_user(site: IdentityHarness) -> None:
-    created = credential(site, roles=[{"name": "reader"}])
-    identity = come(site, created["id"], "s3cret")
+    created = create_credential(site, roles=[{"name": "reader"}])
+    identity = authenticate(site, created["id"], "s3cret")
     assert isinstance(identity, Identity)
     assert identity.roles == ("reader",)
-    assert come(site, created["id"], "other") == 401
-    assert come(site, "nobody", "s3cret") == 401
-    assert come(site, "demo", "") == 401
+    assert authenticate(site, created["id"], "other") == 401
+    assert authenticate(site, "nobody", "s3cret") == 401
+    assert authenticate(site, "demo", "") == 401
 
 
 def test_access_key_with_access_rules_is_rejected(
@@ -72,10 +72,10 @@ def test_access_key_with_access_rules_is_rejected(
         return "s3cret", identity
 
     monkeypatch.setattr(apid.basic_auth, "get_signer", signer)
-    assert come(site, "key", "s3cret") == identity
-    assert come(site, "key", "other") == 401
+    assert authenticate(site, "key", "s3cret") == identity
+    assert authenticate(site, "key", "other") == 401
     identity = msgspec.structs.replace(identity, access_limited=True)
-    assert come(site, "key", "s3cret") == 401
+    assert authenticate(site, "key", "s3cret") == 401
 
 
 def test_rate_limited_login_is_reported_as_unavailable(
@@ -88,4 +88,4 @@ def test_rate_limited_login_is_reported_as_unavailable(
 
     monkeypatch.setattr(apid.basic_auth, "application_credential", busy)
     with pytest.raises(Unavailable):
-        come(site, "somebody", "s3cret")
+        authenticate(site, "somebody", "s3cret")

@@ -33,7 +33,7 @@ def site(tmp_path: Path) -> Iterator[IdentityHarness]:
     harness.close()
 
 
-class Careful:
+class TotpUser:
     """A user with a TOTP credential, and helpers for logging in with it."""
 
     def __init__(self, site: IdentityHarness, name: str = "careful", options: Any = RULES) -> None:
@@ -49,8 +49,8 @@ class Careful:
     def wrong(self) -> str:
         """Return a passcode that stays invalid for many minutes."""
         now = self.site.env.wall_us() // 1_000_000 // STEP_S
-        right = {passcode(SECRET, now + number) for number in range(-2, 40)}
-        return next(text for text in map(str, range(100_000, 1_000_000)) if text not in right)
+        valid_codes = {passcode(SECRET, now + number) for number in range(-2, 40)}
+        return next(text for text in map(str, range(100_000, 1_000_000)) if text not in valid_codes)
 
     def enter(self, code: str, *methods: str, receipt: str = "") -> Reply:
         identity = {
@@ -66,48 +66,48 @@ class Careful:
 def test_passcode_alone_does_not_authenticate(site: IdentityHarness) -> None:
     """A passcode alone works only if a rule allows it, and attempts are still limited."""
     for name, options in (("two", RULES), ("none", {})):
-        user = Careful(site, name, options)
+        user = TotpUser(site, name, options)
         reply = user.enter(user.code())
         assert reply.status == 401
         assert "openstack-auth-receipt" not in reply.headers
         assert user.enter(user.code(), "password").status == 201
-    alone = Careful(site, "alone", {**RULES, "multi_factor_auth_rules": [["totp"]]})
-    assert alone.enter(alone.code()).status == 201
+    totp_only = TotpUser(site, "alone", {**RULES, "multi_factor_auth_rules": [["totp"]]})
+    assert totp_only.enter(totp_only.code()).status == 201
     site.env.advance(STEP_S)
     for _ in range(FAILURES_BEFORE_WAIT):
-        assert alone.enter(alone.wrong()).status == 401
-    assert alone.enter(alone.code()).status == 401
+        assert totp_only.enter(totp_only.wrong()).status == 401
+    assert totp_only.enter(totp_only.code()).status == 401
 
 
 @pytest.mark.parametrize("way", ["receipt", "together"])
 def test_second_factor_attempts_are_limited(site: IdentityHarness, way: str) -> None:
     """Five wrong codes block even a valid code for a time, with or without receipts."""
-    user = Careful(site)
+    user = TotpUser(site)
 
-    def enter(code: str) -> int:
+    def log_in(code: str) -> int:
         if way == "together":
             return user.enter(code, "password").status
         receipt = site.login("careful", "pw").headers["openstack-auth-receipt"]
         return user.enter(code, receipt=receipt).status
 
     for _ in range(FAILURES_BEFORE_WAIT - 1):
-        assert enter(user.wrong()) == 401
-    assert enter(user.code()) == 201
+        assert log_in(user.wrong()) == 401
+    assert log_in(user.code()) == 201
     for _ in range(FAILURES_BEFORE_WAIT):
-        assert enter(user.wrong()) == 401
+        assert log_in(user.wrong()) == 401
     site.env.advance(STEP_S)
-    assert enter(user.code()) == 401
+    assert log_in(user.code()) == 401
     site.env.advance(WAIT_S)
-    assert enter(user.wrong()) == 401
+    assert log_in(user.wrong()) == 401
     site.env.advance(WAIT_S + STEP_S)
-    assert enter(user.code()) == 401  # Each further wrong code doubles the wait.
+    assert log_in(user.code()) == 401  # Each further wrong code doubles the wait.
     site.env.advance(WAIT_S)
-    assert enter(user.code()) == 201
+    assert log_in(user.code()) == 201
 
 
 def test_attacker_without_password_cannot_lock_second_factor(site: IdentityHarness) -> None:
     """Passcodes sent without the password are not checked and do not count."""
-    user, other = Careful(site), site.login("demo", "demo-secret").headers["x-subject-token"]
+    user, other = TotpUser(site), site.login("demo", "demo-secret").headers["x-subject-token"]
     for _ in range(3 * FAILURES_BEFORE_WAIT):
         assert user.enter(user.wrong()).status == 401
         identity = {
@@ -121,7 +121,7 @@ def test_attacker_without_password_cannot_lock_second_factor(site: IdentityHarne
 
 def test_passcode_cannot_be_replayed_after_restart(site: IdentityHarness, tmp_path: Path) -> None:
     """A replayed code is rejected, but does not count as a guess."""
-    user = Careful(site)
+    user = TotpUser(site)
     code = user.code()
     assert user.enter(code, "password").status == 201
     again = IdentityHarness(tmp_path)
@@ -138,7 +138,7 @@ def test_no_login_method_bypasses_second_factor(site: IdentityHarness) -> None:
     from authd.token.lookups import Lookups
     from core.auth.identity_wire import LoginCall
 
-    user = Careful(site)
+    user = TotpUser(site)
     project = site.make("project", name="p")["id"]
     member = site.admin("GET", "/v3/roles?name=member").body["roles"][0]["id"]
     grant = f"/v3/projects/{project}/users/{user.id}/roles/{member}"
@@ -174,36 +174,36 @@ def test_lockout_does_not_affect_known_addresses(tmp_path: Path) -> None:
     At a known address, only failures from that address count.
     """
     (tmp_path / "policy").mkdir()
-    chosen = {"lockout_failure_attempts": 3, "lockout_duration_s": 60}
-    (tmp_path / "policy" / settings.FILE).write_bytes(msgspec.json.encode(chosen))
+    lockout_settings = {"lockout_failure_attempts": 3, "lockout_duration_s": 60}
+    (tmp_path / "policy" / settings.FILE).write_bytes(msgspec.json.encode(lockout_settings))
     site = IdentityHarness(tmp_path)
     site.make("user", name="u", password="right")
 
-    def enter(source: str, password: str) -> int:
+    def log_in(source: str, password: str) -> int:
         site.peer = source
         return site.login("u", password).status
 
-    assert enter("home", "right") == 201
+    assert log_in("home", "right") == 201
     for _ in range(5):
-        assert enter("away", "wrong") == 401
-    assert enter("away", "right") == 401
-    assert enter("elsewhere", "right") == 401
-    assert enter("home", "wrong") == 401
-    assert enter("home", "right") == 201
+        assert log_in("away", "wrong") == 401
+    assert log_in("away", "right") == 401
+    assert log_in("elsewhere", "right") == 401
+    assert log_in("home", "wrong") == 401
+    assert log_in("home", "right") == 201
     # The successful login did not unlock other addresses.
-    assert enter("away", "right") == 401
+    assert log_in("away", "right") == 401
     for _ in range(3):
-        assert enter("home", "wrong") == 401
-    assert enter("home", "right") == 401
+        assert log_in("home", "wrong") == 401
+    assert log_in("home", "right") == 401
     site.env.advance(61)
-    assert enter("away", "right") == 201
+    assert log_in("away", "right") == 201
     site.close()
 
 
 # -- Fair queueing of logins ----------------------------------------------------------------------
 
 
-class Crowd:
+class QueuedClients:
     """Clients that queue for one slot, which the test releases step by step.
 
     `served` lists their names in the order of service.
@@ -246,18 +246,18 @@ def test_ipv6_network_counts_as_one_source() -> None:
 def test_a_flood_delays_others_by_one_turn() -> None:
     """The flood comes from one address, or targets one name from a shared address."""
 
-    async def play() -> None:
-        crowd = Crowd()
+    async def scenario() -> None:
+        clients = QueuedClients()
         for _ in range(20):
-            await crowd.come("flood", "nobody")
-        await crowd.come("flood", "neighbour")
-        await crowd.come("home", "customer")
-        await crowd.serve(4)
-        assert {"neighbour", "customer"} <= set(crowd.served[:5])
-        await crowd.serve(30)
-        assert len(crowd.served) == 22
+            await clients.come("flood", "nobody")
+        await clients.come("flood", "neighbour")
+        await clients.come("home", "customer")
+        await clients.serve(4)
+        assert {"neighbour", "customer"} <= set(clients.served[:5])
+        await clients.serve(30)
+        assert len(clients.served) == 22
 
-    asyncio.run(play())
+    asyncio.run(scenario())
 
 
 def test_flooding_address_is_rejected_except_for_known_users() -> None:
@@ -266,55 +266,55 @@ def test_flooding_address_is_rejected_except_for_known_users() -> None:
     A user that has logged in from that address before is still served.
     """
 
-    async def play() -> None:
-        crowd = Crowd()
+    async def scenario() -> None:
+        clients = QueuedClients()
         for number in range(WAITING_MAX + 1):
-            await crowd.come("flood", f"guess{number}")
-        with pytest.raises(Fault) as refused:
-            async with crowd.turns.slot(LoginSource("flood", "one more"), known_source=False):
+            await clients.come("flood", f"guess{number}")
+        with pytest.raises(Fault) as caught:
+            async with clients.turns.slot(LoginSource("flood", "one more"), known_source=False):
                 pass
-        assert (refused.value.status, refused.value.headers) == (429, (("Retry-After", "1"),))
-        await crowd.come("flood", "customer", known_source=True)
-        await crowd.come("home", "stranger")
-        await crowd.serve(3)
-        assert {"customer", "stranger"} <= set(crowd.served[:4])
-        await crowd.serve(100)
+        assert (caught.value.status, caught.value.headers) == (429, (("Retry-After", "1"),))
+        await clients.come("flood", "customer", known_source=True)
+        await clients.come("home", "stranger")
+        await clients.serve(3)
+        assert {"customer", "stranger"} <= set(clients.served[:4])
+        await clients.serve(100)
 
-    asyncio.run(play())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("steps", range(6))
 def test_cancelled_waiter_releases_its_slot(steps: int) -> None:
     """The client disconnects while waiting, when its turn comes, or later."""
 
-    async def play() -> None:
-        crowd = Crowd()
+    async def scenario() -> None:
+        clients = QueuedClients()
         for name in ("first", "gone"):
-            await crowd.come("home", name)
-        crowd.done.release()
+            await clients.come("home", name)
+        clients.done.release()
         for _ in range(steps):
             await asyncio.sleep(0)
-        crowd.tasks[1].cancel()
-        await asyncio.wait(crowd.tasks)
-        await crowd.come("home", "next")
-        assert crowd.served[-1] == "next"
-        await crowd.serve(1)
+        clients.tasks[1].cancel()
+        await asyncio.wait(clients.tasks)
+        await clients.come("home", "next")
+        assert clients.served[-1] == "next"
+        await clients.serve(1)
 
-    asyncio.run(play())
+    asyncio.run(scenario())
 
 
 def test_concurrent_identical_logins_share_one_verification() -> None:
     """Two hundred logins with one password all succeed. Each guess is verified separately."""
 
-    async def play() -> None:
+    async def scenario() -> None:
         env, login_source = RealEnv(WORKERS), LoginSource("home", "ada")
         hasher = Hasher(env, KnownAddresses())
         stored = await hasher.hash_now("right")
-        crowd = [hasher.verify("right", stored, login_source) for _ in range(200)]
-        assert all(await asyncio.gather(*crowd))
+        clients = [hasher.verify("right", stored, login_source) for _ in range(200)]
+        assert all(await asyncio.gather(*clients))
         assert hasher.verified == 1
         guesses = [hasher.verify(f"guess {n}", stored, login_source) for n in range(3)]
         assert not any(await asyncio.gather(*guesses))
         assert hasher.verified == 4
 
-    asyncio.run(play())
+    asyncio.run(scenario())

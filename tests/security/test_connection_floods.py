@@ -21,13 +21,13 @@ from core.http.listener import Listener
 from core.http.server import BodyTruncated, Handler, Request, Response
 from tests.support.http_servers import each_server, new_server  # noqa: F401 - a fixture
 
-VISIT = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
-TRICKLE = b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 500000\r\n\r\n{"
-MOST = 40
+GET_REQUEST = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
+UNFINISHED_POST = b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 500000\r\n\r\n{"
+CONNECTIONS_MAX = 40
 
 
 @dataclass(eq=False)
-class Seat:
+class FakeConnection:
     """A fake connection that has only an origin and a deadline."""
 
     origin: str
@@ -40,44 +40,46 @@ class Seat:
         """Do nothing, because there is no real connection."""
 
 
-def arrive(table: Admission[Seat], seat: Seat, now: float = 0.0) -> bool:
+def try_admit(
+    table: Admission[FakeConnection], connection: FakeConnection, now: float = 0.0
+) -> bool:
     """Try to admit a connection and return True on success. Discard it otherwise."""
-    stays = table.admit(seat, now)
-    if not stays:
-        table.discard(seat)
-    return stays
+    admitted = table.admit(connection, now)
+    if not admitted:
+        table.discard(connection)
+    return admitted
 
 
 def test_busy_addresses_leave_capacity_for_others() -> None:
     """Neither one address nor six can take all connections with active requests."""
-    table = Admission[Seat](1000)
-    assert sum(arrive(table, Seat("crowd")) for _ in range(2000)) == 500
+    table = Admission[FakeConnection](1000)
+    assert sum(try_admit(table, FakeConnection("crowd")) for _ in range(2000)) == 500
     for n in range(5):
         for _ in range(2000):
-            arrive(table, Seat(f"crowd {n}"))
-    assert arrive(table, Seat("customer"), PAUSE_S / 2)
+            try_admit(table, FakeConnection(f"crowd {n}"))
+    assert try_admit(table, FakeConnection("customer"), PAUSE_S / 2)
 
 
 def test_idle_connections_of_largest_origin_are_evicted() -> None:
     """Those with the earliest deadline are evicted first. Other clients keep theirs."""
-    table = Admission[Seat](1000)
-    customers = [Seat(f"customer {n}", 1.0) for n in range(50)]
-    crowd = [Seat("crowd", 100.0 + n) for n in range(475)]
-    for seat in customers + crowd:
-        assert arrive(table, seat)
+    table = Admission[FakeConnection](1000)
+    customers = [FakeConnection(f"customer {n}", 1.0) for n in range(50)]
+    flood = [FakeConnection("crowd", 100.0 + n) for n in range(475)]
+    for connection in customers + flood:
+        assert try_admit(table, connection)
     for n in range(200):
-        assert arrive(table, Seat("crowd", 2000.0 + n))
+        assert try_admit(table, FakeConnection("crowd", 2000.0 + n))
     assert set(customers) <= set(table)
-    assert crowd[0] not in set(table)
-    assert crowd[-1] in set(table)
+    assert flood[0] not in set(table)
+    assert flood[-1] in set(table)
 
 
 def test_flood_from_many_ipv6_networks_does_not_block_clients() -> None:
     """An attacker with a large prefix counts once per /64, and is still evicted."""
-    table = Admission[Seat](1000)
+    table = Admission[FakeConnection](1000)
     for n in range(5000):
-        assert arrive(table, Seat(origin_of(f"2001:db8:0:{n:x}::1"), 1.0 + n))
-    assert arrive(table, Seat("customer"))
+        assert try_admit(table, FakeConnection(origin_of(f"2001:db8:0:{n:x}::1"), 1.0 + n))
+    assert try_admit(table, FakeConnection("customer"))
     assert origin_of("2001:db8::1") == origin_of("2001:db8::ffff:1") != origin_of("2001:db8:0:1::1")
     assert origin_of("::ffff:192.0.2.1") == origin_of("192.0.2.1") == "192.0.2.1"
 
@@ -85,7 +87,7 @@ def test_flood_from_many_ipv6_networks_does_not_block_clients() -> None:
 @contextlib.asynccontextmanager
 async def serving(handler: Handler) -> AsyncIterator[tuple[Listener, int]]:
     """Yield a server with a small connection limit, and its port."""
-    server = new_server(handler, MOST)
+    server = new_server(handler, CONNECTIONS_MAX)
     port = await server.listen("127.0.0.1", 0)
     try:
         yield server, port
@@ -108,13 +110,13 @@ async def connect_and_send(
     return reader, writer
 
 
-async def until(true: Callable[[], bool]) -> None:
+async def wait_until(condition: Callable[[], bool]) -> None:
     """Wait until a condition is true."""
-    while not true():
+    while not condition():
         await asyncio.sleep(0.001)
 
 
-async def reads(request: Request) -> Response:
+async def echo_body(request: Request) -> Response:
     """Read the request body and echo it."""
     return Response(200, [], await request.body.read_all(limits.MIB))
 
@@ -127,12 +129,13 @@ def test_slow_request_bodies_do_not_lock_out_clients(source: str) -> None:
     """
 
     async def work() -> None:
-        async with serving(reads) as (server, port):
+        async with serving(echo_body) as (server, port):
             slow_clients = [
-                await connect_and_send(port, TRICKLE, "127.0.0.2") for _ in range(2 * MOST)
+                await connect_and_send(port, UNFINISHED_POST, "127.0.0.2")
+                for _ in range(2 * CONNECTIONS_MAX)
             ]
-            await until(lambda: len(server.connections) <= MOST)
-            reader, writer = await connect_and_send(port, VISIT, source)
+            await wait_until(lambda: len(server.connections) <= CONNECTIONS_MAX)
+            reader, writer = await connect_and_send(port, GET_REQUEST, source)
             assert (await reader.readline()).startswith(b"HTTP/1.1 200")
             for _, stream in [*slow_clients, (reader, writer)]:
                 stream.close()
@@ -144,27 +147,28 @@ def test_active_requests_do_not_lock_out_other_addresses() -> None:
     """An address that uses its full share gets 503, while another address is served."""
 
     async def work() -> None:
-        gate = asyncio.Event()
+        release = asyncio.Event()
 
         async def handler(request: Request) -> Response:
             if request.peer == "127.0.0.2":
-                await gate.wait()
+                await release.wait()
             return Response(200)
 
         async with serving(handler) as (server, port):
             busy_clients = [
-                await connect_and_send(port, VISIT, "127.0.0.2") for _ in range(MOST // 2)
+                await connect_and_send(port, GET_REQUEST, "127.0.0.2")
+                for _ in range(CONNECTIONS_MAX // 2)
             ]
-            await until(
+            await wait_until(
                 lambda: (
                     sum(connection.busy for connection in server.connections) == len(busy_clients)
                 )
             )
-            late, late_writer = await connect_and_send(port, VISIT, "127.0.0.2")
+            late, late_writer = await connect_and_send(port, GET_REQUEST, "127.0.0.2")
             assert (await late.readline()).startswith(b"HTTP/1.1 503")
-            reader, writer = await connect_and_send(port, VISIT, "127.0.0.3")
+            reader, writer = await connect_and_send(port, GET_REQUEST, "127.0.0.3")
             assert (await reader.readline()).startswith(b"HTTP/1.1 200")
-            gate.set()
+            release.set()
             for stream, _ in busy_clients:
                 assert (await stream.readline()).startswith(b"HTTP/1.1 200")
             for _, stream in [*busy_clients, (late, late_writer), (reader, writer)]:
@@ -181,25 +185,29 @@ def test_request_body_must_arrive_at_minimum_rate() -> None:
 
         async def handler(request: Request) -> Response:
             try:
-                return await reads(request)
+                return await echo_body(request)
             except BodyTruncated as error:
                 errors.append(error.message)
                 raise
 
         async with serving(handler) as (server, port):
             loop = asyncio.get_running_loop()
-            reader, writer = await connect_and_send(port, TRICKLE, "127.0.0.2")
-            await until(lambda: any(candidate.busy for candidate in server.connections))
+            reader, writer = await connect_and_send(port, UNFINISHED_POST, "127.0.0.2")
+            await wait_until(lambda: any(candidate.busy for candidate in server.connections))
             (connection,) = server.connections
-            await until(lambda: connection.due() < math.inf)  # The handler now waits for the body.
-            began = loop.time()
-            connection.sweep(began + limits.BODY_GRACE_S - 1)
-            assert connection.due() < began + limits.BODY_GRACE_S + 1
+            await wait_until(
+                lambda: connection.due() < math.inf
+            )  # The handler now waits for the body.
+            started = loop.time()
+            connection.sweep(started + limits.BODY_GRACE_S - 1)
+            assert connection.due() < started + limits.BODY_GRACE_S + 1
             writer.write(b"x" * 100_000)  # Equivalent to 100 seconds at 1 KB/s.
-            await until(lambda: began + 199 + limits.BODY_GRACE_S < connection.due() < math.inf)
-            connection.sweep(began + 100 + limits.BODY_GRACE_S)
+            await wait_until(
+                lambda: started + 199 + limits.BODY_GRACE_S < connection.due() < math.inf
+            )
+            connection.sweep(started + 100 + limits.BODY_GRACE_S)
             assert errors == []
-            connection.sweep(began + 210 + limits.BODY_GRACE_S)
+            connection.sweep(started + 210 + limits.BODY_GRACE_S)
             assert await reader.read() == b""
             assert errors == ["the client sends the body too slowly"]
             writer.close()
@@ -215,9 +223,11 @@ def test_client_that_never_reads_is_disconnected() -> None:
             return Response(200, [], b"x" * 32 * limits.MIB)
 
         async with serving(handler) as (server, port):
-            for more in (b"", b"Connection: close\r\n"):
-                _, writer = await connect_and_send(port, VISIT[:-2] + more + b"\r\n", "127.0.0.2")
-                await until(
+            for extra_header in (b"", b"Connection: close\r\n"):
+                _, writer = await connect_and_send(
+                    port, GET_REQUEST[:-2] + extra_header + b"\r\n", "127.0.0.2"
+                )
+                await wait_until(
                     lambda: any(
                         candidate.due() < math.inf and candidate.busy
                         for candidate in server.connections
@@ -225,7 +235,7 @@ def test_client_that_never_reads_is_disconnected() -> None:
                 )
                 (connection,) = server.connections
                 connection.sweep(asyncio.get_running_loop().time() + limits.BODY_TIMEOUT_S + 1)
-                await until(lambda: not len(server.connections))
+                await wait_until(lambda: not len(server.connections))
                 writer.close()
 
     run(work)
@@ -240,9 +250,9 @@ def test_reader_may_pause_for_hours() -> None:
 
         async with serving(handler) as (server, port):
             reader, writer = await connect_and_send(
-                port, VISIT[:-2] + b"Connection: close\r\n\r\n", "127.0.0.2"
+                port, GET_REQUEST[:-2] + b"Connection: close\r\n\r\n", "127.0.0.2"
             )
-            await until(
+            await wait_until(
                 lambda: any(
                     candidate.due() < math.inf and candidate.busy
                     for candidate in server.connections
@@ -256,7 +266,7 @@ def test_reader_may_pause_for_hours() -> None:
     run(work)
 
 
-async def vanish(port: int, method: str) -> None:
+async def send_and_reset(port: int, method: str) -> None:
     """Send a request and reset the connection, like a killed client."""
     _, writer = await connect_and_send(
         port,
@@ -264,8 +274,8 @@ async def vanish(port: int, method: str) -> None:
         "127.0.0.2",
     )
     await asyncio.sleep(0.02)
-    link = writer.get_extra_info("socket")
-    link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    raw_socket = writer.get_extra_info("socket")
+    raw_socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     writer.transport.abort()
 
 
@@ -281,13 +291,13 @@ def test_mutating_request_finishes_after_client_disconnects(
     """
 
     async def work() -> None:
-        gate, ended = asyncio.Event(), asyncio.Event()
+        release, ended = asyncio.Event(), asyncio.Event()
         steps: list[str] = []
 
         async def act() -> None:
             steps.append("first")
             try:
-                await gate.wait()
+                await release.wait()
                 steps.append("second")
             finally:
                 ended.set()
@@ -303,27 +313,27 @@ def test_mutating_request_finishes_after_client_disconnects(
             return Response(200, [], acting() if streams else b"")
 
         async with serving(handler) as (server, port):
-            await vanish(port, method)
+            await send_and_reset(port, method)
             if finished:
                 await asyncio.sleep(0.02)
                 assert [connection.busy for connection in server.connections] == [True]
                 stopping = asyncio.create_task(server.stop())
                 await asyncio.sleep(0.02)
                 assert not stopping.done()
-                gate.set()
+                release.set()
                 await stopping
             await ended.wait()
-            await until(lambda: not len(server.connections))
+            await wait_until(lambda: not len(server.connections))
             assert steps == (["first", "second"] if finished else ["first"])
 
     run(work)
 
 
-async def pipeline_and_vanish(port: int, count: int) -> None:
+async def pipeline_and_reset(port: int, count: int) -> None:
     """Send pipelined requests and reset the connection while they are being served."""
-    _, writer = await connect_and_send(port, VISIT * count, "127.0.0.2")
-    link = writer.get_extra_info("socket")
-    link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    _, writer = await connect_and_send(port, GET_REQUEST * count, "127.0.0.2")
+    raw_socket = writer.get_extra_info("socket")
+    raw_socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     await asyncio.sleep(0)
     writer.transport.abort()
 
@@ -338,9 +348,9 @@ def test_pipelining_client_that_resets_leaks_no_slot(count: int) -> None:
             return Response(200, [], b"x")
 
         async with serving(handler) as (server, port):
-            for _ in range(2 * MOST):
-                await pipeline_and_vanish(port, count)
-            await until(lambda: not len(server.connections))
+            for _ in range(2 * CONNECTIONS_MAX):
+                await pipeline_and_reset(port, count)
+            await wait_until(lambda: not len(server.connections))
 
     run(work)
 
@@ -377,15 +387,17 @@ def test_connection_reset_at_any_point_frees_its_slot(method: str) -> None:
             return Response(200)
 
         async with serving(handler) as (server, port):
-            for requests in range(10 * MOST):
-                link = socket.create_connection(("127.0.0.1", port))
-                link.sendall(VISIT.replace(b"GET", method.encode()) * (1 + requests % 3))
+            for requests in range(10 * CONNECTIONS_MAX):
+                raw_socket = socket.create_connection(("127.0.0.1", port))
+                raw_socket.sendall(
+                    GET_REQUEST.replace(b"GET", method.encode()) * (1 + requests % 3)
+                )
                 for _ in range(requests % 7):
                     await asyncio.sleep(0)
-                link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-                link.close()
-            await until(lambda: not len(server.connections))
-            reader, writer = await connect_and_send(port, VISIT, "127.0.0.1")
+                raw_socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                raw_socket.close()
+            await wait_until(lambda: not len(server.connections))
+            reader, writer = await connect_and_send(port, GET_REQUEST, "127.0.0.1")
             assert (await reader.readline()).startswith(b"HTTP/1.1 200")
             writer.close()
 

@@ -18,7 +18,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ComputeHarness]:
     harness.close()
 
 
-def everything(site: ComputeHarness) -> Any:
+def service_state(site: ComputeHarness) -> Any:
     """Return the state of the network, volume and image services."""
     networks, volumes = site.networks, site.volumes
     return (
@@ -53,8 +53,8 @@ def test_failed_action_leaves_no_resources_behind(
         else fields
         for key, fields in body.items()
     }
-    before = everything(site)
+    before = service_state(site)
     site.fail_job_inserts()
     assert site.call("POST", f"/servers/{server}/{path}", body, version="2.79").status == 500
     site.allow_job_inserts()
-    assert everything(site) == before
+    assert service_state(site) == before

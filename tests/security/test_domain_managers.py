@@ -65,10 +65,10 @@ def test_manager_cannot_change_administrators(domain: Domain) -> None:
     administrator.
     """
     site = domain.site
-    first = site.login("admin", ADMIN_PASSWORD).body["token"]["user"]["id"]
+    bootstrap_admin = site.login("admin", ADMIN_PASSWORD).body["token"]["user"]["id"]
     group = domain.group("admins")
     domain.grant(f"projects/{ADMIN_PROJECT}/groups/{group}", "admin")
-    bosses = [first]
+    admins = [bootstrap_admin]
     for number, where in enumerate(
         (
             f"projects/{ADMIN_PROJECT}/users/{{}}",
@@ -76,24 +76,24 @@ def test_manager_cannot_change_administrators(domain: Domain) -> None:
             "system/users/{}",
         )
     ):
-        bosses.append(domain.user(f"boss{number}"))
-        domain.grant(where.format(bosses[-1]), "admin")
-    heir = domain.user("heir")
-    path = f"/v3/OS-INHERIT/domains/default/users/{heir}/roles/{domain.roles['admin']}"
+        admins.append(domain.user(f"boss{number}"))
+        domain.grant(where.format(admins[-1]), "admin")
+    inheriting_user = domain.user("heir")
+    path = f"/v3/OS-INHERIT/domains/default/users/{inheriting_user}/roles/{domain.roles['admin']}"
     assert site.admin("PUT", f"{path}/inherited_to_projects").status == 204
     member = domain.user("colleague")
     assert site.admin("PUT", f"/v3/groups/{group}/users/{member}").status == 204
     trustee = domain.user("trustee")
     trust = {
-        "trustor_user_id": first,
+        "trustor_user_id": bootstrap_admin,
         "trustee_user_id": trustee,
         "project_id": ADMIN_PROJECT,
         "impersonation": False,
         "roles": [{"name": "admin"}],
     }
     assert site.admin("POST", "/v3/OS-TRUST/trusts", {"trust": trust}).status == 201
-    for boss in (*bosses, heir, member, trustee):
-        assert domain.changes(boss) == {403}
+    for privileged_user in (*admins, inheriting_user, member, trustee):
+        assert domain.changes(privileged_user) == {403}
 
 
 def test_manager_cannot_change_privileged_groups(domain: Domain) -> None:
@@ -101,14 +101,14 @@ def test_manager_cannot_change_privileged_groups(domain: Domain) -> None:
     group, ordinary_group = domain.group("operators"), domain.group("own")
     domain.grant(f"projects/{ADMIN_PROJECT}/groups/{group}", "admin")
     domain.grant(f"projects/{domain.project}/groups/{ordinary_group}", "member")
-    user, boss = domain.user("usual"), domain.user("unusual")
-    domain.grant(f"system/users/{boss}", "reader")
+    user, privileged_user = domain.user("usual"), domain.user("unusual")
+    domain.grant(f"system/users/{privileged_user}", "reader")
     assert domain("PUT", f"groups/{group}/users/{domain.manager}") == 403
     assert domain("PUT", f"groups/{group}/users/{user}") == 403
     assert domain("PATCH", f"groups/{group}", {"group": {"name": "mine"}}) == 403
     assert domain("DELETE", f"groups/{group}") == 403
     for method in ("PUT", "DELETE"):
-        assert domain(method, f"groups/{ordinary_group}/users/{boss}") == 403
+        assert domain(method, f"groups/{ordinary_group}/users/{privileged_user}") == 403
         assert domain(method, f"groups/{ordinary_group}/users/{user}") == 204
     assert domain("PATCH", f"groups/{ordinary_group}", {"group": {"name": "mine"}}) == 200
     assert domain("DELETE", f"groups/{ordinary_group}") == 204
@@ -116,18 +116,18 @@ def test_manager_cannot_change_privileged_groups(domain: Domain) -> None:
 
 def test_manager_cannot_disable_or_delete_admin_project(domain: Domain) -> None:
     """The admin project is in the manager's domain too."""
-    closed = {"project": {"enabled": False}}
-    assert domain("PATCH", f"projects/{ADMIN_PROJECT}", closed) == 403
+    disable = {"project": {"enabled": False}}
+    assert domain("PATCH", f"projects/{ADMIN_PROJECT}", disable) == 403
     assert domain("DELETE", f"projects/{ADMIN_PROJECT}") == 403
 
 
 def test_manager_cannot_change_user_with_roles_in_other_domain(domain: Domain) -> None:
     """Resetting the password would expose access that the other domain granted."""
-    elsewhere = domain.site.make("domain", name="elsewhere")["id"]
-    project = domain.site.make("project", name="theirs", domain_id=elsewhere)["id"]
-    guest = domain.user("guest")
-    domain.grant(f"projects/{project}/users/{guest}", "member")
-    assert domain.changes(guest) == {403}
+    other_domain = domain.site.make("domain", name="elsewhere")["id"]
+    project = domain.site.make("project", name="theirs", domain_id=other_domain)["id"]
+    user = domain.user("guest")
+    domain.grant(f"projects/{project}/users/{user}", "member")
+    assert domain.changes(user) == {403}
 
 
 def test_manager_can_manage_ordinary_users_and_projects(domain: Domain) -> None:

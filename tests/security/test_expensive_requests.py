@@ -33,8 +33,8 @@ from tests.support.identity_harness import DEMO_PASSWORD, IdentityHarness
 from tests.support.image_harness import ImageHarness
 from tests.support.network_harness import NetworkHarness
 
-WORST = "a?" * 120 + "b"
-LONG = "a" * 250
+WORST_CASE_PATTERN = "a?" * 120 + "b"
+LONG_NAME = "a" * 250
 
 
 @pytest.fixture
@@ -65,7 +65,7 @@ def images(tmp_path: Path) -> Iterator[ImageHarness]:
     harness.close()
 
 
-def turns_of_others(site: ComputeHarness | NetworkHarness, path: str) -> int:
+def count_loop_turns(site: ComputeHarness | NetworkHarness, path: str) -> int:
     """Count the event loop turns that another task gets during a list request."""
     count = 0
 
@@ -83,7 +83,9 @@ def turns_of_others(site: ComputeHarness | NetworkHarness, path: str) -> int:
     return count
 
 
-def statements_of(site: ComputeHarness | NetworkHarness, method: str, path: str, body: Any) -> int:
+def count_statements(
+    site: ComputeHarness | NetworkHarness, method: str, path: str, body: Any
+) -> int:
     """Count the SQL statements that a request executes."""
     count = 0
 
@@ -99,7 +101,7 @@ def statements_of(site: ComputeHarness | NetworkHarness, method: str, path: str,
     return count
 
 
-def copies(site: ComputeHarness, row: Row, count: int, **columns: Any) -> list[str]:
+def insert_copies(site: ComputeHarness, row: Row, count: int, **columns: Any) -> list[str]:
     """Insert copies of a server row and return their IDs."""
     new_rows = [
         {**row, **columns, "id": site.service.new_id(), "number": row["number"] + 1 + n}
@@ -114,7 +116,7 @@ def copies(site: ComputeHarness, row: Row, count: int, **columns: Any) -> list[s
     return [new_row["id"] for new_row in new_rows]
 
 
-def row_of(site: ComputeHarness) -> Row:
+def first_server_row(site: ComputeHarness) -> Row:
     """Return the first server row."""
 
     async def work() -> Row:
@@ -127,10 +129,10 @@ def row_of(site: ComputeHarness) -> Row:
 
 def test_worst_case_name_pattern_is_fast() -> None:
     """500 worst-case matches take under a second; too many character classes are rejected."""
-    pattern = Pattern(WORST)
-    began = time.process_time()
-    assert not any(pattern.search(LONG) for _ in range(500))
-    assert time.process_time() - began < 1.0
+    pattern = Pattern(WORST_CASE_PATTERN)
+    started = time.process_time()
+    assert not any(pattern.search(LONG_NAME) for _ in range(500))
+    assert time.process_time() - started < 1.0
     with pytest.raises(Fault, match="classes"):
         Pattern("".join(f"[{chr(97 + n)}-z]" for n in range(20)))
     Pattern(r"\d" * 60 + "[a-f]" * 20)
@@ -139,19 +141,19 @@ def test_worst_case_name_pattern_is_fast() -> None:
 def test_search_through_many_servers_yields_to_other_tasks(compute: ComputeHarness) -> None:
     """Filtered and detailed listings both yield after every few servers."""
     compute.boot(name="one")
-    row = row_of(compute)
-    deleted = {"name": LONG, "deleted_us": row["created_us"], "vm_state": "deleted"}
-    copies(compute, row, 600, **deleted)
+    row = first_server_row(compute)
+    deleted = {"name": LONG_NAME, "deleted_us": row["created_us"], "vm_state": "deleted"}
+    insert_copies(compute, row, 600, **deleted)
     since = "changes-since=2001-01-01T00:00:00Z"
-    assert turns_of_others(compute, f"/servers?{since}&name={WORST}") >= 600 // 50
-    assert turns_of_others(compute, f"/servers/detail?{since}") >= 600 // 50
+    assert count_loop_turns(compute, f"/servers?{since}&name={WORST_CASE_PATTERN}") >= 600 // 50
+    assert count_loop_turns(compute, f"/servers/detail?{since}") >= 600 // 50
 
 
 def test_ip_filter_does_not_scan_other_projects(compute: ComputeHarness) -> None:
     """`?ip=` reads only the caller's servers, regardless of how many others exist."""
     own_server_id = compute.boot(name="one")["id"]
-    row = row_of(compute)
-    others = copies(compute, row, 2000, project_id=PROJECTS["other"])
+    row = first_server_row(compute)
+    others = insert_copies(compute, row, 2000, project_id=PROJECTS["other"])
 
     async def plug() -> None:
         async with compute.database.write() as db:
@@ -163,11 +165,11 @@ def test_ip_filter_does_not_scan_other_projects(compute: ComputeHarness) -> None
             await rows.insert_all(db, servers.NICS, nic_rows)
 
     compute.run(plug())
-    assert turns_of_others(compute, "/servers?ip=10.0") < 2000 // 50
+    assert count_loop_turns(compute, "/servers?ip=10.0") < 2000 // 50
     (server,) = compute.call("GET", "/servers?ip=10.0").body["servers"]
     assert server["id"] == own_server_id
-    everybody = compute.admin("GET", "/servers?all_tenants=1&ip=10.0&limit=1000")
-    assert len(everybody.body["servers"]) == 1000
+    all_tenants = compute.admin("GET", "/servers?all_tenants=1&ip=10.0&limit=1000")
+    assert len(all_tenants.body["servers"]) == 1000
 
 
 def test_limits_do_not_read_deleted_servers(compute: ComputeHarness) -> None:
@@ -198,12 +200,12 @@ def test_limits_do_not_read_deleted_servers(compute: ComputeHarness) -> None:
 def test_deleted_server_rows_are_purged(compute: ComputeHarness) -> None:
     """Each project keeps only its last few thousand, and none for more than a month."""
     compute.boot(name="one")
-    row = row_of(compute)
+    row = first_server_row(compute)
     now_us = compute.service.now_us()
-    gone = [now_us - n for n in range(3)] + [now_us - purge.RETENTION_US - 1]
-    for number, (project, deleted_us) in enumerate(product(("demo", "other"), gone)):
+    deletion_times = [now_us - n for n in range(3)] + [now_us - purge.RETENTION_US - 1]
+    for number, (project, deleted_us) in enumerate(product(("demo", "other"), deletion_times)):
         columns = {"project_id": PROJECTS[project], "deleted_us": deleted_us}
-        copies(compute, {**row, "number": 100 + number}, 1, **columns)
+        insert_copies(compute, {**row, "number": 100 + number}, 1, **columns)
 
     async def tidy(max_kept: int) -> int:
         async with compute.database.write() as db:
@@ -218,9 +220,9 @@ def test_bulk_port_create_needs_no_extra_statements(network: NetworkHarness) -> 
     """All writers wait for the transaction, so it must batch its reads and writes."""
     net, _ = network.network("10.0.0.0/16")
     network.make("port", network_id=net["id"])
-    baseline = statements_of(network, "POST", "/ports", {"ports": [{"network_id": net["id"]}]})
+    baseline = count_statements(network, "POST", "/ports", {"ports": [{"network_id": net["id"]}]})
     many = {"ports": [{"network_id": net["id"], "name": f"p{n}"} for n in range(300)]}
-    assert statements_of(network, "POST", "/ports", many) <= baseline
+    assert count_statements(network, "POST", "/ports", many) <= baseline
     port_list = network.list("port")
     addresses = {port["fixed_ips"][0]["ip_address"] for port in port_list}
     assert (
@@ -234,24 +236,24 @@ def test_other_bulk_creates_need_few_statements(network: NetworkHarness) -> None
     group = network.make("security_group", name="g")
     rule = {"security_group_id": group["id"], "direction": "ingress", "protocol": "tcp"}
     rules = [{**rule, "port_range_min": n, "port_range_max": n} for n in range(1, 90)]
-    baseline = statements_of(
+    baseline = count_statements(
         network, "POST", "/security-group-rules", {"security_group_rule": rule}
     )
     bulk_body = {"security_group_rules": rules}
-    assert statements_of(network, "POST", "/security-group-rules", bulk_body) <= baseline
-    baseline = statements_of(network, "POST", "/networks", {"network": {}})
-    assert statements_of(network, "POST", "/networks", {"networks": [{}] * 90}) <= baseline
-    parts = [
+    assert count_statements(network, "POST", "/security-group-rules", bulk_body) <= baseline
+    baseline = count_statements(network, "POST", "/networks", {"network": {}})
+    assert count_statements(network, "POST", "/networks", {"networks": [{}] * 90}) <= baseline
+    subnets = [
         {"network_id": net["id"], "ip_version": 4, "cidr": f"10.{n}.0.0/24"} for n in range(1, 90)
     ]
-    baseline = statements_of(network, "POST", "/subnets", {"subnet": parts.pop()})
-    assert statements_of(network, "POST", "/subnets", {"subnets": parts}) <= baseline + 3 * len(
-        parts
-    )
+    baseline = count_statements(network, "POST", "/subnets", {"subnet": subnets.pop()})
+    assert count_statements(
+        network, "POST", "/subnets", {"subnets": subnets}
+    ) <= baseline + 3 * len(subnets)
     slaac = {"ip_version": 6, "ipv6_address_mode": "slaac", "ipv6_ra_mode": "slaac"}
     subnet = {"subnet": {"network_id": net["id"], "cidr": "2001:db8::/64", **slaac}}
     network.call("POST", "/ports", {"ports": [{"network_id": net["id"]}] * 300})
-    assert statements_of(network, "POST", "/subnets", subnet) <= baseline + 3
+    assert count_statements(network, "POST", "/subnets", subnet) <= baseline + 3
     assert all(len(port["fixed_ips"]) == 2 for port in network.list("port"))
 
 
@@ -260,11 +262,11 @@ def test_bulk_create_is_atomic(network: NetworkHarness) -> None:
     net, _ = network.network("10.0.0.0/24")
     good = {"network_id": net["id"]}
     fixed_address = {**good, "fixed_ips": [{"ip_address": "10.0.0.9"}]}
-    same = {**good, "mac_address": "fa:16:3e:00:00:01"}
+    fixed_mac = {**good, "mac_address": "fa:16:3e:00:00:01"}
     for bad, status in (
         ([good, {**good, "device_owner": "network:dhcp"}], 409),
         ([fixed_address, good, fixed_address], 409),
-        ([same, good, same], 409),
+        ([fixed_mac, good, fixed_mac], 409),
         ([good, {**good, "security_groups": ["99999999-0000-4000-8000-000000000001"]}], 404),
         ([good, {"network_id": "99999999-0000-4000-8000-000000000001"}], 404),
         ([good] * 255, 409),
@@ -292,7 +294,7 @@ def test_long_network_listing_yields_to_other_tasks(network: NetworkHarness) -> 
             await rows.insert_all(db, tables.subnetpool, new_rows)
 
     network.run(fill())
-    assert turns_of_others(network, "/subnetpools?name=p") >= 2000 // 200
+    assert count_loop_turns(network, "/subnetpools?name=p") >= 2000 // 200
     repeated = "&".join(["sort_key=name"] * 90)
     assert len(network.list("subnetpool", repeated)) == 2001
 
@@ -302,14 +304,14 @@ def test_large_prefix_lists_are_cheap_and_bounded(network: NetworkHarness) -> No
     prefixes = [f"10.{n // 250}.{n % 250}.0/25" for n in range(1000)]
     pool = network.make("subnetpool", name="p", prefixes=prefixes, default_prefixlen=26)
     group = network.make("address_group", name="g", addresses=prefixes)
-    began = time.process_time()
+    started = time.process_time()
     assert network.update("subnetpool", pool["id"], prefixes=prefixes).status == 200
-    gone = {"prefixes": [f"10.{n // 250}.{n % 250}.8/32" for n in range(1000)]}
+    removed = {"prefixes": [f"10.{n // 250}.{n % 250}.8/32" for n in range(1000)]}
     path = f"/subnetpools/{pool['id']}"
     assert (
-        network.call("PUT", f"{path}/remove_prefixes", gone).status == 400
+        network.call("PUT", f"{path}/remove_prefixes", removed).status == 400
     )  # The removal would split the pool into too many prefixes.
-    assert time.process_time() - began < 2.0
+    assert time.process_time() - started < 2.0
     more = {"prefixes": ["192.168.0.0/24"]}
     assert network.call("PUT", f"{path}/add_prefixes", more).status == 400
     added = {"addresses": ["192.168.0.0/24"]}
@@ -342,7 +344,7 @@ def test_other_users_credentials_are_not_decrypted(identity: IdentityHarness) ->
     assert "maximum" in reply.body["error"]["message"]
 
 
-def user_of(identity: IdentityHarness, token: str) -> str:
+def get_user_id(identity: IdentityHarness, token: str) -> str:
     """Return the ID of a token's user."""
     response = identity.call(
         "GET", "/v3/auth/tokens", token=token, headers={"X-Subject-Token": token}
@@ -354,7 +356,7 @@ def user_of(identity: IdentityHarness, token: str) -> str:
 def test_too_many_revocations_revoke_all_tokens_of_user(identity: IdentityHarness) -> None:
     """Every daemon keeps each revocation for a day, and creating one is almost free."""
     token = identity.token("demo")
-    user_id = user_of(identity, token)
+    user_id = get_user_id(identity, token)
     scope = {"project": {"name": "demo", "domain": {"id": "default"}}}
     first, other = (
         identity.login("demo", DEMO_PASSWORD, scope).headers["x-subject-token"] for _ in range(2)
@@ -388,7 +390,7 @@ def test_number_of_trusts_per_user_is_limited(identity: IdentityHarness) -> None
     Trustees do not consent to trusts, so the number is limited. Expired trusts do not count.
     """
     token = identity.token("demo")
-    user_id = user_of(identity, token)
+    user_id = get_user_id(identity, token)
     victim = identity.make("user", name="victim", password="p" * 8)["id"]
     trust = {"trustor_user_id": user_id, "trustee_user_id": victim, "impersonation": False}
 
@@ -503,10 +505,10 @@ def test_write_lock_is_shared_fairly_between_projects() -> None:
                 await asyncio.sleep(0)
 
         async with asyncio.timeout(10), asyncio.TaskGroup() as group:
-            crowd = [group.create_task(change("crowd")) for _ in range(100)]
+            flood = [group.create_task(change("crowd")) for _ in range(100)]
             await asyncio.sleep(0)
             group.create_task(change("customer"))
-            for task in crowd[1:50:7]:
+            for task in flood[1:50:7]:
                 task.cancel()
             await asyncio.sleep(0)
             group.create_task(change("another"))

@@ -22,14 +22,16 @@ def site(tmp_path: Path) -> Iterator[NetworkHarness]:
     harness.close()
 
 
-def campus(site: NetworkHarness, cidr: str = "10.77.0.0/24", **more: Any) -> tuple[Item, Item]:
+def create_shared_network(
+    site: NetworkHarness, cidr: str = "10.77.0.0/24", **more: Any
+) -> tuple[Item, Item]:
     """Create a shared network owned by `demo`, and return it with its subnet."""
     net, subnet = site.network(cidr, **more)
     assert site.update("network", net["id"], who="admin", shared=True).status == 200
     return net, subnet
 
 
-def leg_by_port(site: NetworkHarness, router: Item, net: Item, caller: str) -> Reply:
+def add_interface_by_port(site: NetworkHarness, router: Item, net: Item, caller: str) -> Reply:
     """Create a port on a network and add it to a router as an interface."""
     port = site.make("port", who=caller, network_id=net["id"])
     path = f"/routers/{router['id']}/add_router_interface"
@@ -42,17 +44,17 @@ def test_router_interface_requires_owning_the_network(site: NetworkHarness) -> N
     Adding it by subnet would take the gateway address. The network's owner and administrators may
     add one.
     """
-    net, subnet = campus(site)
-    outside = site.outside()
-    outer = site.list("subnet", f"network_id={outside['id']}", who="admin")[0]
+    net, subnet = create_shared_network(site)
+    external = site.outside()
+    external_subnet = site.list("subnet", f"network_id={external['id']}", who="admin")[0]
     router = site.make("router", who="other")
-    for foreign_subnet in (subnet, outer):
+    for foreign_subnet in (subnet, external_subnet):
         reply = site.leg(router, foreign_subnet, who="other")
         assert reply.status == 400, reply
         assert "not owned by project making the request" in str(reply.body)
-    assert leg_by_port(site, router, net, "other").status == 400
+    assert add_interface_by_port(site, router, net, "other").status == 400
     assert site.list("port", f"device_id={router['id']}", who="admin") == []
-    assert leg_by_port(site, site.make("router"), net, "demo").status == 200
+    assert add_interface_by_port(site, site.make("router"), net, "demo").status == 200
     assert site.leg(router, subnet, who="admin").status == 200
 
 
@@ -61,7 +63,7 @@ def test_tenant_on_shared_network_cannot_impersonate_gateway(site: NetworkHarnes
 
     The same applies to disabling port security.
     """
-    net, subnet = campus(site)
+    net, subnet = create_shared_network(site)
     port = site.make("port", who="other", network_id=net["id"])
     gateway = subnet["gateway_ip"]
     for attributes in (
@@ -85,7 +87,7 @@ def test_tenant_on_shared_network_cannot_impersonate_gateway(site: NetworkHarnes
 def test_dns_name_age_counts_from_last_rename(site: NetworkHarness) -> None:
     """An old port that takes a neighbour's name does not get priority from its age."""
     site.host("node1")
-    net, _ = campus(site)
+    net, _ = create_shared_network(site)
     bound = {"binding:host_id": "node1", "device_owner": "compute:nova", "network_id": net["id"]}
     old = site.make("port", who="admin", **bound)["id"]
     site.env.advance(5.0)
@@ -93,14 +95,17 @@ def test_dns_name_age_counts_from_last_rename(site: NetworkHarness) -> None:
     site.env.advance(5.0)
     assert site.update("port", first, who="admin", description="busy").status == 200
     assert site.update("port", old, who="admin", dns_name="db").status == 200
-    (home,) = site.state("node1").networks
-    since = {port.id: port.hostname_set_us for port in home.ports}
+    (host_network,) = site.state("node1").networks
+    since = {port.id: port.hostname_set_us for port in host_network.ports}
     assert 0 < since[first] < since[old]
 
 
 def test_floating_ip_cannot_use_gateway_address(site: NetworkHarness) -> None:
     """Project managers may choose an address, and this one would capture all egress."""
-    outside = site.outside()
-    subnet = site.list("subnet", f"network_id={outside['id']}", who="admin")[0]
-    attributes = {"floating_network_id": outside["id"], "floating_ip_address": subnet["gateway_ip"]}
+    external = site.outside()
+    subnet = site.list("subnet", f"network_id={external['id']}", who="admin")[0]
+    attributes = {
+        "floating_network_id": external["id"],
+        "floating_ip_address": subnet["gateway_ip"],
+    }
     assert site.call("POST", "/floatingips", {"floatingip": attributes}, who="admin").status == 409

@@ -22,29 +22,31 @@ def test_block_storage_rejects_foreign_references(tmp_path: Path) -> None:
     """This covers the sources of volumes, snapshots, backups, transfers and attachments."""
     site = BlockStorageHarness(tmp_path)
     volume = site.make("volume", size=1)["id"]
-    pin = site.make("snapshot", volume_id=volume)["id"]
+    snapshot = site.make("snapshot", volume_id=volume)["id"]
     backup = site.make("backup", volume_id=volume)["id"]
     attacker_volume = site.make("volume", size=1, who="other")["id"]
-    tries: list[tuple[str, dict[str, Any]]] = [
+    attempts: list[tuple[str, dict[str, Any]]] = [
         ("/volumes", {"volume": {"size": 1, "source_volid": volume}}),
-        ("/volumes", {"volume": {"size": 1, "snapshot_id": pin}}),
+        ("/volumes", {"volume": {"size": 1, "snapshot_id": snapshot}}),
         ("/volumes", {"volume": {"size": 1, "backup_id": backup}}),
         ("/snapshots", {"snapshot": {"volume_id": volume, "force": True}}),
         ("/backups", {"backup": {"volume_id": volume, "force": True}}),
-        ("/backups", {"backup": {"volume_id": attacker_volume, "snapshot_id": pin}}),
+        ("/backups", {"backup": {"volume_id": attacker_volume, "snapshot_id": snapshot}}),
         (f"/backups/{backup}/restore", {"restore": {"volume_id": attacker_volume}}),
         ("/volume-transfers", {"transfer": {"volume_id": volume}}),
         ("/attachments", {"attachment": {"volume_uuid": volume, "instance_uuid": INSTANCE}}),
-        (f"/volumes/{attacker_volume}/action", {"revert": {"snapshot_id": pin}}),
+        (f"/volumes/{attacker_volume}/action", {"revert": {"snapshot_id": snapshot}}),
     ]
-    for path, body in tries:
+    for path, body in attempts:
         reply = site.call("POST", path, body, who="other")
         assert reply.status in {400, 404}, (path, body, reply)
     attacker_volumes = site.call("GET", "/volumes", who="other").body["volumes"]
     assert [row["id"] for row in attacker_volumes] == [attacker_volume]
     own_backup = site.make("backup", volume_id=attacker_volume, who="other")["id"]
-    onto = {"restore": {"volume_id": volume}}
-    assert site.call("POST", f"/backups/{own_backup}/restore", onto, who="other").status == 404
+    restore_body = {"restore": {"volume_id": volume}}
+    assert (
+        site.call("POST", f"/backups/{own_backup}/restore", restore_body, who="other").status == 404
+    )
     site.close()
 
 
@@ -52,9 +54,9 @@ def test_networking_rejects_foreign_references(tmp_path: Path) -> None:
     """This covers every body field that names a network, subnet, group, pool or port."""
     site = NetworkHarness(tmp_path)
     net, subnet = site.network()
-    outside = site.make("network", who="admin", **{"router:external": True})
-    outside_subnet = {"network_id": outside["id"], "ip_version": 4, "cidr": "203.0.113.0/24"}
-    site.make("subnet", who="admin", **outside_subnet)
+    external = site.make("network", who="admin", **{"router:external": True})
+    external_subnet = {"network_id": external["id"], "ip_version": 4, "cidr": "203.0.113.0/24"}
+    site.make("subnet", who="admin", **external_subnet)
     port = site.make("port", network_id=net["id"])
     group = site.make("security_group", name="g")
     addresses = site.make("address_group", name="a")
@@ -64,7 +66,7 @@ def test_networking_rejects_foreign_references(tmp_path: Path) -> None:
     own_group = site.make("security_group", name="g", who="other")
     rule = {"security_group_id": own_group["id"], "direction": "ingress"}
     mixed = [{"subnet_id": subnet["id"]}]
-    tries: list[tuple[str, str, dict[str, Any]]] = [
+    attempts: list[tuple[str, str, dict[str, Any]]] = [
         ("subnets", "subnet", {"network_id": net["id"], "ip_version": 4, "cidr": "10.3.0.0/24"}),
         (
             "subnets", "subnet",
@@ -75,7 +77,7 @@ def test_networking_rejects_foreign_references(tmp_path: Path) -> None:
         ("ports", "port", {"network_id": own_net["id"], "security_groups": [group["id"]]}),
         (
             "floatingips", "floatingip",
-            {"floating_network_id": outside["id"], "port_id": port["id"]},
+            {"floating_network_id": external["id"], "port_id": port["id"]},
         ),
         ("routers", "router", {"external_gateway_info": {"network_id": net["id"]}}),
         ("security-group-rules", "security_group_rule", {**rule, "security_group_id": group["id"]}),
@@ -91,7 +93,7 @@ def test_networking_rejects_foreign_references(tmp_path: Path) -> None:
             },
         ),
     ]  # fmt: skip
-    for path, kind, attributes in tries:
+    for path, kind, attributes in attempts:
         reply = site.call("POST", f"/{path}", {kind: attributes}, who="other")
         assert reply.status in {400, 403, 404, 409}, (path, attributes, reply)
     for attributes in ({"fixed_ips": mixed}, {"security_groups": [group["id"]]}):
@@ -110,12 +112,12 @@ def test_image_property_cannot_expose_foreign_snapshot(tmp_path: Path) -> None:
     """
     site = BlockStorageHarness(tmp_path)
     volume = site.make("volume", size=1)["id"]
-    pin = site.make("snapshot", volume_id=volume)["id"]
-    mapping = json.dumps([{"source_type": "snapshot", "boot_index": 0, "snapshot_id": pin}])
+    snapshot = site.make("snapshot", volume_id=volume)["id"]
+    mapping = json.dumps([{"source_type": "snapshot", "boot_index": 0, "snapshot_id": snapshot}])
     for name, data in (("empty", b""), ("bytes", bytes(4096))):
         site.images.add(data, name=name, properties={"block_device_mapping": mapping})
     created = site.make("volume", size=1, imageRef="empty")
-    assert created["snapshot_id"] == pin
+    assert created["snapshot_id"] == snapshot
     for caller in ("admin", "other"):
         body = {"volume": {"size": 1, "imageRef": "empty"}}
         assert site.call("POST", "/volumes", body, who=caller).status == 404

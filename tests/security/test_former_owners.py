@@ -12,21 +12,21 @@ from blockd.contract import ExportInfo
 from blockd.times import format_time
 from tests.support.block_harness import BlockStorageHarness, MemoryExports
 
-OFFERS = "/volume-transfers"
+TRANSFERS = "/volume-transfers"
 
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[BlockStorageHarness]:
-    made_site = BlockStorageHarness(tmp_path)
-    yield made_site
-    made_site.close()
+    harness = BlockStorageHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
-def grouped(site: BlockStorageHarness) -> tuple[str, str]:
+def create_group_snapshot(site: BlockStorageHarness) -> tuple[str, str]:
     """Return a volume that has left its group, and a group snapshot that includes it."""
     volume = site.make("volume", size=1)
-    kinds = [site.call("GET", "/types").body["volume_types"][0]["id"]]
-    group = {"group_type": "default_cgsnapshot_type", "volume_types": kinds}
+    volume_types = [site.call("GET", "/types").body["volume_types"][0]["id"]]
+    group = {"group_type": "default_cgsnapshot_type", "volume_types": volume_types}
     group_id = site.call("POST", "/groups", {"group": group}).body["group"]["id"]
     path, name = f"/groups/{group_id}", volume["id"]
     assert site.call("PUT", path, {"group": {"add_volumes": name}}).status == 202
@@ -39,14 +39,14 @@ def test_volume_in_group_snapshot_cannot_be_transferred(
     site: BlockStorageHarness,
 ) -> None:
     """The old owner could delete the snapshot, while the new owner could not."""
-    volume, pin = grouped(site)
-    offer = {"transfer": {"volume_id": volume}}
-    refused = site.call("POST", OFFERS, offer)
-    assert refused.status == 400
-    assert pin in refused.body["badRequest"]["message"]
+    volume, snapshot = create_group_snapshot(site)
+    transfer = {"transfer": {"volume_id": volume}}
+    rejected = site.call("POST", TRANSFERS, transfer)
+    assert rejected.status == 400
+    assert snapshot in rejected.body["badRequest"]["message"]
     assert site.status("volume", volume) == "available"
-    assert site.call("DELETE", f"/group_snapshots/{pin}").status == 202
-    assert site.call("POST", OFFERS, offer).status == 202
+    assert site.call("DELETE", f"/group_snapshots/{snapshot}").status == 202
+    assert site.call("POST", TRANSFERS, transfer).status == 202
 
 
 def test_volume_cannot_be_transferred_while_export_opens(
@@ -58,7 +58,7 @@ def test_volume_cannot_be_transferred_while_export_opens(
 
     class Slow(MemoryExports):
         async def open(self, *arguments: Any, **more: Any) -> ExportInfo:
-            reply = await site.acall("POST", OFFERS, {"transfer": {"volume_id": volume}})
+            reply = await site.acall("POST", TRANSFERS, {"transfer": {"volume_id": volume}})
             offered.append(reply.status)
             return await super().open(*arguments, **more)
 
@@ -78,9 +78,11 @@ def test_volume_history_is_not_transferred(site: BlockStorageHarness) -> None:
     then = format_time(site.env.wall_us())
     site.env.advance(60)
     site.write(volume, 0, b"\0" * 6000)
-    offer = site.call("POST", OFFERS, {"transfer": {"volume_id": volume}}).body["transfer"]
-    accept = {"accept": {"auth_key": offer["auth_key"]}}
-    assert site.call("POST", f"{OFFERS}/{offer['id']}/accept", accept, who="other").status == 202
+    transfer = site.call("POST", TRANSFERS, {"transfer": {"volume_id": volume}}).body["transfer"]
+    accept = {"accept": {"auth_key": transfer["auth_key"]}}
+    assert (
+        site.call("POST", f"{TRANSFERS}/{transfer['id']}/accept", accept, who="other").status == 202
+    )
 
     def look_back(at: str) -> int:
         body = {"source_volid": volume, "metadata": {"ringstack:at": at}}

@@ -16,7 +16,7 @@ from computed.contract import Domain
 from core.real import RealEnv
 from networkd.agent.dnsmasq import LOG_BYTES_MAX as DNSMASQ_LOG_BYTES_MAX
 from networkd.agent.dnsmasq import Dnsmasqs
-from tests.contract.test_hypervisor import LIBVIRTD, SERVER, Exports, by_libvirt
+from tests.contract.test_hypervisor import LIBVIRTD, SERVER, Exports, libvirt_hypervisor
 
 # 16-bit code that writes a memory segment to the first serial port in an endless loop.
 NOISE = bytes.fromhex("fa31c08ed8baf803fcbe007cb90040f36eebf6").ljust(510, b"A") + b"\x55\xaa"
@@ -58,7 +58,7 @@ def test_libvirtd_of_older_version_is_replaced(tmp_path: Path) -> None:
 
     async def body() -> None:
         directory = tmp_path / LIBVIRTD
-        async with asyncio.timeout(100), by_libvirt(tmp_path) as hypervisor:
+        async with asyncio.timeout(100), libvirt_hypervisor(tmp_path) as hypervisor:
             daemon, uuid = Libvirtd(directory, ""), host_uuid(directory)
             first = daemon.pid()
             await daemon.start(uuid)
@@ -85,7 +85,7 @@ def test_guest_that_writes_forever_does_not_fill_disk(tmp_path: Path) -> None:
         with (tmp_path / "a.raw").open("r+b") as disk:
             disk.write(NOISE)
         await exports.ready()
-        async with asyncio.timeout(150), by_libvirt(tmp_path) as hypervisor:
+        async with asyncio.timeout(150), libvirt_hypervisor(tmp_path) as hypervisor:
             domain = Domain(
                 SERVER, "noisy", memory_mb=64, vcpus=1, disks=(exports.disk("a", "vda", 0),)
             )
@@ -125,7 +125,7 @@ def test_libvirtd_without_virtlogd_is_restarted(tmp_path: Path) -> None:
     """A libvirtd outlives an upgrade. The old one wrote guest logs without virtlogd."""
 
     async def body() -> None:
-        async with by_libvirt(tmp_path):
+        async with libvirt_hypervisor(tmp_path):
             daemon = Libvirtd(tmp_path / LIBVIRTD, "")
             before, etc = daemon.pid(), tmp_path / LIBVIRTD / "etc"
             logger = int((tmp_path / LIBVIRTD / "virtlogd.pid").read_text())

@@ -31,13 +31,13 @@ CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n"
 FETCHER = Fetcher(GuardedClient([ipaddress.ip_network("127.0.0.0/8")], []))
 
 
-async def turns(count: int = 20) -> None:
+async def yield_to_loop(count: int = 20) -> None:
     for _ in range(count):
         await asyncio.sleep(0)
 
 
 @contextlib.asynccontextmanager
-async def saying(
+async def scripted_server(
     pieces: Iterable[bytes], *, reset: bool = False, tls: ssl.SSLContext | None = None
 ) -> AsyncIterator[str]:
     """Yield the host and port of a server that sends `pieces` and then closes."""
@@ -47,7 +47,7 @@ async def saying(
             await reader.readuntil(b"\r\n\r\n")
             for piece in itertools.takewhile(lambda _: not writer.is_closing(), pieces):
                 writer.write(piece)
-                await turns()
+                await yield_to_loop()
             if reset:
                 raw_socket = writer.get_extra_info("socket")
                 raw_socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -61,9 +61,12 @@ async def saying(
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 
-async def fetched(pieces: Iterable[bytes], *, reset: bool = False, late: bool = False) -> bytes:
-    async with saying(pieces, reset=reset) as host, FETCHER.open(f"http://{host}/") as download:
-        await turns(200 if late else 0)
+async def fetch_body(pieces: Iterable[bytes], *, reset: bool = False, late: bool = False) -> bytes:
+    async with (
+        scripted_server(pieces, reset=reset) as host,
+        FETCHER.open(f"http://{host}/") as download,
+    ):
+        await yield_to_loop(200 if late else 0)
         return b"".join([chunk async for chunk in download.chunks])
 
 
@@ -75,9 +78,9 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("late", [False, True])
 def test_close_ends_body_without_length_but_reset_is_an_error(late: bool) -> None:
-    assert uvloop.run(fetched([OK + b"\r\nabc", b"d"], late=late)) == b"abcd"
+    assert uvloop.run(fetch_body([OK + b"\r\nabc", b"d"], late=late)) == b"abcd"
     with pytest.raises(Unavailable, match="too early"):
-        uvloop.run(fetched([OK + b"\r\nabc", b"d"], reset=True, late=late))
+        uvloop.run(fetch_body([OK + b"\r\nabc", b"d"], reset=True, late=late))
 
 
 @pytest.mark.parametrize(
@@ -87,13 +90,13 @@ def test_close_ends_body_without_length_but_reset_is_an_error(late: bool) -> Non
 )
 def test_response_with_unusable_framing_is_rejected(line: bytes) -> None:
     with pytest.raises(Unavailable):
-        uvloop.run(fetched([OK + line + b"\r\n\r\nabc"]))
+        uvloop.run(fetch_body([OK + line + b"\r\n\r\nabc"]))
 
 
 @pytest.mark.parametrize("late", [False, True])
 def test_bad_chunk_fails_the_download(late: bool) -> None:
     with pytest.raises(Unavailable):
-        uvloop.run(fetched([CHUNKED, b"zz\r\n"], late=late))
+        uvloop.run(fetch_body([CHUNKED, b"zz\r\n"], late=late))
 
 
 @pytest.mark.usefixtures("impatient")
@@ -104,7 +107,7 @@ def test_bad_chunk_fails_the_download(late: bool) -> None:
 )
 def test_server_that_sends_no_payload_times_out(first: bytes, again: bytes) -> None:
     with pytest.raises(Unavailable):
-        uvloop.run(fetched(itertools.chain([first], itertools.repeat(again))))
+        uvloop.run(fetch_body(itertools.chain([first], itertools.repeat(again))))
 
 
 @pytest.mark.parametrize("chunked", [False, True])
@@ -122,12 +125,12 @@ def test_slow_reader_gets_all_data_sent_before_tls_closed(tmp_path: Path, chunke
 
     async def work() -> int:
         async with (
-            saying(pieces, tls=server_context) as host,
+            scripted_server(pieces, tls=server_context) as host,
             external_client._request(
                 "GET", f"https://{host}/", {}, None, ssl=client_context
             ) as response,
         ):
-            await turns(1000)
+            await yield_to_loop(1000)
             return sum([len(chunk) async for chunk in external_client.chunks_of(response)])
 
     assert uvloop.run(work()) == 650_000
@@ -135,7 +138,7 @@ def test_slow_reader_gets_all_data_sent_before_tls_closed(tmp_path: Path, chunke
 
 def test_url_with_control_character_is_rejected() -> None:
     async def work() -> None:
-        async with saying([OK + b"\r\n"]) as host, FETCHER.open(f"http://{host}/\x7f"):
+        async with scripted_server([OK + b"\r\n"]) as host, FETCHER.open(f"http://{host}/\x7f"):
             pass
 
     with pytest.raises(Refused):
@@ -160,7 +163,7 @@ def test_host_header_is_sent_exactly_as_signed() -> None:
 
 def test_proxy_may_be_configured_without_a_scheme(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> bytes:
-        async with saying([OK + b"Content-Length: 2\r\n\r\nok"]) as host:
+        async with scripted_server([OK + b"Content-Length: 2\r\n\r\nok"]) as host:
             monkeypatch.setenv("http_proxy", host)
             monkeypatch.setenv("no_proxy", "")
             client = ExternalClient("http://provider.invalid", use_proxy=True)

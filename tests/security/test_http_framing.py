@@ -63,66 +63,76 @@ def exchange(data: bytes, *, pieces: int = 1):
     return asyncio.run(work())
 
 
-def lines(*header_lines: str | bytes, body: bytes = b"") -> bytes:
+def build_request(*header_lines: str | bytes, body: bytes = b"") -> bytes:
     raw = [line.encode() if isinstance(line, str) else line for line in header_lines]
     return b"\r\n".join([*raw, b"", b""]) + body
 
 
 SMUGGLED = b"GET /smuggled HTTP/1.1\r\nHost: h\r\n\r\n"
-REFUSED = {
-    "both lengths": lines(
+BAD_HEADS = {
+    "both lengths": build_request(
         "PUT / HTTP/1.1",
         "Host: h",
         "Content-Length: 5",
         "Transfer-Encoding: chunked",
         body=b"0\r\n\r\n" + SMUGGLED,
     ),
-    "both lengths, other order": lines(
+    "both lengths, other order": build_request(
         "PUT / HTTP/1.1",
         "Host: h",
         "Transfer-Encoding: chunked",
         "Content-Length: 5",
         body=b"0\r\n\r\n" + SMUGGLED,
     ),
-    "two different lengths": lines(
+    "two different lengths": build_request(
         "PUT / HTTP/1.1", "Host: h", "Content-Length: 0", "Content-Length: 5", body=b"abcde"
     ),
-    "two equal lengths": lines(
+    "two equal lengths": build_request(
         "PUT / HTTP/1.1", "Host: h", "Content-Length: 5", "Content-Length: 5", body=b"abcde"
     ),
-    "a list of lengths": lines("PUT / HTTP/1.1", "Host: h", "Content-Length: 5, 5", body=b"abcde"),
-    "a signed length": lines("PUT / HTTP/1.1", "Host: h", "Content-Length: +5", body=b"abcde"),
-    "a negative length": lines("PUT / HTTP/1.1", "Host: h", "Content-Length: -5", body=b"abcde"),
-    "a hexadecimal length": lines(
+    "a list of lengths": build_request(
+        "PUT / HTTP/1.1", "Host: h", "Content-Length: 5, 5", body=b"abcde"
+    ),
+    "a signed length": build_request(
+        "PUT / HTTP/1.1", "Host: h", "Content-Length: +5", body=b"abcde"
+    ),
+    "a negative length": build_request(
+        "PUT / HTTP/1.1", "Host: h", "Content-Length: -5", body=b"abcde"
+    ),
+    "a hexadecimal length": build_request(
         "PUT / HTTP/1.1", "Host: h", "Content-Length: 0x5", body=b"abcde"
     ),
-    "an empty length": lines("PUT / HTTP/1.1", "Host: h", "Content-Length: ", body=b"abcde"),
-    "a length beyond 64 bits": lines("PUT / HTTP/1.1", "Host: h", "Content-Length: " + "9" * 30),
-    "a space before the colon": lines(
+    "an empty length": build_request(
+        "PUT / HTTP/1.1", "Host: h", "Content-Length: ", body=b"abcde"
+    ),
+    "a length beyond 64 bits": build_request(
+        "PUT / HTTP/1.1", "Host: h", "Content-Length: " + "9" * 30
+    ),
+    "a space before the colon": build_request(
         "PUT / HTTP/1.1", "Host: h", "Transfer-Encoding : chunked", body=b"0\r\n\r\n" + SMUGGLED
     ),
-    "an odd encoding": lines(
+    "an odd encoding": build_request(
         "PUT / HTTP/1.1", "Host: h", "Transfer-Encoding: xchunked", body=b"0\r\n\r\n" + SMUGGLED
     ),
-    "chunked not last": lines(
+    "chunked not last": build_request(
         "PUT / HTTP/1.1", "Host: h", "Transfer-Encoding: chunked, gzip", body=b"0\r\n\r\n"
     ),
-    "another encoding first": lines(
+    "another encoding first": build_request(
         "PUT / HTTP/1.1", "Host: h", "Transfer-Encoding: gzip, chunked", body=b"0\r\n\r\n"
     ),
-    "two encodings": lines(
+    "two encodings": build_request(
         "PUT / HTTP/1.1",
         "Host: h",
         "Transfer-Encoding: chunked",
         "Transfer-Encoding: identity",
         body=b"0\r\n\r\n" + SMUGGLED,
     ),
-    "chunked in HTTP/1.0": lines(
+    "chunked in HTTP/1.0": build_request(
         "PUT / HTTP/1.0", "Host: h", "Transfer-Encoding: chunked", body=b"0\r\n\r\n"
     ),
-    "no host": lines("GET / HTTP/1.1"),
-    "two hosts": lines("GET / HTTP/1.1", "Host: a", "Host: b"),
-    "a folded header": lines("GET / HTTP/1.1", "Host: h", "X-A: 1\r\n 2"),
+    "no host": build_request("GET / HTTP/1.1"),
+    "two hosts": build_request("GET / HTTP/1.1", "Host: a", "Host: b"),
+    "a folded header": build_request("GET / HTTP/1.1", "Host: h", "X-A: 1\r\n 2"),
     "a bare line feed in the head": b"GET / HTTP/1.1\nHost: h\n\n",
     "a bare line feed between headers": b"GET / HTTP/1.1\r\nHost: h\nX-A: 1\r\n\r\n",
     "a bare carriage return": b"GET / HTTP/1.1\r\nHost: h\rX-A: 1\r\n\r\n",
@@ -137,7 +147,7 @@ REFUSED = {
     "a future version": b"GET / HTTP/9.9\r\nHost: h\r\n\r\n",
     "no HTTP at all": b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
 }
-CHUNKED = lines("PUT / HTTP/1.1", "Host: h", "Transfer-Encoding: chunked")
+CHUNKED = build_request("PUT / HTTP/1.1", "Host: h", "Transfer-Encoding: chunked")
 BAD_CHUNKS = {
     "no size": b"\r\nabc\r\n0\r\n\r\n",
     "a signed size": b"+3\r\nabc\r\n0\r\n\r\n",
@@ -152,10 +162,10 @@ BAD_CHUNKS = {
 }
 
 
-@pytest.mark.parametrize("name", REFUSED)
+@pytest.mark.parametrize("name", BAD_HEADS)
 def test_ambiguous_request_heads_are_rejected(name):
     """At most one error response is sent, and no request reaches the handler."""
-    statuses, handled = exchange(REFUSED[name])
+    statuses, handled = exchange(BAD_HEADS[name])
     assert handled == []
     assert statuses == [] or statuses[0] in {400, 405, 501, 505}
     assert len(statuses) <= 1
@@ -175,7 +185,7 @@ def test_truncated_body_is_never_reported_complete():
         _, handled = exchange(message[:cut])
         assert all(body is None for _, _, body in handled), cut
     assert exchange(message)[1] == [("PUT", "/", b"helloabc")]
-    sized = lines("PUT / HTTP/1.1", "Host: h", "Content-Length: 5", body=b"hello")
+    sized = build_request("PUT / HTTP/1.1", "Host: h", "Content-Length: 5", body=b"hello")
     for cut in range(len(sized) - 5, len(sized)):
         assert all(body is None for _, _, body in exchange(sized[:cut])[1]), cut
 
@@ -207,15 +217,20 @@ def test_trailers_never_become_headers():
 @pytest.mark.parametrize(
     ("message", "status"),
     [
-        (lines("GET /" + "a" * limits.URL_BYTES_MAX + " HTTP/1.1", "Host: h"), 414),
-        (lines("GET / HTTP/1.1", "Host: h", "X: " + "a" * limits.HEADER_BYTES_MAX), 431),
+        (build_request("GET /" + "a" * limits.URL_BYTES_MAX + " HTTP/1.1", "Host: h"), 414),
+        (build_request("GET / HTTP/1.1", "Host: h", "X: " + "a" * limits.HEADER_BYTES_MAX), 431),
         (
-            lines(
+            build_request(
                 "GET / HTTP/1.1", "Host: h", *(f"X-{i}: 1" for i in range(limits.HEADER_COUNT_MAX))
             ),
             431,
         ),
-        (lines("GET / HTTP/1.1", "Host: h", *(f"X-{i}: " + "a" * 4000 for i in range(100))), 431),
+        (
+            build_request(
+                "GET / HTTP/1.1", "Host: h", *(f"X-{i}: " + "a" * 4000 for i in range(100))
+            ),
+            431,
+        ),
     ],
 )
 def test_oversized_heads_are_rejected_with_specific_status(message, status):
@@ -259,7 +274,7 @@ def test_endless_line_is_rejected_while_it_arrives(start):
     asyncio.run(work())
 
 
-def h11_view(data: bytes):
+def parse_with_h11(data: bytes):
     """Return the requests that h11 parses from the bytes, and whether it rejects them."""
     connection = h11.Connection(h11.SERVER)
     connection.receive_data(data)
@@ -285,11 +300,11 @@ def h11_view(data: bytes):
         return parsed, True
 
 
-@pytest.mark.parametrize("name", [*REFUSED, *(f"chunk: {name}" for name in BAD_CHUNKS)])
+@pytest.mark.parametrize("name", [*BAD_HEADS, *(f"chunk: {name}" for name in BAD_CHUNKS)])
 def test_accepted_requests_match_h11(name):
-    data = REFUSED.get(name) or CHUNKED + BAD_CHUNKS[name.removeprefix("chunk: ")] + SMUGGLED
+    data = BAD_HEADS.get(name) or CHUNKED + BAD_CHUNKS[name.removeprefix("chunk: ")] + SMUGGLED
     handled = [s for s in exchange(data)[1] if s[2] is not None]
-    h11_requests, _ = h11_view(data)
+    h11_requests, _ = parse_with_h11(data)
     assert handled == h11_requests[: len(handled)]
 
 
@@ -328,5 +343,5 @@ def test_any_fragment_mix_matches_h11_or_is_rejected(pieces, count):
     """The server never sees a request that a strict parser does not see."""
     data = b"GET / HTTP/1.1\r\nHost: h\r\n" + b"".join(pieces)
     handled = [s for s in exchange(data, pieces=count)[1] if s[2] is not None]
-    h11_requests, _ = h11_view(data)
+    h11_requests, _ = parse_with_h11(data)
     assert handled == h11_requests[: len(handled)]

@@ -32,19 +32,19 @@ DATA = b"payroll ".ljust(4096, b".")
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[ImageHarness]:
-    made_site = ImageHarness(tmp_path)
-    yield made_site
-    made_site.close()
+    harness = ImageHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
 @pytest.fixture
 def blocks(tmp_path: Path) -> Iterator[BlockStorageHarness]:
-    made_site = BlockStorageHarness(tmp_path)
-    yield made_site
-    made_site.close()
+    harness = BlockStorageHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
-def write(site: ImageHarness, volume_id: str) -> None:
+def write_volume(site: ImageHarness, volume_id: str) -> None:
     """Write test data to a volume as its guest would."""
 
     async def work() -> None:
@@ -55,7 +55,7 @@ def write(site: ImageHarness, volume_id: str) -> None:
     site.run(work())
 
 
-def read(site: ImageHarness, volume_id: str) -> bytes:
+def read_volume(site: ImageHarness, volume_id: str) -> bytes:
     async def work() -> bytes:
         return bytes(await (await site.volumes.view(volume_id)).read(0, len(DATA)))
 
@@ -67,7 +67,7 @@ def read(site: ImageHarness, volume_id: str) -> bytes:
 def test_image_with_volume_id_does_not_affect_the_volume(site: ImageHarness, how: str) -> None:
     """Knowing a volume's ID must not allow replacing or deleting its data."""
     site.run(site.volumes.create(VICTIM, MIB))
-    write(site, VICTIM)
+    write_volume(site, VICTIM)
     site.image(id=VICTIM)
     if how == "upload":
         assert site.upload(VICTIM, b"evil" * 1024).status == 204
@@ -80,10 +80,10 @@ def test_image_with_volume_id_does_not_affect_the_volume(site: ImageHarness, how
         path = f"/v2/images/{VICTIM}/locations"
         assert site.call("POST", path, body, who="service").status == 202
     site.run_until_idle()
-    assert read(site, VICTIM) == DATA
+    assert read_volume(site, VICTIM) == DATA
     assert site.call("DELETE", f"/v2/images/{VICTIM}").status == 204
     site.run_until_idle()
-    assert read(site, VICTIM) == DATA
+    assert read_volume(site, VICTIM) == DATA
 
 
 def test_staged_image_with_volume_id_does_not_read_the_volume(
@@ -93,7 +93,7 @@ def test_staged_image_with_volume_id_does_not_read_the_volume(
     site.run(site.volumes.create(VICTIM, MIB))
     site.image(id=VICTIM)
     assert site.stage(VICTIM, bytes(MIB)).status == 204
-    write(site, VICTIM)
+    write_volume(site, VICTIM)
     body = {"method": {"name": "glance-direct"}}
     assert site.call("POST", f"/v2/images/{VICTIM}/import", body).status == 202
     site.run_until_idle()
@@ -105,8 +105,8 @@ def test_id_of_deleted_image_is_never_reused(site: ImageHarness) -> None:
     image = site.image(DATA)["id"]
     assert site.call("DELETE", f"/v2/images/{image}").status == 204
     for _ in ("while its bytes go", "when they have gone"):
-        for spelled in (image, image.upper()):
-            response = site.call("POST", "/v2/images", {"id": spelled}, who="member@other")
+        for spelling in (image, image.upper()):
+            response = site.call("POST", "/v2/images", {"id": spelling}, who="member@other")
             assert response.status == 409, response
         site.run_until_idle()
         site.env.advance(365 * 86400)
@@ -116,10 +116,10 @@ def test_lookup_by_id_ignores_images_named_like_the_id(site: ImageHarness) -> No
     """A deleted image's ID must not resolve to an image that uses it as a name."""
     image = site.image(DATA)["id"]
     assert site.call("DELETE", f"/v2/images/{image}").status == 204
-    for spelled in (image, image.upper()):
-        site.image(DATA, name=spelled, visibility="public", who="admin")
+    for spelling in (image, image.upper()):
+        site.image(DATA, name=spelling, visibility="public", who="admin")
 
-        async def look_up_image(reference: str = spelled) -> None:
+        async def look_up_image(reference: str = spelling) -> None:
             async with site.database.read() as db:
                 await ImageAPI(site.library).image(db, site.context("member"), reference)
 
@@ -134,11 +134,11 @@ def test_each_upload_attempt_uses_a_new_volume(site: ImageHarness) -> None:
     assert site.volume_of(image) == ""
 
     site.start_stalled_upload(image, b"half")
-    dead = site.volume_of(image)
+    abandoned_volume = site.volume_of(image)
     site.start()
     site.run_until_idle()
     assert site.upload(image, DATA).status == 204
-    assert site.volume_of(image) not in {"", dead}
+    assert site.volume_of(image) not in {"", abandoned_volume}
     assert set(site.volumes._volumes) == {site.volume_of(image)}  # type: ignore[attr-defined]
 
 
@@ -172,8 +172,8 @@ def test_tenant_metadata_cannot_set_image_attributes() -> None:
     attribute_names = {*attributes.WRITABLE, *attributes.READ_ONLY, *attributes.RESERVED}
     assert attribute_names <= ATTRIBUTES
     assert attributes.RESERVED_PREFIX == RESERVED_PREFIX
-    texts = {**dict.fromkeys(attribute_names, VICTIM), "os_glance_x": "1", "os_distro": "debian"}
-    assert new_image(texts, {"name": "copy"}) == {"os_distro": "debian", "name": "copy"}
+    metadata = {**dict.fromkeys(attribute_names, VICTIM), "os_glance_x": "1", "os_distro": "debian"}
+    assert new_image(metadata, {"name": "copy"}) == {"os_distro": "debian", "name": "copy"}
 
 
 def test_volume_metadata_cannot_choose_image_id(
@@ -198,19 +198,19 @@ def test_policy_override_defines_image_administrators(site: ImageHarness) -> Non
     (site.directory / "image.yaml").write_text('context_is_admin: "role:cloud_admin"\n')
     image = site.image(DATA, visibility="private")["id"]
     path = f"/v2/images/{image}"
-    give = {"op": "replace", "path": "/owner", "value": "e" * 32}
+    change_owner = {"op": "replace", "path": "/owner", "value": "e" * 32}
     assert site.call("GET", path, who="admin").status == 404
     assert site.call("GET", "/v2/images", who="admin").body["images"] == []
-    assert site.patch(image, give, who="admin@demo").status == 403
+    assert site.patch(image, change_owner, who="admin@demo").status == 403
     site.run(site.volumes.create("disk", MIB))
     site.run(site.volumes.snapshot("disk", "snap"))
     second_image = site.image()["id"]
-    where = {"url": "ringstack://disk/snap"}
-    response = site.call("POST", f"/v2/images/{second_image}/locations", where, who="admin@demo")
+    location = {"url": "ringstack://disk/snap"}
+    response = site.call("POST", f"/v2/images/{second_image}/locations", location, who="admin@demo")
     assert response.status == 403
     assert site.call("GET", path, who="cloud_admin@admin").status == 200
     assert len(site.call("GET", "/v2/images", who="cloud_admin@admin").body["images"]) == 2
     # Services keep their access to all projects' images.
     for suffix in ("", "/file", "/locations"):
         assert site.call("GET", path + suffix, who="service").status == 200
-    assert site.patch(image, give, who="cloud_admin@admin").status == 200
+    assert site.patch(image, change_owner, who="cloud_admin@admin").status == 200

@@ -25,14 +25,16 @@ def site(tmp_path: Path) -> Iterator[TelemetryHarness]:
         yield harness
 
 
-def volumes(site: TelemetryHarness, caller: str, path: str, body: Any, method: str = "POST") -> Any:
+def call_volume_api(
+    site: TelemetryHarness, caller: str, path: str, body: Any, method: str = "POST"
+) -> Any:
     reply = site.call(method, path, body, who=caller, prefix=f"/volume/v3/{PROJECTS[caller]}")
     assert reply.status < 300, reply
     site.run_until_idle()
     return reply.body
 
 
-def look(site: TelemetryHarness) -> None:
+def poll_meters(site: TelemetryHarness) -> None:
     site.env.advance(600)
     site.run(Pollsters(site.meterd).poll())
 
@@ -64,23 +66,27 @@ def visible_data(site: TelemetryHarness, caller: str) -> dict[str, set[Any]]:
 
 
 def test_transferred_volume_history_stays_with_former_owner(site: TelemetryHarness) -> None:
-    created = volumes(site, "demo", "/volumes", {"volume": {"size": 1, "name": "secret"}})
+    created = call_volume_api(site, "demo", "/volumes", {"volume": {"size": 1, "name": "secret"}})
     name = created["volume"]["id"]
-    look(site)
-    volumes(site, "demo", f"/volumes/{name}", {"volume": {"name": "sold"}}, "PUT")
-    offer = volumes(site, "demo", "/os-volume-transfer", {"transfer": {"volume_id": name}})
-    accept = {"accept": {"auth_key": offer["transfer"]["auth_key"]}}
-    volumes(site, "other", f"/os-volume-transfer/{offer['transfer']['id']}/accept", accept)
-    volumes(site, "other", f"/volumes/{name}/action", {"os-extend": {"new_size": 2}})
-    look(site)
-    look(site)
-    doors = ("promql", "now", "history", "measures")
+    poll_meters(site)
+    call_volume_api(site, "demo", f"/volumes/{name}", {"volume": {"name": "sold"}}, "PUT")
+    transfer = call_volume_api(
+        site, "demo", "/os-volume-transfer", {"transfer": {"volume_id": name}}
+    )
+    accept = {"accept": {"auth_key": transfer["transfer"]["auth_key"]}}
+    call_volume_api(
+        site, "other", f"/os-volume-transfer/{transfer['transfer']['id']}/accept", accept
+    )
+    call_volume_api(site, "other", f"/volumes/{name}/action", {"os-extend": {"new_size": 2}})
+    poll_meters(site)
+    poll_meters(site)
+    api_names = ("promql", "now", "history", "measures")
     assert visible_data(site, "demo") == {
-        **{api_name: {1} for api_name in doors},
+        **{api_name: {1} for api_name in api_names},
         "names": {"secret"},
     }
     assert visible_data(site, "other") == {
-        **{api_name: {2} for api_name in doors},
+        **{api_name: {2} for api_name in api_names},
         "names": {"sold"},
     }
     (past,) = site.metric("GET", "/v1/resource/volume").body
@@ -90,8 +96,8 @@ def test_transferred_volume_history_stays_with_former_owner(site: TelemetryHarne
 
 
 def test_owner_of_cloud_resource_cannot_be_changed_via_metric_api(site: TelemetryHarness) -> None:
-    name = volumes(site, "demo", "/volumes", {"volume": {"size": 1}})["volume"]["id"]
-    look(site)
+    name = call_volume_api(site, "demo", "/volumes", {"volume": {"size": 1}})["volume"]["id"]
+    poll_meters(site)
     update = {"project_id": PROJECTS["other"]}
     assert site.metric("PATCH", f"/v1/resource/volume/{name}", update, who="admin").status == 409
 
@@ -115,12 +121,12 @@ def test_reassigned_resource_hides_new_measures_and_old_history(
 
 
 def test_image_with_id_of_foreign_volume_does_not_hijack_metrics(site: TelemetryHarness) -> None:
-    name = volumes(site, "demo", "/volumes", {"volume": {"size": 1}})["volume"]["id"]
-    look(site)
+    name = call_volume_api(site, "demo", "/volumes", {"volume": {"size": 1}})["volume"]["id"]
+    poll_meters(site)
     formats = {"name": "", "container_format": "bare", "disk_format": "raw"}
     image = MeteredResource("image", name, PROJECTS["other"], None, 1, formats)
-    register = ResourceRegistry(site.meterd, SettingsFile(None))
-    site.run(register.write([ResourceSample(image, site.meterd.now_us(), {"image.size": 5})]))
+    registry = ResourceRegistry(site.meterd, SettingsFile(None))
+    site.run(registry.write([ResourceSample(image, site.meterd.now_us(), {"image.size": 5})]))
     assert site.metric("GET", "/v1/resource/generic", who="other").body == []
     assert site.measures(f"volume/{name}/metric/volume.size") == [1]
 
@@ -141,17 +147,17 @@ def test_image_with_id_of_custom_resource_does_not_hijack_it(site: TelemetryHarn
     body = {"id": "shop", "metrics": {"orders": {"archive_policy_name": "high"}}}
     created = site.metric("POST", "/v1/resource/generic", body).body
     create_foreign_image(site, created["id"])
-    look(site)
+    poll_meters(site)
     assert site.metric("GET", f"/v1/resource/generic/{created['id']}").body == created
 
 
 def test_image_with_id_of_deleted_volume_does_not_hijack_it(site: TelemetryHarness) -> None:
     """The volume's resource has ended, and its history stays with its owner."""
-    name = volumes(site, "demo", "/volumes", {"volume": {"size": 1}})["volume"]["id"]
-    look(site)
+    name = call_volume_api(site, "demo", "/volumes", {"volume": {"size": 1}})["volume"]["id"]
+    poll_meters(site)
     create_foreign_image(site, name)
-    volumes(site, "demo", f"/volumes/{name}", None, "DELETE")
+    call_volume_api(site, "demo", f"/volumes/{name}", None, "DELETE")
     for _ in range(2):
-        look(site)
+        poll_meters(site)
     assert site.metric("GET", f"/v1/resource/volume/{name}").body["ended_at"]
     assert site.measures(f"volume/{name}/metric/volume.size") == [1]

@@ -22,7 +22,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]
         yield harness
 
 
-def doors(site: TelemetryHarness, tree: Any) -> list[int]:
+def search_statuses(site: TelemetryHarness, tree: Any) -> list[int]:
     """Return the status that each resource search endpoint gives for a filter."""
     body = {"resource_type": "volume", "search": tree, "operations": "(metric a mean)"}
     return [
@@ -33,7 +33,7 @@ def doors(site: TelemetryHarness, tree: Any) -> list[int]:
     ]
 
 
-def nested(levels: int, leaf: Any) -> Any:
+def nested_filter(levels: int, leaf: Any) -> Any:
     tree = leaf
     for level in range(levels):
         tree = {("and", "or")[level % 2]: [leaf, tree]}
@@ -42,14 +42,14 @@ def nested(levels: int, leaf: Any) -> Any:
 
 def test_number_of_like_patterns_is_limited(site: TelemetryHarness) -> None:
     like = {"like": {"display_name": "%a%"}}
-    assert doors(site, {"or": [like] * 20}) == [200, 200, 200, 404]
-    assert doors(site, {"or": [like] * 21}) == [400] * 4
+    assert search_statuses(site, {"or": [like] * 20}) == [200, 200, 200, 404]
+    assert search_statuses(site, {"or": [like] * 21}) == [400] * 4
 
 
 def test_search_depth_is_limited(site: TelemetryHarness) -> None:
-    same = {"!=": {"display_name": "a"}}
-    assert doors(site, nested(19, same)) == [200, 200, 200, 404]
-    assert doors(site, nested(21, same)) == [400] * 4
+    leaf = {"!=": {"display_name": "a"}}
+    assert search_statuses(site, nested_filter(19, leaf)) == [200, 200, 200, 404]
+    assert search_statuses(site, nested_filter(21, leaf)) == [400] * 4
 
 
 def test_project_waits_only_for_its_own_searches(site: TelemetryHarness) -> None:
@@ -73,7 +73,7 @@ def test_project_waits_only_for_its_own_searches(site: TelemetryHarness) -> None
 
 @pytest.mark.parametrize(("levels", "status"), [(20, 200), (21, 400), (48, 400)])
 def test_alarm_filter_depth_is_limited(site: TelemetryHarness, levels: int, status: int) -> None:
-    body = {"filter": json.dumps(nested(levels, {"=": {"severity": "low"}}))}
+    body = {"filter": json.dumps(nested_filter(levels, {"=": {"severity": "low"}}))}
     assert site.alarming("POST", "/v2/query/alarms", body).status == status
 
 

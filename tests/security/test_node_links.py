@@ -33,7 +33,7 @@ from noded.server import NodeServer
 from noded.shared_keys import SharedKeys
 from ring.epoch import Epoch
 from ring.store import THROTTLE_NAME, RingStore
-from tests.unit.noded.cluster import NOW_US, add_node, application, create_primary
+from tests.unit.noded.cluster import NOW_US, add_node, build_join_request, create_primary
 
 CLUSTER_KEY = b"k" * 32
 
@@ -162,7 +162,7 @@ def test_node_does_not_connect_to_removed_node(pair: Pair, run) -> None:
     run(work())
 
 
-def context(pair: Pair, *, certificate: bool) -> ssl.SSLContext:
+def client_tls_context(pair: Pair, *, certificate: bool) -> ssl.SSLContext:
     tls_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls_context.check_hostname = False
     tls_context.load_verify_locations(pair.alpha.identity / AUTHORITY)
@@ -188,21 +188,23 @@ async def first_bytes(pair: Pair, tls: ssl.SSLContext | None) -> bytes:
 
 def test_old_tls_plain_tcp_and_missing_certificate_are_rejected(pair: Pair) -> None:
     """The server does not send even the first byte of the inner handshake."""
-    old = context(pair, certificate=True)
+    old = client_tls_context(pair, certificate=True)
     old.maximum_version = ssl.TLSVersion.TLSv1_2
 
     async def work() -> None:
         async with pair.serve():
-            assert await first_bytes(pair, context(pair, certificate=True)) == framing.MAGIC
+            assert (
+                await first_bytes(pair, client_tls_context(pair, certificate=True)) == framing.MAGIC
+            )
             assert await first_bytes(pair, old) == b""
-            assert await first_bytes(pair, context(pair, certificate=False)) == b""
+            assert await first_bytes(pair, client_tls_context(pair, certificate=False)) == b""
             assert await first_bytes(pair, None) == b""
 
     asyncio.run(work())
 
 
 @contextlib.asynccontextmanager
-async def noded(installation: Installation) -> AsyncIterator[NodeServer]:
+async def running_noded(installation: Installation) -> AsyncIterator[NodeServer]:
     server = NodeServer(RealEnv(), installation, Trust(installation.identity), lambda: None)
     await server.listen()
     try:
@@ -216,8 +218,8 @@ def test_joining_node_may_only_fetch_ca_and_join(pair: Pair) -> None:
     """Rings, membership lists and tokens are available only to cluster nodes."""
 
     async def work() -> None:
-        open_context = context(pair, certificate=False)
-        async with noded(pair.alpha):
+        open_context = client_tls_context(pair, certificate=False)
+        async with running_noded(pair.alpha):
             for operation in (
                 wire.STATUS,
                 wire.EPOCH,
@@ -238,13 +240,13 @@ def test_joining_node_cannot_send_large_frames(pair: Pair) -> None:
     """The server does not wait for a frame that announces a megabyte."""
 
     async def work() -> None:
-        async with noded(pair.alpha):
+        async with running_noded(pair.alpha):
             with pytest.raises(Unavailable):
                 await join_client._call(
                     f"127.0.0.1:{pair.port}",
                     wire.JOIN,
                     bytes(1 << 20),
-                    context(pair, certificate=False),
+                    client_tls_context(pair, certificate=False),
                 )
 
     asyncio.run(work())
@@ -254,11 +256,13 @@ def test_request_flood_does_not_block_joining(pair: Pair) -> None:
     """Any client may request the CA certificate, any number of times."""
 
     async def work() -> None:
-        tls = context(pair, certificate=False)
+        tls = client_tls_context(pair, certificate=False)
         ca_request = framing.encode_header(Frame(1, wire.AUTHORITY, 0, 0, 0, b"", b""))
         token = primary.create_token(pair.alpha, NOW_US)
-        join_request = wire.encode(_with_secret(application(pair.beta, "gamma", token), b"x" * 24))
-        async with noded(pair.alpha):
+        join_request = wire.encode(
+            _with_secret(build_join_request(pair.beta, "gamma", token), b"x" * 24)
+        )
+        async with running_noded(pair.alpha):
             _, writer = await asyncio.open_connection("127.0.0.1", pair.port, ssl=tls)
             writer.write(ca_request * 1000)
             reply = await join_client._call(f"127.0.0.1:{pair.port}", wire.JOIN, join_request, tls)
@@ -278,8 +282,8 @@ def test_joining_node_is_not_subject_to_link_handshake_timeout(
     monkeypatch.setattr("core.rpc.link.HANDSHAKE_TIMEOUT_S", 0.1)
 
     async def work() -> None:
-        tls = context(pair, certificate=False)
-        async with noded(pair.alpha):
+        tls = client_tls_context(pair, certificate=False)
+        async with running_noded(pair.alpha):
             reader, writer = await asyncio.open_connection("127.0.0.1", pair.port, ssl=tls)
             await asyncio.sleep(0.3)
             writer.write(framing.encode_header(Frame(1, wire.AUTHORITY, 0, 0, 0, b"", b"")))
@@ -296,17 +300,17 @@ def test_node_can_join_through_any_node_with_valid_token(pair: Pair) -> None:
         machine = Installation(pair.root / "gamma")
         beta_address = f"{pair.beta.config().cluster_listen}"
         env = RealEnv()
-        async with noded(pair.alpha), noded(pair.beta):
-            text = primary.create_token(pair.alpha, env.wall_us())
-            fingerprint, _ = decode_token(text)
+        async with running_noded(pair.alpha), running_noded(pair.beta):
+            token = primary.create_token(pair.alpha, env.wall_us())
+            fingerprint, _ = decode_token(token)
             pem = await join_client.fetch_authority(beta_address, fingerprint)
             with pytest.raises(Refused, match="does not match the join token"):
                 await join_client.fetch_authority(beta_address, bytes(32))
-            join_request = application(machine, "gamma", text, "h:9")
+            join_request = build_join_request(machine, "gamma", token, "h:9")
             with pytest.raises(Conflict, match="unknown"):
                 await join_client.join(beta_address, pem, _with_secret(join_request, b"guess"))
-            welcome = await join_client.join(beta_address, pem, join_request)
-            assert b"BEGIN CERTIFICATE" in welcome.certificate
+            join_response = await join_client.join(beta_address, pem, join_request)
+            assert b"BEGIN CERTIFICATE" in join_response.certificate
             with pytest.raises(Conflict, match="used"):
                 await join_client.join(beta_address, pem, join_request)
 
@@ -329,14 +333,14 @@ def test_gossip_delivers_membership_list_and_ring(pair: Pair) -> None:
 
         trust = Trust(pair.beta.identity)
         announced: list[Epoch] = []
-        async with noded(pair.alpha):
-            spread = Gossip(RealEnv(), pair.beta, trust, announced.append)
+        async with running_noded(pair.alpha):
+            gossip = Gossip(RealEnv(), pair.beta, trust, announced.append)
             assert trust.membership().member("gamma") is None
             changes = build_all(store.draft(), store.current())
             for change in changes:
                 store.write(change.epoch)
             for _ in range(100):
-                await spread.poll_once()
+                await gossip.poll_once()
                 if (
                     trust.membership().member("gamma")
                     and RingStore(pair.beta.ring).numbers()[-1] > 1
@@ -348,7 +352,7 @@ def test_gossip_delivers_membership_list_and_ring(pair: Pair) -> None:
             assert newest.number == changes[-1].epoch.number
             assert [epoch.number for epoch in announced] == [newest.number]
             assert trust.membership() == primary.membership_of(pair.alpha)
-            spread.close()
+            gossip.close()
             await asyncio.sleep(0.01)
 
     asyncio.run(work())
@@ -361,20 +365,20 @@ def test_gossip_retries_after_disk_error(pair: Pair) -> None:
     current = store.current()
     assert current is not None
     store.write(current.readdressed({}))
-    in_the_way = pair.beta.ring / THROTTLE_NAME
-    in_the_way.mkdir()
+    obstacle = pair.beta.ring / THROTTLE_NAME
+    obstacle.mkdir()
 
     async def work() -> None:
-        async with noded(pair.alpha):
-            spread = Gossip(RealEnv(), pair.beta, Trust(pair.beta.identity), lambda _: None)
-            await spread.poll_once()
-            (link,) = spread._links.values()
+        async with running_noded(pair.alpha):
+            gossip = Gossip(RealEnv(), pair.beta, Trust(pair.beta.identity), lambda _: None)
+            await gossip.poll_once()
+            (link,) = gossip._links.values()
             assert await link.wait_up(10)
-            await spread.poll_once()
-            in_the_way.rmdir()
-            await spread.poll_once()
+            await gossip.poll_once()
+            obstacle.rmdir()
+            await gossip.poll_once()
             assert RingStore(pair.beta.ring).numbers()[-1] == current.number + 1
-            spread.close()
+            gossip.close()
             await asyncio.sleep(0.01)
 
     asyncio.run(work())
@@ -398,11 +402,11 @@ def test_node_at_primary_address_cannot_impersonate_primary(pair: Pair, tmp_path
     before = keyring.read(gamma.keys)
 
     async def work() -> None:
-        async with noded(pair.beta):
-            spread = Gossip(env, gamma, Trust(gamma.identity), lambda _: None)
+        async with running_noded(pair.beta):
+            gossip = Gossip(env, gamma, Trust(gamma.identity), lambda _: None)
             for _ in range(3):
-                await spread.poll_once()
-            spread.close()
+                await gossip.poll_once()
+            gossip.close()
 
     asyncio.run(work())
     assert keyring.read(gamma.keys) == before
@@ -427,18 +431,18 @@ def test_node_with_restored_membership_list_gets_newer_one(pair: Pair) -> None:
     async def work() -> None:
         trust = Trust(pair.alpha.identity)
         assert not trust.admits("beta")
-        async with noded(pair.alpha):
+        async with running_noded(pair.alpha):
             pem = primary.authority_pem(pair.beta.identity)
             with pytest.raises(Conflict, match="not signed"):
                 await join_client.push_membership(pair.address, pem, forged)
             assert not trust.admits("beta")
-            spread = Gossip(RealEnv(), pair.beta, Trust(pair.beta.identity), lambda _: None)
-            await spread.poll_once()
+            gossip = Gossip(RealEnv(), pair.beta, Trust(pair.beta.identity), lambda _: None)
+            await gossip.poll_once()
             async with asyncio.timeout(20):
                 while not trust.admits("beta"):
                     await asyncio.sleep(0.01)
             assert path.read_bytes() == newest
-            spread.close()
+            gossip.close()
             await asyncio.sleep(0.01)
 
     asyncio.run(work())
@@ -453,7 +457,7 @@ def test_join_waits_for_starting_node(pair: Pair) -> None:
             await join_client.fetch_authority(address, fingerprint)
         fetch = asyncio.create_task(join_client.fetch_authority(address, fingerprint, wait_s=20))
         await asyncio.sleep(0.05)
-        async with noded(pair.alpha):
+        async with running_noded(pair.alpha):
             assert await fetch == pem
 
     pem = primary.authority_pem(pair.alpha.identity)
@@ -464,7 +468,7 @@ def test_node_can_request_join_token_from_primary(pair: Pair) -> None:
     """The node uses its own link, and the primary node creates the token."""
 
     async def work() -> None:
-        async with noded(pair.alpha):
+        async with running_noded(pair.alpha):
             link = Link(
                 RealEnv(),
                 pair.address,
@@ -472,10 +476,10 @@ def test_node_can_request_join_token_from_primary(pair: Pair) -> None:
                 trust=Trust(pair.beta.identity),
             )
             assert await link.wait_up(5)
-            text = (await call_node(link, wire.TOKEN, wire.encode(60))).decode()
+            token = (await call_node(link, wire.TOKEN, wire.encode(60))).decode()
             link.close()
             await asyncio.sleep(0.01)
-        assert len(decode_token(text)[1]) > 16
+        assert len(decode_token(token)[1]) > 16
 
     asyncio.run(work())
 
@@ -485,20 +489,20 @@ def test_only_one_concurrent_join_with_same_token_succeeds(pair: Pair) -> None:
     machines = [Installation(pair.root / f"m{number}") for number in range(4)]
 
     async def work() -> None:
-        async with noded(pair.alpha):
-            text = primary.create_token(pair.alpha, RealEnv().wall_us())
+        async with running_noded(pair.alpha):
+            token = primary.create_token(pair.alpha, RealEnv().wall_us())
             pem = primary.authority_pem(pair.alpha.identity)
             join_requests = [
-                application(machine, f"m{number}", text, f"h:{number + 1}")
+                build_join_request(machine, f"m{number}", token, f"h:{number + 1}")
                 for number, machine in enumerate(machines)
             ]
             address = f"127.0.0.1:{pair.port}"
-            answers = await asyncio.gather(
+            results = await asyncio.gather(
                 *(join_client.join(address, pem, join_request) for join_request in join_requests),
                 return_exceptions=True,
             )
-        assert sum(isinstance(result, wire.JoinResponse) for result in answers) == 1
-        assert [str(result.code) for result in answers if isinstance(result, Conflict)] == [
+        assert sum(isinstance(result, wire.JoinResponse) for result in results) == 1
+        assert [str(result.code) for result in results if isinstance(result, Conflict)] == [
             "BadToken"
         ] * 3
 
@@ -509,10 +513,11 @@ def test_only_one_concurrent_join_with_same_token_succeeds(pair: Pair) -> None:
 def test_token_is_consumed_by_exactly_one_thread(pair: Pair) -> None:
     """Checking and consuming the token is atomic, despite contention for the ring lock."""
     for trial in range(5):
-        text = primary.create_token(pair.alpha, NOW_US)
+        token = primary.create_token(pair.alpha, NOW_US)
         names = [f"t{trial}-{number}" for number in range(4)]
         join_requests = [
-            application(Installation(pair.root / name), name, text, f"{name}:1") for name in names
+            build_join_request(Installation(pair.root / name), name, token, f"{name}:1")
+            for name in names
         ]
         together, admitted = threading.Barrier(len(join_requests)), []
 

@@ -17,7 +17,7 @@ from core.errors import Refused
 from core.http.server import Request
 from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentityHarness, Reply
 
-SERVERS = {"service": "compute", "method": "GET", "path": "/v2.1/servers"}
+LIST_SERVERS_RULE = {"service": "compute", "method": "GET", "path": "/v2.1/servers"}
 
 
 @pytest.fixture(scope="module")
@@ -31,14 +31,14 @@ def admin_id(site: IdentityHarness) -> str:
     return str(site.login("admin", ADMIN_PASSWORD).body["token"]["user"]["id"])
 
 
-def credential(site: IdentityHarness, token: str, name: str, **attributes: Any) -> Reply:
+def create_credential(site: IdentityHarness, token: str, name: str, **attributes: Any) -> Reply:
     """Request an application credential for the administrator."""
     path = f"/v3/users/{admin_id(site)}/application_credentials"
     body = {"application_credential": {"name": name, **attributes}}
     return site.call("POST", path, body, token=token)
 
 
-def enter(site: IdentityHarness, response: Reply) -> str:
+def log_in_with(site: IdentityHarness, response: Reply) -> str:
     """Log in with a newly created application credential and return the token."""
     assert response.status == 201, response
     login = {name: response.body["application_credential"][name] for name in ("id", "secret")}
@@ -50,12 +50,15 @@ def enter(site: IdentityHarness, response: Reply) -> str:
 
 def test_access_rules_apply_to_identity_service(site: IdentityHarness) -> None:
     """A Compute-only credential is rejected in either header, also after rescoping."""
-    token = enter(site, credential(site, site.token("admin"), "watch", access_rules=[SERVERS]))
+    token = log_in_with(
+        site,
+        create_credential(site, site.token("admin"), "watch", access_rules=[LIST_SERVERS_RULE]),
+    )
     identity = {"methods": ["token"], "token": {"id": token}}
-    again = site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
-    assert again.status == 201
+    rescoped = site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
+    assert rescoped.status == 201
     user_path = f"/v3/users/{admin_id(site)}"
-    for limited in (token, again.headers["x-subject-token"]):
+    for limited in (token, rescoped.headers["x-subject-token"]):
         for method, path, body in (
             ("POST", "/v3/users", {"user": {"name": "back-door", "password": "x" * 12}}),
             ("GET", "/v3/users", None),
@@ -70,7 +73,9 @@ def test_access_rules_apply_to_identity_service(site: IdentityHarness) -> None:
 
 def test_restricted_token_can_always_validate_itself(site: IdentityHarness) -> None:
     """Programs need this to find their project. The token cannot revoke itself."""
-    token = enter(site, credential(site, site.token("admin"), "self", access_rules=[SERVERS]))
+    token = log_in_with(
+        site, create_credential(site, site.token("admin"), "self", access_rules=[LIST_SERVERS_RULE])
+    )
 
     def call(method: str) -> Reply:
         headers = {"X-Subject-Token": token}
@@ -93,7 +98,9 @@ def test_empty_token_header_is_ignored(site: IdentityHarness) -> None:
 def test_identity_access_rule_allows_only_its_path(site: IdentityHarness) -> None:
     """The service type is `identity`, and paths are relative to the service's prefix."""
     rule = {"service": "identity", "method": "GET", "path": "/v3/projects/{project_id}"}
-    token = enter(site, credential(site, site.token("admin"), "look", access_rules=[rule]))
+    token = log_in_with(
+        site, create_credential(site, site.token("admin"), "look", access_rules=[rule])
+    )
     assert site.call("GET", f"/v3/projects/{ADMIN_PROJECT}", token=token).status == 200
     assert site.call("GET", "/v3/projects", token=token).status == 401
     assert site.call("DELETE", f"/v3/projects/{ADMIN_PROJECT}", token=token).status == 401
@@ -103,7 +110,10 @@ def test_verifier_rejects_restricted_tokens_by_default(
     site: IdentityHarness,
 ) -> None:
     """A service that does not enforce access rules therefore fails closed."""
-    token = enter(site, credential(site, site.token("admin"), "bound", access_rules=[SERVERS]))
+    token = log_in_with(
+        site,
+        create_credential(site, site.token("admin"), "bound", access_rules=[LIST_SERVERS_RULE]),
+    )
     verifier = Authenticator(site.env, site.keyring, RevocationList())
     assert verifier.verify(token, limited=True).access_limited
     with pytest.raises(Refused, match="do not allow this request"):
@@ -116,26 +126,26 @@ def test_credential_cannot_create_a_wider_credential(site: IdentityHarness) -> N
     The child may have the parent's rules, and inherits its expiry by default.
     """
     path = f"/v3/users/{admin_id(site)}/application_credentials"
-    make = {"service": "identity", "method": "POST", "path": path}
-    maker = credential(
+    create_rule = {"service": "identity", "method": "POST", "path": path}
+    parent = create_credential(
         site,
         site.token("admin"),
         "maker",
-        access_rules=[SERVERS, make],
+        access_rules=[LIST_SERVERS_RULE, create_rule],
         unrestricted=True,
         expires_at="2999-01-01T00:00:00",
     )
-    token = enter(site, maker)
-    more = {"service": "compute", "method": "POST", "path": "/v2.1/servers"}
+    token = log_in_with(site, parent)
+    extra_rule = {"service": "compute", "method": "POST", "path": "/v2.1/servers"}
     wider: tuple[dict[str, Any], ...] = (
         {},
         {"access_rules": []},
-        {"access_rules": [SERVERS, more]},
-        {"access_rules": [SERVERS], "expires_at": "2999-01-01T00:00:01"},
+        {"access_rules": [LIST_SERVERS_RULE, extra_rule]},
+        {"access_rules": [LIST_SERVERS_RULE], "expires_at": "2999-01-01T00:00:01"},
     )
     for attributes in wider:
-        assert credential(site, token, "child", **attributes).status == 403, attributes
-    child = credential(site, token, "child", access_rules=[SERVERS])
+        assert create_credential(site, token, "child", **attributes).status == 403, attributes
+    child = create_credential(site, token, "child", access_rules=[LIST_SERVERS_RULE])
     assert child.status == 201, child
     assert child.body["application_credential"]["expires_at"].startswith("2999-01-01T00:00:00")
 
@@ -165,7 +175,7 @@ def test_application_credential_cannot_revoke_users_tokens(site: IdentityHarness
     user_id = site.login("demo", "demo-secret").body["token"]["user"]["id"]
     path = f"/v3/users/{user_id}"
     body = {"application_credential": {"name": "robot"}}
-    token = enter(site, site.demo("POST", f"{path}/application_credentials", body))
+    token = log_in_with(site, site.demo("POST", f"{path}/application_credentials", body))
     assert site.call("DELETE", f"{path}/tokens", token=token).status == 403
     assert site.demo("DELETE", f"{path}/tokens").status == 204
 
@@ -173,10 +183,10 @@ def test_application_credential_cannot_revoke_users_tokens(site: IdentityHarness
 def test_client_cannot_choose_access_rule_id(site: IdentityHarness) -> None:
     """Reusing an existing ID used to cause an internal error. The service assigns IDs."""
     path = f"/v3/users/{admin_id(site)}/access_rules"
-    credential(site, site.token("admin"), "first", access_rules=[SERVERS])
+    create_credential(site, site.token("admin"), "first", access_rules=[LIST_SERVERS_RULE])
     existing_id = site.admin("GET", path).body["access_rules"][0]["id"]
-    rule = {**SERVERS, "path": "/v2.1/flavors", "id": existing_id}
-    response = credential(site, site.token("admin"), "second", access_rules=[rule])
+    rule = {**LIST_SERVERS_RULE, "path": "/v2.1/flavors", "id": existing_id}
+    response = create_credential(site, site.token("admin"), "second", access_rules=[rule])
     assert response.status == 201
     assert response.body["application_credential"]["access_rules"][0]["id"] != existing_id
 
@@ -186,12 +196,14 @@ def test_access_rules_apply_to_basic_authentication(
 ) -> None:
     """Neither a credential (RFC 7617) nor its access key grants more than its token."""
     rule = {"service": "metric-storage", "method": "GET", "path": "/api/v1/query"}
-    fit = credential(site, site.token("admin"), "queries", access_rules=[rule])
-    narrow = credential(site, site.token("admin"), "no queries", access_rules=[SERVERS])
+    matching = create_credential(site, site.token("admin"), "queries", access_rules=[rule])
+    narrow = create_credential(
+        site, site.token("admin"), "no queries", access_rules=[LIST_SERVERS_RULE]
+    )
     verifier = Authenticator(site.env, site.keyring, RevocationList())
     signers = {
-        name: ("key", verifier.verify(enter(site, response), limited=True))
-        for name, response in (("FIT", fit), ("NARROW", narrow))
+        name: ("key", verifier.verify(log_in_with(site, response), limited=True))
+        for name, response in (("FIT", matching), ("NARROW", narrow))
     }
 
     async def signer_of(authority: object, access: str) -> Any:
@@ -201,8 +213,8 @@ def test_access_rules_apply_to_basic_authentication(
     monkeypatch.setattr(basic_auth, "get_signer", signer_of)
 
     def status(name: str, secret: str, path: str = "/api/v1/query") -> int:
-        coded = b64encode(f"{name}:{secret}".encode())
-        request = Request("GET", f"/prometheus{path}", "", {b"authorization": b"Basic " + coded})
+        encoded = b64encode(f"{name}:{secret}".encode())
+        request = Request("GET", f"/prometheus{path}", "", {b"authorization": b"Basic " + encoded})
         by_token = authenticator(site.authority, "metric-storage", "/prometheus")
         try:
             identity = site.run(basic_auth.basic_authenticator(site.authority, by_token)(request))
@@ -210,7 +222,7 @@ def test_access_rules_apply_to_basic_authentication(
             return fault.status
         return 200 if identity is not None else 401
 
-    for response, access, expected in ((fit, "FIT", 200), (narrow, "NARROW", 401)):
+    for response, access, expected in ((matching, "FIT", 200), (narrow, "NARROW", 401)):
         created = response.body["application_credential"]
         assert status(created["id"], created["secret"]) == expected
         assert status(created["id"], "wrong") == 401

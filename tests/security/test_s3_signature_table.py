@@ -26,7 +26,7 @@ QUERIES = {
 }
 
 
-class Untouched:
+class RecordingStore:
     """A store wrapper that records every call, so that tests can assert there are none."""
 
     def __init__(self, store):
@@ -41,11 +41,11 @@ class Untouched:
 
 @pytest.fixture(scope="module")
 def site():
-    store = Untouched(None)
-    running = Site(store)
-    store.store = MemoryStore(running.env.wall_us, POLICIES)
-    yield running
-    running.stop()
+    store = RecordingStore(None)
+    harness = Site(store)
+    store.store = MemoryStore(harness.env.wall_us, POLICIES)
+    yield harness
+    harness.stop()
 
 
 def request_of(name):
@@ -235,7 +235,7 @@ def test_signature_v2_does_not_bypass_authentication(site):
     from botocore.awsrequest import AWSRequest
     from botocore.credentials import Credentials
 
-    from tests.unit.proxy_s3.signer import ACCESS_KEY, SECRET_KEY, Wire
+    from tests.unit.proxy_s3.signer import ACCESS_KEY, SECRET_KEY, RawRequest
 
     for key, secret in ((ACCESS_KEY, "wrong"), ("AKIDOTHER00000000000", SECRET_KEY)):
         for kind in (HmacV1Auth, HmacV1QueryAuth):
@@ -251,6 +251,6 @@ def test_signature_v2_does_not_bypass_authentication(site):
                     "content-length": "0",
                     **dict(request.headers.items()),
                 }
-                response = site.send(Wire(method, target, request_headers, b""))
+                response = site.send(RawRequest(method, target, request_headers, b""))
                 assert response.status == 403, (name, kind, response.status)
     assert site.store.calls == []

@@ -20,11 +20,11 @@ from tests.model.memory_store import MemoryStore
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 
 CREDENTIALS = RootCredentials("A", "S", "admin", "key", "AUTH_admin", b"k" * 32)
-FAR = 2**33
+FAR_FUTURE = 2**33
 SECRET = b"the secret list"
 
 
-def person(user: str, project: str, domain: str = "default", *roles: str) -> Verified:
+def verified_user(user: str, project: str, domain: str = "default", *roles: str) -> Verified:
     """Return a user and project in one domain, with IDs prefixed by the domain."""
     return Verified(
         user_id=f"{domain}-{user}",
@@ -87,7 +87,7 @@ class Cloud:
 def cloud() -> Cloud:
     """Return a cloud whose owner has a private object and an inbox container."""
     swift = Cloud()
-    swift.add_caller("owner", person("ada", "team"))
+    swift.add_caller("owner", verified_user("ada", "team"))
     for container in ("private", "inbox"):
         assert swift("owner", "PUT", f"/v1/AUTH_default-team/{container}")[0] == 201
     assert swift("owner", "PUT", "/v1/AUTH_default-team/private/list", SECRET)[0] == 201
@@ -97,11 +97,11 @@ def cloud() -> Cloud:
 TEAM = "/v1/AUTH_default-team"
 
 
-def signed(method: str, path: str, key: str = "k1") -> str:
+def temp_url(method: str, path: str, key: str = "k1") -> str:
     """Return a signed temporary URL."""
-    text = f"{method}\n{FAR}\n{path}".encode()
+    text = f"{method}\n{FAR_FUTURE}\n{path}".encode()
     signature = hmac.new(key.encode(), text, hashlib.sha256).hexdigest()
-    return f"{path}?temp_url_sig={signature}&temp_url_expires={FAR}"
+    return f"{path}?temp_url_sig={signature}&temp_url_expires={FAR_FUTURE}"
 
 
 @pytest.mark.parametrize("scope", ["account", "container"])
@@ -119,21 +119,21 @@ def test_upload_url_cannot_read_other_objects(cloud: Cloud, scope: str) -> None:
             {"x_symlink_target": source},
         ):
             for method in ("PUT", "POST"):
-                cloud("", method, signed(method, f"{TEAM}/inbox/upload"), **headers)
+                cloud("", method, temp_url(method, f"{TEAM}/inbox/upload"), **headers)
         manifest = b'[{"path": "/%s"}]' % source.encode()
-        url = signed("PUT", f"{TEAM}/inbox/upload")
+        url = temp_url("PUT", f"{TEAM}/inbox/upload")
         cloud("", "PUT", url + "&multipart-manifest=put", manifest)
-        cloud("", "COPY", signed("PUT", f"{TEAM}/{source}"), destination="inbox/upload")
-        assert SECRET not in cloud("", "GET", signed("GET", f"{TEAM}/inbox/upload"))[1]
-    assert cloud("", "PUT", signed("PUT", f"{TEAM}/inbox/upload"), b"mine")[0] == 201
-    assert cloud("", "GET", signed("GET", f"{TEAM}/inbox/upload")) == (200, b"mine")
+        cloud("", "COPY", temp_url("PUT", f"{TEAM}/{source}"), destination="inbox/upload")
+        assert SECRET not in cloud("", "GET", temp_url("GET", f"{TEAM}/inbox/upload"))[1]
+    assert cloud("", "PUT", temp_url("PUT", f"{TEAM}/inbox/upload"), b"mine")[0] == 201
+    assert cloud("", "GET", temp_url("GET", f"{TEAM}/inbox/upload")) == (200, b"mine")
 
 
 def test_access_rules_apply_to_every_referenced_object(cloud: Cloud) -> None:
     """An inbox token cannot escape through a copy, manifest, symlink or bulk delete."""
     inbox = f"{TEAM}/inbox/**"
     rules = [(method, inbox) for method in ("GET", "PUT", "POST", "DELETE")]
-    cloud.add_caller("limited", person("ada", "team"), *rules, ("POST", TEAM), ("PUT", TEAM))
+    cloud.add_caller("limited", verified_user("ada", "team"), *rules, ("POST", TEAM), ("PUT", TEAM))
     assert cloud("limited", "GET", f"{TEAM}/private/list")[0] == 401
     assert cloud("limited", "GET", f"{TEAM}/private")[0] == 401
     assert cloud("limited", "PUT", f"{TEAM}/inbox/a", x_copy_from="private/list")[0] == 403
@@ -153,20 +153,20 @@ def test_access_rules_apply_to_every_referenced_object(cloud: Cloud) -> None:
 
 def test_access_rules_treat_encoded_slash_as_separator(cloud: Cloud) -> None:
     """`*` matches one segment of the decoded path. Rules may be plain or encoded."""
-    cloud.add_caller("lister", person("ada", "team"), ("GET", f"{TEAM}/*"))
+    cloud.add_caller("lister", verified_user("ada", "team"), ("GET", f"{TEAM}/*"))
     assert cloud("lister", "GET", f"{TEAM}/private")[0] == 200
     assert cloud("lister", "GET", f"{TEAM}/private%2Flist")[0] == 401
     assert cloud("owner", "PUT", f"{TEAM}/inbox/a%20b", b"x")[0] == 201
     for number, path in enumerate((f"{TEAM}/inbox/a b", f"{TEAM}/inbox/a%20b")):
-        cloud.add_caller(f"reader{number}", person("ada", "team"), ("GET", path))
+        cloud.add_caller(f"reader{number}", verified_user("ada", "team"), ("GET", path))
         assert cloud(f"reader{number}", "GET", f"{TEAM}/inbox/a%20b") == (200, b"x")
 
 
 def test_names_in_acls_apply_only_in_default_domain(cloud: Cloud) -> None:
     """For an account in another domain, `team:ada` matches no user, and only IDs do."""
-    cloud.add_caller("stranger", person("ada", "team"))
-    cloud.add_caller("boss", person("bob", "lab", "east"))
-    cloud.add_caller("colleague", person("ada", "team", "east"))
+    cloud.add_caller("stranger", verified_user("ada", "team"))
+    cloud.add_caller("boss", verified_user("bob", "lab", "east"))
+    cloud.add_caller("colleague", verified_user("ada", "team", "east"))
     lab = "/v1/AUTH_east-lab"
     assert cloud("boss", "PUT", f"{lab}/c", x_container_read="team:ada")[0] == 201
     assert cloud("boss", "PUT", f"{lab}/c/o", b"x")[0] == 201
@@ -178,14 +178,14 @@ def test_names_in_acls_apply_only_in_default_domain(cloud: Cloud) -> None:
     ids = "east-team:east-ada"
     assert cloud("boss", "POST", f"{lab}/c", x_container_read=ids)[0] == 204
     assert cloud("colleague", "GET", f"{lab}/c/o")[0] == 200
-    cloud.add_caller("friend", person("eve", "friends"))
+    cloud.add_caller("friend", verified_user("eve", "friends"))
     assert cloud("owner", "POST", f"{TEAM}/private", x_container_read="friends:eve")[0] == 204
     assert cloud("friend", "GET", f"{TEAM}/private/list") == (200, SECRET)
 
 
 def test_acls_without_names_work_while_identity_is_down(cloud: Cloud) -> None:
     """Only a grant by name needs to look up the account's domain."""
-    cloud.add_caller("friend", person("eve", "friends"))
+    cloud.add_caller("friend", verified_user("eve", "friends"))
     private = f"{TEAM}/private"
     cloud.gate.cut_off = True
     for granted, status in {
@@ -206,23 +206,23 @@ def test_acls_without_names_work_while_identity_is_down(cloud: Cloud) -> None:
 
 def test_only_owner_can_change_acls_and_temp_url_keys(cloud: Cloud) -> None:
     """Write access to an account allows neither setting nor removing them."""
-    cloud.add_caller("writer", person("eve", "friends"))
+    cloud.add_caller("writer", verified_user("eve", "friends"))
     acl = '{"read-write": ["default-friends:default-eve"]}'
     assert cloud("owner", "POST", TEAM, x_account_access_control=acl)[0] == 204
-    opening = {
+    access_headers = {
         "x_container_read": ".r:*",
         "x_container_write": "*:*",
         "x_container_meta_temp_url_key": "k1",
         "x_container_meta_temp_url_key_2": "k1",
     }
     for method in ("POST", "PUT"):
-        assert cloud("writer", method, f"{TEAM}/private", **opening)[0] in {202, 204}
-    assert cloud("writer", "PUT", f"{TEAM}/new", **opening)[0] == 201
+        assert cloud("writer", method, f"{TEAM}/private", **access_headers)[0] in {202, 204}
+    assert cloud("writer", "PUT", f"{TEAM}/new", **access_headers)[0] == 201
     assert cloud("writer", "PUT", f"{TEAM}/new/o", SECRET)[0] == 201
     for path in (f"{TEAM}/private/list", f"{TEAM}/new/o"):
         assert cloud("", "GET", path)[0] == 401
-        assert cloud("", "GET", signed("GET", path))[0] == 401
-    assert cloud("owner", "POST", f"{TEAM}/private", **opening)[0] == 204
+        assert cloud("", "GET", temp_url("GET", path))[0] == 401
+    assert cloud("owner", "POST", f"{TEAM}/private", **access_headers)[0] == 204
     removal = {"x_remove_container_read": "x", "x_container_write": ""}
     assert cloud("writer", "POST", f"{TEAM}/private", **removal)[0] == 204
     assert cloud("", "GET", f"{TEAM}/private/list") == (200, SECRET)

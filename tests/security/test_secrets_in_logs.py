@@ -34,7 +34,7 @@ PATHS = (
 )
 
 
-def logged(message: str) -> str:
+def format_log_line(message: str) -> str:
     try:
         raise ValueError(message)
     except ValueError as caught:
@@ -53,7 +53,7 @@ def test_named_secrets_are_redacted(name: str) -> None:
         json.dumps({name: SECRET, "b=2": 1}),
         repr({name: SECRET, "b=2": 1}),
     ):
-        line = logged(text)
+        line = format_log_line(text)
         assert SECRET not in line, text
         assert line.count("b=2") == 2
 
@@ -105,9 +105,9 @@ def test_redaction_is_fast_on_hostile_input() -> None:
     """Redaction time must be linear in the length of a client-supplied path."""
     pieces = ("a", "://", "://:", "token", "token'", "token='\\", "rs1.", "cookie:", "secret    ")
     for piece in pieces:
-        began = time.process_time()
+        started = time.process_time()
         redacted((piece * 100_000)[:100_000] + "=")
-        assert time.process_time() - began < 2, piece
+        assert time.process_time() - started < 2, piece
 
 
 def test_console_token_is_redacted_in_logs(tmp_path: Path) -> None:

@@ -28,14 +28,14 @@ def test_server_accepts_only_ports_of_its_project(site: ComputeHarness) -> None:
     port = site.networks.add(project_id=OTHER).id
     body = {"name": "one", "flavorRef": "1", "imageRef": IMAGE, "networks": [{"port": port}]}
     for caller in ("demo", "admin"):
-        refused = site.call("POST", "/servers", {"server": body}, who=caller)
-        assert refused.status == 400, refused
-        assert "not usable" in str(refused.body) or "could not be found" in str(refused.body)
+        rejected = site.call("POST", "/servers", {"server": body}, who=caller)
+        assert rejected.status == 400, rejected
+        assert "not usable" in str(rejected.body) or "could not be found" in str(rejected.body)
     server = site.boot()["id"]
     for caller in ("demo", "admin"):
         attach = {"interfaceAttachment": {"port_id": port}}
-        refused = site.call("POST", f"/servers/{server}/os-interface", attach, who=caller)
-        assert refused.status in {400, 404}, refused
+        rejected = site.call("POST", f"/servers/{server}/os-interface", attach, who=caller)
+        assert rejected.status in {400, 404}, rejected
     assert site.networks.ports[port].device_id == ""
     own_port = site.networks.add(project_id=OWN).id
     assert site.boot(networks=[{"port": own_port}])["status"] == "ACTIVE"
@@ -78,8 +78,8 @@ def test_server_ports_are_created_with_the_users_rights(
 ) -> None:
     """Compute also rejects a fixed address, such as the gateway's, on a foreign network."""
     chosen = [{"uuid": NETWORK, "fixed_ip": "10.0.0.1"}]
-    refused = site.boot(networks=chosen)
-    assert refused["status"] == "ERROR"
+    rejected = site.boot(networks=chosen)
+    assert rejected["status"] == "ERROR"
     assert site.networks.ports == {}
     by_admin = site.boot(who="admin", networks=[{"uuid": NETWORK, "fixed_ip": "10.0.0.77"}])
     assert by_admin["addresses"]["private"][0]["addr"] == "10.0.0.77"
@@ -88,10 +88,10 @@ def test_server_ports_are_created_with_the_users_rights(
 def test_backup_rotation_ignores_images_with_forged_properties(site: ComputeHarness) -> None:
     """Users can write image properties, so the service must track its own backups."""
     server = site.boot()["id"]
-    looks = {"instance_uuid": server, "image_type": "backup", "backup_type": "daily"}
+    forged_properties = {"instance_uuid": server, "image_type": "backup", "backup_type": "daily"}
     for number, owner in enumerate((OTHER, OWN)):
         name = VICTIM[:-1] + str(number)
-        site.images.add(name, name="mine", owner=owner, properties=looks)
+        site.images.add(name, name="mine", owner=owner, properties=forged_properties)
     before = set(site.images.all_images)
 
     def back_up(kind: str = "daily") -> str:

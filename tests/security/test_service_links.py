@@ -24,7 +24,7 @@ from core.rpc import service_wire as wire
 from core.rpc.link import FrameServer
 from core.rpc.service_client import ServiceLink
 from core.rpc.service_server import ServiceCalls, caller_of, request_of
-from tests.security.test_node_links import Pair, noded
+from tests.security.test_node_links import Pair, running_noded
 from tests.support.compute_harness import ComputeHarness
 from tests.support.identity_harness import ADMIN_PROJECT, IdentityHarness, reply_of
 
@@ -61,17 +61,17 @@ def test_node_identity_comes_from_its_certificate(tmp_path: Path) -> None:
     pair, api, env = Pair(tmp_path), RecordingApi(), RealEnv()
 
     async def body() -> None:
-        async with api.listen(pair.alpha), noded(pair.alpha):
-            near, far = ServiceLink.to_api(env, pair.alpha), ServiceLink.to_api(env, pair.beta)
-            for link in (near, far):
+        async with api.listen(pair.alpha), running_noded(pair.alpha):
+            local, remote = ServiceLink.to_api(env, pair.alpha), ServiceLink.to_api(env, pair.beta)
+            for link in (local, remote):
                 reply = await link.call("POST", "/compute/host/x?a=1", b"z" * 2_000_000)
                 assert (reply.status, reply.headers) == (200, {"x-path": "/compute/host/x"})
                 assert len(reply.body) == 2_000_000
             head = wire.encode(wire.CallHead("GET", "/", (), "", "alpha"))
-            assert (await far._link.request(wire.CALL, 0, head)).status == wire.OK
-            assert (await far._link.request(wire.CALL, 0, b"nonsense")).status == wire.BAD
-            near.close()
-            far.close()
+            assert (await remote._link.request(wire.CALL, 0, head)).status == wire.OK
+            assert (await remote._link.request(wire.CALL, 0, b"nonsense")).status == wire.BAD
+            local.close()
+            remote.close()
             await asyncio.sleep(0)
 
     asyncio.run(body())
@@ -85,30 +85,30 @@ def test_responses_larger_than_a_frame_are_delivered(tmp_path: Path) -> None:
     Only the original caller can fetch the rest of a response.
     """
     pair, env = Pair(tmp_path), RealEnv()
-    long = bytes(range(256)) * ((2 * limits.FRAME_BYTES_MAX + 1000) // 256)
+    large_body = bytes(range(256)) * ((2 * limits.FRAME_BYTES_MAX + 1000) // 256)
 
     async def respond(request: Request) -> Response:
         del request
-        return Response(200, [("X-Kind", "state")], long)
+        return Response(200, [("X-Kind", "state")], large_body)
 
     async def body() -> None:
         calls = ServiceCalls(respond)
         server = FrameServer(env, pair.alpha.secrets().cluster_key, calls.handle)
         pair.alpha.run.mkdir(exist_ok=True)
         await server.listen(pair.alpha.api_socket)
-        async with noded(pair.alpha):
-            near, far = ServiceLink.to_api(env, pair.alpha), ServiceLink.to_api(env, pair.beta)
-            for link in (near, far):
+        async with running_noded(pair.alpha):
+            local, remote = ServiceLink.to_api(env, pair.alpha), ServiceLink.to_api(env, pair.beta)
+            for link in (local, remote):
                 reply = await link.call("GET", "/network/host/x", timeout_s=60)
                 assert reply.headers == {"x-kind": "state"}
-                assert reply.body == long
-            first = await near._link.request(wire.CALL, 0, wire.encode(wire.CallHead("GET", "/")))
+                assert reply.body == large_body
+            first = await local._link.request(wire.CALL, 0, wire.encode(wire.CallHead("GET", "/")))
             rest = msgspec.msgpack.decode(first.head, type=wire.ReplyHead).rest
             rest_request = wire.encode(wire.CallHead("", "", rest=rest))
-            assert (await far._link.request(wire.CALL, 0, rest_request)).status == wire.FAILED
-            assert (await near._link.request(wire.CALL, 0, rest_request)).status == wire.OK
-            near.close()
-            far.close()
+            assert (await remote._link.request(wire.CALL, 0, rest_request)).status == wire.FAILED
+            assert (await local._link.request(wire.CALL, 0, rest_request)).status == wire.OK
+            local.close()
+            remote.close()
             await asyncio.sleep(0)
         server.close()
 
@@ -148,7 +148,7 @@ def test_agent_requests_go_over_links(tmp_path: Path) -> None:
             name = node.config().node
             servers.append(await listen(env, node, [name], AgentRpc(env, lambda _: fake)))
         agents = AgentClient(env, pair.alpha)
-        async with noded(pair.beta):
+        async with running_noded(pair.beta):
             for host in ("alpha", "beta"):
                 assert b"fake machine one" in await agents.log(host, SERVER)
                 assert (await agents.diagnostics(host, SERVER))["num_cpus"] == 1
@@ -198,17 +198,17 @@ def test_service_token_has_no_admin_rights(tmp_path: Path) -> None:
     site = IdentityHarness(tmp_path)
     token = ServiceIdentity(site.env, site.authority.keyring).token()
     admin = site.admin("GET", "/v3/roles?name=admin").body["roles"][0]["id"]
-    users = site.admin("GET", "/v3/users?name=demo").body["users"][0]["id"]
+    user_id = site.admin("GET", "/v3/users?name=demo").body["users"][0]["id"]
     user = {"user": {"name": "backdoor", "password": "x" * 12, "domain_id": "default"}}
-    grant = f"/v3/projects/{ADMIN_PROJECT}/users/{users}/roles/{admin}"
-    again = {"identity": {"methods": ["token"], "token": {"id": token}}}
+    grant = f"/v3/projects/{ADMIN_PROJECT}/users/{user_id}/roles/{admin}"
+    rescope = {"identity": {"methods": ["token"], "token": {"id": token}}}
     for method, path, body, status in (
         ("POST", "/v3/users", user, 403),
-        ("PATCH", f"/v3/users/{users}", {"user": {"password": "y" * 12}}, 403),
+        ("PATCH", f"/v3/users/{user_id}", {"user": {"password": "y" * 12}}, 403),
         ("PUT", grant, None, 403),
         ("GET", "/v3/credentials", None, 200),
         ("GET", "/v3/users", None, 403),
-        ("POST", "/v3/auth/tokens", {"auth": again}, 401),
+        ("POST", "/v3/auth/tokens", {"auth": rescope}, 401),
         ("GET", "/v3/services?type=image", None, 200),
         ("GET", "/v3/registered_limits", None, 200),
         ("GET", "/v3/limits", None, 200),

@@ -44,12 +44,12 @@ def images(tmp_path: Path) -> Iterator[ImageHarness]:
 
 def test_access_rule_matching_is_fast_on_hostile_input() -> None:
     """A tenant controls both the rules and the path that is matched against them."""
-    began = time.process_time()
+    started = time.process_time()
     rules = [AccessRule("compute", "GET", f"/{n}" * (n > 2) + "**a" * 60 + "**b") for n in range(9)]
     assert not permits(rules, "compute", "GET", "/" + "a" * 16_000)
     many = [AccessRule("compute", "GET", "/**" + f"a*{n}" * 40) for n in range(1000)]
     assert not permits(many, "compute", "GET", "/" + "a" * 16_000)
-    assert time.process_time() - began < 2
+    assert time.process_time() - started < 2
 
 
 @pytest.mark.parametrize(
@@ -72,34 +72,34 @@ def test_access_rule_wildcard_matching(rule: str, fitting: list[str], others: li
 @pytest.mark.parametrize("line", [b"a=" + b" " * 100_000 + b'"x"y', b"a\n" * 500_000])
 def test_image_descriptor_parsing_is_fast_on_hostile_input(line: bytes) -> None:
     """Uploads are inspected on the event loop that serves all requests."""
-    began = time.process_time()
+    started = time.process_time()
     assert descriptor_problems(line)
-    assert time.process_time() - began < 1
+    assert time.process_time() - started < 1
 
 
 @pytest.mark.parametrize("text", ['"' + ";" * 60_000, ";" * 60_000, '"' + '\\";' * 20_000])
 def test_form_parsing_is_fast_on_hostile_input(text: str) -> None:
     """Forms are parsed before authentication, including their type and field headers."""
-    began = time.process_time()
+    started = time.process_time()
     with pytest.raises(S3Error):
         boundary_of("multipart/form-data; boundary=x; " + text)
     head = '\r\n--x\r\nContent-Disposition: form-data; name="%x"%s\r\n\r\n'
     for more, count in ((f"; {text[:7900]}", 30), ("", 4000)):
         with pytest.raises(S3Error):
             FormParser(b"x").feed("".join(head % (n, more) for n in range(count)).encode())
-    assert time.process_time() - began < 1
+    assert time.process_time() - started < 1
 
 
 def test_decompression_bomb_yields_to_other_tasks() -> None:
     """About 100 bytes expand to megabytes, arriving at once or byte by byte."""
     info = tarfile.TarInfo("x")
     info.size = 8 << 20
-    packed = bz2.compress(info.tobuf() + bytes(info.size))
+    compressed = bz2.compress(info.tobuf() + bytes(info.size))
 
     async def work(size: int) -> int:
         async def pieces() -> AsyncIterator[bytes]:
-            for start in range(0, len(packed), size):
-                yield packed[start : start + size]
+            for start in range(0, len(compressed), size):
+                yield compressed[start : start + size]
 
         count = 0
 
@@ -116,7 +116,7 @@ def test_decompression_bomb_yields_to_other_tasks() -> None:
         other.cancel()
         return count
 
-    for size in (len(packed), 1):
+    for size in (len(compressed), 1):
         assert asyncio.run(work(size)) >= 30
 
 
@@ -130,11 +130,11 @@ def test_long_work_is_shared_fairly_between_projects() -> None:
             slices[project] += 1
 
     async def work() -> None:
-        crowd = [asyncio.create_task(search("crowd", 10_000)) for _ in range(50)]
+        flood = [asyncio.create_task(search("crowd", 10_000)) for _ in range(50)]
         await asyncio.sleep(0)
         slices.clear()
         await asyncio.create_task(search("customer", 10))
-        for task in crowd:
+        for task in flood:
             task.cancel()
 
     asyncio.run(work())
@@ -147,21 +147,21 @@ def test_compute_threads_are_shared_fairly_between_projects() -> None:
     done: list[str] = []
 
     async def work() -> None:
-        env, gate = RealEnv(2), threading.Event()
+        env, release = RealEnv(2), threading.Event()
 
         async def compute(project: str) -> None:
             REQUESTER.set(project)
-            await env.offload(gate.wait)
+            await env.offload(release.wait)
             await env.offload(lambda: done.append(project))
 
-        crowd = [asyncio.create_task(compute("crowd")) for _ in range(100)]
+        flood = [asyncio.create_task(compute("crowd")) for _ in range(100)]
         await asyncio.sleep(0)
         customer = asyncio.create_task(compute("customer"))
         await asyncio.sleep(0)
-        gate.set()
+        release.set()
         await customer
         assert len(done) < 20
-        await asyncio.gather(*crowd)
+        await asyncio.gather(*flood)
 
     asyncio.run(work())
 
@@ -193,12 +193,12 @@ def test_stalled_imports_do_not_block_other_tenants(images: ImageHarness) -> Non
     """One tenant's web server stalls many imports, but another tenant's import completes."""
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        dawdles = b"dawdle" in await reader.readline()
-        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nima" + b"ge" * (not dawdles))
+        stalls = b"dawdle" in await reader.readline()
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nima" + b"ge" * (not stalls))
 
     async def fetch(caller: str, path: str) -> str:
-        kind = {"disk_format": "raw", "container_format": "bare"}
-        image_id = str((await images.acall("POST", "/v2/images", kind, who=caller)).body["id"])
+        formats = {"disk_format": "raw", "container_format": "bare"}
+        image_id = str((await images.acall("POST", "/v2/images", formats, who=caller)).body["id"])
         body = {"method": {"name": "web-download", "uri": f"http://127.0.0.1:{port}/{path}"}}
         reply = await images.acall("POST", f"/v2/images/{image_id}/import", body, who=caller)
         assert reply.status == 202, reply

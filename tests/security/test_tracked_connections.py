@@ -30,10 +30,10 @@ from tests.support.network_lab import Guest, laboratory, run, until
 pytestmark = pytest.mark.slow
 
 NODE = "node1"
-VISITORS = 2000
+EXTERNAL_CLIENTS = 2000
 SMALL_TABLE = 16_384  # Size of the table in connections.
 SHARE = 2048  # One project's share of the table.
-WORDS = itertools.count()
+PAYLOAD_NUMBERS = itertools.count()
 
 
 class Cloud:
@@ -126,8 +126,8 @@ class Cloud:
             for candidate in host_plan.spaces[self.host.space].tables
             if candidate.name == NAME
         )
-        slow = re.sub("limit rate over .* drop\n", "", table.text)
-        text = transaction(Rules("", (msgspec.structs.replace(table, text=slow),)))
+        without_rate_limit = re.sub("limit rate over .* drop\n", "", table.text)
+        text = transaction(Rules("", (msgspec.structs.replace(table, text=without_rate_limit),)))
         subprocess.run(
             command_in_namespace(self.host.space, "nft", "-f", "-"), input=text.encode(), check=True
         )
@@ -151,7 +151,7 @@ def address_of(port: dict[str, Any]) -> str:
     return str(port["fixed_ips"][0]["ip_address"])
 
 
-def mouth(guest: Guest, port: int) -> socket.socket:
+def open_udp_socket(guest: Guest, port: int) -> socket.socket:
     """Open a bound UDP socket in a guest."""
     udp_socket = call_in_namespace(
         guest.name, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -161,9 +161,9 @@ def mouth(guest: Guest, port: int) -> socket.socket:
     return udp_socket
 
 
-def passes(sender: socket.socket, address: str, receiver: socket.socket) -> bool:
+def datagram_arrives(sender: socket.socket, address: str, receiver: socket.socket) -> bool:
     """Send a unique datagram and return True if it arrives."""
-    payload = str(next(WORDS)).encode()
+    payload = str(next(PAYLOAD_NUMBERS)).encode()
     sender.sendto(payload, (address, receiver.getsockname()[1]))
     try:
         while receiver.recv(100) != payload:
@@ -173,9 +173,9 @@ def passes(sender: socket.socket, address: str, receiver: socket.socket) -> bool
     return True
 
 
-def speak(sender: socket.socket, address: str, receiver: socket.socket) -> None:
+def send_until_received(sender: socket.socket, address: str, receiver: socket.socket) -> None:
     """Retry until a datagram arrives. The first may be lost during address resolution."""
-    until(lambda: passes(sender, address, receiver))
+    until(lambda: datagram_arrives(sender, address, receiver))
 
 
 @pytest.mark.parametrize("taken", ["group", "rule", "member"])
@@ -188,21 +188,22 @@ def test_revoking_access_ends_existing_connections(cloud: Cloud, taken: str) -> 
     net, _ = site.network(
         {"group": "10.1.0.0/24", "rule": "10.2.0.0/24", "member": "10.3.0.0/24"}[taken]
     )
-    friends, used = cloud.group("friends", "ingress", "egress"), cloud.group(f"used {taken}")
+    remote_group, used = cloud.group("friends", "ingress", "egress"), cloud.group(f"used {taken}")
     empty, free = cloud.group("empty"), cloud.group("free", "ingress", "egress")
     rules = [
-        cloud.rule(used, direction, remote_group_id=friends) for direction in ("ingress", "egress")
+        cloud.rule(used, direction, remote_group_id=remote_group)
+        for direction in ("ingress", "egress")
     ]
-    ports = [cloud.port(net, security_groups=[group_id]) for group_id in (used, friends)]
-    suspect, outside = cloud.guests(ports, f"s{taken}")
-    here, peer_address = map(address_of, ports)
-    client, hearing = mouth(suspect, 5000), mouth(outside, 6000)
-    serving, customer = mouth(suspect, 5001), mouth(outside, 6001)
+    ports = [cloud.port(net, security_groups=[group_id]) for group_id in (used, remote_group)]
+    guest, peer = cloud.guests(ports, f"s{taken}")
+    guest_address, peer_address = map(address_of, ports)
+    client, receiver = open_udp_socket(guest, 5000), open_udp_socket(peer, 6000)
+    server, peer_client = open_udp_socket(guest, 5001), open_udp_socket(peer, 6001)
     for _ in range(2):
-        speak(client, peer_address, hearing)
-        speak(hearing, here, client)
-        speak(customer, here, serving)
-        speak(serving, peer_address, customer)
+        send_until_received(client, peer_address, receiver)
+        send_until_received(receiver, guest_address, client)
+        send_until_received(peer_client, guest_address, server)
+        send_until_received(server, peer_address, peer_client)
         if taken == "group":
             site.update("port", ports[0]["id"], who="admin", security_groups=[empty])
         elif taken == "rule":
@@ -211,10 +212,10 @@ def test_revoking_access_ends_existing_connections(cloud: Cloud, taken: str) -> 
         else:
             site.update("port", ports[1]["id"], who="admin", security_groups=[free])
         cloud.sync()
-        assert not passes(hearing, here, client)
-        assert not passes(serving, peer_address, customer)
-        assert not passes(client, peer_address, hearing)
-        assert not passes(customer, here, serving)
+        assert not datagram_arrives(receiver, guest_address, client)
+        assert not datagram_arrives(server, peer_address, peer_client)
+        assert not datagram_arrives(client, peer_address, receiver)
+        assert not datagram_arrives(peer_client, guest_address, server)
         if taken != "group":
             return
         site.update("port", ports[0]["id"], who="admin", security_groups=[used])
@@ -230,11 +231,11 @@ def test_new_guest_does_not_inherit_connections_of_its_address(cloud: Cloud) -> 
     net, _ = site.network("10.0.0.0/24")
     used, open_ = cloud.group("sends", "egress"), cloud.group("free", "ingress", "egress")
     ports = [cloud.port(net, security_groups=[group_id]) for group_id in (used, open_)]
-    old, outside = cloud.guests(ports, "old")
+    old, peer = cloud.guests(ports, "old")
     address = address_of(ports[0])
-    client, answering = mouth(old, 5000), mouth(outside, 6000)
-    speak(client, address_of(ports[1]), answering)
-    speak(answering, address, client)
+    client, responder = open_udp_socket(old, 5000), open_udp_socket(peer, 6000)
+    send_until_received(client, address_of(ports[1]), responder)
+    send_until_received(responder, address, client)
     old.unplug()
     cloud.host.stop(signal.SIGKILL)
     cloud.release_port(ports[0])
@@ -244,11 +245,16 @@ def test_new_guest_does_not_inherit_connections_of_its_address(cloud: Cloud) -> 
     )
     cloud.host.start()
     (new,) = cloud.guests([port], "new")
-    hearing = mouth(new, 5000)
-    assert not any(passes(answering, address, hearing) for _ in range(3))
+    receiver = open_udp_socket(new, 5000)
+    assert not any(datagram_arrives(responder, address, receiver) for _ in range(3))
     # The new guest's packets may still hit the old connection entry while it is being removed.
     peer_address = address_of(ports[1])
-    until(lambda: passes(hearing, peer_address, answering) and passes(answering, address, hearing))
+    until(
+        lambda: (
+            datagram_arrives(receiver, peer_address, responder)
+            and datagram_arrives(responder, address, receiver)
+        )
+    )
 
 
 def test_nat_replies_for_previous_guest_do_not_reach_new_guest(cloud: Cloud) -> None:
@@ -260,26 +266,26 @@ def test_nat_replies_for_previous_guest_do_not_reach_new_guest(cloud: Cloud) -> 
     port = cloud.port(net, security_groups=[free])
     (old,) = cloud.guests([port], "asks")
     old("ip", "route", "add", "default", "via", "10.0.0.1")
-    answering = call_in_namespace(
+    responder = call_in_namespace(
         cloud.host.machine, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     )
-    answering.bind(("172.24.5.1", 6000))
-    answering.settimeout(1)
-    client = mouth(old, 5000)
+    responder.bind(("172.24.5.1", 6000))
+    responder.settimeout(1)
+    client = open_udp_socket(old, 5000)
     client.sendto(b"x", ("172.24.5.1", 6000))
-    _, back = answering.recvfrom(100)
-    answering.sendto(b"x", back)
+    _, nat_address = responder.recvfrom(100)
+    responder.sendto(b"x", nat_address)
     assert client.recv(100)
     old.unplug()
     cloud.release_port(port)
     fixed, mac = [{"ip_address": address_of(port)}], port["mac_address"]
     next_port = cloud.port(net, security_groups=[free], fixed_ips=fixed, mac_address=mac)
     (new,) = cloud.guests([next_port], "next")
-    hearing = mouth(new, 5000)
+    receiver = open_udp_socket(new, 5000)
     for _ in range(3):
-        answering.sendto(b"x", back)
+        responder.sendto(b"x", nat_address)
         with pytest.raises(TimeoutError):
-            hearing.recv(100)
+            receiver.recv(100)
 
 
 def flood(guest: Guest, address: str, count: int) -> None:
@@ -303,30 +309,33 @@ def test_project_is_limited_to_its_share_of_connections(cloud: Cloud) -> None:
     """
     site = cloud.site
     group = cloud.group("free", "ingress", "egress")
-    both = []
+    ports_by_project = []
     for project in ("demo", "other"):
         net, _ = site.network("10.0.0.0/24", who=project)
         attributes = {"security_groups": [group]}
         free = {"port_security_enabled": False}
-        both.append(
+        ports_by_project.append(
             [
                 cloud.port(net, **attributes),
                 cloud.port(net, **(free if project == "demo" else attributes)),
             ]
         )
-    greedy = cloud.guests(both[0], "greedy")
-    modest, neighbour = cloud.guests(both[1], "modest")
+    greedy = cloud.guests(ports_by_project[0], "greedy")
+    modest, neighbour = cloud.guests(ports_by_project[1], "modest")
     cloud.shrink()
     before, counts = cloud.tracked(), []
     for number in range(3):
-        flood(greedy[number % 2], address_of(both[0][1 - number % 2]), 2 * SHARE)
+        flood(greedy[number % 2], address_of(ports_by_project[0][1 - number % 2]), 2 * SHARE)
         counts.append(cloud.tracked() - before)
-        client, hearing = mouth(modest, 5000 + number), mouth(neighbour, 6000 + number)
-        speak(client, address_of(both[1][1]), hearing)
+        client, receiver = (
+            open_udp_socket(modest, 5000 + number),
+            open_udp_socket(neighbour, 6000 + number),
+        )
+        send_until_received(client, address_of(ports_by_project[1][1]), receiver)
     cloud.host.start()
     assert SHARE // 2 < max(counts) <= SHARE + 10, counts
     cloud.sync()
-    for guest, port in zip(greedy, both[0], strict=True):
+    for guest, port in zip(greedy, ports_by_project[0], strict=True):
         guest.unplug()
         site.call("DELETE", f"/ports/{port['id']}", who="admin")
     cloud.sync()
@@ -339,7 +348,7 @@ def test_project_is_limited_to_its_share_on_external_network(cloud: Cloud) -> No
     Two projects fill their shares there, and a third can still connect.
     """
     site = cloud.site
-    world = "172.24.6.1"
+    gateway = "172.24.6.1"
     public, group = site.outside("172.24.6.0/24", "third"), cloud.group("free", "ingress", "egress")
     ports = []
     for project in ("demo", "cloud", "other"):
@@ -349,16 +358,19 @@ def test_project_is_limited_to_its_share_on_external_network(cloud: Cloud) -> No
     *greedy, modest = cloud.guests(ports, "out")
     for guest in (*greedy, modest):
         guest("ip", "route", "add", "default", "via", "10.0.0.1")
-    hearing = call_in_namespace(
+    receiver = call_in_namespace(
         cloud.host.machine, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     )
-    hearing.bind((world, 6000))
-    hearing.settimeout(0.3)
-    speak(mouth(modest, 4999), world, hearing)
+    receiver.bind((gateway, 6000))
+    receiver.settimeout(0.3)
+    send_until_received(open_udp_socket(modest, 4999), gateway, receiver)
     cloud.shrink(2048)
     for guest in greedy:
-        flood(guest, world, 1024)
-    passed = [passes(mouth(modest, 5000 + number), world, hearing) for number in range(16)]
+        flood(guest, gateway, 1024)
+    passed = [
+        datagram_arrives(open_udp_socket(modest, 5000 + number), gateway, receiver)
+        for number in range(16)
+    ]
     cloud.host.start()
     assert sum(passed) > 12
 
@@ -378,7 +390,7 @@ def test_flushing_floating_ip_connections_does_not_block_agent(cloud: Cloud) -> 
     run("ip", "-n", machine, "route", "add", "local", "198.18.0.0/15", "dev", "lo")
 
     def visit() -> None:
-        for number in range(VISITORS):
+        for number in range(EXTERNAL_CLIENTS):
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
                 sender.bind((f"198.18.{number >> 8}.{number & 255}", 0))
                 sender.sendto(b"x", (address, 53))
@@ -390,7 +402,7 @@ def test_flushing_floating_ip_connections_does_not_block_agent(cloud: Cloud) -> 
         f"{cloud.host.space}-r-{router['id'][:8]}",
         *("cat", "/proc/sys/net/netfilter/nf_conntrack_count"),
     )
-    assert int(run(*count)) > VISITORS // 2
+    assert int(run(*count)) > EXTERNAL_CLIENTS // 2
     site.update("floatingip", floating["id"], who="admin", port_id=None)
     other, _ = site.network("10.0.0.0/24", who="other")
     cloud.host.api.want(site.state(NODE))
@@ -409,20 +421,20 @@ def test_external_changes_on_host_are_repaired_quickly(cloud: Cloud) -> None:
     closed = cloud.group("closed", "egress")
     ports = [cloud.port(net, security_groups=[closed]) for _ in range(2)]
     first, other = cloud.guests(ports, "guest")
-    client, hearing = mouth(first, 5000), mouth(other, 6000)
+    client, receiver = open_udp_socket(first, 5000), open_udp_socket(other, 6000)
     address = address_of(ports[1])
-    assert not passes(client, address, hearing)
+    assert not datagram_arrives(client, address, receiver)
     daemons = len(cloud.host.dnsmasqs())
     cloud.inside("nft", "flush", "chain", "inet", "rs_groups", "ingress")
-    speak(client, address, hearing)
+    send_until_received(client, address, receiver)
     subprocess.run(("kill", str(cloud.host.dnsmasqs()[0])), check=True)
-    until(lambda: not passes(client, address, hearing), 15.0)
+    until(lambda: not datagram_arrives(client, address, receiver), 15.0)
     until(lambda: len(cloud.host.dnsmasqs()) == daemons, 15.0)
     cloud.inside("sysctl", "-qw", "net.bridge.bridge-nf-call-iptables=0")
-    speak(client, address, hearing)
-    until(lambda: not passes(client, address, hearing), 15.0)
+    send_until_received(client, address, receiver)
+    until(lambda: not datagram_arrives(client, address, receiver), 15.0)
     cloud.host.stop(signal.SIGKILL)
     cloud.inside("nft", "flush", "chain", "inet", "rs_groups", "ingress")
-    speak(client, address, hearing)
+    send_until_received(client, address, receiver)
     cloud.host.start()
-    until(lambda: not passes(client, address, hearing), 15.0)
+    until(lambda: not datagram_arrives(client, address, receiver), 15.0)

@@ -30,8 +30,8 @@ def test_a_crash_leaves_a_prefix_of_the_writes(seed: int) -> None:
 @pytest.mark.parametrize("seed", [3, 26])
 def test_parent_data_is_kept_while_clones_read_it(seed: int) -> None:
     """Clones and their parents are created, flattened, reverted and deleted."""
-    work, _ = record(seed, 250, SMALL_TUNING, CLONE_HEAVY_STEPS)
-    assert work.violations == []
+    workload, _ = record(seed, 250, SMALL_TUNING, CLONE_HEAVY_STEPS)
+    assert workload.violations == []
 
 
 @pytest.mark.parametrize("mutant", MUTANTS)

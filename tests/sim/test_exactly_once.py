@@ -20,7 +20,7 @@ from store.cluster import Replicas
 from store.record import Draft
 from store.register_types import NewRecord, Register, StoredRecord
 from store.round import Round
-from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
+from tests.unit.proxy_store.cloud import Cloud, object_name, on_cloud
 
 BODY = bytes(range(256)) * 200
 # Returns the final read, which must equal BODY.
@@ -34,24 +34,26 @@ async def read(cloud: Cloud, name: str) -> bytes | None:
         return None
 
 
-async def a_moved_object(cloud: Cloud) -> bytes | None:
+async def copy_then_delete_source(cloud: Cloud) -> bytes | None:
     """Copy an object and delete the source; the copy must survive blob cleanup."""
     source = await cloud.put("o", BODY)
-    await cloud.store.copy_object(source, where("copy"), Draft("a/b", {}))
-    await cloud.store.delete_object(where("o"))
+    await cloud.store.copy_object(source, object_name("copy"), Draft("a/b", {}))
+    await cloud.store.delete_object(object_name("o"))
     await asyncio.sleep(10)
     return await read(cloud, "copy")
 
 
-async def a_late_composition(cloud: Cloud) -> bytes | None:
+async def retry_compose_after_overwrite(cloud: Cloud) -> bytes | None:
     """Retry a compose request after its result was overwritten; the new object stays."""
     part = await cloud.put("part", BODY)
-    request = await cloud.store.new_request(where("o"))
+    request = await cloud.store.new_request(object_name("o"))
 
     async def compose(number: int) -> None:
         draft = Draft("a/b", {}, etag="e")
         plan = [(part, 0, 20_000)]
-        await cloud.store_of(number).compose_object(where("o"), plan, draft, request_id=request)
+        await cloud.store_of(number).compose_object(
+            object_name("o"), plan, draft, request_id=request
+        )
 
     await compose(0)
     await cloud.put("o", BODY)
@@ -60,7 +62,7 @@ async def a_late_composition(cloud: Cloud) -> bytes | None:
     return await read(cloud, "o")
 
 
-async def a_late_try_after_a_discard(cloud: Cloud) -> bytes | None:
+async def retry_mutation_after_overwrite(cloud: Cloud) -> bytes | None:
     """Retry a mutation after a blind overwrite; it must not be applied again."""
     registers = cloud.store.registers
     register = Register(b"r" * 16, b"name", 0)
@@ -78,7 +80,7 @@ async def a_late_try_after_a_discard(cloud: Cloud) -> bytes | None:
     return None if (await registers.read(register)).exists else BODY
 
 
-async def a_sweep_beside_an_upload(cloud: Cloud) -> bytes | None:
+async def sweep_during_upload(cloud: Cloud) -> bytes | None:
     """Sweep during an upload, when the first stripe is stored but not yet referenced."""
     body = (BODY * 100)[: STRIPE_BYTES + len(BODY)]
 
@@ -88,11 +90,11 @@ async def a_sweep_beside_an_upload(cloud: Cloud) -> bytes | None:
         assert not (await cloud.cluster.proxies[1].sweep()).problem
         yield body[STRIPE_BYTES:]
 
-    await cloud.store.put_object(where("o"), slowly(), lambda _: Draft("a/b", {}))
+    await cloud.store.put_object(object_name("o"), slowly(), lambda _: Draft("a/b", {}))
     return BODY if await read(cloud, "o") == body else None
 
 
-async def two_reads_of_half_a_write(cloud: Cloud) -> bytes | None:
+async def read_partial_write_twice(cloud: Cloud) -> bytes | None:
     """Read a write that reached only one replica before its writer died.
 
     The first reader must write it back, so that the next reader sees it on another replica.
@@ -116,19 +118,19 @@ async def two_reads_of_half_a_write(cloud: Cloud) -> bytes | None:
     cloud.cluster.proxies[0].kill()
     cloud.resume()
     other, records = cloud.store_of(1).registers, []
-    for away in (last, first):
-        cloud.pause(away)
+    for paused in (last, first):
+        cloud.pause(paused)
         records.append((await other.read(register)).record)
         cloud.resume()
     return BODY if records == [b"\xa3new"] * 2 else None
 
 
 HISTORIES: dict[str, History] = {
-    "names-untold": a_moved_object,
-    "request-repeated": a_late_composition,
-    "no-write-back": two_reads_of_half_a_write,
-    "sweep-without-grace": a_sweep_beside_an_upload,
-    "overwrite-untold": a_late_try_after_a_discard,
+    "names-untold": copy_then_delete_source,
+    "request-repeated": retry_compose_after_overwrite,
+    "no-write-back": read_partial_write_twice,
+    "sweep-without-grace": sweep_during_upload,
+    "overwrite-untold": retry_mutation_after_overwrite,
 }
 
 

@@ -19,7 +19,7 @@ from sim.plane.run import Outcome, Scenario
 from sim.plane.scenarios import STORIES
 
 ROOT = Path(__file__).parents[2]
-SEEDS_EACH_TIME = 4
+QUICK_SEEDS = 4
 SEEDS = int(os.environ.get("RINGSTACK_PLANE_SEEDS", "250"))  # Takes an hour on one core.
 CHUNK = 50
 
@@ -38,11 +38,11 @@ class Runner:
             stdout=subprocess.PIPE,
         )
 
-    def __call__(self, play: Scenario) -> Outcome:
+    def __call__(self, scenario: Scenario) -> Outcome:
         process = self._process
         assert process.stdin is not None
         assert process.stdout is not None
-        process.stdin.write(msgspec.json.encode(play) + b"\n")
+        process.stdin.write(msgspec.json.encode(scenario) + b"\n")
         process.stdin.flush()
         return msgspec.json.decode(process.stdout.readline(), type=Outcome)
 
@@ -65,7 +65,7 @@ def test_regression_scenario_passes(run: Run, story: str) -> None:
     assert not run(Scenario(0, story)).wrong
 
 
-@pytest.mark.parametrize("seed", range(SEEDS_EACH_TIME))
+@pytest.mark.parametrize("seed", range(QUICK_SEEDS))
 def test_invariants_hold_under_faults(run: Run, seed: int) -> None:
     """Nothing is lost, allocated twice, stuck in a transition or leaked after deletion."""
     assert not run(Scenario(seed)).wrong
@@ -73,7 +73,7 @@ def test_invariants_hold_under_faults(run: Run, seed: int) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("nodes", [1, 2])
-@pytest.mark.parametrize("first", range(SEEDS_EACH_TIME, SEEDS, CHUNK))
+@pytest.mark.parametrize("first", range(QUICK_SEEDS, SEEDS, CHUNK))
 def test_invariants_hold_for_many_seeds(first: int, nodes: int) -> None:
     """Run with one API process, and with two that share a database."""
     runner = Runner(nodes)

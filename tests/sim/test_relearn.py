@@ -18,12 +18,12 @@ from store.cluster import Target
 from store.repair import resync
 from store.repair.agent import heal
 from store.repair.throttle import Throttle
-from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
+from tests.unit.proxy_store.cloud import Cloud, object_name, on_cloud
 
 NAMES = [f"photo {number:02}" for number in range(20)]
 
 
-async def learn_all(cloud: Cloud, *nodes: ObjectNode) -> None:
+async def repair_until_relearned(cloud: Cloud, *nodes: ObjectNode) -> None:
     """Run repair until no node is in doubt.
 
     Relearning starts only after the nodes' earlier replies have timed out.
@@ -35,7 +35,7 @@ async def learn_all(cloud: Cloud, *nodes: ObjectNode) -> None:
 
 
 # Returns the number of registers that the node held before.
-Spoil = Callable[[Cloud, ObjectNode], Awaitable[int]]
+Damage = Callable[[Cloud, ObjectNode], Awaitable[int]]
 
 
 def register_count(node: ObjectNode) -> int:
@@ -61,7 +61,7 @@ async def lose_a_sector(cloud: Cloud, node: ObjectNode) -> int:
     return before
 
 
-async def put_back_an_older_copy(cloud: Cloud, node: ObjectNode) -> int:
+async def restore_older_copy(cloud: Cloud, node: ObjectNode) -> int:
     """Restore the disk from a copy taken before the latest writes."""
     copy = {path: bytearray(data) for path, data in node.disk_state.files.items()}
     for name in NAMES:
@@ -73,8 +73,8 @@ async def put_back_an_older_copy(cloud: Cloud, node: ObjectNode) -> int:
     return before
 
 
-@pytest.mark.parametrize("spoil", [lose_a_sector, put_back_an_older_copy])
-def test_device_relearns_lost_records_before_voting(spoil: Spoil) -> None:
+@pytest.mark.parametrize("spoil", [lose_a_sector, restore_older_copy])
+def test_device_relearns_lost_records_before_voting(spoil: Damage) -> None:
     """The other replicas serve meanwhile, so acknowledged data is never missing."""
 
     async def work(cloud: Cloud) -> None:
@@ -90,7 +90,7 @@ def test_device_relearns_lost_records_before_voting(spoil: Spoil) -> None:
         await cloud.put("while in doubt", b"new")
         for name in NAMES:
             assert await cloud.get(name) == name.encode()
-        await learn_all(cloud, node)
+        await repair_until_relearned(cloud, node)
         other.kill(power_loss=False)
         for name in NAMES:
             assert await cloud.get(name) == name.encode()
@@ -107,14 +107,14 @@ def test_restored_disk_does_not_resurrect_a_deleted_object() -> None:
         await asyncio.sleep(1)
         node = cloud.cluster.nodes[0]
         copy = {path: bytearray(data) for path, data in node.disk_state.files.items()}
-        await cloud.store.delete_object(where("risen"))
+        await cloud.store.delete_object(object_name("risen"))
         await asyncio.sleep(1)
         assert (await cloud.cluster.proxies[0].reclaim(-60_000_000)).names
         node.kill(power_loss=True)
         node.disk_state.files = copy
         node.start()
         await asyncio.sleep(1)
-        await learn_all(cloud, node)
+        await repair_until_relearned(cloud, node)
         for other in cloud.cluster.nodes[1:3]:
             other.kill(power_loss=False)
             with pytest.raises(NotFound):
@@ -143,7 +143,7 @@ def test_peers_detect_a_machine_restored_from_backup(*, repaired: bool) -> None:
         )
         copy = {path: bytearray(data) for path, data in node.disk_state.files.items()}
         for name in NAMES:
-            await cloud.store.delete_object(where(name))
+            await cloud.store.delete_object(object_name(name))
         await asyncio.sleep(1)
         assert (await cloud.cluster.proxies[0].reclaim(-60_000_000)).names
         node.kill(power_loss=True)
@@ -155,13 +155,13 @@ def test_peers_detect_a_machine_restored_from_backup(*, repaired: bool) -> None:
         for name in NAMES:
             with pytest.raises(NotFound):
                 await cloud.get(name)
-        await learn_all(cloud, node)
+        await repair_until_relearned(cloud, node)
         assert node.device().state.opened > 1
 
     on_cloud(work)
 
 
-async def spoil_body(node: ObjectNode, body: bytes) -> None:
+async def corrupt_body(node: ObjectNode, body: bytes) -> None:
     """Corrupt an old record's body, so that the device knows of it but cannot read it."""
     node.kill(power_loss=True)
     for data in node.disk_state.segments():
@@ -193,7 +193,7 @@ def test_unreadable_record_is_healed_from_the_only_good_replica(*, away: bool) -
         await cloud.put("last", b"9")
         await asyncio.sleep(1)
         third.kill(power_loss=True)
-        await spoil_body(damaged_node, b"the newest")
+        await corrupt_body(damaged_node, b"the newest")
         if not away:
             third.disk_state.files = copy
             third.start()
@@ -215,14 +215,14 @@ def test_unreadable_record_is_healed_from_the_only_good_replica(*, away: bool) -
     on_cloud(work)
 
 
-def spoil_record(node: ObjectNode, name: str) -> None:
+def corrupt_record(node: ObjectNode, name: str) -> None:
     """Corrupt a record that has later data after it, so it is not a torn write."""
     [data] = node.disk_state.segments()
     at = data.find(name.encode())
     data[at - 30 : at + 30] = bytes(60)
 
 
-async def harm_two_disks(cloud: Cloud) -> tuple[ObjectNode, ObjectNode]:
+async def corrupt_two_disks(cloud: Cloud) -> tuple[ObjectNode, ObjectNode]:
     """Cut power to two nodes and corrupt a different record on each.
 
     The second loses "scarce", which only the first still has. Both are left down, and the third
@@ -230,20 +230,20 @@ async def harm_two_disks(cloud: Cloud) -> tuple[ObjectNode, ObjectNode]:
     """
     await cloud.put("first", b"1")
     await asyncio.sleep(1)
-    first_node, other, away = (
+    first_node, other, third = (
         node
         for node in cloud.cluster.nodes
         if any(b"first" in data for data in node.disk_state.segments())
     )
-    away.kill(power_loss=False)
+    third.kill(power_loss=False)
     await cloud.put("scarce", b"of two")
     await cloud.put("last", b"9")
     await asyncio.sleep(1)
     first_node.kill(power_loss=True)
     other.kill(power_loss=True)
-    spoil_record(first_node, "first")
-    spoil_record(other, "scarce")
-    away.start()
+    corrupt_record(first_node, "first")
+    corrupt_record(other, "scarce")
+    third.start()
     return first_node, other
 
 
@@ -251,13 +251,13 @@ def test_record_held_only_by_a_device_in_doubt_survives() -> None:
     """Two devices are in doubt, and one has lost a record that only the other holds."""
 
     async def work(cloud: Cloud) -> None:
-        first_node, other = await harm_two_disks(cloud)
+        first_node, other = await corrupt_two_disks(cloud)
         first_node.start()
         other.start()
         await asyncio.sleep(3)
         assert first_node.device().state.doubt
         assert other.device().state.doubt
-        await learn_all(cloud, first_node, other)
+        await repair_until_relearned(cloud, first_node, other)
         assert await cloud.get("scarce") == b"of two"
 
     on_cloud(work)
@@ -269,7 +269,7 @@ def test_peer_with_unknown_doubt_state_is_queried_again(
     """The second disk is still opening at the doubt query, but is up for the comparison."""
 
     async def work(cloud: Cloud) -> None:
-        first_node, other = await harm_two_disks(cloud)
+        first_node, other = await corrupt_two_disks(cloud)
         first_node.start()
         await asyncio.sleep(3)
         query_doubts = resync._fetch_doubts
@@ -283,7 +283,7 @@ def test_peer_with_unknown_doubt_state_is_queried_again(
                     await asyncio.sleep(1)
 
         monkeypatch.setattr(resync, "_fetch_doubts", late)
-        await learn_all(cloud, first_node, other)
+        await repair_until_relearned(cloud, first_node, other)
         assert await cloud.get("scarce") == b"of two"
 
     on_cloud(work)
@@ -298,10 +298,10 @@ def test_earlier_ack_counts_only_while_the_device_is_in_doubt() -> None:
     async def work(cloud: Cloud) -> None:
         await cloud.put("name", b"old")
         await asyncio.sleep(1)
-        restored_node, slow, away = holders_of(cloud, "name")
+        restored_node, slow, third = holders_of(cloud, "name")
         copy = restored_node.disk_state.copy()
         proxy = cloud.cluster.proxies[1]
-        away.kill(power_loss=False)
+        third.kill(power_loss=False)
         assert slow.server is not None
         prepare_count = slow.server.calls.get(wire.PREPARE, 0)
         writing = cloud.as_proxy(1, lambda: cloud.put("name", b"new", store=cloud.store_of(1)))
@@ -312,7 +312,7 @@ def test_earlier_ack_counts_only_while_the_device_is_in_doubt() -> None:
         await asyncio.sleep(1)
         restored_node.restore_copy(copy)
         restored_node.start()
-        away.start()
+        third.start()
         await asyncio.sleep(1)
         restored_node.device().begin_doubt()
         await cloud.cluster.proxies[0].repair()

@@ -32,7 +32,7 @@ ACCOUNT = "AUTH_story"
 LEAVING, JOINING = 3, 4
 
 
-class Story:
+class RingChange:
     """A cluster of four devices and a spare, with a container that moves from X to D."""
 
     def __init__(self, world: World, broken: frozenset[str]) -> None:
@@ -93,9 +93,9 @@ class Story:
     def node(self, number: int) -> ObjectNode:
         return self.cluster.nodes[number]
 
-    async def until(self, true: Callable[[], bool]) -> None:
+    async def until(self, condition: Callable[[], bool]) -> None:
         for _ in range(20_000):
-            if true():
+            if condition():
                 return
             await asyncio.sleep(0.01)
         raise AssertionError("it never came to that")
@@ -105,96 +105,96 @@ class Story:
         await self.until(lambda: not self.keeper.active and not self.keeper.epoch.joint)
 
 
-Plot = Callable[[Story], Awaitable[tuple[str | None, str | None]]]
+Schedule = Callable[[RingChange], Awaitable[tuple[str | None, str | None]]]
 
 
-async def a_write_while_joint(story: Story) -> tuple[str | None, str | None]:
+async def write_during_joint_epoch(scenario: RingChange) -> tuple[str | None, str | None]:
     """Write through X while B is down, then read from B and D.
 
     Returns:
         The expected value and the value that was read.
     """
-    await story.put("old")
-    primary = story.keeper
-    primary.goal = story.goal
-    await story.until(
+    await scenario.put("old")
+    primary = scenario.keeper
+    primary.goal = scenario.goal
+    await scenario.until(
         lambda: bool(primary.progress and primary.progress.joint and not primary.progress.waiting)
     )
     primary.paused = True
-    a, b = story.stay
-    story.node(b).kill(power_loss=False)
-    await story.put("new")
-    story.node(b).start()
+    a, b = scenario.stay
+    scenario.node(b).kill(power_loss=False)
+    await scenario.put("new")
+    scenario.node(b).start()
     primary.paused = False
-    await story.until(lambda: story.node(b).epoch.number >= 3)
-    story.node(a).kill(power_loss=False)
-    return "new", await story.get()
+    await scenario.until(lambda: scenario.node(b).epoch.number >= 3)
+    scenario.node(a).kill(power_loss=False)
+    return "new", await scenario.get()
 
 
-async def a_disk_that_comes_back(story: Story) -> tuple[str | None, str | None]:
-    """Run `a_replica_that_comes_back` with only X's disk down.
+async def stale_disk_rejoins(scenario: RingChange) -> tuple[str | None, str | None]:
+    """Run `stale_replica_rejoins` with only X's disk down.
 
     Its machine has followed the ring changes meanwhile.
     """
-    return await a_replica_that_comes_back(story, machine_follows=True)
+    return await stale_replica_rejoins(scenario, machine_follows=True)
 
 
-async def a_replica_that_comes_back(
-    story: Story, *, machine_follows: bool = False
+async def stale_replica_rejoins(
+    scenario: RingChange, *, machine_follows: bool = False
 ) -> tuple[str | None, str | None]:
     """Let X rejoin with an object that was deleted and reclaimed while X was down and removed."""
-    await story.put("risen")
-    story.node(LEAVING).kill(power_loss=False)
-    await story.reach_goal(story.goal)
-    await story.store.delete_object(story.key)
+    await scenario.put("risen")
+    scenario.node(LEAVING).kill(power_loss=False)
+    await scenario.reach_goal(scenario.goal)
+    await scenario.store.delete_object(scenario.key)
     await asyncio.sleep(1)
-    done = await story.cluster.proxies[0].reclaim(-60_000_000)
+    done = await scenario.cluster.proxies[0].reclaim(-60_000_000)
     assert done.names
     without_d = tuple(ring_device(number) for number in (0, 1, 2, LEAVING))
-    story.keeper.goal = dataclasses.replace(story.goal, devices=without_d)
-    await story.until(lambda: story.keeper.epoch.joint)
+    scenario.keeper.goal = dataclasses.replace(scenario.goal, devices=without_d)
+    await scenario.until(lambda: scenario.keeper.epoch.joint)
     if machine_follows:
-        story.node(LEAVING).epoch = story.keeper.epoch
-    story.node(LEAVING).start()
-    while story.keeper.active:
+        scenario.node(LEAVING).epoch = scenario.keeper.epoch
+    scenario.node(LEAVING).start()
+    while scenario.keeper.active:
         # Repair also purges the ranges that have left D.
-        await story.cluster.proxies[0].repair()
+        await scenario.cluster.proxies[0].repair()
         await asyncio.sleep(0.3)
-    a, _ = story.stay
-    story.node(a).kill(power_loss=False)
-    return None, await story.get()
+    a, _ = scenario.stay
+    scenario.node(a).kill(power_loss=False)
+    return None, await scenario.get()
 
 
-async def a_joiner_under_a_floor(story: Story) -> tuple[str | None, str | None]:
+async def join_after_reclaim_and_sweep(scenario: RingChange) -> tuple[str | None, str | None]:
     """Check that D learns older records and blobs despite reclaims and sweeps.
 
     Repair never runs here, so D holds only the data that it received before the joint phase ended.
     """
     text = "kept " * 10_000
-    a, b = story.stay
-    story.node(b).kill(power_loss=False)
-    await story.put(text)  # Stored only on A and X.
-    story.node(b).start()
+    a, b = scenario.stay
+    scenario.node(b).kill(power_loss=False)
+    await scenario.put(text)  # Stored only on A and X.
+    scenario.node(b).start()
     # B does not vote until any promise that it may have made has expired.
     await asyncio.sleep(5)
-    other = story.key._replace(name="other")
-    story.key, key = other, story.key
-    await story.put("gone")
-    await story.store.delete_object(other)
-    story.key = key
+    other = scenario.key._replace(name="other")
+    scenario.key, key = other, scenario.key
+    await scenario.put("gone")
+    await scenario.store.delete_object(other)
+    scenario.key = key
     await asyncio.sleep(1)
-    proxy = story.cluster.proxies[0]
+    proxy = scenario.cluster.proxies[0]
     assert (await proxy.reclaim(-60_000_000)).names
     for _ in range(3):
         assert not (await proxy.sweep()).problem
-    story.keeper.goal = story.goal
-    await story.until(lambda: story.node(b).epoch.number >= 3)
-    story.node(a).kill(power_loss=False)
-    story.node(LEAVING).kill(power_loss=False)
-    return text, await story.get()
+    scenario.keeper.goal = scenario.goal
+    await scenario.until(lambda: scenario.node(b).epoch.number >= 3)
+    scenario.node(a).kill(power_loss=False)
+    scenario.node(LEAVING).kill(power_loss=False)
+    return text, await scenario.get()
 
 
-async def put_back(node: ObjectNode, copy: dict[str, bytearray]) -> None:
+async def restore_in_doubt(node: ObjectNode, copy: dict[str, bytearray]) -> None:
     """Restart a device from an older copy of its disk and mark it as in doubt."""
     node.kill(power_loss=True)
     node.disk_state.files = copy
@@ -203,41 +203,41 @@ async def put_back(node: ObjectNode, copy: dict[str, bytearray]) -> None:
     node.device().begin_doubt()
 
 
-def copy_of(node: ObjectNode) -> dict[str, bytearray]:
+def copy_disk(node: ObjectNode) -> dict[str, bytearray]:
     return {path: bytearray(data) for path, data in node.disk_state.files.items()}
 
 
-async def a_teacher_in_doubt(story: Story) -> tuple[str | None, str | None]:
+async def join_while_source_is_in_doubt(scenario: RingChange) -> tuple[str | None, str | None]:
     """Let D learn from the old replicas while A is in doubt and X is down.
 
     Only A and X stored the object, and A has lost it.
     """
-    a, b = map(story.node, story.stay)
-    old = copy_of(a)
+    a, b = map(scenario.node, scenario.stay)
+    old = copy_disk(a)
     b.kill(power_loss=False)
-    await story.put("kept")
+    await scenario.put("kept")
     b.start()
     await asyncio.sleep(3)
-    await put_back(a, old)
-    story.node(LEAVING).kill(power_loss=False)
-    story.keeper.goal = story.goal
+    await restore_in_doubt(a, old)
+    scenario.node(LEAVING).kill(power_loss=False)
+    scenario.keeper.goal = scenario.goal
     await asyncio.sleep(30)
-    story.node(LEAVING).start()
-    while story.keeper.active:
-        await story.cluster.proxies[0].repair()
+    scenario.node(LEAVING).start()
+    while scenario.keeper.active:
+        await scenario.cluster.proxies[0].repair()
         await asyncio.sleep(0.3)
-    return "kept", await story.get()
+    return "kept", await scenario.get()
 
 
-async def a_joiner_that_knows_nothing_yet(story: Story) -> tuple[str | None, str | None]:
+async def relearn_while_joiner_is_empty(scenario: RingChange) -> tuple[str | None, str | None]:
     """Let A relearn while it matches X and D, none of which has the object.
 
     Only A and B stored it, A has lost it, and D has only the range's fence.
     """
-    a, b = map(story.node, story.stay)
-    store, links = story.store, story.cluster.proxies[0]._links
+    a, b = map(scenario.node, scenario.stay)
+    store, links = scenario.store, scenario.cluster.proxies[0]._links
     assert links is not None
-    record = await store.get_container(ACCOUNT, story.key.container)
+    record = await store.get_container(ACCOUNT, scenario.key.container)
     fence = wire.Fence(names.container_range(record.incarnation, OBJECTS), 1, wire.ANY_CONFIG)
 
     async def send_fence(*devices: int) -> None:
@@ -245,65 +245,65 @@ async def a_joiner_that_knows_nothing_yet(story: Story) -> tuple[str | None, str
             link = links.placement.targets[number].link
             await call_for_body(link, wire.FENCE, number, wire.encode(fence))
 
-    await send_fence(*story.stay, LEAVING)
-    old = copy_of(a)
-    story.node(LEAVING).kill(power_loss=False)
-    await story.put("kept")
-    story.node(LEAVING).start()
+    await send_fence(*scenario.stay, LEAVING)
+    old = copy_disk(a)
+    scenario.node(LEAVING).kill(power_loss=False)
+    await scenario.put("kept")
+    scenario.node(LEAVING).start()
     await asyncio.sleep(3)
-    story.keeper.goal = story.goal
-    await story.until(lambda: story.keeper.epoch.joint)
-    story.keeper.kill()
-    links.install(story.keeper.epoch)
+    scenario.keeper.goal = scenario.goal
+    await scenario.until(lambda: scenario.keeper.epoch.joint)
+    scenario.keeper.kill()
+    links.install(scenario.keeper.epoch)
     await asyncio.sleep(1)
     await send_fence(JOINING)
-    await put_back(a, old)
+    await restore_in_doubt(a, old)
     while a.device().state.doubt:
         await resync_device(links, store.registers, Throttle(), links.placement.targets[a.number])
         await asyncio.sleep(1)
     b.kill(power_loss=False)
-    return "kept", await story.get()
+    return "kept", await scenario.get()
 
 
-PLOTS: dict[str, Plot] = {
-    "no-joint-majority": a_write_while_joint,
+SCHEDULES: dict[str, Schedule] = {
+    "no-joint-majority": write_during_joint_epoch,
 }
 
 
-def run_plot(plot: Plot, broken: frozenset[str]) -> tuple[str | None, str | None]:
+def run_schedule(schedule: Schedule, broken: frozenset[str]) -> tuple[str | None, str | None]:
     async def work(world: World) -> tuple[str | None, str | None]:
-        story = Story(world, broken)
-        await story.begin()
-        return await plot(story)
+        scenario = RingChange(world, broken)
+        await scenario.begin()
+        return await schedule(scenario)
 
     return run(work)
 
 
 def test_every_scheduled_mutant_has_a_schedule() -> None:
-    assert PLOTS.keys() | HISTORIES.keys() == SCHEDULED.keys()
+    assert SCHEDULES.keys() | HISTORIES.keys() == SCHEDULED.keys()
 
 
 @pytest.mark.parametrize(
     "plot",
     [
-        *PLOTS.values(),
-        a_replica_that_comes_back,
-        a_disk_that_comes_back,
-        a_joiner_under_a_floor,
-        a_teacher_in_doubt,
-        a_joiner_that_knows_nothing_yet,
+        *SCHEDULES.values(),
+        stale_replica_rejoins,
+        stale_disk_rejoins,
+        join_after_reclaim_and_sweep,
+        join_while_source_is_in_doubt,
+        relearn_while_joiner_is_empty,
     ],
 )
-def test_ring_change_preserves_invariants_on_hard_schedules(plot: Plot) -> None:
+def test_ring_change_preserves_invariants_on_hard_schedules(plot: Schedule) -> None:
     """Acknowledged writes are readable, and deleted objects stay deleted."""
-    expected, actual = run_plot(plot, frozenset())
+    expected, actual = run_schedule(plot, frozenset())
     assert actual == expected
 
 
-@pytest.mark.parametrize("mutant", sorted(PLOTS))
+@pytest.mark.parametrize("mutant", sorted(SCHEDULES))
 def test_disabled_rule_breaks_its_schedule(mutant: str) -> None:
     """Without the rule, the same schedule produces a wrong read."""
-    expected, actual = run_plot(PLOTS[mutant], frozenset({mutant}))
+    expected, actual = run_schedule(SCHEDULES[mutant], frozenset({mutant}))
     assert actual != expected
 
 
@@ -311,19 +311,19 @@ def test_hung_device_does_not_delay_its_own_removal() -> None:
     """The device keeps its connections but never replies. Only the first partition waits for it."""
 
     async def work(world: World) -> float:
-        story = Story(world, frozenset())
-        await story.begin()
-        await story.put("kept")
-        net, hung = story.cluster.net, story.node(LEAVING).name
-        for other in ("p0", "k0", *(node.name for node in story.cluster.nodes)):
+        scenario = RingChange(world, frozenset())
+        await scenario.begin()
+        await scenario.put("kept")
+        net, hung = scenario.cluster.net, scenario.node(LEAVING).name
+        for other in ("p0", "k0", *(node.name for node in scenario.cluster.nodes)):
             if other != hung:
                 net.block(other, hung)
                 net.block(hung, other)
-        began_s = world.loop.time()
-        story.keeper.goal = story.goal
-        await story.until(lambda: story.keeper.epoch.number >= 3)
-        took_s = world.loop.time() - began_s
-        assert await story.get() == "kept"
-        return took_s
+        started_s = world.loop.time()
+        scenario.keeper.goal = scenario.goal
+        await scenario.until(lambda: scenario.keeper.epoch.number >= 3)
+        elapsed_s = world.loop.time() - started_s
+        assert await scenario.get() == "kept"
+        return elapsed_s
 
     assert run(work) < 45

@@ -19,7 +19,7 @@ NAMES = [f"n{number}" for number in range(12)]
 SIZE = 20_000  # Too large to be stored inline in a record.
 
 
-class Years:
+class RingHistory:
     """A cluster of `nodes` machines with a few objects, and spares outside the ring."""
 
     def __init__(self, world: World, *, nodes: int, spares: int, copies: int = 3) -> None:
@@ -65,9 +65,9 @@ class Years:
         draft = dataclasses.replace(self.cluster.draft, devices=devices)
         self.keeper.goal = draft.with_max_replicas()
 
-    async def until(self, true: Callable[[], bool]) -> None:
+    async def until(self, condition: Callable[[], bool]) -> None:
         for _ in range(20_000):
-            if true():
+            if condition():
                 return
             await asyncio.sleep(0.01)
         raise AssertionError("it never came to that")
@@ -77,13 +77,13 @@ class Years:
         await asyncio.sleep(5)  # Let repair copy the data to its new primary devices.
 
 
-def live(
-    story: Callable[[Years], Awaitable[None]], *, nodes: int, spares: int, copies: int = 3
+def run_history(
+    story: Callable[[RingHistory], Awaitable[None]], *, nodes: int, spares: int, copies: int = 3
 ) -> None:
     async def work(world: World) -> None:
-        years = Years(world, nodes=nodes, spares=spares, copies=copies)
-        await years.create()
-        await story(years)
+        history = RingHistory(world, nodes=nodes, spares=spares, copies=copies)
+        await history.create()
+        await story(history)
 
     run(work)
 
@@ -94,7 +94,7 @@ def test_cluster_grown_to_three_disks_survives_the_loss_of_any(
 ) -> None:
     """Objects written before, during and after growth stay readable and writable."""
 
-    async def story(years: Years) -> None:
+    async def story(years: RingHistory) -> None:
         await years.put("a")
         years.want(0, 1, 2)
         await years.until(lambda: years.keeper.epoch.joint)
@@ -108,13 +108,13 @@ def test_cluster_grown_to_three_disks_survives_the_loss_of_any(
             years.cluster.nodes[number].start()
             await asyncio.sleep(5)
 
-    live(story, nodes=copies, spares=3 - copies, copies=copies)
+    run_history(story, nodes=copies, spares=3 - copies, copies=copies)
 
 
 def test_lost_disk_is_replaced_after_it_just_received_data() -> None:
     """The disk held the third copies, and no more data can be moved to it."""
 
-    async def story(years: Years) -> None:
+    async def story(years: RingHistory) -> None:
         await years.put("a")
         # More objects per partition than the number allowed to be missing.
         for number in range(14):
@@ -127,13 +127,13 @@ def test_lost_disk_is_replaced_after_it_just_received_data() -> None:
         assert {device.id for device in years.keeper.epoch.devices} == {0, 1, 3}
         assert await years.get() == {"a"}
 
-    live(story, nodes=2, spares=2, copies=2)
+    run_history(story, nodes=2, spares=2, copies=2)
 
 
 def test_growth_that_cannot_finish_is_rolled_back() -> None:
     """The third machine dies while joining, and the first two continue with two copies."""
 
-    async def story(years: Years) -> None:
+    async def story(years: RingHistory) -> None:
         await years.put("a")
         years.cluster.nodes[2].kill(power_loss=True)
         years.want(0, 1, 2)
@@ -147,13 +147,13 @@ def test_growth_that_cannot_finish_is_rolled_back() -> None:
         assert await years.get() == {"b"}
         await years.put("c")
 
-    live(story, nodes=2, spares=1, copies=2)
+    run_history(story, nodes=2, spares=1, copies=2)
 
 
 def test_restored_primary_does_not_act_on_its_stale_state() -> None:
     """The backup had a ring change in progress, but the current ring must stay unchanged."""
 
-    async def story(years: Years) -> None:
+    async def story(years: RingHistory) -> None:
         await years.put("a")
         first = years.keeper.epoch
         years.want(0, 1, 2, 4)
@@ -173,7 +173,7 @@ def test_restored_primary_does_not_act_on_its_stale_state() -> None:
         assert {node.epoch.number for node in years.cluster.nodes[1:5]} == {newest.number}
         assert await years.get() == {"a"}
 
-    live(story, nodes=4, spares=1)
+    run_history(story, nodes=4, spares=1)
 
 
 def test_cluster_continues_after_losing_two_of_five_machines() -> None:
@@ -182,7 +182,7 @@ def test_cluster_continues_after_losing_two_of_five_machines() -> None:
     The lost machines later rejoin as new ones.
     """
 
-    async def story(years: Years) -> None:
+    async def story(years: RingHistory) -> None:
         await years.put("a")
         await asyncio.sleep(3)  # Let every replica receive the write.
         for number in (0, 1):
@@ -209,13 +209,13 @@ def test_cluster_continues_after_losing_two_of_five_machines() -> None:
             years.cluster.nodes[number].start()
             await asyncio.sleep(3)
 
-    live(story, nodes=5, spares=1)
+    run_history(story, nodes=5, spares=1)
 
 
 def test_cluster_continues_after_losing_one_of_two_disks() -> None:
     """The remaining disk has no majority, but it has all the data."""
 
-    async def story(years: Years) -> None:
+    async def story(years: RingHistory) -> None:
         await years.put("a")
         await asyncio.sleep(3)
         years.cluster.nodes[0].wipe()
@@ -230,13 +230,13 @@ def test_cluster_continues_after_losing_one_of_two_disks() -> None:
         assert await years.get() == {"a"}
         assert {device.id for device in years.keeper.epoch.devices} == {1, 2}
 
-    live(story, nodes=2, spares=1, copies=2)
+    run_history(story, nodes=2, spares=1, copies=2)
 
 
 def test_survivors_continue_although_one_is_in_doubt() -> None:
     """The device waits to relearn from a lost disk until that disk is declared lost."""
 
-    async def story(years: Years) -> None:
+    async def story(years: RingHistory) -> None:
         await years.put("a")
         await asyncio.sleep(3)
         years.cluster.nodes[0].wipe()
@@ -250,7 +250,7 @@ def test_survivors_continue_although_one_is_in_doubt() -> None:
         await years.arrive()
         assert await years.get() == {"a"}
 
-    live(story, nodes=3, spares=1)
+    run_history(story, nodes=3, spares=1)
 
 
 def test_two_machine_cluster_tolerates_losing_the_second() -> None:

@@ -15,8 +15,8 @@ from sim.run import VERSIONS_EVERY, run_seed
 
 CHUNK = 5
 SEEDS = 200
-SEEDS_EACH_TIME = 5
-FAILED_ONCE = [
+QUICK_SEEDS = 5
+REGRESSION_SEEDS = [
     int(line.split()[0])
     for line in (Path(__file__).parent / "seeds.txt").read_text().splitlines()
     if line and not line.startswith("#")
@@ -26,7 +26,7 @@ FAILED_ONCE = [
 @pytest.mark.parametrize(
     "first",
     [
-        pytest.param(first, marks=[pytest.mark.long] if first >= SEEDS_EACH_TIME else [])
+        pytest.param(first, marks=[pytest.mark.long] if first >= QUICK_SEEDS else [])
         for first in range(0, SEEDS, CHUNK)
     ],
 )
@@ -60,7 +60,7 @@ def test_moving_objects_between_policies_is_invisible_to_clients(seeds: Iterable
 @pytest.mark.long
 def test_previously_failing_seeds_pass() -> None:
     """Every seed that ever exposed a bug is kept as a regression test."""
-    for seed in FAILED_ONCE:
+    for seed in REGRESSION_SEEDS:
         outcome = run_seed(seed)
         assert not outcome.problem, f"seed {seed}: {outcome.problem}"
 

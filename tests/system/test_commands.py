@@ -27,7 +27,7 @@ pytestmark = pytest.mark.slow
 LIBRARIES = "import sqlalchemy.ext.asyncio, numpy, cryptography.x509, lxml.etree"
 # Time to the first PUT, as a multiple of the time to import LIBRARIES, which is independent of this
 # project's code.
-FIRST_PUT_LIBRARIES = 8.0
+FIRST_PUT_RATIO_MAX = 8.0
 PSS_BYTES_MAX = 350_000_000
 CANARY = "canary-5e1d9c"
 
@@ -42,7 +42,7 @@ def cloud(tmp_path_factory: pytest.TempPathFactory):
     running.end()
 
 
-def once_all_are_ready(cloud: RunningCloud) -> list[dict[str, Any]]:
+def wait_until_all_ready(cloud: RunningCloud) -> list[dict[str, Any]]:
     """Wait until all processes are ready and return their status rows.
 
     `up` does not wait for the node daemon, which serves no clients.
@@ -56,7 +56,7 @@ def once_all_are_ready(cloud: RunningCloud) -> list[dict[str, Any]]:
 
 def test_status_shows_every_process_with_ports_and_memory(cloud: RunningCloud) -> None:
     """All processes are alive and ready, and together use less than 350 MB."""
-    rows = once_all_are_ready(cloud)
+    rows = wait_until_all_ready(cloud)
     names = [row["name"] for row in rows]
     assert names[0] == "supervisor"
     assert {"objectd-0", "objectd-1", "objectd-2", "objectd-3", "proxy-0"} <= set(names)
@@ -153,7 +153,7 @@ def test_port_in_use_is_reported(cloud: RunningCloud, tmp_path: Path) -> None:
     """The error names the port and the option to change, and nothing is left running."""
     port = cloud.env["AWS_ENDPOINT_URL"].rpartition(":")[2]
     other = RunningCloud(tmp_path / "other")
-    done = subprocess.run(
+    result = subprocess.run(
         [
             BIN / "ringstack",
             "up",
@@ -172,10 +172,10 @@ def test_port_in_use_is_reported(cloud: RunningCloud, tmp_path: Path) -> None:
         check=False,
         timeout=60,
     )
-    assert done.returncode == 1
-    assert port in done.stderr
-    assert "--object-port" in done.stderr
-    assert "Traceback" not in done.stderr
+    assert result.returncode == 1
+    assert port in result.stderr
+    assert "--object-port" in result.stderr
+    assert "Traceback" not in result.stderr
     assert json.loads(other.command("status", "--json"))["running"] is False
 
 
@@ -205,7 +205,7 @@ def read_until(stream, text: bytes, timeout_s: float) -> bytes:
     return data
 
 
-def up_to_the_end(running: RunningCloud, number: int) -> None:
+def run_until_signal(running: RunningCloud, signal_number: int) -> None:
     """Start in the foreground, store an object, send a signal and check the shutdown."""
     command = [
         BIN / "ringstack",
@@ -225,9 +225,9 @@ def up_to_the_end(running: RunningCloud, number: int) -> None:
         running.env = json.loads(running.command("env", "--format", "json"))
         with Swift(running) as swift:
             assert swift.put("c") in {201, 202}
-            assert swift.put(f"c/{number}", b"kept") == 201
+            assert swift.put(f"c/{signal_number}", b"kept") == 201
         pids = [row["pid"] for row in running.processes()]
-        process.send_signal(number)
+        process.send_signal(signal_number)
         output = process.stdout.read()
         assert process.wait(30) == 0
         assert b"stopped" in output
@@ -241,8 +241,8 @@ def up_to_the_end(running: RunningCloud, number: int) -> None:
 def test_foreground_run_stops_cleanly_on_signals(tmp_path: Path) -> None:
     """After Ctrl-C or SIGTERM, all processes exit and the next start replays nothing."""
     running = RunningCloud(tmp_path / "data")
-    up_to_the_end(running, signal.SIGINT)
-    up_to_the_end(running, signal.SIGTERM)
+    run_until_signal(running, signal.SIGINT)
+    run_until_signal(running, signal.SIGTERM)
     running.up()
     with Swift(running) as swift:
         assert swift.get(f"c/{signal.SIGINT}") == b"kept"
@@ -260,17 +260,17 @@ def test_restart_serves_its_first_put_quickly(cloud: RunningCloud) -> None:
     ratios: list[float] = []
     for number in range(3):
         cloud.down()
-        began = time.monotonic()
+        started = time.monotonic()
         subprocess.run([sys.executable, "-c", LIBRARIES], check=True)
-        library_s = time.monotonic() - began
-        began = time.monotonic()
+        library_s = time.monotonic() - started
+        started = time.monotonic()
         cloud.command("up", "--detach")
         with Swift(cloud) as swift:
             assert swift.put(f"c/o{number}", b"x") == 201
-        ratios.append((time.monotonic() - began) / library_s)
-        if ratios[-1] <= FIRST_PUT_LIBRARIES:
+        ratios.append((time.monotonic() - started) / library_s)
+        if ratios[-1] <= FIRST_PUT_RATIO_MAX:
             break
-    assert min(ratios) <= FIRST_PUT_LIBRARIES, ratios
+    assert min(ratios) <= FIRST_PUT_RATIO_MAX, ratios
 
 
 def test_failed_start_reports_the_cause_and_leaves_nothing_running(tmp_path: Path) -> None:
@@ -281,19 +281,19 @@ def test_failed_start_reports_the_cause_and_leaves_nothing_running(tmp_path: Pat
     first = RunningCloud(tmp_path / "one")
     first.up("--devices", ",".join(map(str, disks)))
     first.down()
-    two = RunningCloud(tmp_path / "two")
+    second = RunningCloud(tmp_path / "two")
     ports = ["--object-port", "0", "--api-port", "0"]
     arguments = [*ports, "--without", "compute", "--devices", ",".join(map(str, disks))]
-    done = subprocess.run(
-        [BIN / "ringstack", "up", "--detach", "--data", str(two.data), *arguments],
+    result = subprocess.run(
+        [BIN / "ringstack", "up", "--detach", "--data", str(second.data), *arguments],
         capture_output=True,
         text=True,
         check=False,
         timeout=90,
     )
-    assert done.returncode == 1
-    assert "belongs to device 0 of installation" in done.stderr
-    assert json.loads(two.command("status", "--json"))["running"] is False
+    assert result.returncode == 1
+    assert "belongs to device 0 of installation" in result.stderr
+    assert json.loads(second.command("status", "--json"))["running"] is False
 
 
 def test_terminated_benchmark_stops_its_cloud(tmp_path: Path) -> None:

@@ -25,27 +25,27 @@ def body(number: int) -> bytes:
     return random.Random(number).randbytes(SIZES[number % len(SIZES)])
 
 
-def fill(swift: Swift, first: int, last: int) -> None:
+def put_objects(swift: Swift, first: int, last: int) -> None:
     for number in range(first, last):
         assert swift.put(f"c/o{number}", body(number)) == 201
 
 
-def check(swift: Swift, first: int, last: int) -> None:
+def check_objects(swift: Swift, first: int, last: int) -> None:
     for number in range(first, last):
         assert swift.get(f"c/o{number}") == body(number), number
 
 
-def rot(device: Path, chance: random.Random, flips: int) -> None:
+def flip_bits(device: Path, rng: random.Random, flips: int) -> None:
     """Flip random bits in a device's log while its process is running."""
     for segment in sorted((device / "log").iterdir()):
         size = segment.stat().st_size
         with segment.open("r+b") as file:
             for _ in range(flips):
-                at = chance.randrange(size)
+                at = rng.randrange(size)
                 file.seek(at)
                 byte = file.read(1)[0]
                 file.seek(at)
-                file.write(bytes([byte ^ 1 << chance.randrange(8)]))
+                file.write(bytes([byte ^ 1 << rng.randrange(8)]))
 
 
 def scrub_rounds(device: Path) -> int:
@@ -61,22 +61,22 @@ def test_flipped_bits_are_detected_and_repaired(tmp_path: Path) -> None:
     try:
         swift = Swift(cloud)
         swift.put("c", b"")
-        fill(swift, 0, 60)
+        put_objects(swift, 0, 60)
         devices = sorted((tmp_path / "data" / "devices").iterdir())
-        rot(devices[1], random.Random(5), 40)
-        check(swift, 0, 60)
+        flip_bits(devices[1], random.Random(5), 40)
+        check_objects(swift, 0, 60)
         before = {device.name: scrub_rounds(device) for device in devices}
         report = json.loads(cloud.command("scrub", "--rate", "500", "--json"))
         assert report["damaged"] == 0
         assert {row["rounds"] - before[row["device"]] for row in report["devices"]} == {1}
         again = json.loads(cloud.command("scrub", "--rate", "500", "--json"))
         assert again["damaged"] == 0
-        check(swift, 0, 60)
+        check_objects(swift, 0, 60)
         # With another device stopped, reads need the repaired one.
         for name in ("objectd-0", "objectd-2"):
             with contextlib.suppress(ProcessLookupError):
                 subprocess.run(["kill", "-STOP", str(cloud.pid(name))], check=True)
-            check(swift, 0, 60)
+            check_objects(swift, 0, 60)
             subprocess.run(["kill", "-CONT", str(cloud.pid(name))], check=True)
     finally:
         cloud.down()
@@ -96,7 +96,7 @@ def ext4(image: Path, path: Path):
         command("umount", "-l", path)
 
 
-def writable(cloud: RunningCloud, device: str) -> bool:
+def is_writable(cloud: RunningCloud, device: str) -> bool:
     """Return True if the metrics of a device's process report it as writable."""
     row = next(row for row in cloud.processes() if row["name"] == f"objectd-{device}")
     address = f"http://127.0.0.1:{row['ports']['metrics']}/metrics"
@@ -109,7 +109,7 @@ def writable(cloud: RunningCloud, device: str) -> bool:
     )
 
 
-def until(condition, seconds: float) -> None:
+def wait_until(condition, seconds: float) -> None:
     deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline, "it took too long"
@@ -131,20 +131,20 @@ def test_read_only_disk_is_bypassed_and_reopened_after_repair(tmp_path: Path) ->
         try:
             swift = Swift(cloud)
             swift.put("c", b"")
-            fill(swift, 0, 20)
+            put_objects(swift, 0, 20)
             loop = command("findmnt", "-no", "SOURCE", disk).strip()
             Path(f"/sys/fs/ext4/{Path(loop).name}/trigger_fs_error").write_text("1")
-            fill(swift, 20, 40)
-            check(swift, 0, 40)
-            assert not writable(cloud, "0")
+            put_objects(swift, 20, 40)
+            check_objects(swift, 0, 40)
+            assert not is_writable(cloud, "0")
             command("cp", "--sparse=always", images[0], images[1])
             subprocess.run(["e2fsck", "-fy", images[1]], check=False, capture_output=True)
             command("umount", "-l", disk)
-            assert not writable(cloud, "0")
+            assert not is_writable(cloud, "0")
             command("mount", "-o", "loop", images[1], disk)
-            until(lambda: writable(cloud, "0"), 90)
-            fill(swift, 40, 60)
-            check(swift, 0, 60)
+            wait_until(lambda: is_writable(cloud, "0"), 90)
+            put_objects(swift, 40, 60)
+            check_objects(swift, 0, 60)
             assert json.loads(cloud.command("scrub", "--rate", "500", "--json"))["damaged"] == 0
         finally:
             cloud.down()

@@ -13,7 +13,7 @@ from tests.support.running_cloud import BIN
 
 pytestmark = pytest.mark.slow
 
-SHORT = (
+SHORT_RUN_OPTIONS = (
     "--nodes",
     "3",
     "--objects",
@@ -30,12 +30,12 @@ SHORT = (
 @pytest.mark.long
 def test_nothing_is_lost_on_three_nodes(tmp_path) -> None:
     """Under load, kill one node, partition one and then kill all at once."""
-    done = subprocess.run(
+    result = subprocess.run(
         [
             BIN / "ringstack",
             "check",
             "durable",
-            *SHORT,
+            *SHORT_RUN_OPTIONS,
             "--nemesis",
             "kill,partition,kill-all",
             "--json",
@@ -46,10 +46,10 @@ def test_nothing_is_lost_on_three_nodes(tmp_path) -> None:
         timeout=300,
         env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "TMPDIR": str(tmp_path), **python_path()},
     )
-    if "does not allow" in done.stderr or "need root" in done.stderr:
-        pytest.skip(done.stderr.strip())
-    assert done.returncode == 0, done.stdout + done.stderr
-    report = json.loads(done.stdout)
+    if "does not allow" in result.stderr or "need root" in result.stderr:
+        pytest.skip(result.stderr.strip())
+    assert result.returncode == 0, result.stdout + result.stderr
+    report = json.loads(result.stdout)
     assert report["verdict"] == "valid"
     assert [row["trouble"] for row in report["troubles"]][-1] == "all objects at the end"
     assert all(row["history"] == "valid" for row in report["troubles"][:-1])
@@ -59,7 +59,7 @@ def test_nothing_is_lost_on_three_nodes(tmp_path) -> None:
 def test_terminated_check_cleans_up(tmp_path) -> None:
     """No namespaces, processes or data remain."""
     with subprocess.Popen(
-        [BIN / "ringstack", "check", "durable", *SHORT],
+        [BIN / "ringstack", "check", "durable", *SHORT_RUN_OPTIONS],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,

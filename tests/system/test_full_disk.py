@@ -50,7 +50,7 @@ def store_until_full(swift: Swift) -> int:
     raise AssertionError("the disks never got full")
 
 
-def check(swift: Swift, count: int) -> None:
+def check_objects(swift: Swift, count: int) -> None:
     for number in range(count):
         assert swift.get(f"c/o{number}") == body(number)
     assert len(swift.names("c")) == count
@@ -64,7 +64,7 @@ def test_full_disks_return_507_and_keep_serving_reads(
         assert swift.put("c") == 201
         count = store_until_full(swift)
         assert count >= 12
-        check(swift, count)
+        check_objects(swift, count)
         small = [swift.put("c/small", b"y" * 8000) for _ in range(500)]
         assert set(small) == {201, 507}
         assert small == sorted(small), "once full, full"
@@ -112,7 +112,7 @@ def test_one_full_disk_is_invisible_to_clients(cloud: RunningCloud, disks: list[
         assert swift.put("c") == 201
         for number in range(6):
             assert swift.put(f"c/o{number}", body(number)) == 201
-        check(swift, 6)
+        check_objects(swift, 6)
         filler.unlink()
         assert swift.put("c/o6", body(6)) == 201
-        check(swift, 7)
+        check_objects(swift, 7)

@@ -15,8 +15,8 @@ import requests
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
 
 KILLS = 3
-LOGIN_AGAIN_S = 3.0
-PUSHED_S = 1.0  # The bound that docs/guides/identity.md guarantees.
+LOGIN_RECOVERY_S = 3.0
+REVOCATION_DELAY_S = 1.0  # The bound that docs/guides/identity.md guarantees.
 
 
 @pytest.fixture(scope="module")
@@ -45,7 +45,7 @@ def store_status(url: str, headers: dict[str, str]) -> int:
         return 0
 
 
-def started_again(cloud: RunningCloud, victim: int, name: str = "apid") -> float:
+def wait_for_restart(cloud: RunningCloud, victim: int, name: str = "apid") -> float:
     """Wait for the supervisor to restart a daemon, and return the time of the restart.
 
     The supervisor's delay grows with each crash.
@@ -58,10 +58,10 @@ def started_again(cloud: RunningCloud, victim: int, name: str = "apid") -> float
             if not entry.name.isdigit() or int(entry.name) == victim:
                 continue
             try:
-                words = (entry / "cmdline").read_bytes().split(b"\0")
+                arguments = (entry / "cmdline").read_bytes().split(b"\0")
             except OSError:
                 continue
-            if module in words and data in words:
+            if module in arguments and data in arguments:
                 return time.monotonic()
     raise AssertionError("the supervisor started no other process")
 
@@ -119,14 +119,14 @@ def test_killing_the_identity_service_under_load(cloud: RunningCloud) -> None:
         victim = cloud.pid("apid")
         kill(victim)
         wait_for_exit(victim)
-        began = started_again(cloud, victim)
+        restarted = wait_for_restart(cloud, victim)
         while True:
             try:
                 if login(cloud).status_code == 201:
                     break
             except requests.RequestException:
                 pass
-            assert time.monotonic() - began < LOGIN_AGAIN_S
+            assert time.monotonic() - restarted < LOGIN_RECOVERY_S
     writer.stop()
     reader.stop()
     assert reader.errors == []
@@ -151,12 +151,12 @@ def test_revocation_survives_a_kill(cloud: RunningCloud) -> None:
         pid = cloud.pid(victim)
         kill(pid)
         wait_for_exit(pid)
-        began = started_again(cloud, pid, victim)
+        restarted = wait_for_restart(cloud, pid, victim)
         status = store_status(url, headers)
         # The proxy learns of apid's last acknowledged revocation within a second. A new proxy
         # listens only after it has synced.
         while status == 0 or (victim == "apid" and status != 401):
-            assert time.monotonic() - began < LOGIN_AGAIN_S + PUSHED_S, victim
+            assert time.monotonic() - restarted < LOGIN_RECOVERY_S + REVOCATION_DELAY_S, victim
             status = store_status(url, headers)
         assert status == 401, victim
         assert all(store_status(url, headers) == 401 for _ in range(10))

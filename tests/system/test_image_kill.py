@@ -71,7 +71,7 @@ class Api:
         os.kill(self.cloud.pid("apid"), signal.SIGKILL)
 
 
-def until(what: Callable[[], Any]) -> Any:
+def wait_until(what: Callable[[], Any]) -> Any:
     end = time.monotonic() + WAIT_S
     while time.monotonic() < end:
         result = what()
@@ -102,12 +102,12 @@ def test_upload_interrupted_by_a_kill_can_be_repeated(api: Api) -> None:
     ):
         connection.putheader(name, value)
     connection.endheaders(data[: 12 * MIB])
-    until(lambda: api.status(image) == "saving")
+    wait_until(lambda: api.status(image) == "saving")
     time.sleep(0.5)
     api.kill()
     connection.close()
-    until(lambda: api.status(image) == "queued")
-    assert until(lambda: api.call("PUT", f"/images/{image}/file", data)[0]) == 204
+    wait_until(lambda: api.status(image) == "queued")
+    assert wait_until(lambda: api.call("PUT", f"/images/{image}/file", data)[0]) == 204
     status, raw = api.call("GET", f"/images/{image}/file")
     assert (status, hashlib.sha256(raw).digest()) == (200, hashlib.sha256(data).digest())
 
@@ -123,12 +123,12 @@ def test_interrupted_import_completes_or_can_be_repeated(api: Api, delay_s: floa
     assert api.call("POST", f"/images/{image}/import", body)[0] == 202
     time.sleep(delay_s)
     api.kill()
-    state = until(lambda: (now := api.status(image)) in {"active", "uploading"} and now)
+    state = wait_until(lambda: (now := api.status(image)) in {"active", "uploading"} and now)
     while state != "active":
         status, raw = api.call("POST", f"/images/{image}/import", body)
         assert status in {202, 409, 0}, raw
         time.sleep(0.3)
-        state = until(lambda: (now := api.status(image)) in {"active", "uploading"} and now)
+        state = wait_until(lambda: (now := api.status(image)) in {"active", "uploading"} and now)
     assert api.call("GET", f"/images/{image}/file")[1] == data
 
 
@@ -143,7 +143,7 @@ def test_deletes_complete_and_active_images_survive_a_kill(api: Api) -> None:
         assert api.call("DELETE", f"/images/{image}")[0] == 204
     api.kill()
     for image in image_ids[:2]:
-        assert until(lambda image=image: api.status(image)) == "gone"
+        assert wait_until(lambda image=image: api.status(image)) == "gone"
     for image in image_ids[2:]:
-        assert until(lambda image=image: api.status(image)) == "active"
+        assert wait_until(lambda image=image: api.status(image)) == "active"
         assert api.call("GET", f"/images/{image}/file")[1] == data

@@ -27,12 +27,12 @@ def cloud(tmp_path_factory: pytest.TempPathFactory):
     running.end()
 
 
-def retried(work, seconds: float = 10.0):
+def retry(action, seconds: float = 10.0):
     """Call a function and retry it, as any client would when a proxy dies."""
     deadline = time.monotonic() + seconds
     while True:
         try:
-            return work()
+            return action()
         except (OSError, AssertionError):
             if time.monotonic() > deadline:
                 raise
@@ -52,7 +52,7 @@ def test_acknowledged_writes_are_readable_right_after_a_kill(cloud: RunningCloud
                     with Swift(cloud) as swift:
                         assert swift.put(path, bodies[path]) == 201
 
-                retried(put)
+                retry(put)
         before = cloud.pid(victim)
         kill(before)
 
@@ -61,7 +61,7 @@ def test_acknowledged_writes_are_readable_right_after_a_kill(cloud: RunningCloud
                 for path, content in bodies.items():
                     assert swift.get(path) == content
 
-        retried(read_back)
+        retry(read_back)
         wait_for_exit(before)
     deadline = time.monotonic() + 20
     while True:
@@ -71,7 +71,7 @@ def test_acknowledged_writes_are_readable_right_after_a_kill(cloud: RunningCloud
         assert time.monotonic() < deadline
     assert all(rows[name]["restarts"] >= 1 for name in names)
     # Retry until the proxies have reconnected to the new apid.
-    with retried(lambda: Swift(cloud)) as swift:
+    with retry(lambda: Swift(cloud)) as swift:
         for path, content in bodies.items():
             assert swift.get(path) == content
         assert len(swift.names("c")) + len(swift.names("coded")) == len(bodies)
@@ -86,7 +86,7 @@ def test_write_interrupted_by_killing_everything_is_atomic(cloud: RunningCloud) 
     def write(number: int) -> None:
         count = 0
         try:
-            with retried(lambda: Swift(cloud)) as swift:
+            with retry(lambda: Swift(cloud)) as swift:
                 while not stop.is_set():
                     path = f"c/cut-{number}-{count}"
                     content = random.Random(path).randbytes(300_000)
@@ -118,15 +118,15 @@ def test_write_interrupted_by_killing_everything_is_atomic(cloud: RunningCloud) 
 @pytest.mark.long
 def test_histories_under_kill_and_pause_are_linearizable() -> None:
     """Run `ringstack check linear` for a few seconds."""
-    done = subprocess.run(
+    result = subprocess.run(
         [BIN / "ringstack", "check", "linear", "--seconds", "8", "--clients", "8", "--json"],
         capture_output=True,
         text=True,
         check=False,
         timeout=120,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    report = json.loads(done.stdout)
+    assert result.returncode == 0, result.stdout + result.stderr
+    report = json.loads(result.stdout)
     assert report["verdict"] == "valid"
     assert report["answered"] > 50
     assert report["on versions"] > 50

@@ -15,7 +15,7 @@ from core.installation import Installation
 from core.runtime.netns import host_namespace
 from tests.support.running_cloud import RunningCloud
 from tests.system.test_power_cut import boot, private_key, run_in_guest
-from tests.system.test_servers import host_is_up, taps, until
+from tests.system.test_servers import host_is_up, taps, wait_until
 from tests.system.test_volume_device import credentials
 
 pytestmark = [
@@ -23,8 +23,8 @@ pytestmark = [
     pytest.mark.long,
     pytest.mark.filterwarnings("ignore::PendingDeprecationWarning", "ignore::DeprecationWarning"),
 ]
-BURN = "timeout 60 sh -c 'while :; do :; done'; echo burnt"
-SEND = "head -c 100000000 /dev/zero"
+BURN_CPU = "timeout 60 sh -c 'while :; do :; done'; echo burnt"
+SEND_BYTES = "head -c 100000000 /dev/zero"
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def cloud(tmp_path: Path) -> Iterator[RunningCloud]:
     policy.mkdir(parents=True)
     (policy / "metering.yaml").write_text("servers: {interval: 10 s}\n")
     running.up(guests=True)
-    until(lambda: host_is_up(running))
+    wait_until(lambda: host_is_up(running))
     yield running
     running.end()
 
@@ -49,7 +49,7 @@ def reported_value(api: Any, meter: str) -> float:
         return float(results[0]["value"][1]) if results else 0.0
 
     called_s = newest("vector(time())")
-    until(lambda: newest(f"timestamp(ceilometer_{meter})") > called_s)
+    wait_until(lambda: newest(f"timestamp(ceilometer_{meter})") > called_s)
     return newest(f"ceilometer_{meter}")
 
 
@@ -57,15 +57,24 @@ def counted_cpu_ns(server_id: str) -> int:
     """Return the CPU time of QEMU's vCPU threads, according to the kernel."""
     (pid,) = subprocess.check_output(["pgrep", "-f", f"qemu-system.*-uuid {server_id}"]).split()
     threads = Path("/proc", pid.decode()).glob("task/*")
-    processors = [thread for thread in threads if "CPU" in (thread / "comm").read_text()]
-    return sum(int((thread / "schedstat").read_text().split()[0]) for thread in processors)
+    vcpu_threads = [thread for thread in threads if "CPU" in (thread / "comm").read_text()]
+    return sum(int((thread / "schedstat").read_text().split()[0]) for thread in vcpu_threads)
 
 
 def counted_bytes(cloud: RunningCloud) -> int:
     """Return the bytes that the guest has sent, according to its tap's counters."""
     (tap,) = taps(cloud)
-    words = ["ip", "-n", host_namespace(Installation(cloud.data)), "-s", "-j", "link", "show", tap]
-    return int(json.loads(subprocess.check_output(words))[0]["stats64"]["rx"]["bytes"])
+    command = [
+        "ip",
+        "-n",
+        host_namespace(Installation(cloud.data)),
+        "-s",
+        "-j",
+        "link",
+        "show",
+        tap,
+    ]
+    return int(json.loads(subprocess.check_output(command))[0]["stats64"]["rx"]["bytes"])
 
 
 def test_measurements_match_kernel_counters(cloud: RunningCloud) -> None:
@@ -76,13 +85,13 @@ def test_measurements_match_kernel_counters(cloud: RunningCloud) -> None:
     address = boot(api, "busy")
     server_id = api.compute.find_server("busy").id
     run_in_guest(key, address, "echo up")
-    for meter, command, counted, share in (
-        ("cpu", BURN, lambda: counted_cpu_ns(server_id), 0.02),
-        ("network_outgoing_bytes", SEND, lambda: counted_bytes(cloud), 0.01),
+    for meter, command, counted, tolerance in (
+        ("cpu", BURN_CPU, lambda: counted_cpu_ns(server_id), 0.02),
+        ("network_outgoing_bytes", SEND_BYTES, lambda: counted_bytes(cloud), 0.01),
     ):
-        reported, kernels = -reported_value(api, meter), -counted()
+        reported, kernel_value = -reported_value(api, meter), -counted()
         run_in_guest(key, address, command)
-        reported, kernels = reported + reported_value(api, meter), kernels + counted()
-        print(f"{meter}: {reported:.0f} told, {kernels} counted")
-        assert kernels > 10**8
-        assert reported == pytest.approx(kernels, rel=share)
+        reported, kernel_value = reported + reported_value(api, meter), kernel_value + counted()
+        print(f"{meter}: {reported:.0f} told, {kernel_value} counted")
+        assert kernel_value > 10**8
+        assert reported == pytest.approx(kernel_value, rel=tolerance)

@@ -58,7 +58,7 @@ def reaches(network: Network, source: int, target: int) -> bool:
     return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
-def hears(network: Network, source: int, target: int) -> bool:
+def udp_arrives(network: Network, source: int, target: int) -> bool:
     """Return True if a single UDP packet gets from one node to another."""
     address = network.address(target)
     listen = (
@@ -91,10 +91,10 @@ def test_partition_blocks_both_directions_and_heals(network: Network) -> None:
 
 def test_partition_can_block_one_direction(network: Network) -> None:
     network.block([(0, 1)])
-    assert not hears(network, 0, 1)
-    assert hears(network, 1, 0)
+    assert not udp_arrives(network, 0, 1)
+    assert udp_arrives(network, 1, 0)
     network.heal()
-    assert hears(network, 0, 1)
+    assert udp_arrives(network, 0, 1)
 
 
 def test_unplugged_node_is_unreachable_until_plugged_in(network: Network) -> None:
@@ -110,7 +110,7 @@ def test_nothing_is_left_behind(network: Network) -> None:
     assert len(pids) == 3
     network.stop()
     assert not list(NAMESPACES.glob(f"{network.hub.rpartition('-')[0]}*"))
-    assert not any(running(pid) for pid in pids)
+    assert not any(is_running(pid) for pid in pids)
     dead = subprocess.Popen([sys.executable, "-c", ""])
     dead.wait()
     name = f"{PREFIX}-{dead.pid}-n0"
@@ -124,7 +124,7 @@ def test_nothing_is_left_behind(network: Network) -> None:
     assert not (NAMESPACES / name).exists()
 
 
-def running(pid: int) -> bool:
+def is_running(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except OSError:

@@ -48,7 +48,7 @@ SUB_A, SUB_B, SUB_P = uuid(0xA, 2), uuid(0xB, 2), uuid(0xE, 2)
 SUB_A6, SUB_B6 = uuid(0xA, 6), uuid(0xB, 6)
 A1, A2, A3, B1, B2 = (uuid(0xC, n) for n in range(1, 6))
 DA1, DA2, DB1, DB2 = (uuid(0xD, n) for n in range(1, 5))
-LEG_A, GATE, LEG_A6 = (uuid(0xF, n) for n in range(1, 4))
+INTERFACE_A, GATEWAY_PORT, INTERFACE_A6 = (uuid(0xF, n) for n in range(1, 4))
 ROUTER = uuid(0x10, 1)
 OPEN, WEB, OTHER = (uuid(0x20, n) for n in range(1, 4))
 MACS = {A1: "fa:16:3e:00:0a:01", A2: "fa:16:3e:00:0a:02", A3: "fa:16:3e:00:0a:03"}
@@ -56,11 +56,11 @@ MACS |= {B1: "fa:16:3e:00:0a:01", B2: "fa:16:3e:00:0b:02"}
 IPS = {A1: "10.0.0.11", A2: "10.0.0.12", A3: "10.0.0.13", B1: "10.0.0.11", B2: "10.0.0.22"}
 OUTSIDE = "203.0.113.1"
 ESTABLISHED = 1  # Value of tcpi_state.
-FLOATING, FORWARDED, OWN = "203.0.113.50", "203.0.113.60", "203.0.113.10"
+FLOATING, FORWARDED, ROUTER_IP = "203.0.113.50", "203.0.113.60", "203.0.113.10"
 A6, B6 = "2001:db8:a::/64", "2001:db8:b::/64"
 IPS6 = {A1: "2001:db8:a:0:f816:3eff:fe00:a01", A2: "2001:db8:a:0:f816:3eff:fe00:a02"}
 IPS6 |= {A3: "2001:db8:a:0:f816:3eff:fe00:a03", B1: "2001:db8:b::11", B2: "2001:db8:b::22"}
-ANY = (Rule("egress", "IPv4"), Rule("egress", "IPv6"))
+ALL_OUT = (Rule("egress", "IPv4"), Rule("egress", "IPv6"))
 ALL_IN = (Rule("ingress", "IPv4"), Rule("ingress", "IPv6"))
 
 
@@ -76,8 +76,8 @@ def service_port(port_id: str, network: str, address: str, host: str) -> Port:
     """Return the port of a host's DHCP server."""
     mac = f"fa:16:3e:ff:{port_id[:2]}:{port_id[2:4]}"
     subnets = (SUB_A, SUB_A6) if network == NET_A else (SUB_B, SUB_B6)
-    six = ("2001:db8:a::" if network == NET_A else "2001:db8:b::") + address[-1]
-    addresses = (Address(subnets[0], address), Address(subnets[1], six))
+    ipv6 = ("2001:db8:a::" if network == NET_A else "2001:db8:b::") + address[-1]
+    addresses = (Address(subnets[0], address), Address(subnets[1], ipv6))
     return Port(port_id, network, mac, addresses, "network:dhcp", host=host)
 
 
@@ -109,17 +109,19 @@ class Cloud:
             DB1: service_port(DB1, NET_B, "10.0.0.2", "one"),
             DB2: service_port(DB2, NET_B, "10.0.0.3", "two"),
         }
-        self.groups = {OPEN: Group(OPEN, rules=ANY + ALL_IN)}
+        self.groups = {OPEN: Group(OPEN, rules=ALL_OUT + ALL_IN)}
         self.members: dict[str, tuple[str, ...]] = {}
         self.router = Router(
             ROUTER,
             ports=(
                 RouterPort(
-                    LEG_A, NET_A, "fa:16:3e:00:0a:ff", (("10.0.0.1", 24),), ("10.0.0.0/24",)
+                    INTERFACE_A, NET_A, "fa:16:3e:00:0a:ff", (("10.0.0.1", 24),), ("10.0.0.0/24",)
                 ),
-                RouterPort(LEG_A6, NET_A, "fa:16:3e:00:06:ff", (("2001:db8:a::1", 64),), (A6,)),
+                RouterPort(
+                    INTERFACE_A6, NET_A, "fa:16:3e:00:06:ff", (("2001:db8:a::1", 64),), (A6,)
+                ),
             ),
-            gateway=RouterPort(GATE, PUBLIC, "fa:16:3e:00:0e:ff", ((OWN, 24),)),
+            gateway=RouterPort(GATEWAY_PORT, PUBLIC, "fa:16:3e:00:0e:ff", ((ROUTER_IP, 24),)),
             gateway_addresses=(OUTSIDE,),
             floating=(FloatingIp(uuid(0x30, 1), FLOATING, IPS[A1]),),
             forwardings=(
@@ -168,10 +170,10 @@ class Site:
         for host in (self.one, self.two):
             host.start()
         self.make()
-        places = {A1: self.one, A2: self.two, A3: self.one, B1: self.one, B2: self.two}
+        hosts_by_port = {A1: self.one, A2: self.two, A3: self.one, B1: self.one, B2: self.two}
         self.guests = {
             port: lab.guest(host, f"g{number}", port, MACS[port])
-            for number, (port, host) in enumerate(places.items())
+            for number, (port, host) in enumerate(hosts_by_port.items())
         }
         for guest in self.guests.values():
             guest.plug()
@@ -211,8 +213,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 def test_guests_get_their_addresses_routes_and_names_by_dhcp(site: Site) -> None:
     """Each guest gets its port's address, routes, MTU and DNS, even if addresses overlap."""
-    for port, got in site.got.items():
-        assert got == f"{IPS[port]}/24"
+    for port, address in site.got.items():
+        assert address == f"{IPS[port]}/24"
     routes = site.guests[A1]("ip", "route")
     assert "default via 10.0.0.1" in routes
     assert "169.254.169.254 via 10.0.0.2" in routes
@@ -231,10 +233,10 @@ def test_guests_get_ipv6_addresses(site: Site) -> None:
     until(lambda: IPS6[A2] in site.guests[A2]("ip", "-6", "addr", "show", "eth0"))
     until(lambda: a1.pings(IPS6[A2]))
     assert a1.pings("2001:db8:a::1")
-    assert advertised(b1) == IPS6[B1]
+    assert dhcpv6_offered_address(b1) == IPS6[B1]
 
 
-def advertised(guest: Guest) -> str:
+def dhcpv6_offered_address(guest: Guest) -> str:
     """Return the address that DHCPv6 offers a guest (RFC 8415, 18.2.1 and 18.2.9)."""
     mac = bytes.fromhex(guest.mac.replace(":", ""))
     client = struct.pack("!HHHH", 1, 10, 3, 1) + mac
@@ -277,9 +279,9 @@ def test_guests_have_egress_and_are_reachable_by_floating_ip(site: Site) -> None
     assert a2.reaches(FLOATING, 22)
     assert a3.reaches(FLOATING, 22)
     assert a1.reaches(FLOATING, 22)
-    sources = observed_source_addresses(site, {A1: FLOATING, A3: OWN})
-    assert sources == {A1: FLOATING, A3: OWN}
-    site.outside("ip", "route", "add", "10.0.0.0/24", "via", OWN)
+    sources = observed_source_addresses(site, {A1: FLOATING, A3: ROUTER_IP})
+    assert sources == {A1: FLOATING, A3: ROUTER_IP}
+    site.outside("ip", "route", "add", "10.0.0.0/24", "via", ROUTER_IP)
     assert not site.comes_in(IPS[A1], 22)
     assert not site.comes_in("169.254.169.254", 80)
     site.outside("ip", "route", "del", "10.0.0.0/24")
@@ -289,19 +291,22 @@ def test_moving_a_floating_ip_ends_its_connections(site: Site) -> None:
     """Connections to the previous guest end, while other connections are unaffected."""
     a1, a3 = site.guests[A1], site.guests[A3]
     listener = call_in_namespace(site.one.machine, lambda: socket.create_server((OUTSIDE, 7002)))
-    inward, shared = Talk(site.one.machine, FLOATING, 22), Talk(a3.name, OUTSIDE, 7002)
-    assert inward.goes_on()
+    inbound, shared = (
+        TcpConnection(site.one.machine, FLOATING, 22),
+        TcpConnection(a3.name, OUTSIDE, 7002),
+    )
+    assert inbound.goes_on()
     router = site.cloud.router
     moved = (msgspec.structs.replace(router.floating[0], inside=IPS[A2]),)
     site.cloud.router = msgspec.structs.replace(router, floating=moved)
     site.make()
-    assert not inward.goes_on()
+    assert not inbound.goes_on()
     assert shared.goes_on()
     assert site.comes_in(FLOATING, 22)
     site.cloud.router = router
     site.make()
     assert observed_source_addresses(site, {A1: FLOATING}) == {A1: FLOATING}
-    for connection in (inward, shared):
+    for connection in (inbound, shared):
         connection.end()
     listener.close()
     assert a1.reaches(FLOATING, 22)
@@ -324,7 +329,7 @@ def observed_source_addresses(site: Site, port_ids: dict[str, str]) -> dict[str,
 def test_metadata_is_served_only_to_its_own_guest(site: Site) -> None:
     """Guests are identified by network path, not by address or by their own headers."""
     url = "http://169.254.169.254/openstack/latest/meta_data.json"
-    asks = (
+    curl = (
         "curl",
         "-s",
         "-m",
@@ -335,26 +340,26 @@ def test_metadata_is_served_only_to_its_own_guest(site: Site) -> None:
         "X-Forwarded-For: 10.0.0.13",
     )
     for port, host in ((A1, site.one), (B1, site.one), (A2, site.two)):
-        response = site.guests[port](*asks, url)
+        response = site.guests[port](*curl, url)
         assert f"/compute/metadata/{port}/openstack/latest/meta_data.json" in response
         # Neither the guest's headers nor a token is forwarded.
         assert not host.api.questions[-1][2]
     a3 = site.guests[A3]
     a3("ip", "route", "del", "169.254.169.254")
     # This request goes through the router.
-    assert f"/compute/metadata/{A3}/" in a3(*asks, url)
+    assert f"/compute/metadata/{A3}/" in a3(*curl, url)
     code = ("-o", "/dev/null", "-w", "%{http_code}")
-    assert a3(*asks, *code, "--path-as-is", "http://169.254.169.254/../x") == "404"
-    holding = [call_in_namespace(a3.name, socket.socket) for _ in range(20)]
-    for idle_socket in holding:
+    assert a3(*curl, *code, "--path-as-is", "http://169.254.169.254/../x") == "404"
+    idle_sockets = [call_in_namespace(a3.name, socket.socket) for _ in range(20)]
+    for idle_socket in idle_sockets:
         idle_socket.settimeout(0.2)
-    connected = [probe.connect_ex(("169.254.169.254", 80)) == 0 for probe in holding]
+    connected = [probe.connect_ex(("169.254.169.254", 80)) == 0 for probe in idle_sockets]
     assert sum(connected) == 16  # The per-guest connection limit.
-    assert f"/compute/metadata/{A1}/" in site.guests[A1](*asks, url)
-    for idle_socket in holding:
+    assert f"/compute/metadata/{A1}/" in site.guests[A1](*curl, url)
+    for idle_socket in idle_sockets:
         idle_socket.close()
     site.one.api.compute_up = False
-    until(lambda: a3(*asks, *code, url, check=False) == "503")
+    until(lambda: a3(*curl, *code, url, check=False) == "503")
     site.one.api.compute_up = True
 
 
@@ -362,20 +367,20 @@ def test_security_groups_allow_and_deny(site: Site) -> None:
     """Unmatched traffic is dropped, removing a rule ends its flows, and remote groups work."""
     a1, a2, a3 = (site.guests[port] for port in (A1, A2, A3))
     a2.serve(80)
-    site.set_group(WEB, *ANY, Rule("ingress", "IPv4", "tcp", 80, 80))
+    site.set_group(WEB, *ALL_OUT, Rule("ingress", "IPv4", "tcp", 80, 80))
     site.set_port(A2, groups=(WEB,))
     site.make()
     assert a1.reaches(IPS[A2], 80)
     assert not a1.reaches(IPS[A2], 22)
     assert not a1.pings(IPS[A2])
     assert a2.reaches(IPS[A1], 22)  # Replies are allowed back in.
-    talk = Talk(a1.name, IPS[A2], 80)
-    assert talk.goes_on()
-    site.set_group(WEB, *ANY, Rule("ingress", "IPv4", "icmp", 8, 0, remote_group=OTHER))
+    connection = TcpConnection(a1.name, IPS[A2], 80)
+    assert connection.goes_on()
+    site.set_group(WEB, *ALL_OUT, Rule("ingress", "IPv4", "icmp", 8, 0, remote_group=OTHER))
     site.cloud.members = {OTHER: (IPS[A3],)}
     site.make()
-    assert not talk.goes_on()
-    talk.end()
+    assert not connection.goes_on()
+    connection.end()
     assert a3.pings(IPS[A2])
     assert not a1.pings(IPS[A2])
     site.set_group(WEB, Rule("ingress", "IPv4"), Rule("egress", "IPv4", "udp"), stateful=False)
@@ -386,7 +391,7 @@ def test_security_groups_allow_and_deny(site: Site) -> None:
     assert a1.pings(IPS[A2])
 
 
-class Talk:
+class TcpConnection:
     """A TCP connection that tests probe for liveness."""
 
     def __init__(self, namespace: str, address: str, port: int) -> None:
@@ -449,19 +454,25 @@ def udp4(source: str, target: str, sport: int, dport: int) -> bytes:
 
 def icmp6(source: str, target: str, kind: int, rest: bytes) -> bytes:
     body = struct.pack("!BBH", kind, 0, 0) + rest
-    source_bytes, far = (
+    source_bytes, target_bytes = (
         socket.inet_pton(socket.AF_INET6, source),
         socket.inet_pton(socket.AF_INET6, target),
     )
-    pseudo = source_bytes + far + struct.pack("!II", len(body), 58) + body + b"\0" * (len(body) % 2)
+    pseudo = (
+        source_bytes
+        + target_bytes
+        + struct.pack("!II", len(body), 58)
+        + body
+        + b"\0" * (len(body) % 2)
+    )
     total = sum(struct.unpack(f"!{len(pseudo) // 2}H", pseudo))
     while total >> 16:
         total = (total & 0xFFFF) + (total >> 16)
     body = body[:2] + struct.pack("!H", ~total & 0xFFFF) + body[4:]
-    return struct.pack("!IHBB", 6 << 28, len(body), 58, 255) + source_bytes + far + body
+    return struct.pack("!IHBB", 6 << 28, len(body), 58, 255) + source_bytes + target_bytes + body
 
 
-def passes(sender: Guest, receiver: Guest, frame: bytes) -> bool:
+def frame_arrives(sender: Guest, receiver: Guest, frame: bytes) -> bool:
     """Return True if a frame sent by one guest reaches another."""
 
     def packet() -> socket.socket:
@@ -470,15 +481,15 @@ def passes(sender: Guest, receiver: Guest, frame: bytes) -> bool:
         return raw_socket
 
     with (
-        call_in_namespace(sender.name, packet) as mouth,
-        call_in_namespace(receiver.name, packet) as ear,
+        call_in_namespace(sender.name, packet) as out_socket,
+        call_in_namespace(receiver.name, packet) as in_socket,
     ):
-        ear.settimeout(0.25)
-        mouth.send(frame)
+        in_socket.settimeout(0.25)
+        out_socket.send(frame)
         deadline = time.monotonic() + 0.25
         while time.monotonic() < deadline:
             try:
-                received = ear.recv(2048)
+                received = in_socket.recv(2048)
             except TimeoutError:
                 return False
             if received[6:].startswith(frame[6:50]):
@@ -491,7 +502,7 @@ BROADCAST, ALL_NODES = "ff:ff:ff:ff:ff:ff", "33:33:00:00:00:01"
 M1, M3 = MACS[A1], MACS[A3]
 TARGET = socket.inet_pton(socket.AF_INET6, "2001:db8::13")
 OWN_TARGET = socket.inet_pton(socket.AF_INET6, LINK_1)
-HONEST = {
+LEGITIMATE = {
     "its own ARP": ethernet(BROADCAST, M1, 0x0806, arp(M1, IPS[A1], IPS[A3])),
     "its own address": ethernet(M3, M1, 0x0800, udp4(IPS[A1], IPS[A3], 1000, 1000)),
     "its own neighbour advertisement": ethernet(
@@ -529,20 +540,20 @@ def test_spoofed_frames_are_dropped(site: Site) -> None:
     See CVE-2021-20267 and CVE-2021-38598.
     """
     a1, a3 = site.guests[A1], site.guests[A3]
-    for label, frame in HONEST.items():
-        assert passes(a1, a3, frame), f"{label} does not pass"
+    for label, frame in LEGITIMATE.items():
+        assert frame_arrives(a1, a3, frame), f"{label} does not pass"
     for label, frame in FORGED.items():
-        assert not passes(a1, a3, frame), f"{label} passes"
+        assert not frame_arrives(a1, a3, frame), f"{label} passes"
     pair = AllowedPair(M1, "10.0.0.99")
     site.set_port(A1, pairs=(pair,))
     site.make()
-    assert passes(a1, a3, FORGED["another address"])
+    assert frame_arrives(a1, a3, FORGED["another address"])
     site.set_port(A1, pairs=(), port_security=False)
     site.make()
-    assert passes(a1, a3, FORGED["another address"])
+    assert frame_arrives(a1, a3, FORGED["another address"])
     site.set_port(A1, port_security=True)
     site.make()
-    assert not passes(a1, a3, FORGED["another address"])
+    assert not frame_arrives(a1, a3, FORGED["another address"])
 
 
 def test_line_break_in_a_dhcp_option_is_never_written(site: Site) -> None:
@@ -609,7 +620,7 @@ class Transfer:
                 self.bytes += len(piece)
 
 
-def carried(
+def run_transfer_during(
     site: Site, sender: Guest, namespace: str, address: str, during: Callable[[], None]
 ) -> Transfer:
     """Run a transfer while `during` executes, and return its statistics."""
@@ -634,28 +645,32 @@ def test_flows_survive_agent_restarts(site: Site) -> None:
     def restart() -> None:
         for host in (site.one, site.two):
             host.stop(signal.SIGKILL)
-        before = links(site)
+        before = list_interfaces(site)
         time.sleep(0.3)
         for host in (site.one, site.two):
             host.api.report = None
             host.start()
         for host in (site.one, site.two):
             until(lambda host=host: host.api.report and host.api.report.ports, what=host.log())
-        assert links(site) == before
+        assert list_interfaces(site) == before
 
     a1, a2 = site.guests[A1], site.guests[A2]
-    between = carried(site, a1, a2.name, IPS[A2], restart)
-    outward = carried(site, a1, site.one.machine, OUTSIDE, site.one.stop)
+    tunnelled = run_transfer_during(site, a1, a2.name, IPS[A2], restart)
+    outbound = run_transfer_during(site, a1, site.one.machine, OUTSIDE, site.one.stop)
     site.one.start()
-    for transfer in (between, outward):
+    for transfer in (tunnelled, outbound):
         assert transfer.bytes > 500_000
         assert transfer.gap_s < 0.5, transfer.gap_s
 
 
-def links(site: Site) -> list[str]:
+def list_interfaces(site: Site) -> list[str]:
     """Return the first host's interfaces with their indexes, which change on recreation."""
-    spaces = list_namespaces(site.one.space)
-    return [line for space in spaces for line in run("ip", "-n", space, "-o", "link").splitlines()]
+    namespaces = list_namespaces(site.one.space)
+    return [
+        line
+        for namespace in namespaces
+        for line in run("ip", "-n", namespace, "-o", "link").splitlines()
+    ]
 
 
 def test_flows_survive_unrelated_rule_changes(site: Site) -> None:
@@ -663,7 +678,7 @@ def test_flows_survive_unrelated_rule_changes(site: Site) -> None:
 
     def change() -> None:
         for number in range(10):
-            site.set_group(WEB, *ANY, Rule("ingress", "IPv4", "tcp", 1000 + number, None))
+            site.set_group(WEB, *ALL_OUT, Rule("ingress", "IPv4", "tcp", 1000 + number, None))
             extra = FloatingIp(uuid(0x30, 2), f"203.0.113.{100 + number}", IPS[A3])
             floating = (*site.cloud.router.floating[:1], extra)
             site.cloud.router = msgspec.structs.replace(site.cloud.router, floating=floating)
@@ -671,7 +686,7 @@ def test_flows_survive_unrelated_rule_changes(site: Site) -> None:
 
     a1 = site.guests[A1]
     pinging = a1.start("ping", "-q", "-i", "0.01", "-c", "300", OUTSIDE, stdout=subprocess.PIPE)
-    transfer = carried(site, a1, site.one.machine, OUTSIDE, change)
+    transfer = run_transfer_during(site, a1, site.one.machine, OUTSIDE, change)
     output = pinging.communicate(timeout=10)[0].decode()
     assert transfer.gap_s < 0.5
     assert " 0% packet loss" in output, output
@@ -679,27 +694,29 @@ def test_flows_survive_unrelated_rule_changes(site: Site) -> None:
 
 def test_agent_restart_restores_missing_configuration(site: Site) -> None:
     """Manually removed interfaces, routes, addresses and rules are all recreated."""
-    space = site.one.space
-    router = next(name for name in list_namespaces(space) if "-r-" in name)
+    namespace = site.one.space
+    router = next(name for name in list_namespaces(namespace) if "-r-" in name)
     run("ip", "-n", router, "route", "del", "default")
-    run("ip", "-n", router, "addr", "del", f"{FLOATING}/32", "dev", f"port{GATE[:11]}")
-    run("ip", "-n", space, "link", "del", f"leg{LEG_A[:11]}")
-    run("ip", "-n", space, "link", "del", f"leg{DA1[:11]}")
-    run(*command_in_namespace(space, "nft", "flush", "ruleset"))
+    run("ip", "-n", router, "addr", "del", f"{FLOATING}/32", "dev", f"port{GATEWAY_PORT[:11]}")
+    run("ip", "-n", namespace, "link", "del", f"leg{INTERFACE_A[:11]}")
+    run("ip", "-n", namespace, "link", "del", f"leg{DA1[:11]}")
+    run(*command_in_namespace(namespace, "nft", "flush", "ruleset"))
     site.one.stop()
     site.one.api.report = None
     site.one.start()
     until(lambda: site.one.api.report and ROUTER in site.one.api.report.routers)
     assert until(lambda: site.comes_in(FLOATING, 22))
     assert site.guests[A1].dhcp() == f"{IPS[A1]}/24"
-    assert not passes(site.guests[A1], site.guests[A3], FORGED["another address"])
+    assert not frame_arrives(site.guests[A1], site.guests[A3], FORGED["another address"])
 
 
 def test_removed_interface_is_recreated_immediately(site: Site) -> None:
     """The agent reacts to the kernel's notification without waiting for a full pass."""
-    before = links(site)
-    run("ip", "-n", site.one.space, "link", "del", f"leg{LEG_A[:11]}")
-    until(lambda: len(links(site)) == len(before) and links(site) != before, 5.0)
+    before = list_interfaces(site)
+    run("ip", "-n", site.one.space, "link", "del", f"leg{INTERFACE_A[:11]}")
+    until(
+        lambda: len(list_interfaces(site)) == len(before) and list_interfaces(site) != before, 5.0
+    )
     until(lambda: site.comes_in(FLOATING, 22))
 
 
@@ -709,14 +726,14 @@ def test_moved_router_is_reachable_immediately(site: Site) -> None:
     assert a1.pings("10.0.0.1")
     site.one.stop(signal.SIGKILL)
     router = next(name for name in list_namespaces(site.one.space) if "-r-" in name)
-    run("ip", "-n", router, "link", "set", f"port{LEG_A[:11]}", "down")
+    run("ip", "-n", router, "link", "set", f"port{INTERFACE_A[:11]}", "down")
     site.cloud.version += 1
     state = site.cloud.state("two")
     router_there = msgspec.structs.replace(site.cloud.router, gateway=None, gateway_addresses=())
     site.two.want(msgspec.structs.replace(state, routers=(router_there,)))
-    began = time.monotonic()
+    started = time.monotonic()
     until(lambda: a3.pings("10.0.0.1") and a1.pings("10.0.0.1"))
-    assert time.monotonic() - began < 4
+    assert time.monotonic() - started < 4
     site.cloud.version += 1
     site.two.want(site.cloud.state("two"))
     site.one.api.report = None

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 OUTSIDE = "172.24.4.1"  # The machine's own address on the external network.
 # Allows for a busy machine. Drift is normally detected within five seconds, and a new agent starts
 # within one.
-PATIENCE_S = 40.0
+TIMEOUT_S = 40.0
 
 
 class Site:
@@ -74,7 +74,7 @@ def test_dotted_dns_name_gets_an_address_and_resolves(site: Site) -> None:
     gone = site.cloud.port(site.net, dns_name="gone")
     assert site.cloud.sync() == {}
     site.cloud.guest(gone, "gone").unplug()
-    until(lambda: resolves(site.guest, "gone.openstacklocal"), PATIENCE_S, "the name to come")
+    until(lambda: resolves(site.guest, "gone.openstacklocal"), TIMEOUT_S, "the name to come")
     site.api.call("DELETE", f"/ports/{gone['id']}", who="admin")
     assert site.cloud.sync() == {}
     host = site.cloud.hosts[0]
@@ -85,7 +85,7 @@ def test_dotted_dns_name_gets_an_address_and_resolves(site: Site) -> None:
             resolves(site.guest, "web.example.org.openstacklocal")
             and not resolves(site.guest, "gone.openstacklocal")
         ),
-        PATIENCE_S,
+        TIMEOUT_S,
         "the name to go",
     )
 
@@ -150,7 +150,7 @@ def test_manual_changes_are_reverted_promptly(site: Site, commands: tuple[str, .
     for command in commands:
         site.cloud.inside(site.router, "ip", *command.split())
     assert site.kernel_routes() != before
-    until(lambda: site.kernel_routes() == before, PATIENCE_S, "the router's routes")
+    until(lambda: site.kernel_routes() == before, TIMEOUT_S, "the router's routes")
     assert site.guest.pings(OUTSIDE)
 
 
@@ -167,13 +167,13 @@ def test_dnsmasq_files_written_before_an_agent_crash_are_reloaded(
     run("pkill", "-HUP", "--pidfile", str(directory / "pid"))
     until(
         lambda: not resolves(site.guest, "web.example.org.openstacklocal"),
-        PATIENCE_S,
+        TIMEOUT_S,
         "the name to go",
     )
     names.write_text(text)
     (directory / "read").write_text("older")
     host.start()
-    until(lambda: resolves(site.guest, "web.example.org.openstacklocal"), PATIENCE_S, "the name")
+    until(lambda: resolves(site.guest, "web.example.org.openstacklocal"), TIMEOUT_S, "the name")
 
 
 def test_low_mtu_underlay_loses_no_packets(tmp_path: Path) -> None:
@@ -196,9 +196,7 @@ def test_low_mtu_underlay_loses_no_packets(tmp_path: Path) -> None:
         ]
         assert "mtu 1370" in guests[0]("ip", "link", "show", "eth0")
         address = guests[1].address().partition("/")[0]
-        until(
-            lambda: guests[0].pings(address, "-M", "do", "-s", "1342"), PATIENCE_S, "a large ping"
-        )
+        until(lambda: guests[0].pings(address, "-M", "do", "-s", "1342"), TIMEOUT_S, "a large ping")
         # Simulate a guest that ignores the MTU option or got its lease when the MTU was larger.
         for guest in guests:
             guest("ip", "link", "set", "eth0", "mtu", "1500")
@@ -221,19 +219,19 @@ table ip filter {
   }
 }
 """
-WORLD, THERE = "198.51.100.1", "198.51.100.2"
+REMOTE_IP, UPLINK_IP = "198.51.100.1", "198.51.100.2"
 
 
-def world(host: Host, name: str) -> str:
+def create_external_namespace(host: Host, name: str) -> str:
     """Create an external namespace that the machine reaches but that has no route back."""
     run("ip", "netns", "add", name)
     host.lab.namespaces.append(name)
     pair = ("ip", "-n", host.machine, "link", "add", "eth0", "type", "veth")
     run(*pair, "peer", "name", "eth0", "netns", name)
-    for space, address in ((host.machine, THERE), (name, WORLD)):
-        run("ip", "-n", space, "addr", "add", f"{address}/24", "dev", "eth0")
-        run("ip", "-n", space, "link", "set", "eth0", "up")
-        run("ip", "-n", space, "link", "set", "lo", "up")
+    for namespace, address in ((host.machine, UPLINK_IP), (name, REMOTE_IP)):
+        run("ip", "-n", namespace, "addr", "add", f"{address}/24", "dev", "eth0")
+        run("ip", "-n", namespace, "link", "set", "eth0", "up")
+        run("ip", "-n", namespace, "link", "set", "lo", "up")
     return name
 
 
@@ -244,28 +242,30 @@ def test_host_nat_gives_guests_egress_only_when_enabled(tmp_path: Path) -> None:
     """
     with cloud(tmp_path) as network_cloud:
         host = network_cloud.hosts[0]
-        far = world(host, f"{network_cloud.lab.prefix}-world")
+        external = create_external_namespace(host, f"{network_cloud.lab.prefix}-world")
         subprocess.run(
             command_in_namespace(host.machine, "nft", "-f", "-"), input=DOCKER.encode(), check=True
         )
         resolver = ("dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--no-resolv")
         resolver += ("--no-hosts", "--pid-file=", "--local=/example/")
         resolver += ("--address=/world.example/198.51.100.7",)
-        network_cloud.lab.processes.append(subprocess.Popen(command_in_namespace(far, *resolver)))
+        network_cloud.lab.processes.append(
+            subprocess.Popen(command_in_namespace(external, *resolver))
+        )
         site = Site(network_cloud)
         assert site.guest.pings(OUTSIDE)
-        assert not site.guest.pings(WORLD)
+        assert not site.guest.pings(REMOTE_IP)
         host.stop()
-        network_cloud.settings(host, nat=True, name_servers=[WORLD])
+        network_cloud.settings(host, nat=True, name_servers=[REMOTE_IP])
         host.start()
-        until(lambda: site.guest.pings(WORLD), PATIENCE_S, "the way out")
-        until(lambda: resolves(site.guest, "world.example"), PATIENCE_S, "a name of the world")
+        until(lambda: site.guest.pings(REMOTE_IP), TIMEOUT_S, "the way out")
+        until(lambda: resolves(site.guest, "world.example"), TIMEOUT_S, "a name of the world")
         run("ip", "-n", host.machine, "link", "set", "eth0", "down")
         run("ip", "-n", host.machine, "link", "set", "eth0", "name", "docker0", "up")
-        assert run(*command_in_namespace(host.machine, "ping", "-c", "1", "-W", "2", WORLD))
+        assert run(*command_in_namespace(host.machine, "ping", "-c", "1", "-W", "2", REMOTE_IP))
         # Docker's containers stay as isolated as Docker made them.
-        assert not site.guest.pings(WORLD)
+        assert not site.guest.pings(REMOTE_IP)
         host.stop()
         host.clean()
-        left = run(*command_in_namespace(host.machine, "nft", "list", "ruleset"))
-        assert "172.24.4" not in left
+        ruleset = run(*command_in_namespace(host.machine, "nft", "list", "ruleset"))
+        assert "172.24.4" not in ruleset

@@ -21,7 +21,7 @@ from tests.support.network_lab import install, run
 from tests.support.network_states import states
 
 pytestmark = pytest.mark.slow
-GROUND = HostConfig("rs-12345678", tunnel_address="192.0.2.1")
+HOST_CONFIG = HostConfig("rs-12345678", tunnel_address="192.0.2.1")
 
 
 @pytest.fixture(scope="module")
@@ -43,27 +43,27 @@ def rules_of(host_plan: Plan) -> list[str]:
 @given(states())
 def test_nft_accepts_every_ruleset(namespace: str, state: HostState) -> None:
     """Rules with all protocols, ranges, remote groups, pairs and NAT load into the kernel."""
-    for text in rules_of(plan(state, GROUND)):
-        done = subprocess.run(
+    for text in rules_of(plan(state, HOST_CONFIG)):
+        result = subprocess.run(
             command_in_namespace(namespace, "nft", "-f", "-"),
             input=text,
             capture_output=True,
             text=True,
             check=False,
         )
-        assert done.returncode == 0, f"{done.stderr}\n{text}"
+        assert result.returncode == 0, f"{result.stderr}\n{text}"
 
 
 def nft(namespace: str, *arguments: str, text: str = "") -> str:
-    done = subprocess.run(
+    result = subprocess.run(
         command_in_namespace(namespace, "nft", *arguments),
         input=text,
         capture_output=True,
         text=True,
         check=False,
     )
-    assert done.returncode == 0, f"{done.stderr}\n{text}"
-    return done.stdout
+    assert result.returncode == 0, f"{result.stderr}\n{text}"
+    return result.stdout
 
 
 def loaded_ruleset(namespace: str) -> list[str]:
@@ -78,7 +78,7 @@ def test_incremental_update_equals_a_full_reload(
     namespace: str, before: HostState, after: HostState
 ) -> None:
     """The host's tables are compared in the kernel after a diff and after a full load."""
-    old, new = (plan(state, GROUND).spaces["rs-12345678"].tables for state in (before, after))
+    old, new = (plan(state, HOST_CONFIG).spaces["rs-12345678"].tables for state in (before, after))
     nft(namespace, "flush", "ruleset")
     nft(namespace, "-f", "-", text=transaction(Rules("", old)))
     nft(namespace, "-f", "-", text=transaction(Rules("", new, known=old)))
@@ -95,7 +95,7 @@ def test_dnsmasq_accepts_every_configuration(
     """This covers DHCPv4, stateful and stateless DHCPv6, and router advertisements."""
     install()
     directory: Path = tmp_path_factory.mktemp("dnsmasq")
-    for service in plan(state, GROUND).services.values():
+    for service in plan(state, HOST_CONFIG).services.values():
         for name, text in service.files.items():
             (directory / name).write_text(text)
         (directory / "config").write_text(configuration(service, directory))

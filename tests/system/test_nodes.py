@@ -24,20 +24,20 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 PORTS = 8  # Consecutive ports for noded and its storage processes.
 # Tracked because a node daemon starts listening shortly after `up` returns.
-given: set[int] = set()
+allocated_ports: set[int] = set()
 
 
 def free_ports() -> int:
     """Return the first port of a free range that was not handed out before."""
     for first in range(20_000, 60_000, PORTS):
-        if first in given:
+        if first in allocated_ports:
             continue
         try:
             for port in range(first, first + PORTS):
                 socket.create_server(("127.0.0.1", port)).close()
         except OSError:
             continue
-        given.add(first)
+        allocated_ports.add(first)
         return first
     raise AssertionError("no ports are free")
 
@@ -49,13 +49,13 @@ def nodes(cloud: RunningCloud) -> dict[str, dict[str, object]]:
 
 def join(member_node: RunningCloud, data: Path, name: str, *arguments: str) -> RunningCloud:
     """Join a new machine to the cluster, as an operator would."""
-    ticket = json.loads(member_node.command("node", "token", "--json"))
+    join_token = json.loads(member_node.command("node", "token", "--json"))
     machine = RunningCloud(data)
     machine.command(
         "node",
         "join",
-        ticket["address"],
-        *("--token", ticket["token"], "--name", name, "--devices", "2"),
+        join_token["address"],
+        *("--token", join_token["token"], "--name", name, "--devices", "2"),
         *("--cluster-listen", f"127.0.0.1:{free_ports()}"),
         *("--object-port", "0", "--api-port", "0", "--without", "compute", "--json"),
         *arguments,
@@ -98,26 +98,28 @@ def test_machines_join_serve_and_are_removed(keeper: RunningCloud, tmp_path: Pat
         assert [row["up"] for row in nodes(gamma).values()] == [True] * 3
         for path in keyring.key_paths(Installation(beta.data).object_keys).values():
             path.unlink()  # Simulate a cluster that predates object encryption.
-        assert "use node alpha" in refused(beta, "encryption-key", "rotate")
+        assert "use node alpha" in run_failing_command(beta, "encryption-key", "rotate")
         keeper.command("encryption-key", "rotate")
         keeper.command("token-key", "rotate")
         for cloud in (beta, gamma):
-            until(lambda cloud=cloud: keys_of(cloud) == keys_of(keeper))
+            wait_until(lambda cloud=cloud: keys_of(cloud) == keys_of(keeper))
         staged = json.loads(keeper.command("ring", "plan", "--json"))["staged"]
         assert len(staged) == 4
         keeper.command("ring", "apply")
         for cloud, count in ((keeper, 3), (beta, 2), (gamma, 2)):
-            until(lambda cloud=cloud, count=count: well(cloud, devices=count, nodes=3), 30)
+            wait_until(
+                lambda cloud=cloud, count=count: is_healthy(cloud, devices=count, nodes=3), 30
+            )
         outsider = Swift(gamma)
         assert outsider.get("c/before") == b"b" * 100_000
         for row in json.loads(keeper.command("ring", "show", "--json"))["devices"]:
             if row["node"] == "gamma":
                 keeper.command("ring", "remove", str(row["id"]))
-        assert "hold data" in refused(keeper, "node", "remove", "gamma")
+        assert "hold data" in run_failing_command(keeper, "node", "remove", "gamma")
         keeper.command("ring", "apply")
         keeper.command("node", "remove", "gamma")
-        until(lambda: set(nodes(beta)) == {"alpha", "beta"})
-        until(lambda: outsider.put("c/outside") >= 500)
+        wait_until(lambda: set(nodes(beta)) == {"alpha", "beta"})
+        wait_until(lambda: outsider.put("c/outside") >= 500)
         outsider.session.close()
         with Swift(beta) as swift:
             assert swift.get("c/gamma") == b"x" * 50_000
@@ -161,15 +163,15 @@ def test_node_with_servers_is_removed_only_if_declared_lost(
 
     with run_module("computed.fakehost", installation, "--host", "beta"):
         asyncio.run(boot())
-        assert "beta has 1 server" in refused(keeper, "node", "remove", "beta")
+        assert "beta has 1 server" in run_failing_command(keeper, "node", "remove", "beta")
     keeper.down()
-    assert "could not check whether" in refused(keeper, "node", "remove", "beta")
+    assert "could not check whether" in run_failing_command(keeper, "node", "remove", "beta")
     assert "is removed" in keeper.command("node", "remove", "beta", "--lost")
 
 
 def test_ring_apply_ends_with_a_replication_report(keeper: RunningCloud) -> None:
     """A finished ring change does not imply that every copy exists."""
-    assert "serves" in refused(keeper, "ring", "replace", "1")
+    assert "serves" in run_failing_command(keeper, "ring", "replace", "1")
     keeper.command("ring", "add", "--path", str(keeper.data / "devices" / "d3"))
     output = keeper.command("ring", "apply").partition("The ring is at epoch")[2]
     assert any(text in output for text in ("fully replicated", "is missing", "waiting to move"))
@@ -180,7 +182,7 @@ def keys_of(cloud: RunningCloud) -> list[dict[int, bytes]]:
     return [keyring.read(directory) for directory in (installation.keys, installation.object_keys)]
 
 
-def well(cloud: RunningCloud, *, devices: int, nodes: int) -> bool:
+def is_healthy(cloud: RunningCloud, *, devices: int, nodes: int) -> bool:
     """Return True if `doctor` reports the expected devices and nodes.
 
     On a busy machine they may be slow to respond.
@@ -189,18 +191,18 @@ def well(cloud: RunningCloud, *, devices: int, nodes: int) -> bool:
     return report.count("registers") == devices and report.count("responds, ring epoch") == nodes
 
 
-def refused(cloud: RunningCloud, *arguments: str) -> str:
-    done = subprocess.run(
+def run_failing_command(cloud: RunningCloud, *arguments: str) -> str:
+    result = subprocess.run(
         [BIN / "ringstack", *arguments, "--data", str(cloud.data)],
         capture_output=True,
         text=True,
         check=False,
     )
-    assert done.returncode == 1
-    return done.stderr
+    assert result.returncode == 1
+    return result.stderr
 
 
-def until(condition, seconds: float = 10.0) -> None:
+def wait_until(condition, seconds: float = 10.0) -> None:
     deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline

@@ -10,13 +10,13 @@ import pytest
 
 from cli.cloud.ports import free_port
 from tests import old_data
-from tests.old_data import contents as was
+from tests.old_data import contents
 from tests.support.running_cloud import RunningCloud
 
-KEPT = sorted(Path(old_data.__file__).parent.glob("*.tar.xz"))
+ARCHIVES = sorted(Path(old_data.__file__).parent.glob("*.tar.xz"))
 
 
-@pytest.mark.parametrize("kept", KEPT, ids=lambda archive: archive.stem.removesuffix(".tar"))
+@pytest.mark.parametrize("kept", ARCHIVES, ids=lambda archive: archive.stem.removesuffix(".tar"))
 def test_data_of_an_earlier_release_is_intact(kept: Path, tmp_path: Path) -> None:
     """The old credentials read every byte, fsck finds nothing, and new writes succeed."""
     subprocess.run(["tar", "-C", tmp_path, "-xJf", kept], check=True)
@@ -37,24 +37,32 @@ def test_data_of_an_earlier_release_is_intact(kept: Path, tmp_path: Path) -> Non
 
 
 def check_objects(env: dict[str, str]) -> None:
-    store = was.s3(env)
-    for bucket, name, data in was.objects():
+    store = contents.s3(env)
+    for bucket, name, data in contents.objects():
         response = store.get_object(Bucket=bucket, Key=name)
         assert response["Body"].read() == data, name
         assert response["Metadata"] == {"made": "long ago"}
-    parts = b"".join(was.body(f"part {n}", was.PART_BYTES) for n in range(1, was.PARTS + 1))
+    parts = b"".join(
+        contents.body(f"part {n}", contents.PART_BYTES) for n in range(1, contents.PART_COUNT + 1)
+    )
     assert store.get_object(Bucket="replicated", Key="parts")["Body"].read() == parts
     listed = store.list_objects_v2(Bucket="replicated")["Contents"]
-    assert [entry["Key"] for entry in listed] == sorted([*was.BODIES["replicated"], "parts"])
+    assert [entry["Key"] for entry in listed] == sorted(
+        [*contents.OBJECT_SIZES["replicated"], "parts"]
+    )
     store.put_object(Bucket="replicated", Key="new", Body=b"new")
 
 
 def check_control_plane(env: dict[str, str]) -> None:
-    was.Api(env["OS_AUTH_URL"], was.password(was.USER, was.PASSWORD), was.PROJECT)
-    admin = was.administrator(env)
-    image = admin.named("/image/v2/images", "images", was.IMAGE)
-    assert admin.call("GET", f"/image/v2/images/{image}/file") == was.disk()
-    snapshot = admin.named("/volume/v3/snapshots", "snapshots", was.SNAPSHOT)
+    contents.Api(
+        env["OS_AUTH_URL"],
+        contents.password_identity(contents.USER, contents.PASSWORD),
+        contents.PROJECT,
+    )
+    admin = contents.admin_client(env)
+    image = admin.named("/image/v2/images", "images", contents.IMAGE)
+    assert admin.call("GET", f"/image/v2/images/{image}/file") == contents.disk_contents()
+    snapshot = admin.named("/volume/v3/snapshots", "snapshots", contents.SNAPSHOT)
     request = {"name": "again", "size": 1, "snapshot_id": snapshot}
     volume = admin.call("POST", "/volume/v3/volumes", {"volume": request})["volume"]["id"]
     admin.until(f"/volume/v3/volumes/{volume}", "volume", "available")
@@ -63,6 +71,6 @@ def check_control_plane(env: dict[str, str]) -> None:
     upload = admin.call("POST", path, {"os-volume_upload_image": action})["os-volume_upload_image"]
     admin.until(f"/image/v2/images/{upload['image_id']}", "image", "active")
     image_bytes = admin.call("GET", f"/image/v2/images/{upload['image_id']}/file")
-    assert image_bytes.startswith(was.disk())
-    assert not image_bytes[len(was.disk()) :].strip(b"\0")
+    assert image_bytes.startswith(contents.disk_contents())
+    assert not image_bytes[len(contents.disk_contents()) :].strip(b"\0")
     admin.named("/network/v2.0/networks", "networks", "net")

@@ -20,7 +20,7 @@ from core.runtime.netns import host_namespace, list_namespaces
 from networkd.agent.dnsmasq import ROOT
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
-from tests.system.test_servers import PATIENCE_S, host_is_up, until
+from tests.system.test_servers import GUEST_TIMEOUT_S, host_is_up, wait_until
 from tests.system.test_volume_device import credentials
 
 pytestmark = [
@@ -43,7 +43,7 @@ def cloud(tmp_path: Path) -> Iterator[RunningCloud]:
         guest_image.install_tools()
     running = RunningCloud(tmp_path / "data")
     running.up(guests=True)
-    until(lambda: host_is_up(running))
+    wait_until(lambda: host_is_up(running))
     yield running
     running.end()
 
@@ -51,11 +51,9 @@ def cloud(tmp_path: Path) -> Iterator[RunningCloud]:
 def run_in_guest(key: Path, address: str, command: str) -> str:
     """Run a command in a guest, retrying until it produces output; return the output."""
     options = ("StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "ConnectTimeout=10")
-    words = ["ssh", "-q", "-i", str(key), *(f"-o{option}" for option in options), f"root@{address}"]
-    deadline = time.monotonic() + PATIENCE_S
-    while not (
-        output := subprocess.run([*words, command], capture_output=True, check=False).stdout
-    ):
+    ssh = ["ssh", "-q", "-i", str(key), *(f"-o{option}" for option in options), f"root@{address}"]
+    deadline = time.monotonic() + GUEST_TIMEOUT_S
+    while not (output := subprocess.run([*ssh, command], capture_output=True, check=False).stdout):
         assert time.monotonic() < deadline, f"{address} does not answer"
         time.sleep(1)
     return output.decode()
@@ -100,8 +98,8 @@ def cut_power(cloud: RunningCloud) -> None:
         subprocess.run(["ip", "netns", "del", name], check=True)
     with contextlib.suppress(FileNotFoundError):
         shutil.rmtree(ROOT / prefix)
-    for mark in cloud.data.glob("devices/*/index/clean"):
-        mark.write_bytes(b"the kernel before")
+    for marker in cloud.data.glob("devices/*/index/clean"):
+        marker.write_bytes(b"the kernel before")
     for spool in list(cloud.data.rglob("spool")):
         shutil.rmtree(spool)
 
@@ -111,9 +109,9 @@ def test_ten_guests_recover_with_their_written_data(cloud: RunningCloud) -> None
     api = openstack.connect(**credentials(cloud), load_yaml_config=False, load_envvars=False)
     api.image.update_image(api.image.find_image("guest"), os_shutdown_timeout="1")
     (host,) = api.placement.resource_providers()
-    processors = f"/resource_providers/{host.id}/inventories/VCPU"
-    more = api.placement.get(processors).json() | {"allocation_ratio": GUESTS}
-    api.placement.put(processors, json=more, raise_exc=True)
+    inventory_path = f"/resource_providers/{host.id}/inventories/VCPU"
+    inventory = api.placement.get(inventory_path).json() | {"allocation_ratio": GUESTS}
+    api.placement.put(inventory_path, json=inventory, raise_exc=True)
     key = private_key(api, cloud.data.parent)
     addresses = []
     for number in range(GUESTS):
@@ -121,8 +119,8 @@ def test_ten_guests_recover_with_their_written_data(cloud: RunningCloud) -> None
         run_in_guest(key, addresses[-1], f"({WRITE}) >/dev/null 2>&1 </dev/null & echo begun")
     counts = [int(run_in_guest(key, floating_ip, "cat /run/count")) for floating_ip in addresses]
     cut_power(cloud)
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     cloud.up(guests=True)
     for address, count in zip(addresses, counts, strict=True):
         assert int(run_in_guest(key, address, "head -c 512 /dev/vdb")) >= count
-    print(f"all answer after {time.monotonic() - began_s:.0f} s")
+    print(f"all answer after {time.monotonic() - started_s:.0f} s")

@@ -22,12 +22,12 @@ def body_of(number: int) -> bytes:
     return random.Random(number).randbytes(100 if number % 3 else 90_000)
 
 
-def ring(cloud: RunningCloud, *arguments: str) -> str:
+def ring_command(cloud: RunningCloud, *arguments: str) -> str:
     return cloud.command("ring", *arguments)
 
 
 def status(cloud: RunningCloud) -> dict[str, Any]:
-    report: dict[str, Any] = json.loads(ring(cloud, "status", "--json"))
+    report: dict[str, Any] = json.loads(ring_command(cloud, "status", "--json"))
     return report
 
 
@@ -49,12 +49,12 @@ def test_ring_change_under_load_loses_nothing(tmp_path: Path) -> None:
     cloud = RunningCloud(tmp_path / "cloud")
     cloud.up()
     try:
-        asyncio.run(_story(cloud, tmp_path))
+        asyncio.run(_change_ring_under_load(cloud, tmp_path))
     finally:
         cloud.down()
 
 
-async def _story(cloud: RunningCloud, tmp_path: Path) -> None:
+async def _change_ring_under_load(cloud: RunningCloud, tmp_path: Path) -> None:
     async with s3(cloud) as client:
         (await client.create_container(BUCKET)).expect()
         for number in range(OBJECTS):
@@ -62,13 +62,13 @@ async def _story(cloud: RunningCloud, tmp_path: Path) -> None:
     stop = asyncio.Event()
     load = [asyncio.create_task(_load(cloud, worker, stop)) for worker in range(3)]
     (tmp_path / "extra").mkdir()
-    added = ring(cloud, "add", "--path", str(tmp_path / "extra"))
+    added = ring_command(cloud, "add", "--path", str(tmp_path / "extra"))
     assert "Staged device 4" in added
-    plan = json.loads(ring(cloud, "plan", "--json"))
+    plan = json.loads(ring_command(cloud, "plan", "--json"))
     assert plan["bytes"] > 0
-    await asyncio.to_thread(ring, cloud, "apply")
-    ring(cloud, "remove", "0")
-    await asyncio.to_thread(ring, cloud, "apply")
+    await asyncio.to_thread(ring_command, cloud, "apply")
+    ring_command(cloud, "remove", "0")
+    await asyncio.to_thread(ring_command, cloud, "apply")
     stop.set()
     requests = sum(await asyncio.gather(*load))
     assert requests > 20

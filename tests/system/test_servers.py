@@ -27,10 +27,10 @@ from tests.system.test_volume_device import credentials
 
 pytestmark = pytest.mark.slow
 PNG = b"\x89PNG"
-SETTLED_S = 30.0
-PATIENCE_S = 240.0  # An emulated guest boots in seconds, or in a minute on a busy machine.
+RECOVERY_TIMEOUT_S = 30.0
+GUEST_TIMEOUT_S = 240.0  # An emulated guest boots in seconds, or in a minute on a busy machine.
 VICTIMS = ("compute", "network", "apid", "blockd")
-LATER = {"network", "blockd"}  # These victims are tested only in the long suite.
+LONG_SUITE_VICTIMS = {"network", "blockd"}  # These victims are tested only in the long suite.
 
 
 @pytest.fixture(scope="module")
@@ -42,40 +42,40 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     running = RunningCloud(tmp_path_factory.mktemp("guests") / "data")
     output = running.up(guests=True)
     assert "image guest" in output, output
-    until(lambda: host_is_up(running))
+    wait_until(lambda: host_is_up(running))
     yield running
     running.end()
 
 
 def host_is_up(cloud: RunningCloud) -> bool:
     """Return True if a compute service is reported as up."""
-    done = cloud.run("openstack", "compute", "service", "list", "-f", "json", check=False)
-    return any(row["State"] == "up" for row in json.loads(done.stdout or "[]"))
+    result = cloud.run("openstack", "compute", "service", "list", "-f", "json", check=False)
+    return any(row["State"] == "up" for row in json.loads(result.stdout or "[]"))
 
 
-def until(holds: Callable[[], bool], timeout_s: float = 60.0) -> None:
+def wait_until(condition: Callable[[], bool], timeout_s: float = 60.0) -> None:
     """Poll until a condition is true, failing after `timeout_s`."""
     deadline = time.monotonic() + timeout_s
-    while not holds():
+    while not condition():
         assert time.monotonic() < deadline, "the request timed out"
         time.sleep(0.1)
 
 
-def openstack_json(cloud: RunningCloud, *words: str) -> object:
+def openstack_json(cloud: RunningCloud, *arguments: str) -> object:
     """Run an `openstack` command and return its decoded JSON output."""
-    return json.loads(cloud.run("openstack", *words, "-f", "json").stdout or "null")
+    return json.loads(cloud.run("openstack", *arguments, "-f", "json").stdout or "null")
 
 
 def taps(cloud: RunningCloud) -> list[str]:
     """Return the names of the guest tap devices on the host."""
     name = host_namespace(Installation(cloud.data))
-    done = subprocess.run(
+    result = subprocess.run(
         ["ip", "-n", name, "-j", "link"], capture_output=True, text=True, check=True
     )
-    return [row["ifname"] for row in json.loads(done.stdout) if row["ifname"].startswith("tap")]
+    return [row["ifname"] for row in json.loads(result.stdout) if row["ifname"].startswith("tap")]
 
 
-def machines(cloud: RunningCloud) -> list[str]:
+def guest_logs(cloud: RunningCloud) -> list[str]:
     """Return the log file names of the guests that libvirt has."""
     return [path.name for path in (cloud.data / "compute" / "m").glob("*.log")]
 
@@ -87,13 +87,13 @@ def test_server_demo_runs_and_cleans_up(cloud: RunningCloud, tmp_path: Path) -> 
     assert picture.read_bytes().startswith(PNG)
     assert openstack_json(cloud, "server", "list") == []
     assert openstack_json(cloud, "volume", "list", "--all-projects") == []
-    until(lambda: taps(cloud) == [] and machines(cloud) == [])
+    wait_until(lambda: taps(cloud) == [] and guest_logs(cloud) == [])
 
 
 @pytest.mark.parametrize(
     "victim",
     [
-        pytest.param(daemon, marks=[pytest.mark.long] if daemon in LATER else [])
+        pytest.param(daemon, marks=[pytest.mark.long] if daemon in LONG_SUITE_VICTIMS else [])
         for daemon in VICTIMS
     ],
 )
@@ -108,18 +108,18 @@ def test_kill_during_create_and_delete_leaks_nothing(cloud: RunningCloud, victim
     kill(cloud.pid(victim))
 
     def status() -> str:
-        done = cloud.run(
+        result = cloud.run(
             *("openstack", "server", "show", created["id"], "-f", "value", "-c", "status"),
             check=False,
         )
-        return done.stdout.strip()
+        return result.stdout.strip()
 
-    until(lambda: status() in {"ACTIVE", "ERROR"}, SETTLED_S)
-    until(lambda: host_is_up(cloud))
+    wait_until(lambda: status() in {"ACTIVE", "ERROR"}, RECOVERY_TIMEOUT_S)
+    wait_until(lambda: host_is_up(cloud))
     cloud.run("openstack", "server", "delete", created["id"])
     kill(cloud.pid(victim))
-    until(lambda: status() == "", SETTLED_S)
-    until(lambda: taps(cloud) == [] and machines(cloud) == [], SETTLED_S)
+    wait_until(lambda: status() == "", RECOVERY_TIMEOUT_S)
+    wait_until(lambda: taps(cloud) == [] and guest_logs(cloud) == [], RECOVERY_TIMEOUT_S)
     assert openstack_json(cloud, "volume", "list", "--all-projects") == []
     ports = openstack_json(cloud, "port", "list", "--device-owner", "compute:nova")
     assert ports == []
@@ -146,24 +146,24 @@ def test_disk_changing_actions_succeed_without_retries(cloud: RunningCloud) -> N
     def act(action: str, body: Any = None, status: str = "ACTIVE") -> None:
         reply = api.compute.post(f"{path}/action", json={action: body}, microversion="2.79")
         assert reply.status_code < 300, reply.text
-        until(lambda: settled(api, server.id) in {status, "ERROR"}, PATIENCE_S)
+        wait_until(lambda: idle_status(api, server.id) in {status, "ERROR"}, GUEST_TIMEOUT_S)
         current = api.compute.get(path).json()["server"]
         assert current["status"] == status, (action, current.get("fault"))
 
     def prompt() -> bool:
         return "login:" in (api.compute.get_server_console_output(server)["output"] or "")
 
-    until(prompt, PATIENCE_S)  # Only a fully booted guest releases a disk.
+    wait_until(prompt, GUEST_TIMEOUT_S)  # Only a fully booted guest releases a disk.
     volume = api.create_volume(1, wait=True)
     api.compute.create_volume_attachment(server, volume_id=volume.id)
-    until(lambda: status_of(api, volume.id) == "in-use", PATIENCE_S)
-    grown = {"os-extend": {"new_size": 2}}
-    api.block_storage.post(f"/volumes/{volume.id}/action", json=grown, microversion="3.42")
-    until(lambda: "extend_volume" in done_with(api, server.id), PATIENCE_S)
+    wait_until(lambda: volume_status(api, volume.id) == "in-use", GUEST_TIMEOUT_S)
+    extend = {"os-extend": {"new_size": 2}}
+    api.block_storage.post(f"/volumes/{volume.id}/action", json=extend, microversion="3.42")
+    wait_until(lambda: "extend_volume" in completed_actions(api, server.id), GUEST_TIMEOUT_S)
     api.compute.delete_volume_attachment(server, volume.id)
-    until(lambda: status_of(api, volume.id) == "available", PATIENCE_S)
+    wait_until(lambda: volume_status(api, volume.id) == "available", GUEST_TIMEOUT_S)
     api.compute.create_volume_attachment(server, volume_id=volume.id)
-    until(lambda: status_of(api, volume.id) == "in-use", PATIENCE_S)
+    wait_until(lambda: volume_status(api, volume.id) == "in-use", GUEST_TIMEOUT_S)
     act("rescue", {}, "RESCUE")
     act("unrescue")
     act("rebuild", {"imageRef": image.id})
@@ -172,18 +172,18 @@ def test_disk_changing_actions_succeed_without_retries(cloud: RunningCloud) -> N
     act("shelve", None, "SHELVED_OFFLOADED")
     act("unshelve")
     log = (cloud.data / "logs" / "compute.log").read_text()
-    refused = [line for line in log.splitlines() if server.id in line and "attempt" in line]
+    retries = [line for line in log.splitlines() if server.id in line and "attempt" in line]
     api.delete_server(server.id, wait=True)
     api.delete_volume(volume.id, wait=True)
     # The network agent creates the tap, so a start that comes too early is retried.
-    assert [line for line in refused if "specified dev doesn't exist" not in line] == []
+    assert [line for line in retries if "specified dev doesn't exist" not in line] == []
 
 
-def done_with(api: Any, server_id: str) -> set[str]:
+def completed_actions(api: Any, server_id: str) -> set[str]:
     """Return the names of a server's actions that completed successfully."""
-    top = f"/servers/{server_id}/os-instance-actions"
-    actions = api.compute.get(top).json()["instanceActions"]
-    details = [api.compute.get(f"{top}/{action['request_id']}").json() for action in actions]
+    path = f"/servers/{server_id}/os-instance-actions"
+    actions = api.compute.get(path).json()["instanceActions"]
+    details = [api.compute.get(f"{path}/{action['request_id']}").json() for action in actions]
     return {
         detail["instanceAction"]["action"]
         for detail in details
@@ -191,7 +191,7 @@ def done_with(api: Any, server_id: str) -> set[str]:
     }
 
 
-def settled(api: Any, server_id: str) -> str:
+def idle_status(api: Any, server_id: str) -> str:
     """Return an idle server's status, or an empty string if it is busy or the API is down."""
     try:
         server = api.compute.get(f"/servers/{server_id}").json().get("server", {})
@@ -205,7 +205,7 @@ def settled(api: Any, server_id: str) -> str:
 def test_kill_during_resize_and_attach_recovers(cloud: RunningCloud) -> None:
     """Each daemon is killed in turn; actions finish within 30 s and duplicate nothing."""
     api = openstack.connect(**credentials(cloud), load_yaml_config=False, load_envvars=False)
-    sizes = [
+    flavors = [
         api.compute.create_flavor(name=f"kill-{ram}", ram=ram, vcpus=1, disk=1)
         for ram in (192, 208)
     ]
@@ -214,38 +214,38 @@ def test_kill_during_resize_and_attach_recovers(cloud: RunningCloud) -> None:
     api.image.update_image(image, os_shutdown_timeout="1")
     network = api.network.find_network("private", ignore_missing=False)
     server = api.create_server(
-        "changing", image=image, flavor=sizes[0], network=network.id, wait=True, auto_ip=False
+        "changing", image=image, flavor=flavors[0], network=network.id, wait=True, auto_ip=False
     )
     volumes = [api.create_volume(1, wait=True) for _ in VICTIMS]
-    moments = random.Random(7)
+    rng = random.Random(7)
 
     def used() -> tuple[int, int, int, int]:
         """Return the numbers of taps, guests, volume exports and claimed vCPUs."""
         exports = json.loads(cloud.command("volume", "exports", "--json"))
-        sums = api.compute.get("/os-hypervisors/statistics", microversion="2.80").json()
-        claimed = sums["hypervisor_statistics"]["vcpus_used"]
-        return len(taps(cloud)), len(machines(cloud)), len(exports), claimed
+        statistics = api.compute.get("/os-hypervisors/statistics", microversion="2.80").json()
+        claimed = statistics["hypervisor_statistics"]["vcpus_used"]
+        return len(taps(cloud)), len(guest_logs(cloud)), len(exports), claimed
 
     for number, victim in enumerate(VICTIMS):
-        api.compute.resize_server(server, sizes[(number + 1) % 2])
-        time.sleep(moments.uniform(0, 1))
+        api.compute.resize_server(server, flavors[(number + 1) % 2])
+        time.sleep(rng.uniform(0, 1))
         kill(cloud.pid(victim))
-        until(lambda: settled(api, server.id) == "VERIFY_RESIZE", SETTLED_S)
+        wait_until(lambda: idle_status(api, server.id) == "VERIFY_RESIZE", RECOVERY_TIMEOUT_S)
         api.compute.confirm_server_resize(server)
-        until(lambda: settled(api, server.id) == "ACTIVE", SETTLED_S)
+        wait_until(lambda: idle_status(api, server.id) == "ACTIVE", RECOVERY_TIMEOUT_S)
         volume_id = volumes[number].id
         api.compute.create_volume_attachment(server, volume_id=volume_id)
-        time.sleep(moments.uniform(0, 0.3))
+        time.sleep(rng.uniform(0, 0.3))
         kill(cloud.pid(victim))
-        until(lambda name=volume_id: status_of(api, name) == "in-use", SETTLED_S)  # type: ignore[misc]
-        until(lambda count=number + 2: used() == (1, 1, count, 1), SETTLED_S)  # type: ignore[misc]
+        wait_until(lambda name=volume_id: volume_status(api, name) == "in-use", RECOVERY_TIMEOUT_S)  # type: ignore[misc]
+        wait_until(lambda count=number + 2: used() == (1, 1, count, 1), RECOVERY_TIMEOUT_S)  # type: ignore[misc]
     api.delete_server(server.id, wait=True)
     for volume in volumes:
         api.delete_volume(volume.id, wait=True)
-    until(lambda: used() == (0, 0, 0, 0), SETTLED_S)
+    wait_until(lambda: used() == (0, 0, 0, 0), RECOVERY_TIMEOUT_S)
 
 
-def status_of(api: Any, volume_id: str) -> str:
+def volume_status(api: Any, volume_id: str) -> str:
     """Return a volume's status, or an empty string if the API is unavailable."""
     try:
         return str(api.block_storage.get(f"/volumes/{volume_id}").json()["volume"]["status"])
@@ -264,4 +264,4 @@ def test_stopping_the_cloud_leaves_no_guest_and_no_network(
     assert list_namespaces(prefix) == []
     assert not list((cloud.data / "compute").glob("*.pid"))
     cloud.up(guests=True)
-    until(lambda: len(list_namespaces(prefix)) > 1)
+    wait_until(lambda: len(list_namespaces(prefix)) > 1)

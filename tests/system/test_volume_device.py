@@ -44,10 +44,12 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 class Device:
     """A volume attached to this machine, and its mount point."""
 
-    def __init__(self, cloud: RunningCloud, name: str, where: Path, **attributes: Any) -> None:
+    def __init__(
+        self, cloud: RunningCloud, name: str, mount_point: Path, **attributes: Any
+    ) -> None:
         self.cloud = cloud
         self.name = name
-        self.where = where
+        self.where = mount_point
         with openstack.connect(**credentials(cloud)) as connection:
             volume = connection.block_storage.create_volume(name=name, size=1, **attributes)
             connection.block_storage.wait_for_status(volume, "available", interval=0.1, wait=30)
@@ -71,13 +73,13 @@ class Device:
         A libvirtd that is starting on this machine briefly holds a copy of all mounts.
         """
         run("umount", self.where)
-        until(lambda: free(self.path), f"{self.path} is free")
+        until(lambda: is_free(self.path), f"{self.path} is free")
 
     def detach(self) -> None:
         self.cloud.command("volume", "detach", self.name)
 
 
-def free(device: str) -> bool:
+def is_free(device: str) -> bool:
     """Return True if a block device is neither mounted nor open exclusively (O_EXCL)."""
     try:
         os.close(os.open(device, os.O_RDONLY | os.O_EXCL))
@@ -101,7 +103,7 @@ def kill_daemon(cloud: RunningCloud, name: str) -> None:
     wait_for_exit(pid)
 
 
-def working_in(directory: Path) -> list[int]:
+def pids_with_cwd(directory: Path) -> list[int]:
     """Return the PIDs with this working directory, such as PostgreSQL's processes."""
     pids = []
     for entry in Path("/proc").iterdir():
@@ -157,11 +159,11 @@ def test_file_system_survives_a_block_daemon_kill(
 def test_fio_data_verifies_while_daemons_are_killed(cloud: RunningCloud, tmp_path: Path) -> None:
     """The block daemon and storage processes are killed in turn during the writes."""
     device = Device(cloud, "fio", tmp_path / "mnt")
-    over = threading.Event()
+    stop = threading.Event()
 
     def disturb() -> None:
         for victim in ("blockd", "objectd-0", "blockd", "objectd-1", "blockd"):
-            if not over.wait(2.5):
+            if not stop.wait(2.5):
                 kill_daemon(cloud, victim)
 
     thread = threading.Thread(target=disturb)
@@ -174,7 +176,7 @@ def test_fio_data_verifies_while_daemons_are_killed(cloud: RunningCloud, tmp_pat
             f"--aux-path={tmp_path}",
         )  # fmt: skip
     finally:
-        over.set()
+        stop.set()
         thread.join()
     device.detach()
 
@@ -187,22 +189,22 @@ def test_group_snapshots_are_consistent_despite_kills(cloud: RunningCloud, tmp_p
     """
     with openstack.connect(**credentials(cloud)) as connection:
         storage = connection.block_storage
-        kind = storage.find_type("__DEFAULT__", ignore_missing=False)
+        volume_type = storage.find_type("__DEFAULT__", ignore_missing=False)
         group = storage.create_group(
-            name="pair", group_type="default_cgsnapshot_type", volume_types=[kind.id]
+            name="pair", group_type="default_cgsnapshot_type", volume_types=[volume_type.id]
         )
         storage.wait_for_status(group, "available", interval=0.1, wait=30)
         pair = [
-            Device(cloud, name, tmp_path, group_id=group.id, volume_type=kind.name)
+            Device(cloud, name, tmp_path, group_id=group.id, volume_type=volume_type.name)
             for name in ("one", "two")
         ]
-        over = threading.Event()
+        stop = threading.Event()
         written = 0
 
         def count() -> None:
             nonlocal written
             files = [os.open(device.path, os.O_RDWR | os.O_SYNC) for device in pair]
-            while not over.is_set():
+            while not stop.is_set():
                 written += 1
                 for file in files:
                     os.pwrite(file, written.to_bytes(8, "big") * 512, 0)
@@ -211,16 +213,18 @@ def test_group_snapshots_are_consistent_despite_kills(cloud: RunningCloud, tmp_p
 
         thread = threading.Thread(target=count)
         thread.start()
-        cuts = []
+        group_snapshot_ids = []
         try:
             for turn in range(4):
                 if turn % 2:
                     kill_daemon(cloud, "blockd")
-                cut = storage.create_group_snapshot(group_id=group.id, name=f"cut-{turn}")
-                storage.wait_for_status(cut, "available", interval=0.1, wait=30)
-                cuts.append(cut.id)
+                group_snapshot = storage.create_group_snapshot(
+                    group_id=group.id, name=f"cut-{turn}"
+                )
+                storage.wait_for_status(group_snapshot, "available", interval=0.1, wait=30)
+                group_snapshot_ids.append(group_snapshot.id)
         finally:
-            over.set()
+            stop.set()
             thread.join()
         snapshots = {
             (snapshot.group_snapshot_id, snapshot.volume_id): snapshot.id
@@ -228,11 +232,11 @@ def test_group_snapshots_are_consistent_despite_kills(cloud: RunningCloud, tmp_p
         }
         volumes = [storage.find_volume(device.name, ignore_missing=False).id for device in pair]
         counters = []
-        for cut in cuts:
+        for group_snapshot in group_snapshot_ids:
             numbers = []
             for device, volume in zip(pair, volumes, strict=True):
                 uri = cloud.command(
-                    "volume", "export", device.name, "--snapshot", snapshots[cut, volume]
+                    "volume", "export", device.name, "--snapshot", snapshots[group_snapshot, volume]
                 )
                 read = "print(int.from_bytes(h.pread(8, 0), 'big'))"
                 numbers.append(int(nbdsh(uri.strip(), read)))
@@ -250,16 +254,16 @@ def test_volume_is_exported_over_tls_and_at_past_states(
     """The printed URIs work for TLS access, for a snapshot and for a point in time."""
     with openstack.connect(**credentials(cloud)) as connection:
         storage = connection.block_storage
-        kind = storage.create_type(name="past", extra_specs={"ringstack:retention_s": "600"})
-        volume = storage.create_volume(name="past", size=1, volume_type=kind.name)
+        volume_type = storage.create_type(name="past", extra_specs={"ringstack:retention_s": "600"})
+        volume = storage.create_volume(name="past", size=1, volume_type=volume_type.name)
         storage.wait_for_status(volume, "available", interval=0.1, wait=30)
-        notes, aside = cloud.data / "block" / "attached", tmp_path / "attached"
-        notes.mkdir(parents=True, exist_ok=True)
-        notes.rename(aside)
-        notes.touch()  # An attachment that cannot be recorded must be released.
+        records, aside = cloud.data / "block" / "attached", tmp_path / "attached"
+        records.mkdir(parents=True, exist_ok=True)
+        records.rename(aside)
+        records.touch()  # An attachment that cannot be recorded must be released.
         assert "nbd" not in cloud.command("volume", "export", "past", check=False)
-        notes.unlink()
-        aside.rename(notes)
+        records.unlink()
+        aside.rename(records)
         assert storage.get_volume(volume.id).status == "available"
         address = cloud.command("volume", "export", "past").strip()
         over_tls = cloud.command("volume", "export", "past", "--tls").strip()
@@ -357,9 +361,9 @@ def test_killed_database_stays_consistent(cloud: RunningCloud, tmp_path: Path) -
     time.sleep(2)
     kill_daemon(cloud, "blockd")
     time.sleep(2)
-    for process in working_in(data):
+    for process in pids_with_cwd(data):
         kill(process)
-    for process in working_in(data):
+    for process in pids_with_cwd(data):
         wait_for_exit(process)
     bench.wait(60)
     # Without a reaper the dead process stays a zombie, which PostgreSQL considers alive.

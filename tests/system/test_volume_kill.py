@@ -64,11 +64,11 @@ def with_volumes(data: Path, work: Callable[[StoreVolumes], Awaitable[Any]]) -> 
     return asyncio.run(run())
 
 
-def create(data: Path, volume: str) -> None:
+def create_volume(data: Path, volume: str) -> None:
     with_volumes(data, lambda volumes: volumes.create(volume, BLOCKS * BLOCK_BYTES))
 
 
-def content(data: Path, volume: str) -> Any:
+def read_blocks(data: Path, volume: str) -> Any:
     async def work(volumes: StoreVolumes) -> Any:
         disk = await volumes.attach(volume, "judge")
         blocks = content_of(await disk.read(0, disk.size))
@@ -101,7 +101,7 @@ def cloud(tmp_path_factory: pytest.TempPathFactory):
 @pytest.mark.long
 def test_killed_writer_leaves_a_prefix_of_its_writes(cloud: RunningCloud) -> None:
     """The kill time varies by round, and every other round also kills a storage process."""
-    create(cloud.data, "v")
+    create_volume(cloud.data, "v")
     names = [row["name"] for row in cloud.processes() if row["name"].startswith("objectd")]
     state, number = np.zeros(BLOCKS, np.uint64), 0
     for turn in range(ROUNDS):
@@ -113,7 +113,7 @@ def test_killed_writer_leaves_a_prefix_of_its_writes(cloud: RunningCloud) -> Non
             process.send_signal(signal.SIGKILL)
             lines = process.communicate(timeout=30)[0].split()
         flushed = max([number, *(int(line) for line in lines)])
-        blocks = content(cloud.data, "v")
+        blocks = read_blocks(cloud.data, "v")
         assert blocks is not None
         reached = prefix_end(blocks, number, flushed, state)
         assert reached is not None, f"round {turn}: no prefix at or after write {flushed}"
@@ -123,14 +123,14 @@ def test_killed_writer_leaves_a_prefix_of_its_writes(cloud: RunningCloud) -> Non
 
 def test_paused_writer_is_fenced_when_it_resumes(cloud: RunningCloud) -> None:
     """The writer gets a fencing error, and none of its later writes become visible."""
-    create(cloud.data, "w")
+    create_volume(cloud.data, "w")
     with writer(cloud.data, "w", 0) as process:
         time.sleep(0.4)
         process.send_signal(signal.SIGSTOP)
-        after_takeover = content(cloud.data, "w")
+        after_takeover = read_blocks(cloud.data, "w")
         process.send_signal(signal.SIGCONT)
         lines = process.communicate(timeout=30)[0].split()
     assert lines[-1] == "fenced"
     flushed = max(int(line) for line in lines[:-1])
     assert prefix_end(after_takeover, 0, flushed, np.zeros(BLOCKS, np.uint64)) is not None
-    assert np.array_equal(content(cloud.data, "w"), after_takeover)
+    assert np.array_equal(read_blocks(cloud.data, "w"), after_takeover)

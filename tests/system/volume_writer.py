@@ -27,9 +27,9 @@ WRITES_MAX = 20_000
 
 def plan(seed: int, number: int) -> tuple[int, int]:
     """Return the first block and the block count of a write."""
-    chance = random.Random(f"{seed}/{number}")
-    block = chance.randrange(BLOCKS)
-    return block, min(BLOCKS - block, chance.choice([1, 1, 1, 2, 4]))
+    rng = random.Random(f"{seed}/{number}")
+    block = rng.randrange(BLOCKS)
+    return block, min(BLOCKS - block, rng.choice([1, 1, 1, 2, 4]))
 
 
 async def main(data: str, volume: str, seed: int, first: int) -> None:
@@ -39,12 +39,12 @@ async def main(data: str, volume: str, seed: int, first: int) -> None:
     volumes = volumes_on(env, ClusterStore(cluster), MemoryKeys(env))
     disk = await volumes.attach(volume, "writer")
     print("attached", flush=True)
-    chance = random.Random(seed + first)
+    rng = random.Random(seed + first)
     try:
         for number in range(first + 1, first + WRITES_MAX):
             block, count = plan(seed, number)
             await disk.write(block * BLOCK_BYTES, block_data(number, count))
-            if chance.random() < 0.05:
+            if rng.random() < 0.05:
                 await disk.flush()
                 print(number, flush=True)
     except Fenced:

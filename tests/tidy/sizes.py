@@ -6,12 +6,12 @@ import ast
 
 from tests.tidy.source import modules
 
-SHOWN = 10
+TOP_COUNT = 10
 
 
 def longest_files() -> list[tuple[int, str]]:
     """Return (lines, path) pairs, longest first."""
-    return sorted(((len(m.text.splitlines()), m.path) for m in modules()), reverse=True)[:SHOWN]
+    return sorted(((len(m.text.splitlines()), m.path) for m in modules()), reverse=True)[:TOP_COUNT]
 
 
 def longest_functions() -> list[tuple[int, str]]:
@@ -22,7 +22,7 @@ def longest_functions() -> list[tuple[int, str]]:
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 lines = (node.end_lineno or node.lineno) - node.lineno + 1
                 sizes.append((lines, f"{module.path}:{node.lineno} {node.name}"))
-    return sorted(sizes, reverse=True)[:SHOWN]
+    return sorted(sizes, reverse=True)[:TOP_COUNT]
 
 
 def main() -> None:

@@ -65,11 +65,11 @@ class Module:
 
 def modules(*packages: str) -> tuple[Module, ...]:
     """Return the modules of the given packages, or of all packages, in order."""
-    return tuple(chain.from_iterable(_of_package(package) for package in packages or PACKAGES))
+    return tuple(chain.from_iterable(_parse_package(package) for package in packages or PACKAGES))
 
 
 @cache
-def _of_package(package: str) -> tuple[Module, ...]:
+def _parse_package(package: str) -> tuple[Module, ...]:
     parsed_modules = []
     for path in sorted((ROOT / package).rglob("*.py")):
         text = path.read_text()

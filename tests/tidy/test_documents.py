@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +13,7 @@ from tests.tidy.wording import files_below
 LINK = re.compile(r"\]\((?!https?:|mailto:)([^)#\s]*)(?:#([^)]*))?\)")
 SOURCE_PATH = re.compile(r"`((?:[\w-]+/)*(?:[\w-]+\.(?:py|md))|(?:[\w-]+/){2,})`")
 SYMBOL = re.compile(rf"`((?:{'|'.join(PACKAGES)})(?:\.\w+){{2,}})`")
+SYMBOL_IN_FILE = re.compile(r"`([\w.]+)`\s+(?:in|from)\s+`((?:\w+/)+\w+\.py)`")
 FENCED = re.compile(r"(?ms)^\s*```.*?^\s*```")
 
 
@@ -37,16 +39,26 @@ def broken_links(document: Path) -> Iterator[str]:
             yield f"{document.relative_to(ROOT)}: {path}#{anchor}"
 
 
+def definitions_in(path: Path) -> set[str]:
+    """Return the names of the functions, classes, variables and attributes that a file defines."""
+    names: set[str] = set()
+    for node in ast.walk(ast.parse(path.read_text())):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+            names.add(node.name)
+        elif isinstance(node, ast.Name | ast.Attribute) and isinstance(node.ctx, ast.Store):
+            names.add(node.id if isinstance(node, ast.Name) else node.attr)
+    return names
+
+
 def is_defined(symbol: str) -> bool:
-    """Return True if a dotted name is a module, or a word in the module that it starts with."""
+    """Return True if a dotted name is a module, or is defined in the module that it starts with."""
     parts = symbol.split(".")
     for length in range(len(parts), 1, -1):
         path = ROOT.joinpath(*parts[:length])
         if path.is_dir():
             return length == len(parts)
         if path.with_suffix(".py").exists():
-            words = set(re.findall(r"\w+", path.with_suffix(".py").read_text()))
-            return words.issuperset(parts[length:])
+            return definitions_in(path.with_suffix(".py")).issuperset(parts[length:])
     # Event types and metrics, such as `volume.create.end`, can start with a package's name.
     return parts[0] in {"volume", "ring", "store", "proxy"}
 
@@ -76,5 +88,16 @@ def test_named_symbols_exist() -> None:
         for document in documents()
         for symbol in SYMBOL.findall(prose_of(document))
         if not is_defined(symbol)
+    ]
+    assert missing == []
+
+
+def test_symbols_exist_in_the_files_that_are_named_with_them() -> None:
+    """This covers phrases such as "`authorize` in `imaged/access.py`"."""
+    missing = [
+        f"{document.relative_to(ROOT)}: {symbol} in {path}"
+        for document in documents()
+        for symbol, path in SYMBOL_IN_FILE.findall(prose_of(document))
+        if (ROOT / path).exists() and symbol.split(".")[-1] not in definitions_in(ROOT / path)
     ]
     assert missing == []

@@ -70,14 +70,14 @@ def test_every_third_party_import_is_declared() -> None:
 
 def test_import_linter_contracts_hold() -> None:
     """pyproject.toml defines the layers, keeps HTTP out of the store and separates the APIs."""
-    done = subprocess.run(
+    result = subprocess.run(
         [Path(sys.executable).parent / "lint-imports", "--no-cache"],
         cwd=ROOT,
         capture_output=True,
         text=True,
         check=False,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
 def test_no_modules_import_each_other() -> None:

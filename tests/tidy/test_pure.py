@@ -25,7 +25,7 @@ TYPES_ONLY = {
 }
 
 # Protocols, plain types and constants that pure modules may import.
-VALUES = {
+ALLOWED_VALUES = {
     "authd.settings.Settings",
     "blockd.contract.ExportInfo",
     "blockd.contract.ExportRow",
@@ -66,8 +66,16 @@ PLAIN_MODULES = {
     "meterd.tables.alarm",
 }
 
-OUTSIDE = {"time", "random", "uuid", "threading", "subprocess", "secrets", "multiprocessing"}
-DOORS = {"core/real.py", "core/disk_writer.py", "core/fault_injection.py"}
+ENV_ONLY_IMPORTS = {
+    "time",
+    "random",
+    "uuid",
+    "threading",
+    "subprocess",
+    "secrets",
+    "multiprocessing",
+}
+EXEMPT_MODULES = {"core/real.py", "core/disk_writer.py", "core/fault_injection.py"}
 
 
 def test_pure_modules_have_no_async_code_or_side_effects() -> None:
@@ -75,14 +83,14 @@ def test_pure_modules_have_no_async_code_or_side_effects() -> None:
     pure = [module for module in modules() if module.pure]
     assert len(pure) > 40
     for module in pure:
-        tops = {name.partition(".")[0] for name in module.imports()}
-        bad = tops & IMPURE - TYPES_ONLY.get(module.path, set())
+        top_level_imports = {name.partition(".")[0] for name in module.imports()}
+        bad = top_level_imports & IMPURE - TYPES_ONLY.get(module.path, set())
         assert not bad, f"{module.path} is pure and imports {', '.join(sorted(bad))}"
         for node in module.nodes:
-            waits = isinstance(
+            is_async = isinstance(
                 node, ast.AsyncFunctionDef | ast.Await | ast.AsyncFor | ast.AsyncWith
             )
-            assert not waits, f"{module.path}:{getattr(node, 'lineno', 0)} waits"
+            assert not is_async, f"{module.path}:{getattr(node, 'lineno', 0)} waits"
             opens = (
                 isinstance(node, ast.Call)
                 and isinstance(node.func, ast.Name)
@@ -101,7 +109,7 @@ def test_pure_modules_import_only_values_from_impure_ones() -> None:
             target = by_name.get(name) or by_name.get(name.rpartition(".")[0])
             if target is None or target.path.endswith("__init__.py") or target.pure:
                 continue
-            is_allowed = name in VALUES or {name, name.rpartition(".")[0]} & PLAIN_MODULES
+            is_allowed = name in ALLOWED_VALUES or {name, name.rpartition(".")[0]} & PLAIN_MODULES
             assert is_allowed, f"{module.path} is pure and imports {name}"
 
 
@@ -118,10 +126,10 @@ def calls_urandom(module: Module) -> bool:
 def test_clocks_randomness_threads_and_processes_go_through_env(package: str) -> None:
     """This lets the simulator control them."""
     for module in modules(package):
-        if module.path in DOORS:
+        if module.path in EXEMPT_MODULES:
             continue
-        tops = {name.partition(".")[0] for name in module.imports()}
-        bad = tops & OUTSIDE
+        top_level_imports = {name.partition(".")[0] for name in module.imports()}
+        bad = top_level_imports & ENV_ONLY_IMPORTS
         assert not bad, f"{module.path} imports {', '.join(sorted(bad))}"
         assert not calls_urandom(module), f"{module.path} draws from the kernel"
 

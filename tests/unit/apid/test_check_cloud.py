@@ -29,7 +29,7 @@ def checker_of(site: ComputeHarness) -> Checker:
     return Checker(Services(site.service, site.volumes.service, site.images.library))
 
 
-def codes(site: ComputeHarness) -> list[str]:
+def difference_codes(site: ComputeHarness) -> list[str]:
     """Refresh the host reports, run one check and return the sorted difference codes."""
     for name in site.agents:
         site.report(name)
@@ -42,20 +42,20 @@ def repair(site: ComputeHarness, *remove: str) -> RepairResult:
     """Repair all detected differences and run the resulting jobs."""
     checker = checker_of(site)
     request = RepairRequest(site.run(checker.check()).differences, remove)
-    done: RepairResult = site.run(checker.repair(request))
+    result: RepairResult = site.run(checker.repair(request))
     site.run_until_idle()
-    assert not done.failed
-    return done
+    assert not result.failed
+    return result
 
 
-def change(site: ComputeHarness, act: Callable[[Connection], Awaitable[Any]]) -> None:
+def change_database(site: ComputeHarness, act: Callable[[Connection], Awaitable[Any]]) -> None:
     site.volumes.do(act)
 
 
-def furnished(site: ComputeHarness) -> str:
+def populate_cloud(site: ComputeHarness) -> str:
     """Create a server with an attached, snapshotted volume, and also a deleted server."""
-    gone, name = site.boot()["id"], site.boot()["id"]
-    assert site.call("DELETE", f"/servers/{gone}").status == 204
+    deleted_id, name = site.boot()["id"], site.boot()["id"]
+    assert site.call("DELETE", f"/servers/{deleted_id}").status == 204
     volume = site.volumes.add(size_gb=3)
     body = {"volumeAttachment": {"volumeId": volume.id}}
     assert site.call("POST", f"/servers/{name}/os-volume_attachments", body).status == 200
@@ -69,32 +69,32 @@ def furnished(site: ComputeHarness) -> str:
 
 def test_injected_inconsistencies_are_detected_and_repaired(site: ComputeHarness) -> None:
     """Normal use leaves no difference; leftovers, wrong totals and wrong states are fixed."""
-    name = furnished(site)
-    assert codes(site) == []
-    (gone,) = [row["id"] for row in site.volumes.rows(servers.TABLE) if row["deleted_us"]]
+    name = populate_cloud(site)
+    assert difference_codes(site) == []
+    (deleted_id,) = [row["id"] for row in site.volumes.rows(servers.TABLE) if row["deleted_us"]]
     counted = site.run(checker_of(site).check()).looked["servers"]
     assert counted == len(site.volumes.rows(servers.TABLE)) - 1
     volume, port = (
         site.volumes.add(),
-        site.networks.add(device_id=gone, device_owner="compute:nova"),
+        site.networks.add(device_id=deleted_id, device_owner="compute:nova"),
     )
     nic = next(row for row in site.volumes.rows(servers.NICS) if row["server_id"] == name)
 
     async def apart(db: Connection) -> None:
         row = await volumes.get(db, volume.id)
-        await attachments.reserve(db, site.volumes.service, row, instance_id=gone)
+        await attachments.reserve(db, site.volumes.service, row, instance_id=deleted_id)
         await rows.update_where(db, provider.inventory, {"used": 7}, sa.true())
         await rows.update(db, servers.NICS, nic["id"], {"addresses": []})
 
-    change(site, apart)
-    assert set(codes(site)) == {
+    change_database(site, apart)
+    assert set(difference_codes(site)) == {
         "attachment-of-deleted-server",
         "interface-addresses",
         "port-of-deleted-server",
         "usage-mismatch",
     }
     repair(site)
-    assert codes(site) == []
+    assert difference_codes(site) == []
     assert site.volumes.all_volumes[volume.id].status == "available"
     assert site.networks.ports[port.id].device_id == ""
     assert site.status(name) == "ACTIVE"
@@ -111,11 +111,11 @@ def test_unknown_data_and_guests_are_removed_only_by_id(site: ComputeHarness) ->
     host = site.fakes[site.show(name)["OS-EXT-SRV-ATTR:host"]]
     host.machines["stranger"] = host.machines[name]
     expected = ["guest-unknown", "orphaned-image-data", "orphaned-volume-data"]
-    assert codes(site) == expected
+    assert difference_codes(site) == expected
     assert repair(site).mended == ()
-    assert codes(site) == expected
+    assert difference_codes(site) == expected
     assert len(repair(site, "lost", "image-lost", "stranger").mended) == 3
-    assert codes(site) == []
+    assert difference_codes(site) == []
     assert list(host.machines) == [name]
     assert host.machines[name].power == RUNNING
 
@@ -124,7 +124,7 @@ def test_lost_data_is_reported_but_not_repaired(site: ComputeHarness) -> None:
     """The data cannot be recovered, and its row is the only remaining record of it."""
     volume = site.volumes.add()
     site.run(site.volumes.engine.delete(volume.id))
-    assert codes(site) == ["volume-without-data"]
+    assert difference_codes(site) == ["volume-without-data"]
     assert repair(site).mended == ()
     assert volume.id in site.volumes.all_volumes
     assert IMAGE in site.images.all_images

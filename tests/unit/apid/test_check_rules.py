@@ -17,7 +17,7 @@ NOW_US = 10**15
 HOUR_US = 3600 * 10**6
 Tables = dict[str, list[dict[str, Any]]]
 
-SOUND: Tables = {
+HEALTHY: Tables = {
     "compute_server": [
         {"id": "S", "name": "web", "vm_state": "active", "host": "h1", "deleted_us": 0},
         {"id": "GONE", "name": "old", "vm_state": "deleted", "deleted_us": 5, "updated_us": 5},
@@ -359,32 +359,32 @@ CASES: list[tuple[str, Edits, str]] = [
 ]
 
 
-def edited(edits: Edits) -> Tables:
+def edited_tables(edits: Edits) -> Tables:
     """Return the healthy cloud's tables with the edits applied."""
-    tables = copy.deepcopy(SOUND)
-    gone = []
+    tables = copy.deepcopy(HEALTHY)
+    deleted = []
     for target, columns in edits.items():
         if isinstance(target, str):
             assert columns is not None
             tables.setdefault(target, []).append(columns)
         elif columns is None:
-            gone.append((tables[target[0]], tables[target[0]][target[1]]))
+            deleted.append((tables[target[0]], tables[target[0]][target[1]]))
         else:
             tables[target[0]][target[1]] |= columns
-    for rows, row in gone:
+    for rows, row in deleted:
         rows.remove(row)
     return tables
 
 
 def test_healthy_cloud_has_no_differences() -> None:
     """Free ports, queued images, and unmanaged or operator-owned volumes are all valid."""
-    assert differences_in(SOUND) == []
+    assert differences_in(HEALTHY) == []
 
 
 @pytest.mark.parametrize(("code", "edits", "text"), CASES)
 def test_each_difference_is_reported_exactly_once(code: str, edits: Edits, text: str) -> None:
     """Each inconsistency yields a single sentence that names both sides."""
-    (difference,) = differences_in(edited(edits))
+    (difference,) = differences_in(edited_tables(edits))
     assert difference.code == code
     assert text in difference.text
     assert "None" not in difference.text
@@ -397,7 +397,7 @@ def test_every_rule_has_a_case_and_every_repair_is_implemented() -> None:
 
 def test_resource_with_a_pending_job_is_not_a_difference() -> None:
     """The job may name it as subject or parameter, but an overdue job does not count."""
-    stuck = edited({("block_volume", 1): {"status": "extending"}})
+    stuck = edited_tables({("block_volume", 1): {"status": "extending"}})
     assert differences_in(stuck | {"block_job": [job("volume.extend", "W")]}) == []
     assert (
         differences_in(stuck | {"compute_job": [job("disk.grow", "S", parameters={"volume": "W"})]})
@@ -412,7 +412,7 @@ def test_resource_with_a_pending_job_is_not_a_difference() -> None:
 
 def test_difference_that_changes_between_checks_is_transient() -> None:
     """Only a difference that is identical in both checks is reported."""
-    first = differences_in(edited({("block_volume", 1): {"status": "extending"}}))
-    second = differences_in(edited({("block_volume", 1): {"status": "deleting"}}))
+    first = differences_in(edited_tables({("block_volume", 1): {"status": "extending"}}))
+    second = differences_in(edited_tables({("block_volume", 1): {"status": "deleting"}}))
     assert persistent_differences(first, second) == []
     assert persistent_differences(first, first) == first

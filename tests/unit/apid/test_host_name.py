@@ -16,9 +16,9 @@ from tests.support.block_harness import BlockStorageHarness
 from tests.support.compute_harness import ComputeHarness
 
 # Historical records, which keep the old name.
-PAST = {"compute_console", "compute_scheduling_result"}
+HISTORY_TABLES = {"compute_console", "compute_scheduling_result"}
 # Rows in these tables block a rename.
-HELD = {rename_host.SERVERS.name, rename_host.ATTACHMENTS.name}
+BLOCKING_TABLES = {rename_host.SERVERS.name, rename_host.ATTACHMENTS.name}
 
 
 @pytest.fixture
@@ -42,7 +42,11 @@ def test_rename_accounts_for_every_host_column(site: ComputeHarness) -> None:
         async with site.database.read() as db:
             return await db.run_sync(with_hosts)
 
-    assert HELD <= site.run(tables_with_host_column()) <= {*rename_host.HOST_COLUMNS, *PAST, *HELD}
+    assert (
+        BLOCKING_TABLES
+        <= site.run(tables_with_host_column())
+        <= {*rename_host.HOST_COLUMNS, *HISTORY_TABLES, *BLOCKING_TABLES}
+    )
 
 
 def test_host_without_servers_can_be_renamed(site: ComputeHarness) -> None:
@@ -77,7 +81,7 @@ def blocks(tmp_path: Path) -> Iterator[BlockStorageHarness]:
     harness.close()
 
 
-async def renamed(site: BlockStorageHarness, old: str, new: str) -> None:
+async def check_and_rename(site: BlockStorageHarness, old: str, new: str) -> None:
     async with site.database.write() as db:
         await rename_host.check_rename(db, old, new)
         await rename_host.rename(db, old, new)
@@ -89,7 +93,7 @@ def test_rename_updates_the_node_in_attachment_connections(
     """Flushes, snapshots and detaches go to the node named there, also for shelved servers."""
     fields = {"volume_uuid": blocks.make("volume", size=1)["id"], "connector": {"host": "laptop"}}
     created = blocks.call("POST", "/attachments", {"attachment": fields}).body["attachment"]
-    blocks.run(renamed(blocks, "node1", "alpha"))
+    blocks.run(check_and_rename(blocks, "node1", "alpha"))
     attachment = blocks.call("GET", f"/attachments/{created['id']}").body["attachment"]
     assert attachment["connection_info"] == {**created["connection_info"], "node": "alpha"}
 
@@ -100,5 +104,5 @@ def test_frozen_backend_stays_frozen_after_a_rename(blocks: BlockStorageHarness)
             return list(await db.scalars(sa.text("SELECT host FROM block_service WHERE frozen")))
 
     assert blocks.admin("PUT", "/os-services/freeze", {"host": "node1@ringstack"}).status == 200
-    blocks.run(renamed(blocks, "node1", "alpha"))
+    blocks.run(check_and_rename(blocks, "node1", "alpha"))
     assert blocks.run(frozen()) == ["alpha@ringstack"]

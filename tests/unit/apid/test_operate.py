@@ -27,8 +27,8 @@ from tests.support.operate_harness import ACCOUNT, OperateHarness
 from tests.support.virtual_time import World, run
 from tests.unit.proxy_repair.test_repair import draft, pieces
 
-PAGE = Path(__file__).parents[3] / "docs" / "reference/operate.md"
-ROWS = Path(__file__).parents[2] / "access" / "operate.yaml"
+REFERENCE_PAGE = Path(__file__).parents[3] / "docs" / "reference/operate.md"
+ACCESS_MATRIX = Path(__file__).parents[2] / "access" / "operate.yaml"
 Work = Callable[[OperateHarness], Awaitable[None]]
 
 
@@ -43,7 +43,7 @@ def on_cluster(root: Path, work: Work) -> None:
 def test_only_administrators_are_authorized(tmp_path: Path) -> None:
     """Each route is called as a member and anonymously, with the access matrix's bodies."""
     site = OperateHarness(tmp_path)
-    rows = [next(iter(row.items())) for row in yaml.safe_load(ROWS.read_text())]
+    rows = [next(iter(row.items())) for row in yaml.safe_load(ACCESS_MATRIX.read_text())]
     reading = [route for route in site.app.table.routes if route.method == "GET"]
     rows += [(f"GET {route.path}", None) for route in reading if route.rule != PUBLIC]
     assert len(rows) == len(site.app.table.routes) - 1
@@ -62,11 +62,11 @@ def test_only_administrators_are_authorized(tmp_path: Path) -> None:
 def test_documentation_lists_every_operation(tmp_path: Path) -> None:
     """docs/reference/operate.md must match the routing table."""
     site = OperateHarness(tmp_path)
-    page = PAGE.read_text()
+    page = REFERENCE_PAGE.read_text()
     served = {
         (
             f"{route.method} {route.path}",
-            "nobody: public" if route.rule == PUBLIC else f"`{route.rule}`",
+            "none (public)" if route.rule == PUBLIC else f"`{route.rule}`",
         )
         for route in site.app.table.routes
     }
@@ -88,11 +88,11 @@ def test_stopped_device_is_reported_as_missing(tmp_path: Path) -> None:
         await site.stop(2)
         site.service.ring.invalidate()
         ring = (await site.get("/v1/ring?slices=64"))["ring"]
-        gone = ring["devices"][2]
-        assert (gone["state"], gone["missing"]) == ("silent", gone["partitions"])
+        stopped = ring["devices"][2]
+        assert (stopped["state"], stopped["missing"]) == ("silent", stopped["partitions"])
         places = ring["places"]
         assert {places["copies"][row][column] for row, column in places["missing"]} == {2}
-        assert len(places["missing"]) == ring["missing"] == gone["partitions"]
+        assert len(places["missing"]) == ring["missing"] == stopped["partitions"]
         assert ring["out_of_reach"] == 0
         few = (await site.get("/v1/ring?slices=16"))["ring"]["places"]
         assert (few["each"], len(few["copies"][0])) == (4, 16)
@@ -138,8 +138,8 @@ def test_ring_change_lifecycle(tmp_path: Path) -> None:
         (site.root / "d0" / "log").mkdir(exist_ok=True)
         disk = site.root / "disk"
         request = {"device": {"path": str(disk), "weight": 2}}
-        refused = await site.call("POST", "/v1/ring/devices", request)
-        assert (refused.status, disk.exists()) == (400, False)
+        rejected = await site.call("POST", "/v1/ring/devices", request)
+        assert (rejected.status, disk.exists()) == (400, False)
         disk.mkdir()
         created = await site.call("POST", "/v1/ring/devices", request)
         assert (created.status, created.body["device"]["id"]) == (201, 4)
@@ -175,8 +175,8 @@ def test_serving_device_cannot_be_replaced(tmp_path: Path) -> None:
     """Its replacement would wait forever for the directory."""
 
     async def work(site: OperateHarness) -> None:
-        refused = await site.call("POST", "/v1/ring/devices/d1/replace", {"accept_loss": True})
-        assert (refused.status, "serves" in str(refused.body)) == (409, True)
+        rejected = await site.call("POST", "/v1/ring/devices/d1/replace", {"accept_loss": True})
+        assert (rejected.status, "serves" in str(rejected.body)) == (409, True)
         assert (await site.get("/v1/ring/plan"))["plan"]["staged"] == []
 
     on_cluster(tmp_path, work)
@@ -186,11 +186,11 @@ def test_ring_change_progress_names_the_unresponsive_device(tmp_path: Path) -> N
     async def work(site: OperateHarness) -> None:
         store = site.service.store
         store.write_goal(Goal(store.draft(), 0, site.epoch.number, 0, 0))
-        stand = await RebalanceMonitor(store, site.cluster).progress(
+        progress = await RebalanceMonitor(store, site.cluster).progress(
             {device_id: DeviceSummary({}, {}) for device_id in (0, 1, 3)}
         )
-        assert stand is not None
-        assert describe(stand, paused=False).startswith("no response from d2 (")
+        assert progress is not None
+        assert describe(progress, paused=False).startswith("no response from d2 (")
 
     on_cluster(tmp_path, work)
 
@@ -255,27 +255,27 @@ def test_request_trace_lists_the_calls_it_waited_for(tmp_path: Path) -> None:
 
 def test_concurrent_callers_share_one_cache_refresh() -> None:
     """After invalidation a caller gets a new refresh; a hung refresh serves the old value."""
-    looks: list[asyncio.Future[int]] = []
+    refreshes: list[asyncio.Future[int]] = []
 
     async def refresh() -> int:
-        looks.append(asyncio.get_running_loop().create_future())
-        return await looks[-1]
+        refreshes.append(asyncio.get_running_loop().create_future())
+        return await refreshes[-1]
 
     async def main(world: World) -> None:
-        recent = TtlCache(refresh, 5)
-        early = [asyncio.create_task(recent.get()) for _ in range(5)]
+        cache = TtlCache(refresh, 5)
+        early = [asyncio.create_task(cache.get()) for _ in range(5)]
         await asyncio.sleep(0.1)
-        recent.invalidate()
-        late = asyncio.create_task(recent.get())
+        cache.invalidate()
+        late = asyncio.create_task(cache.get())
         await asyncio.sleep(0.1)
-        looks[0].set_result(1)
-        looks[1].set_result(2)
+        refreshes[0].set_result(1)
+        refreshes[1].set_result(2)
         assert (await asyncio.gather(*early), await late) == ([1] * 5, 2)
-        assert (await recent.get(), len(looks)) == (2, 2)
+        assert (await cache.get(), len(refreshes)) == (2, 2)
         await asyncio.sleep(6)
-        assert await recent.get() == 2  # The third refresh is still hanging.
-        looks[2].set_result(3)
+        assert await cache.get() == 2  # The third refresh is still hanging.
+        refreshes[2].set_result(3)
         await asyncio.sleep(0.1)
-        assert (await recent.get(), len(looks)) == (3, 3)
+        assert (await cache.get(), len(refreshes)) == (3, 3)
 
     run(main)

@@ -15,14 +15,14 @@ from core.installation import Installation
 HOUR_US, DAY_S, GB = 3_600_000_000, 86_400, 10**9
 
 
-def growing(hours: int, an_hour: int, free: int = 500 * GB) -> list[Point]:
-    return [Point(hour * HOUR_US, 100 * GB + hour * an_hour, free) for hour in range(hours)]
+def usage_points(hours: int, bytes_per_hour: int, free: int = 500 * GB) -> list[Point]:
+    return [Point(hour * HOUR_US, 100 * GB + hour * bytes_per_hour, free) for hour in range(hours)]
 
 
 def test_growth_rate_uses_only_the_last_month() -> None:
     """A large increase long ago does not affect the forecast."""
-    before = [Point(point.wall_us - 2000 * HOUR_US, 0, 0) for point in growing(100, 0)]
-    left_s = full_in_s(before + growing(24 * 20, GB))
+    before = [Point(point.wall_us - 2000 * HOUR_US, 0, 0) for point in usage_points(100, 0)]
+    left_s = full_in_s(before + usage_points(24 * 20, GB))
     assert left_s == pytest.approx(500 * 3600)
     assert [finding.note for finding in check_capacity(left_s)] == [True]
     assert list(check_capacity(40 * DAY_S)) == list(check_capacity(None)) == []
@@ -30,12 +30,18 @@ def test_growth_rate_uses_only_the_last_month() -> None:
 
 def test_no_forecast_without_enough_data() -> None:
     """There is none with less than a day of history, or without growth."""
-    for points in ([], growing(1, GB), growing(20, GB), growing(100, 0), growing(100, -GB)):
+    for points in (
+        [],
+        usage_points(1, GB),
+        usage_points(20, GB),
+        usage_points(100, 0),
+        usage_points(100, -GB),
+    ):
         assert full_in_s(points) is None
 
 
 def test_history_is_downsampled_and_keeps_the_newest_point() -> None:
-    points = growing(1000, 1)
+    points = usage_points(1000, 1)
     sampled = render_usage(points)["history"]
     assert len(sampled) <= 60
     assert sampled[-1] == list(points[-1])

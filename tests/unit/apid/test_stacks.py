@@ -25,12 +25,12 @@ def site(tmp_path: Path) -> Iterator[IdentityHarness]:
 
 def test_stacks_stop_for_an_owner_that_cannot_log_in(site: IdentityHarness) -> None:
     """This covers a disabled user, project or domain, and a revoked role."""
-    homes = {
+    domain_ids = {
         domain_name: site.make("domain", name=domain_name)["id"]
         for domain_name in ("people", "projects")
     }
-    user = site.make("user", name="u", domain_id=homes["people"])["id"]
-    project = site.make("project", name="p", domain_id=homes["projects"])["id"]
+    user = site.make("user", name="u", domain_id=domain_ids["people"])["id"]
+    project = site.make("project", name="p", domain_id=domain_ids["projects"])["id"]
     member = site.admin("GET", "/v3/roles?name=member").body["roles"][0]["id"]
     grant = f"/v3/projects/{project}/users/{user}/roles/{member}"
     assert site.admin("PUT", grant).status == 204
@@ -51,7 +51,7 @@ def test_stacks_stop_for_an_owner_that_cannot_log_in(site: IdentityHarness) -> N
     for kind, name in (
         ("user", user),
         ("project", project),
-        *(("domain", domain_id) for domain_id in homes.values()),
+        *(("domain", domain_id) for domain_id in domain_ids.values()),
     ):
         enable(kind, name, enabled=False)
         assert not holds(), kind

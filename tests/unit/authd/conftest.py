@@ -12,7 +12,7 @@ from tests.support.identity_harness import IdentityHarness
 from tests.support.postgres import PostgresServer
 
 
-def address(request: pytest.FixtureRequest) -> str:
+def database_url(request: pytest.FixtureRequest) -> str:
     """Return a parametrised fixture's database URL, which is empty for SQLite."""
     if request.param == "sqlite":
         return ""
@@ -26,7 +26,7 @@ def site(
 ) -> Iterator[IdentityHarness]:
     """Provide a service shared by a module's tests, which must use distinct names."""
     directory: Path = tmp_path_factory.mktemp("identity")
-    harness = IdentityHarness(directory, address(request))
+    harness = IdentityHarness(directory, database_url(request))
     yield harness
     harness.close()
 
@@ -34,6 +34,6 @@ def site(
 @pytest.fixture(params=ALL)
 def fresh(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[IdentityHarness]:
     """Provide a private service for a test that moves the clock or breaks state."""
-    harness = IdentityHarness(tmp_path, address(request))
+    harness = IdentityHarness(tmp_path, database_url(request))
     yield harness
     harness.close()

@@ -39,15 +39,15 @@ def test_credential_is_created_and_can_log_in(site: IdentityHarness) -> None:
     assert (
         "secret" not in site.demo("GET", f"{path}/{created['id']}").body["application_credential"]
     )
-    less = create_application_credential(site, "less", roles=[{"name": "reader"}]).body[
+    reader_only = create_application_credential(site, "less", roles=[{"name": "reader"}]).body[
         "application_credential"
     ]
-    assert [role["name"] for role in login(site, less).body["token"]["roles"]] == ["reader"]
+    assert [role["name"] for role in login(site, reader_only).body["token"]["roles"]] == ["reader"]
     matches = site.demo("GET", f"{path}?name=less").body["application_credentials"]
-    assert [match["id"] for match in matches] == [less["id"]]
+    assert [match["id"] for match in matches] == [reader_only["id"]]
     assert create_application_credential(site, "less").status == 409
-    assert site.demo("DELETE", f"{path}/{less['id']}").status == 204
-    assert login(site, less).status == 401
+    assert site.demo("DELETE", f"{path}/{reader_only['id']}").status == 204
+    assert login(site, reader_only).status == 401
 
 
 def test_excess_roles_and_invalid_requests_are_rejected(site: IdentityHarness) -> None:
@@ -84,10 +84,10 @@ def test_restricted_credential_cannot_create_others(site: IdentityHarness) -> No
     token = login(site, restricted).headers["x-subject-token"]
     assert site.call("POST", path, body, token=token).status == 403
     assert site.call("DELETE", f"{path}/{restricted['id']}", token=token).status == 403
-    free = create_application_credential(
+    unrestricted = create_application_credential(
         site, "free", unrestricted=True, roles=[{"name": "reader"}]
     )
-    token = login(site, free.body["application_credential"]).headers["x-subject-token"]
+    token = login(site, unrestricted.body["application_credential"]).headers["x-subject-token"]
     child = site.call("POST", path, body, token=token)
     assert child.status == 201, child
     assert [role["name"] for role in child.body["application_credential"]["roles"]] == ["reader"]

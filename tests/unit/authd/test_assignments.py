@@ -33,7 +33,7 @@ def scene(site: IdentityHarness) -> dict[str, str]:
     return ids
 
 
-def listed(site: IdentityHarness, query: str) -> list[dict[str, Any]]:
+def list_assignments(site: IdentityHarness, query: str) -> list[dict[str, Any]]:
     """Return the assignments that match a query, as listed for the admin."""
     assignments: list[dict[str, Any]] = site.admin("GET", f"/v3/role_assignments?{query}").body[
         "role_assignments"
@@ -43,18 +43,20 @@ def listed(site: IdentityHarness, query: str) -> list[dict[str, Any]]:
 
 def test_assignments_are_listed_as_granted(site: IdentityHarness, scene: dict[str, str]) -> None:
     """They can be filtered by user, group, target, role and inheritance."""
-    of_user = listed(site, f"user.id={scene['user']}")
+    of_user = list_assignments(site, f"user.id={scene['user']}")
     assert len(of_user) == 3
-    assert len(listed(site, f"user.id={scene['user']}&scope.system=all")) == 1
-    assert len(listed(site, f"group.id={scene['group']}")) == 1
-    assert len(listed(site, f"scope.project.id={scene['top']}")) == 1
-    only = listed(site, f"user.id={scene['user']}&scope.OS-INHERIT:inherited_to=projects")
-    assert [assignment["scope"]["domain"]["id"] for assignment in only] == [scene["domain"]]
-    assert only[0]["links"]["assignment"].endswith(
+    assert len(list_assignments(site, f"user.id={scene['user']}&scope.system=all")) == 1
+    assert len(list_assignments(site, f"group.id={scene['group']}")) == 1
+    assert len(list_assignments(site, f"scope.project.id={scene['top']}")) == 1
+    inherited = list_assignments(
+        site, f"user.id={scene['user']}&scope.OS-INHERIT:inherited_to=projects"
+    )
+    assert [assignment["scope"]["domain"]["id"] for assignment in inherited] == [scene["domain"]]
+    assert inherited[0]["links"]["assignment"].endswith(
         f"/v3/OS-INHERIT/domains/{scene['domain']}/users/{scene['user']}/roles"
         f"/{scene['role-member']}/inherited_to_projects"
     )
-    readers = listed(site, f"role.id={scene['role-reader']}&user.id={scene['user']}")
+    readers = list_assignments(site, f"role.id={scene['role-reader']}&user.id={scene['user']}")
     assert len(readers) == 2
 
 
@@ -62,7 +64,7 @@ def test_effective_list_expands_groups_inheritance_and_implied_roles(
     site: IdentityHarness, scene: dict[str, str]
 ) -> None:
     """Groups are replaced by their members, and inherited grants by their projects."""
-    low = listed(site, f"scope.project.id={scene['low']}&effective")
+    low = list_assignments(site, f"scope.project.id={scene['low']}&effective")
     pairs = {(assignment["user"]["id"], assignment["role"]["id"]) for assignment in low}
     assert pairs == {
         (scene["member"], scene["role-reader"]),
@@ -71,10 +73,12 @@ def test_effective_list_expands_groups_inheritance_and_implied_roles(
     }
     of_group = next(assignment for assignment in low if assignment["user"]["id"] == scene["member"])
     assert of_group["links"]["membership"].endswith(f"/users/{scene['member']}")
-    of_member = listed(site, f"user.id={scene['member']}&effective=true")
+    of_member = list_assignments(site, f"user.id={scene['member']}&effective=true")
     assert [assignment["scope"]["project"]["id"] for assignment in of_member] == [scene["low"]]
     all_user_ids = {
-        assignment["user"]["id"] for assignment in listed(site, "effective") if "user" in assignment
+        assignment["user"]["id"]
+        for assignment in list_assignments(site, "effective")
+        if "user" in assignment
     }
     assert {scene["user"], scene["member"]} <= all_user_ids
 
@@ -82,9 +86,11 @@ def test_effective_list_expands_groups_inheritance_and_implied_roles(
 def test_subtree_is_listed_with_names(site: IdentityHarness, scene: dict[str, str]) -> None:
     """`include_subtree` requires a project, and `include_names` adds names and domains."""
     assert site.admin("GET", "/v3/role_assignments?include_subtree=1").status == 400
-    tree = listed(site, f"scope.project.id={scene['top']}&include_subtree=1&include_names=1")
-    places = {assignment["scope"]["project"]["name"] for assignment in tree}
-    assert places == {"top", "low"}
+    tree = list_assignments(
+        site, f"scope.project.id={scene['top']}&include_subtree=1&include_names=1"
+    )
+    project_names = {assignment["scope"]["project"]["name"] for assignment in tree}
+    assert project_names == {"top", "low"}
     assert tree[0]["scope"]["project"]["domain"] == {"id": scene["domain"], "name": "d"}
     assert {assignment["role"]["name"] for assignment in tree} == {"reader"}
 

@@ -18,7 +18,7 @@ from tests.support.identity_harness import (
 US = 1_000_000
 
 
-def subject(site: IdentityHarness, token: str) -> Reply:
+def validate_token(site: IdentityHarness, token: str) -> Reply:
     return site.admin("GET", "/v3/auth/tokens", headers={"X-Subject-Token": token})
 
 
@@ -40,10 +40,10 @@ def test_login_returns_a_token_with_user_and_scope(site: IdentityHarness) -> Non
     assert {service["type"] for service in token["catalog"]} >= {"identity", "object-store"}
     presented = reply.headers["x-subject-token"]
     assert len(presented) <= 400
-    validated = subject(site, presented)
+    validated = validate_token(site, presented)
     assert validated.status == 200
     assert validated.body["token"] == token
-    assert "catalog" not in subject(site, presented + "x").body
+    assert "catalog" not in validate_token(site, presented + "x").body
     assert (
         site.admin("HEAD", "/v3/auth/tokens", headers={"X-Subject-Token": presented}).status == 200
     )
@@ -60,8 +60,8 @@ def test_login_supports_every_scope(site: IdentityHarness) -> None:
         token = site.login("admin", ADMIN_PASSWORD, scope).body["token"]
         assert key in token
         assert token["roles"]
-    bare = site.login("admin", ADMIN_PASSWORD, "unscoped").body["token"]
-    assert not {"project", "domain", "system", "roles", "catalog"} & set(bare)
+    unscoped = site.login("admin", ADMIN_PASSWORD, "unscoped").body["token"]
+    assert not {"project", "domain", "system", "roles", "catalog"} & set(unscoped)
     default = site.login("admin", ADMIN_PASSWORD).body["token"]
     assert default["project"]["id"] == ADMIN_PROJECT
 
@@ -104,13 +104,13 @@ def test_rejected_login_reveals_nothing(site: IdentityHarness) -> None:
 def test_rescoped_tokens_never_outlive_the_first_token(fresh: IdentityHarness) -> None:
     """Every token in the chain keeps the first token's expiry and audit ID."""
     first = fresh.login("admin", ADMIN_PASSWORD, {"project": {"id": ADMIN_PROJECT}})
-    ends = first.body["token"]["expires_at"]
+    expires_at = first.body["token"]["expires_at"]
     token = first.headers["x-subject-token"]
     for scope in ({"system": {"all": True}}, "unscoped", {"domain": {"id": "default"}}) * 3:
         fresh.env.advance(120)
         reply = rescope(fresh, token, scope)
         assert reply.status == 201
-        assert reply.body["token"]["expires_at"] == ends
+        assert reply.body["token"]["expires_at"] == expires_at
         assert reply.body["token"]["audit_ids"][1:] == first.body["token"]["audit_ids"]
         assert "token" in reply.body["token"]["methods"]
         token = reply.headers["x-subject-token"]
@@ -122,13 +122,13 @@ def test_rescoped_tokens_never_outlive_the_first_token(fresh: IdentityHarness) -
 def test_revoking_a_token_leaves_others_valid(site: IdentityHarness) -> None:
     """Validating the revoked token returns 404, and using it returns 401."""
     revoked = site.login("demo", DEMO_PASSWORD).headers["x-subject-token"]
-    two = site.login("demo", DEMO_PASSWORD).headers["x-subject-token"]
+    other_token = site.login("demo", DEMO_PASSWORD).headers["x-subject-token"]
     headers = {"X-Subject-Token": revoked}
-    assert site.call("DELETE", "/v3/auth/tokens", token=two, headers=headers).status == 204
-    assert subject(site, revoked).status == 404
+    assert site.call("DELETE", "/v3/auth/tokens", token=other_token, headers=headers).status == 204
+    assert validate_token(site, revoked).status == 404
     assert site.demo("GET", "/v3/auth/tokens", headers=headers).status == 404
     assert site.call("GET", "/v3/auth/catalog", token=revoked).status == 401
-    assert site.call("GET", "/v3/auth/catalog", token=two).status == 200
+    assert site.call("GET", "/v3/auth/catalog", token=other_token).status == 200
 
 
 def test_password_change_or_disabling_revokes_a_users_tokens(site: IdentityHarness) -> None:
@@ -140,12 +140,12 @@ def test_password_change_or_disabling_revokes_a_users_tokens(site: IdentityHarne
     wrong = {"user": {"original_password": "no", "password": "two"}}
     assert site.call("POST", path, wrong).status == 401
     assert site.call("POST", path, body).status == 204
-    assert subject(site, token).status == 404
+    assert validate_token(site, token).status == 404
     assert site.login("changing", "one").status == 401
     token = site.login("changing", "two").headers["x-subject-token"]
     disable = {"user": {"enabled": False}}
     assert site.admin("PATCH", f"/v3/users/{user['id']}", disable).status == 200
-    assert subject(site, token).status == 404
+    assert validate_token(site, token).status == 404
 
 
 def test_two_factor_login_in_one_step_or_with_a_receipt(fresh: IdentityHarness) -> None:

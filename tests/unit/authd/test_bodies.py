@@ -12,7 +12,7 @@ from tests.support.identity_harness import ADMIN_PROJECT, IdentityHarness
 
 OVER_LONG = "x" * 5000
 # The required attributes that make a body valid apart from the one under test.
-WHOLE: dict[str, dict[str, Any]] = {
+REQUIRED_ATTRIBUTES: dict[str, dict[str, Any]] = {
     "domain": {"name": "n"},
     "project": {"name": "n"},
     "user": {"name": "n"},
@@ -50,7 +50,7 @@ def test_invalid_attributes_never_cause_internal_errors(site: IdentityHarness, v
             path = path.replace(variable, name)
         path = path.replace("{", "").replace("}", "")
         for key, name in attributes_of(route):
-            body = {key: {**WHOLE.get(key, {}), name: value}}
+            body = {key: {**REQUIRED_ATTRIBUTES.get(key, {}), name: value}}
             reply = site.admin(route.method, path, body)
             assert reply.status < 500, (route.method, path, name, reply.raw)
 
@@ -60,7 +60,7 @@ def test_boolean_attributes_accept_only_booleans(site: IdentityHarness, value: A
     """Strings and numbers that resemble booleans return 400."""
     for kind in ("domain", "project", "user", "service"):
         plural = f"/v3/{kind}s"
-        body = {kind: {**WHOLE[kind], "enabled": value}}
+        body = {kind: {**REQUIRED_ATTRIBUTES[kind], "enabled": value}}
         assert site.admin("POST", plural, body).status == 400, (kind, value)
 
 

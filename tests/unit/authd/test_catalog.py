@@ -13,7 +13,7 @@ from tests.support.identity_harness import IdentityHarness
 NUMBERS = itertools.count()
 
 
-def service_of(site: IdentityHarness) -> dict[str, Any]:
+def create_service(site: IdentityHarness) -> dict[str, Any]:
     """Create a service with one endpoint in a new region."""
     name = f"s{next(NUMBERS)}"
     service = site.make("service", type=name, name=name)
@@ -28,7 +28,7 @@ def service_of(site: IdentityHarness) -> dict[str, Any]:
     return {"service": service, "region": region, "endpoint": endpoint, "type": name}
 
 
-def types_in(site: IdentityHarness, caller: str) -> set[str]:
+def catalog_types(site: IdentityHarness, caller: str) -> set[str]:
     """Return the service types that have endpoints in a caller's catalog."""
     catalog = site.call("GET", "/v3/auth/catalog", token=site.token(caller)).body["catalog"]
     return {entry["type"] for entry in catalog if entry["endpoints"]}
@@ -40,10 +40,10 @@ def test_endpoints_follow_a_change_of_the_machines_address(site: IdentityHarness
     def urls() -> set[str]:
         catalog = site.call("GET", "/v3/auth/catalog", token=site.token("admin")).body["catalog"]
         return {
-            end["url"]
+            endpoint["url"]
             for entry in catalog
             if entry["type"] in {"identity", "object-store"}
-            for end in entry["endpoints"]
+            for endpoint in entry["endpoints"]
         }
 
     before = urls()
@@ -61,21 +61,21 @@ def test_endpoints_follow_a_change_of_the_machines_address(site: IdentityHarness
 def test_regions_form_a_forest(site: IdentityHarness) -> None:
     """Unknown parents, cycles, duplicate IDs and deleting a region in use are rejected."""
     site.make("region", id="top", description="d")
-    low = site.make("region", parent_region_id="top")
-    put = site.admin("PUT", "/v3/regions/chosen", {"region": {"parent_region_id": low["id"]}})
+    child = site.make("region", parent_region_id="top")
+    put = site.admin("PUT", "/v3/regions/chosen", {"region": {"parent_region_id": child["id"]}})
     assert put.status == 201
     assert put.body["region"]["id"] == "chosen"
     assert site.admin("POST", "/v3/regions", {"region": {"id": "top"}}).status == 409
     unknown = {"region": {"parent_region_id": "none"}}
     assert site.admin("POST", "/v3/regions", unknown).status == 404
-    circle = {"region": {"parent_region_id": "chosen"}}
-    assert site.admin("PATCH", "/v3/regions/top", circle).status == 400
-    below = site.admin("GET", "/v3/regions?parent_region_id=top").body["regions"]
-    assert [region["id"] for region in below] == [low["id"]]
+    cycle = {"region": {"parent_region_id": "chosen"}}
+    assert site.admin("PATCH", "/v3/regions/top", cycle).status == 400
+    children = site.admin("GET", "/v3/regions?parent_region_id=top").body["regions"]
+    assert [region["id"] for region in children] == [child["id"]]
     assert site.demo("GET", "/v3/regions/top").status == 200
     assert site.demo("DELETE", "/v3/regions/top").status == 403
     site.make("service", type="used", name="used")
-    used = service_of(site)
+    used = create_service(site)
     path = f"/v3/regions/{used['region']['id']}"
     assert site.admin("DELETE", path).status == 403
     assert site.admin("DELETE", "/v3/regions/top").status == 204
@@ -84,12 +84,12 @@ def test_regions_form_a_forest(site: IdentityHarness) -> None:
 
 def test_catalog_reflects_service_and_endpoint_changes(site: IdentityHarness) -> None:
     """Disabled endpoints are hidden, and deleting a service deletes its endpoints."""
-    created = service_of(site)
+    created = create_service(site)
     endpoint = f"/v3/endpoints/{created['endpoint']['id']}"
     service = f"/v3/services/{created['service']['id']}"
-    assert created["type"] in types_in(site, "demo")
+    assert created["type"] in catalog_types(site, "demo")
     assert site.admin("PATCH", endpoint, {"endpoint": {"enabled": False}}).status == 200
-    assert created["type"] not in types_in(site, "demo")
+    assert created["type"] not in catalog_types(site, "demo")
     assert site.admin("PATCH", endpoint, {"endpoint": {"enabled": True}}).status == 200
     renamed = site.admin("PATCH", service, {"service": {"name": "new", "description": "d"}})
     assert renamed.body["service"]["name"] == "new"
@@ -121,7 +121,7 @@ def test_invalid_endpoints_return_400(site: IdentityHarness, attributes: dict[st
 
 def test_project_catalog_can_be_filtered_by_endpoint(site: IdentityHarness) -> None:
     """The catalog then has only endpoints associated directly or through an endpoint group."""
-    first, other, third = service_of(site), service_of(site), service_of(site)
+    first, other, third = create_service(site), create_service(site), create_service(site)
     project_id = site.admin("GET", "/v3/projects?name=demo").body["projects"][0]["id"]
     top = f"/v3/OS-EP-FILTER/projects/{project_id}"
     link = f"{top}/endpoints/{first['endpoint']['id']}"
@@ -129,7 +129,7 @@ def test_project_catalog_can_be_filtered_by_endpoint(site: IdentityHarness) -> N
     assert site.admin("PUT", link).status == 204
     assert site.admin("PUT", link).status == 409
     assert site.admin("GET", link).status == 204
-    assert types_in(site, "demo") == {first["type"]}
+    assert catalog_types(site, "demo") == {first["type"]}
     group = site.admin(
         "POST",
         "/v3/OS-EP-FILTER/endpoint_groups",
@@ -138,14 +138,14 @@ def test_project_catalog_can_be_filtered_by_endpoint(site: IdentityHarness) -> N
     path = f"/v3/OS-EP-FILTER/endpoint_groups/{group['id']}"
     assert site.admin("PUT", f"{path}/projects/{project_id}").status == 204
     assert site.admin("HEAD", f"{path}/projects/{project_id}").status == 200
-    assert types_in(site, "demo") == {first["type"], other["type"]}
-    assert third["type"] in types_in(site, "admin")
+    assert catalog_types(site, "demo") == {first["type"], other["type"]}
+    assert third["type"] in catalog_types(site, "admin")
     assert len(site.admin("GET", f"{top}/endpoints").body["endpoints"]) == 2
     assert len(site.admin("GET", f"{top}/endpoint_groups").body["endpoint_groups"]) == 1
     assert len(site.admin("GET", f"{path}/endpoints").body["endpoints"]) == 1
     assert len(site.admin("GET", f"{path}/projects").body["projects"]) == 1
-    seen_by = f"/v3/OS-EP-FILTER/endpoints/{first['endpoint']['id']}/projects"
-    assert [project["id"] for project in site.admin("GET", seen_by).body["projects"]] == [
+    projects_path = f"/v3/OS-EP-FILTER/endpoints/{first['endpoint']['id']}/projects"
+    assert [project["id"] for project in site.admin("GET", projects_path).body["projects"]] == [
         project_id
     ]
     bad = {"endpoint_group": {"name": "g", "filters": {"colour": "red"}}}
@@ -153,32 +153,35 @@ def test_project_catalog_can_be_filtered_by_endpoint(site: IdentityHarness) -> N
     assert site.admin("DELETE", f"{path}/projects/{project_id}").status == 204
     assert site.admin("DELETE", path).status == 204
     assert site.admin("DELETE", link).status == 204
-    assert third["type"] in types_in(site, "demo")
+    assert third["type"] in catalog_types(site, "demo")
 
 
 def test_most_specific_endpoint_policy_applies(site: IdentityHarness) -> None:
     """The precedence is endpoint, then service in a region, then service."""
-    created = service_of(site)
-    wide = site.make("policy", type="application/json", blob="{}")
-    near = site.make("policy", type="application/json", blob='{"a": 1}')
+    created = create_service(site)
+    service_policy = site.make("policy", type="application/json", blob="{}")
+    region_policy = site.make("policy", type="application/json", blob='{"a": 1}')
     effective_policy_path = f"/v3/endpoints/{created['endpoint']['id']}/OS-ENDPOINT-POLICY/policy"
     assert site.admin("GET", effective_policy_path).status == 404
-    top = f"/v3/policies/{wide['id']}/OS-ENDPOINT-POLICY"
+    top = f"/v3/policies/{service_policy['id']}/OS-ENDPOINT-POLICY"
     service = f"services/{created['service']['id']}"
     assert site.admin("PUT", f"{top}/{service}").status == 204
-    assert site.admin("GET", effective_policy_path).body["policy"]["id"] == wide["id"]
-    specific = f"/v3/policies/{near['id']}/OS-ENDPOINT-POLICY"
+    assert site.admin("GET", effective_policy_path).body["policy"]["id"] == service_policy["id"]
+    specific = f"/v3/policies/{region_policy['id']}/OS-ENDPOINT-POLICY"
     region = f"{specific}/{service}/regions/{created['region']['id']}"
     assert site.admin("PUT", region).status == 204
     assert site.admin("HEAD", region).status == 204
-    assert site.admin("GET", effective_policy_path).body["policy"]["id"] == near["id"]
+    assert site.admin("GET", effective_policy_path).body["policy"]["id"] == region_policy["id"]
     assert len(site.admin("GET", f"{specific}/endpoints").body["endpoints"]) == 1
     assert site.admin("DELETE", region).status == 204
     assert site.admin("DELETE", region).status == 404
     assert site.admin("PUT", f"{top}/endpoints/none").status == 404
     change = {"policy": {"blob": "new"}}
-    assert site.admin("PATCH", f"/v3/policies/{wide['id']}", change).body["policy"]["blob"] == "new"
-    assert site.admin("DELETE", f"/v3/policies/{wide['id']}").status == 204
+    assert (
+        site.admin("PATCH", f"/v3/policies/{service_policy['id']}", change).body["policy"]["blob"]
+        == "new"
+    )
+    assert site.admin("DELETE", f"/v3/policies/{service_policy['id']}").status == 204
     assert site.admin("GET", effective_policy_path).status == 404
     assert site.demo("GET", "/v3/policies").status == 403
 

@@ -10,7 +10,7 @@ from tests.support.identity_harness import IdentityHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-identity.md"
 ROW = re.compile(r"^\| `(?P<method>[A-Z]+) (?P<path>[^`]+)` \| (?P<rule>[^|]+) \|$", re.MULTILINE)
-GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
+RULE_LABELS = {PUBLIC: "none (public)", OWN: "any valid token"}
 
 
 def test_page_lists_exactly_the_served_operations(site: IdentityHarness) -> None:
@@ -18,7 +18,7 @@ def test_page_lists_exactly_the_served_operations(site: IdentityHarness) -> None
     page = PAGE.read_text()
     listed = [(row["method"], row["path"], row["rule"]) for row in ROW.finditer(page)]
     served = [
-        (route.method, route.path, GUARDS.get(route.rule, f"`{route.rule}`"))
+        (route.method, route.path, RULE_LABELS.get(route.rule, f"`{route.rule}`"))
         for route in site.app.table.routes
     ]
     assert sorted(listed) == sorted(served)

@@ -13,11 +13,11 @@ from tests.support.identity_harness import IdentityHarness
 
 def demo_ids(site: IdentityHarness) -> tuple[str, str]:
     """Return the demo user's user ID and project ID."""
-    token = site.demo("GET", "/v3/auth/tokens", headers=subject(site)).body["token"]
+    token = site.demo("GET", "/v3/auth/tokens", headers=subject_header(site)).body["token"]
     return token["user"]["id"], token["project"]["id"]
 
 
-def subject(site: IdentityHarness) -> dict[str, str]:
+def subject_header(site: IdentityHarness) -> dict[str, str]:
     """Return a header that makes the demo user's token the subject token."""
     return {"x-subject-token": site.token("demo")}
 
@@ -43,8 +43,8 @@ def test_user_manages_their_own_credential(site: IdentityHarness) -> None:
     listed = site.demo("GET", f"/v3/credentials?user_id={user_id}&type=cert").body["credentials"]
     assert [credential["blob"] for credential in listed] == ["others"]
     other_user = site.make("user", name="stranger", password="p" * 8)
-    theft = {"credential": {"user_id": other_user["id"]}}
-    assert site.demo("PATCH", path, theft).status == 403
+    transfer = {"credential": {"user_id": other_user["id"]}}
+    assert site.demo("PATCH", path, transfer).status == 403
     assert site.demo("DELETE", path).status == 204
     assert site.admin("GET", path).status == 404
     assert site.demo("GET", path).status == 403

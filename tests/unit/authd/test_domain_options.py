@@ -7,7 +7,7 @@ import sqlalchemy as sa
 from authd.identity import domain_options
 from tests.support.identity_harness import IdentityHarness
 
-GIVEN = {"identity": {"driver": "ldap"}, "ldap": {"url": "ldap://x", "user_tree_dn": "ou=Users"}}
+CONFIG = {"identity": {"driver": "ldap"}, "ldap": {"url": "ldap://x", "user_tree_dn": "ou=Users"}}
 
 
 def test_options_are_created_shown_updated_and_deleted(site: IdentityHarness) -> None:
@@ -15,10 +15,10 @@ def test_options_are_created_shown_updated_and_deleted(site: IdentityHarness) ->
     domain = site.make("domain", name="configured")
     path = f"/v3/domains/{domain['id']}/config"
     assert site.admin("GET", path).status == 404
-    assert site.admin("PUT", path, {"config": GIVEN}).status == 201
-    assert site.admin("PUT", path, {"config": GIVEN}).status == 200
-    assert site.admin("GET", path).body["config"] == GIVEN
-    assert site.admin("GET", f"{path}/ldap").body["config"] == {"ldap": GIVEN["ldap"]}
+    assert site.admin("PUT", path, {"config": CONFIG}).status == 201
+    assert site.admin("PUT", path, {"config": CONFIG}).status == 200
+    assert site.admin("GET", path).body["config"] == CONFIG
+    assert site.admin("GET", f"{path}/ldap").body["config"] == {"ldap": CONFIG["ldap"]}
     assert site.admin("GET", f"{path}/ldap/url").body["config"] == {"url": "ldap://x"}
     limit = {"config": {"identity": {"list_limit": 5}}}
     assert site.admin("PATCH", f"{path}/identity", limit).body["config"]["identity"] == {
@@ -47,9 +47,9 @@ def test_unknown_options_and_malformed_bodies_are_rejected(site: IdentityHarness
         assert site.admin("PUT", path, {"config": config}).status == 403, config
     assert site.admin("PUT", path, {"config": []}).status == 400
     assert site.admin("GET", f"{path}/colour").status == 403
-    assert site.admin("PATCH", f"{path}/ldap", {"config": GIVEN}).status == 403
+    assert site.admin("PATCH", f"{path}/ldap", {"config": CONFIG}).status == 403
     assert site.admin("PATCH", f"{path}/ldap", {"config": {"ldap": {"url": "x"}}}).status == 404
-    assert site.admin("PUT", "/v3/domains/none/config", {"config": GIVEN}).status == 404
+    assert site.admin("PUT", "/v3/domains/none/config", {"config": CONFIG}).status == 404
 
 
 def test_password_option_is_encrypted_and_never_shown(site: IdentityHarness) -> None:

@@ -24,9 +24,9 @@ def test_identity_provider_gets_its_own_domain(site: IdentityHarness) -> None:
     provider = put(site, "identity_providers/one", "identity_provider", id="one", remote_ids=["a"])
     assert site.admin("GET", f"/v3/domains/{provider['domain_id']}").status == 200
     assert provider["enabled"] is False
-    twice = {"identity_provider": {"remote_ids": ["a"]}}
-    assert site.admin("PUT", f"{BASE}/identity_providers/two", twice).status == 409
-    assert site.admin("PUT", f"{BASE}/identity_providers/one", twice).status == 409
+    duplicate = {"identity_provider": {"remote_ids": ["a"]}}
+    assert site.admin("PUT", f"{BASE}/identity_providers/two", duplicate).status == 409
+    assert site.admin("PUT", f"{BASE}/identity_providers/one", duplicate).status == 409
     path = f"{BASE}/identity_providers/one"
     changed = site.admin("PATCH", path, {"identity_provider": {"enabled": True}}).body
     assert changed["identity_provider"]["enabled"] is True
@@ -105,9 +105,9 @@ def test_unreachable_provider_is_explained_in_the_log(
     put(site, "mappings/deaf", "mapping", rules=RULES)
     put(site, "identity_providers/deaf/protocols/openid", "protocol", mapping_id="deaf")
     path = f"{BASE}/identity_providers/deaf/protocols/openid/auth"
-    with socket.socket() as deaf:
-        deaf.bind(("127.0.0.1", 0))
-        issuer = f"https://127.0.0.1:{deaf.getsockname()[1]}"
+    with socket.socket() as unlistening_socket:
+        unlistening_socket.bind(("127.0.0.1", 0))
+        issuer = f"https://127.0.0.1:{unlistening_socket.getsockname()[1]}"
         settings = f"providers: {{deaf: {{issuer: '{issuer}', client_id: ours}}}}"
         (site.directory / "federation.yaml").write_text(settings)
         reply = site.call("POST", path, headers={"Authorization": "Bearer a.b.c"})
@@ -146,5 +146,5 @@ def test_oauth_clients_are_application_credentials(site: IdentityHarness) -> Non
         ("grant_type=client_credentials", "invalid_client", 401),
         (f"{fields}&grant_type=x", "invalid_request", 400),
     ):
-        refused = request_token(raw)
-        assert (refused.status, refused.body["error"]) == (status, error)
+        rejected = request_token(raw)
+        assert (rejected.status, rejected.body["error"]) == (status, error)

@@ -25,7 +25,7 @@ def roles_on(site: IdentityHarness, user: str, project_id: str) -> list[str] | N
     return [role["name"] for role in reply.body["token"]["roles"]]
 
 
-class Cast:
+class GrantSubjects:
     """A user, a group, and a project with a child, all named after the test."""
 
     def __init__(self, site: IdentityHarness, name: str) -> None:
@@ -39,12 +39,12 @@ class Cast:
 
 
 @pytest.fixture
-def cast(site: IdentityHarness, request: pytest.FixtureRequest) -> Cast:
+def cast(site: IdentityHarness, request: pytest.FixtureRequest) -> GrantSubjects:
     """Provide a new user, group and projects for each test."""
-    return Cast(site, request.node.name[5:60])
+    return GrantSubjects(site, request.node.name[5:60])
 
 
-def test_grant_is_created_checked_and_revoked(site: IdentityHarness, cast: Cast) -> None:
+def test_grant_is_created_checked_and_revoked(site: IdentityHarness, cast: GrantSubjects) -> None:
     """Revoking the grant also invalidates tokens that carried the role."""
     path = f"/v3/projects/{cast.project['id']}/users/{cast.user['id']}/roles"
     member = role_id(site, "member")
@@ -62,7 +62,7 @@ def test_grant_is_created_checked_and_revoked(site: IdentityHarness, cast: Cast)
     assert roles_on(site, cast.name, cast.project["id"]) is None
 
 
-def test_group_members_get_the_groups_roles(site: IdentityHarness, cast: Cast) -> None:
+def test_group_members_get_the_groups_roles(site: IdentityHarness, cast: GrantSubjects) -> None:
     """They lose the roles when they leave the group."""
     grant = f"/v3/projects/{cast.project['id']}/groups/{cast.group['id']}/roles"
     assert site.admin("PUT", f"{grant}/{role_id(site, 'reader')}").status == 204
@@ -80,7 +80,9 @@ def test_group_members_get_the_groups_roles(site: IdentityHarness, cast: Cast) -
     assert roles_on(site, cast.name, cast.project["id"]) is None
 
 
-def test_inherited_grant_applies_to_descendants_only(site: IdentityHarness, cast: Cast) -> None:
+def test_inherited_grant_applies_to_descendants_only(
+    site: IdentityHarness, cast: GrantSubjects
+) -> None:
     """It applies to a project's subprojects, or to all projects of a domain."""
     member = role_id(site, "member")
     top = f"/v3/OS-INHERIT/projects/{cast.project['id']}/users/{cast.user['id']}/roles"
@@ -93,16 +95,16 @@ def test_inherited_grant_applies_to_descendants_only(site: IdentityHarness, cast
     assert roles_on(site, cast.name, cast.child["id"]) == ["member", "reader"]
     assert site.admin("DELETE", inherited_grant).status == 204
     assert roles_on(site, cast.name, cast.child["id"]) is None
-    everywhere = (
+    domain_grant = (
         f"/v3/OS-INHERIT/domains/default/users/{cast.user['id']}/roles/{member}"
         "/inherited_to_projects"
     )
-    assert site.admin("PUT", everywhere).status == 204
+    assert site.admin("PUT", domain_grant).status == 204
     assert roles_on(site, cast.name, cast.project["id"]) == ["member", "reader"]
     assert roles_on(site, cast.name, cast.child["id"]) == ["member", "reader"]
 
 
-def test_system_grant_allows_system_scope(site: IdentityHarness, cast: Cast) -> None:
+def test_system_grant_allows_system_scope(site: IdentityHarness, cast: GrantSubjects) -> None:
     """A domain-specific role cannot be granted on the system."""
     path = f"/v3/system/users/{cast.user['id']}/roles"
     scope = {"system": {"all": True}}
@@ -119,7 +121,7 @@ def test_system_grant_allows_system_scope(site: IdentityHarness, cast: Cast) -> 
 
 
 def test_domain_role_applies_only_through_its_implied_roles(
-    site: IdentityHarness, cast: Cast
+    site: IdentityHarness, cast: GrantSubjects
 ) -> None:
     """It never appears in a token and can be granted only in its own domain."""
     local = site.make("role", name=f"{cast.name}-local", domain_id="default")
@@ -130,8 +132,8 @@ def test_domain_role_applies_only_through_its_implied_roles(
     implies = f"/v3/roles/{local['id']}/implies/{role_id(site, 'reader')}"
     assert site.admin("PUT", implies).status == 201
     assert roles_on(site, cast.name, cast.project["id"]) == ["reader"]
-    open_to_them = site.admin("GET", f"/v3/users/{cast.user['id']}/projects").body["projects"]
-    assert [project["id"] for project in open_to_them] == [cast.project["id"]]
+    user_projects = site.admin("GET", f"/v3/users/{cast.user['id']}/projects").body["projects"]
+    assert [project["id"] for project in user_projects] == [cast.project["id"]]
     domain = site.make("domain", name=cast.name)
     foreign = site.make("role", name=cast.name, domain_id=domain["id"])
     other = f"/v3/projects/{cast.project['id']}/users/{cast.user['id']}/roles/{foreign['id']}"
@@ -167,7 +169,7 @@ def test_implied_roles_cannot_form_cycles_or_imply_admin(site: IdentityHarness) 
 
 @pytest.mark.parametrize("place", ["projects/none", "domains/none"])
 def test_grant_on_a_missing_target_returns_404(
-    site: IdentityHarness, cast: Cast, place: str
+    site: IdentityHarness, cast: GrantSubjects, place: str
 ) -> None:
     """A missing user, group or role also returns 404."""
     member = role_id(site, "member")
@@ -181,16 +183,18 @@ def test_grant_on_a_missing_target_returns_404(
 def test_domain_manager_grants_roles_within_the_domain(site: IdentityHarness) -> None:
     """The manager cannot grant admin, or grant roles to users outside the domain."""
     domain = site.make("domain", name="managed")
-    boss = site.make("user", name="boss", password=PASSWORD, domain_id=domain["id"])
+    manager = site.make("user", name="boss", password=PASSWORD, domain_id=domain["id"])
     worker = site.make("user", name="worker", domain_id=domain["id"])
     project = site.make("project", name="work", domain_id=domain["id"])
-    where = f"/v3/domains/{domain['id']}/users/{boss['id']}/roles/{role_id(site, 'manager')}"
-    assert site.admin("PUT", where).status == 204
+    grant_path = (
+        f"/v3/domains/{domain['id']}/users/{manager['id']}/roles/{role_id(site, 'manager')}"
+    )
+    assert site.admin("PUT", grant_path).status == 204
     reply = site.login("boss", PASSWORD, {"domain": {"id": domain["id"]}}, domain=domain["id"])
     token = reply.headers["x-subject-token"]
     base = f"/v3/projects/{project['id']}/users/{worker['id']}/roles"
     assert site.call("PUT", f"{base}/{role_id(site, 'member')}", token=token).status == 204
     assert site.call("PUT", f"{base}/{role_id(site, 'admin')}", token=token).status == 403
     demo = site.admin("GET", "/v3/users?name=demo").body["users"][0]["id"]
-    outside = f"/v3/projects/{project['id']}/users/{demo}/roles/{role_id(site, 'member')}"
-    assert site.call("PUT", outside, token=token).status == 403
+    foreign_grant = f"/v3/projects/{project['id']}/users/{demo}/roles/{role_id(site, 'member')}"
+    assert site.call("PUT", foreign_grant, token=token).status == 403

@@ -13,13 +13,14 @@ def test_revocations_are_purged_after_their_tokens_expire(fresh: IdentityHarness
     assert fresh.admin("DELETE", "/v3/auth/tokens", headers=headers).status == 204
     fresh.env.advance(REVOCATION_RETENTION_US / 1e6 + 1)
     fresh._tokens.clear()
-    young = fresh.login("demo", DEMO_PASSWORD).headers["x-subject-token"]
+    recent_token = fresh.login("demo", DEMO_PASSWORD).headers["x-subject-token"]
     assert (
-        fresh.admin("DELETE", "/v3/auth/tokens", headers={"X-Subject-Token": young}).status == 204
+        fresh.admin("DELETE", "/v3/auth/tokens", headers={"X-Subject-Token": recent_token}).status
+        == 204
     )
-    gone = fresh.run(purge.purge_revocations(fresh.authority))
-    assert gone >= 1
-    assert fresh.call("GET", "/v3/auth/catalog", token=young).status == 401
+    purged = fresh.run(purge.purge_revocations(fresh.authority))
+    assert purged >= 1
+    assert fresh.call("GET", "/v3/auth/catalog", token=recent_token).status == 401
 
     async def left() -> int:
         async with fresh.database.read() as db:

@@ -22,11 +22,11 @@ from core.sql.rows import Row
 from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentityHarness
 
 KEY = b"k" * 32
-ROOT = "ROOT" * 5
-WITHIN_S = 1.0
+ROOT_ACCESS_KEY = "ROOT" * 5
+PUSH_TIMEOUT_S = 1.0
 
 
-class Line:
+class FeedHarness:
     """A harness's revocation server on a socket, and one service client connected to it."""
 
     def __init__(self, site: IdentityHarness) -> None:
@@ -53,7 +53,7 @@ class Line:
             await revocations.add(db, kind, key, self.site.env.wall_us())
 
     async def until_refused(self, token: str) -> None:
-        async with asyncio.timeout(WITHIN_S):
+        async with asyncio.timeout(PUSH_TIMEOUT_S):
             while True:
                 try:
                     self.link.verify(token)
@@ -63,35 +63,35 @@ class Line:
 
 
 @contextlib.asynccontextmanager
-async def following(site: IdentityHarness) -> AsyncIterator[Line]:
-    line = Line(site)
-    await line.serve()
-    line.link.start()
-    assert await line.link.wait_synced(5)
+async def connected_feed(site: IdentityHarness) -> AsyncIterator[FeedHarness]:
+    feed = FeedHarness(site)
+    await feed.serve()
+    feed.link.start()
+    assert await feed.link.wait_synced(5)
     try:
-        yield line
+        yield feed
     finally:
-        line.link.close()
-        line.die()
+        feed.link.close()
+        feed.die()
 
 
-def user_of(site: IdentityHarness, token: str) -> str:
+def get_user_id(site: IdentityHarness, token: str) -> str:
     validated = site.admin("GET", "/v3/auth/tokens", headers={"X-Subject-Token": token})
     return str(validated.body["token"]["user"]["id"])
 
 
 def test_revocation_is_pushed_to_followers(fresh: IdentityHarness) -> None:
     """It arrives within a second of its commit, and earlier ones are loaded at startup."""
-    token, user_id = fresh.token("demo"), user_of(fresh, fresh.token("demo"))
+    token, user_id = fresh.token("demo"), get_user_id(fresh, fresh.token("demo"))
 
     async def play() -> None:
-        async with following(fresh) as line:
-            assert line.link.verify(token).user_name == "demo"
-            await line.revoke(USER, user_id)
-            await line.until_refused(token)
-        async with following(fresh) as line:
+        async with connected_feed(fresh) as feed:
+            assert feed.link.verify(token).user_name == "demo"
+            await feed.revoke(USER, user_id)
+            await feed.until_refused(token)
+        async with connected_feed(fresh) as feed:
             with pytest.raises(Refused):
-                line.link.verify(token)
+                feed.link.verify(token)
 
     fresh.run(play())
 
@@ -101,36 +101,36 @@ def test_no_token_is_accepted_before_the_first_contact(fresh: IdentityHarness) -
     token = fresh.token("demo")
 
     async def play() -> None:
-        line = Line(fresh)
-        line.link.start()
-        assert not await line.link.wait_synced(0.05)
+        feed = FeedHarness(fresh)
+        feed.link.start()
+        assert not await feed.link.wait_synced(0.05)
         with pytest.raises(Unavailable):
-            line.link.verify(token)
-        await line.serve()
-        assert await line.link.wait_synced(5)
-        assert line.link.verify(token).user_name == "demo"
-        line.link.close()
-        line.die()
+            feed.link.verify(token)
+        await feed.serve()
+        assert await feed.link.wait_synced(5)
+        assert feed.link.verify(token).user_name == "demo"
+        feed.link.close()
+        feed.die()
 
     fresh.run(play())
 
 
 def test_tokens_and_cached_keys_work_while_identity_is_down(fresh: IdentityHarness) -> None:
     """Revocations from the outage are applied after reconnecting."""
-    token, user_id = fresh.token("demo"), user_of(fresh, fresh.token("demo"))
+    token, user_id = fresh.token("demo"), get_user_id(fresh, fresh.token("demo"))
 
     async def play() -> None:
-        async with following(fresh) as line:
-            assert await line.link.access_key(ROOT) is not None
-            line.die()
+        async with connected_feed(fresh) as feed:
+            assert await feed.link.access_key(ROOT_ACCESS_KEY) is not None
+            feed.die()
             fresh.env.advance(400)  # The cached key is now due for a refresh.
-            assert line.link.verify(token).user_name == "demo"
-            cached = await asyncio.wait_for(line.link.access_key(ROOT), 20)
+            assert feed.link.verify(token).user_name == "demo"
+            cached = await asyncio.wait_for(feed.link.access_key(ROOT_ACCESS_KEY), 20)
             assert cached is not None
             assert cached.secret == "root-secret"
-            await line.revoke(USER, user_id)
-            await line.serve()
-            await line.until_refused(token)
+            await feed.revoke(USER, user_id)
+            await feed.serve()
+            await feed.until_refused(token)
 
     fresh.run(play())
 
@@ -139,21 +139,21 @@ def test_access_keys_and_logins_are_looked_up(fresh: IdentityHarness) -> None:
     """Keys carry current roles, bad credentials return None, and revoked keys are refetched."""
 
     async def play() -> None:
-        async with following(fresh) as line:
-            key = await line.link.access_key(ROOT)
+        async with connected_feed(fresh) as feed:
+            key = await feed.link.access_key(ROOT_ACCESS_KEY)
             assert key is not None
             assert "admin" in key.identity.roles
-            assert await line.link.access_key("unknown") is None
-            await line.revoke(CREDENTIAL, ROOT)
-            async with asyncio.timeout(WITHIN_S):
-                while not line.link.revoked.revoked(key.identity):
+            assert await feed.link.access_key("unknown") is None
+            await feed.revoke(CREDENTIAL, ROOT_ACCESS_KEY)
+            async with asyncio.timeout(PUSH_TIMEOUT_S):
+                while not feed.link.revoked.revoked(key.identity):
                     await asyncio.sleep(0.005)
-            again = await line.link.access_key(ROOT)
-            assert again is not None
-            assert again.identity.issued_us > key.identity.issued_us
-            reply = await line.link.login("admin:admin", ADMIN_PASSWORD)
+            refetched = await feed.link.access_key(ROOT_ACCESS_KEY)
+            assert refetched is not None
+            assert refetched.identity.issued_us > key.identity.issued_us
+            reply = await feed.link.login("admin:admin", ADMIN_PASSWORD)
             assert reply is not None
-            assert line.link.verify(reply.token).project_name == "admin"
+            assert feed.link.verify(reply.token).project_name == "admin"
             for user, password in (
                 ("admin:admin", "wrong"),
                 ("nobody:admin", ADMIN_PASSWORD),
@@ -162,7 +162,7 @@ def test_access_keys_and_logins_are_looked_up(fresh: IdentityHarness) -> None:
                 (":", ""),
                 ("service:admin", ADMIN_PASSWORD),
             ):
-                assert await line.link.login(user, password) is None, user
+                assert await feed.link.login(user, password) is None, user
 
     fresh.run(play())
 
@@ -173,22 +173,22 @@ def test_project_domain_and_account_number_are_looked_up(fresh: IdentityHarness)
     project = fresh.make("project", name="work", domain_id=domain)["id"]
 
     async def play() -> None:
-        async with following(fresh) as line:
-            assert await line.link.domain_of("none") == ""
-            assert await line.link.domain_of(ADMIN_PROJECT) == "default"
-            assert await line.link.domain_of(domain) == domain
-            assert await line.link.domain_of(project) == domain
-            number = await line.link.account_number(project)
+        async with connected_feed(fresh) as feed:
+            assert await feed.link.domain_of("none") == ""
+            assert await feed.link.domain_of(ADMIN_PROJECT) == "default"
+            assert await feed.link.domain_of(domain) == domain
+            assert await feed.link.domain_of(project) == domain
+            number = await feed.link.account_number(project)
             async with fresh.database.read() as db:
                 assert await numbers.get_project_id(db, number) == project
-            assert await line.link.account_number("none") == ""
+            assert await feed.link.account_number("none") == ""
 
     fresh.run(play())
 
 
 def test_policy_principals_are_resolved_to_ids(fresh: IdentityHarness) -> None:
     """This covers projects, users by name or ID, and IAM roles."""
-    user_id = user_of(fresh, fresh.token("demo"))
+    user_id = get_user_id(fresh, fresh.token("demo"))
     role: Row = {"kind": "role", "name": "backup", "path": "/nightly/", "tags": {}}
 
     async def play() -> None:
@@ -209,8 +209,8 @@ def test_policy_principals_are_resolved_to_ids(fresh: IdentityHarness) -> None:
             ),
             PrincipalName("none", "sam"),
         ]
-        async with following(fresh) as line:
-            resolved = await line.link.ids_of(tuple(principals))
+        async with connected_feed(fresh) as feed:
+            resolved = await feed.link.ids_of(tuple(principals))
         assert resolved == {
             "/".join(kind_and_name): (expected,) for kind_and_name, expected in expected_ids.items()
         }
@@ -222,10 +222,10 @@ def test_link_requires_the_installation_key(fresh: IdentityHarness, tmp_path: Pa
     del tmp_path
 
     async def play() -> None:
-        async with following(fresh) as line:
+        async with connected_feed(fresh) as feed:
             keyring = Keyring(fresh.directory / "keys")
             keyring.load()
-            untrusted = IdentityLink(fresh.env, line.address, b"x" * 32, keyring)
+            untrusted = IdentityLink(fresh.env, feed.address, b"x" * 32, keyring)
             untrusted.start()
             assert not await untrusted.wait_synced(0.3)
             untrusted.close()

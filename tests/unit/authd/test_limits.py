@@ -20,14 +20,14 @@ def service_id(site: IdentityHarness) -> str:
     return str(services[0]["id"])
 
 
-def register(site: IdentityHarness, name: str, **attributes: Any) -> Reply:
+def register_limit(site: IdentityHarness, name: str, **attributes: Any) -> Reply:
     """Request a registered limit with a default of ten."""
     defaults = {"service_id": service_id(site), "resource_name": name, "default_limit": 10}
     body = {"registered_limits": [{**defaults, **attributes}]}
     return site.admin("POST", "/v3/registered_limits", body)
 
 
-def limit(site: IdentityHarness, name: str, value: int, **owner: str) -> Reply:
+def create_limit(site: IdentityHarness, name: str, value: int, **owner: str) -> Reply:
     """Request a limit for a project or domain."""
     attributes = {"service_id": service_id(site), "resource_name": name, "resource_limit": value}
     return site.admin("POST", "/v3/limits", {"limits": [{**attributes, **owner}]})
@@ -36,13 +36,13 @@ def limit(site: IdentityHarness, name: str, value: int, **owner: str) -> Reply:
 def test_limit_requires_a_registered_limit(site: IdentityHarness) -> None:
     """A registered limit cannot be changed or deleted while limits refer to it."""
     project = site.make("project", name="limited")
-    assert limit(site, "volumes", 5, project_id=project["id"]).status == 403
-    registered = register(site, "volumes").body["registered_limits"][0]
-    assert register(site, "volumes").status == 409
-    assert register(site, "volumes", region_id="us-east-1").status == 201
-    project_limit = limit(site, "volumes", 5, project_id=project["id"]).body["limits"][0]
+    assert create_limit(site, "volumes", 5, project_id=project["id"]).status == 403
+    registered = register_limit(site, "volumes").body["registered_limits"][0]
+    assert register_limit(site, "volumes").status == 409
+    assert register_limit(site, "volumes", region_id="us-east-1").status == 201
+    project_limit = create_limit(site, "volumes", 5, project_id=project["id"]).body["limits"][0]
     assert project_limit["resource_limit"] == 5
-    assert limit(site, "volumes", 6, project_id=project["id"]).status == 409
+    assert create_limit(site, "volumes", 6, project_id=project["id"]).status == 409
     path = f"/v3/registered_limits/{registered['id']}"
     assert site.admin("DELETE", path).status == 403
     change = {"registered_limit": {"default_limit": 20}}
@@ -68,26 +68,26 @@ def test_invalid_limits_are_rejected_atomically(site: IdentityHarness) -> None:
         {"resource_name": "x" * 256},
         {"unknown": 1},
     ):
-        assert register(site, "bad", **attributes).status == 400, attributes
+        assert register_limit(site, "bad", **attributes).status == 400, attributes
     good = {"service_id": service_id(site), "resource_name": "both", "default_limit": 1}
     body = {"registered_limits": [good, {**good, "service_id": "none"}]}
     assert site.admin("POST", "/v3/registered_limits", body).status == 400
     listed = site.admin("GET", "/v3/registered_limits?resource_name=both").body
     assert listed["registered_limits"] == []
-    assert register(site, "owned").status == 201
-    assert limit(site, "owned", 1).status == 400
-    assert limit(site, "owned", 1, project_id="none").status == 400
-    assert limit(site, "owned", 1, project_id="default").status == 400
-    assert limit(site, "owned", 1, domain_id="default", project_id="x").status == 400
+    assert register_limit(site, "owned").status == 201
+    assert create_limit(site, "owned", 1).status == 400
+    assert create_limit(site, "owned", 1, project_id="none").status == 400
+    assert create_limit(site, "owned", 1, project_id="default").status == 400
+    assert create_limit(site, "owned", 1, domain_id="default", project_id="x").status == 400
 
 
 def test_project_member_sees_only_own_limits(site: IdentityHarness) -> None:
     """A member can also read the limit model, but cannot create limits."""
-    register(site, "seen")
+    register_limit(site, "seen")
     demo_project_id = site.admin("GET", "/v3/projects?name=demo").body["projects"][0]["id"]
     other = site.make("project", name="not-mine")
-    limit(site, "seen", 3, project_id=demo_project_id)
-    hidden = limit(site, "seen", 4, project_id=other["id"]).body["limits"][0]
+    create_limit(site, "seen", 3, project_id=demo_project_id)
+    hidden = create_limit(site, "seen", 4, project_id=other["id"]).body["limits"][0]
     visible = site.demo("GET", "/v3/limits").body["limits"]
     assert [entry["project_id"] for entry in visible] == [demo_project_id]
     assert site.demo("GET", f"/v3/limits/{visible[0]['id']}").status == 200
@@ -104,14 +104,14 @@ def test_strict_model_caps_project_limits_at_domain_limit(tmp_path: Path) -> Non
     (tmp_path / "policy" / settings.FILE).write_text('{"limit_model": "strict_two_level"}')
     site = IdentityHarness(tmp_path)
     assert site.admin("GET", "/v3/limits/model").body["model"]["name"] == "strict_two_level"
-    register(site, "ports")
+    register_limit(site, "ports")
     project = site.make("project", name="child")
-    assert limit(site, "ports", 11, project_id=project["id"]).status == 403
-    assert limit(site, "ports", 20, domain_id="default").status == 201
-    reply = limit(site, "ports", 15, project_id=project["id"])
+    assert create_limit(site, "ports", 11, project_id=project["id"]).status == 403
+    assert create_limit(site, "ports", 20, domain_id="default").status == 201
+    reply = create_limit(site, "ports", 15, project_id=project["id"])
     assert reply.status == 201
-    top = site.admin("GET", "/v3/limits?domain_id=default").body["limits"][0]
-    path = f"/v3/limits/{top['id']}"
+    domain_limit = site.admin("GET", "/v3/limits?domain_id=default").body["limits"][0]
+    path = f"/v3/limits/{domain_limit['id']}"
     assert site.admin("PATCH", path, {"limit": {"resource_limit": 14}}).status == 403
     assert site.admin("PATCH", path, {"limit": {"resource_limit": 15}}).status == 200
     project_limit_path = f"/v3/limits/{reply.body['limits'][0]['id']}"

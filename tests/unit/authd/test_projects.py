@@ -26,16 +26,16 @@ def test_project_names_are_unique_per_domain(site: IdentityHarness) -> None:
 
 def test_project_tree_limits_depth_and_disabling(site: IdentityHarness) -> None:
     """A sixth level is forbidden, as is disabling a parent of enabled projects."""
-    line = [site.make("project", name="l1")]
+    chain = [site.make("project", name="l1")]
     for level in range(2, 6):
-        line.append(site.make("project", name=f"l{level}", parent_id=line[-1]["id"]))
-    body = {"project": {"name": "l6", "parent_id": line[-1]["id"]}}
+        chain.append(site.make("project", name=f"l{level}", parent_id=chain[-1]["id"]))
+    body = {"project": {"name": "l6", "parent_id": chain[-1]["id"]}}
     assert site.admin("POST", "/v3/projects", body).status == 403
-    top = f"/v3/projects/{line[0]['id']}"
+    top = f"/v3/projects/{chain[0]['id']}"
     assert site.admin("PATCH", top, {"project": {"enabled": False}}).status == 403
     assert site.admin("DELETE", top).status == 403
     subtree = site.admin("GET", f"{top}?subtree_as_ids").body["project"]["subtree"]
-    assert list(subtree) == [line[1]["id"]]
+    assert list(subtree) == [chain[1]["id"]]
 
 
 def test_invalid_bodies_return_400_in_openstack_format(site: IdentityHarness) -> None:
@@ -75,8 +75,8 @@ def test_project_list_filters_and_paginates(site: IdentityHarness) -> None:
     listed = site.admin("GET", base).body
     assert sorted(project["name"] for project in listed["projects"]) == names
     assert "truncated" not in listed
-    loose = site.admin("GET", f"{base}&name__icontains=E-3").body["projects"]
-    assert [project["name"] for project in loose] == ["page-3"]
+    matches = site.admin("GET", f"{base}&name__icontains=E-3").body["projects"]
+    assert [project["name"] for project in matches] == ["page-3"]
     paged_names: list[str] = []
     path = f"{base}&limit=2"
     while path:

@@ -9,7 +9,7 @@ from core.api.route import OWN, PUBLIC
 from tests.support.identity_harness import IdentityHarness
 
 # Operations that need no token: discovery, login, and changing a password with the old one.
-OPEN = {
+PUBLIC_ROUTES = {
     ("GET", "/"),
     ("GET", "/v3"),
     ("POST", "/v3/auth/tokens"),
@@ -21,11 +21,11 @@ OPEN = {
 
 
 def test_every_route_has_a_defined_policy_rule(site: IdentityHarness) -> None:
-    """Public routes must be listed explicitly in `OPEN`."""
+    """Public routes must be listed explicitly in `PUBLIC_ROUTES`."""
     rule_names = {rule.name for rule in RULES}
     for route in site.app.table.routes:
         if route.rule == PUBLIC:
-            assert (route.method, route.path) in OPEN, route
+            assert (route.method, route.path) in PUBLIC_ROUTES, route
         elif route.rule != OWN:
             assert route.rule in rule_names, route
 

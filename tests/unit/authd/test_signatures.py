@@ -26,9 +26,9 @@ def signed_v4(
     """Sign a request with botocore and describe it as an EC2 endpoint would."""
     del site
     request = AWSRequest("GET", f"http://{HOST}/", params={"Action": "DescribeInstances"})
-    maker = SigV4QueryAuth if query else SigV4Auth
+    signer_class = SigV4QueryAuth if query else SigV4Auth
     options = {"expires": 300} if query else {}
-    maker(Credentials(ACCESS, SECRET), service, "us-east-1", **options).add_auth(request)
+    signer_class(Credentials(ACCESS, SECRET), service, "us-east-1", **options).add_auth(request)
     prepared = request.prepare()
     params = dict(
         pair.split("=", 1) for pair in (prepared.url.partition("?")[2] or "").split("&") if pair
@@ -125,14 +125,17 @@ def test_s3_signature_is_rejected_by_ec2tokens(site: IdentityHarness) -> None:
 
 def test_s3tokens_verifies_signature_without_issuing_token(site: IdentityHarness) -> None:
     """Both version 2 and version 4 signatures are covered."""
-    plain = b"GET\n\n\nSun, 22 Nov 2026 12:00:00 GMT\n/bucket/key"
-    v2_signature = base64.b64encode(hmac.digest(SECRET.encode(), plain, "sha1")).decode()
+    v2_text = b"GET\n\n\nSun, 22 Nov 2026 12:00:00 GMT\n/bucket/key"
+    v2_signature = base64.b64encode(hmac.digest(SECRET.encode(), v2_text, "sha1")).decode()
     scope = b"20261122/us-east-1/s3/aws4_request"
-    four = b"AWS4-HMAC-SHA256\n20261122T120000Z\n" + scope + b"\n" + b"0" * 64
+    v4_text = b"AWS4-HMAC-SHA256\n20261122T120000Z\n" + scope + b"\n" + b"0" * 64
     key = b"AWS4" + SECRET.encode()
     for part in scope.split(b"/"):
         key = hmac.digest(key, part, "sha256")
-    for text, signature in ((plain, v2_signature), (four, hmac.digest(key, four, "sha256").hex())):
+    for text, signature in (
+        (v2_text, v2_signature),
+        (v4_text, hmac.digest(key, v4_text, "sha256").hex()),
+    ):
         credentials = {
             "access": ACCESS,
             "token": base64.urlsafe_b64encode(text).decode(),

@@ -191,8 +191,8 @@ def test_application_credential_cannot_create_trusts(parties: Parties) -> None:
     path = f"/v3/users/{parties.ids['trustor']}/application_credentials"
     body = {"application_credential": {"name": "a", "unrestricted": True}}
     credential = site.call("POST", path, body, token=token).body["application_credential"]
-    proof = {"id": credential["id"], "secret": credential["secret"]}
-    identity = {"methods": ["application_credential"], "application_credential": proof}
+    auth_fields = {"id": credential["id"], "secret": credential["secret"]}
+    identity = {"methods": ["application_credential"], "application_credential": auth_fields}
     reply = site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
     assert parties.lend(reply.headers["x-subject-token"]).status == 403
 
@@ -201,16 +201,16 @@ def test_disabling_trustor_domain_invalidates_trust_tokens(site: IdentityHarness
     """The trustee and project are in another domain, and impersonation is off."""
     domain = site.make("domain", name="lenders")
     project = site.make("project", name="neutral")
-    lender = site.make("user", name="lender", password=PASSWORD, domain_id=domain["id"])
-    friend = site.make("user", name="friend", password=PASSWORD)
+    trustor = site.make("user", name="lender", password=PASSWORD, domain_id=domain["id"])
+    trustee = site.make("user", name="friend", password=PASSWORD)
     member = site.admin("GET", "/v3/roles?name=member").body["roles"][0]["id"]
-    grant = f"/v3/projects/{project['id']}/users/{lender['id']}/roles/{member}"
+    grant = f"/v3/projects/{project['id']}/users/{trustor['id']}/roles/{member}"
     assert site.admin("PUT", grant).status == 204
     scope = {"project": {"id": project["id"]}}
     reply = site.login("lender", PASSWORD, scope, domain["id"])
     trust = {
-        "trustor_user_id": lender["id"],
-        "trustee_user_id": friend["id"],
+        "trustor_user_id": trustor["id"],
+        "trustee_user_id": trustee["id"],
         "project_id": project["id"],
         "impersonation": False,
         "roles": [{"id": member}],
@@ -219,8 +219,8 @@ def test_disabling_trustor_domain_invalidates_trust_tokens(site: IdentityHarness
     created_trust = site.call("POST", "/v3/OS-TRUST/trusts", {"trust": trust}, token=token).body[
         "trust"
     ]
-    lent = site.login("friend", PASSWORD, {"OS-TRUST:trust": {"id": created_trust["id"]}})
-    token = lent.headers["x-subject-token"]
+    trust_login = site.login("friend", PASSWORD, {"OS-TRUST:trust": {"id": created_trust["id"]}})
+    token = trust_login.headers["x-subject-token"]
     project_path = f"/v3/projects/{project['id']}"
     assert site.call("GET", project_path, token=token).status == 200
     path = f"/v3/domains/{domain['id']}"
@@ -243,11 +243,13 @@ def test_revoking_trustee_invalidates_impersonation_tokens(
     """These tokens name the trustor, but must end with the trustee's other sessions."""
     parties = Parties(site, f"party-{next(NUMBERS)}")
     domain = site.make("domain", name=parties.name)
-    friend = site.make("user", name="friend", password=PASSWORD, domain_id=domain["id"])
-    trust = parties.lend(trustee_user_id=friend["id"], impersonation=True).body["trust"]
-    lent = site.login("friend", PASSWORD, {"OS-TRUST:trust": {"id": trust["id"]}}, domain["id"])
-    token = lent.headers["x-subject-token"]
+    trustee = site.make("user", name="friend", password=PASSWORD, domain_id=domain["id"])
+    trust = parties.lend(trustee_user_id=trustee["id"], impersonation=True).body["trust"]
+    trust_login = site.login(
+        "friend", PASSWORD, {"OS-TRUST:trust": {"id": trust["id"]}}, domain["id"]
+    )
+    token = trust_login.headers["x-subject-token"]
     assert site.call("GET", "/v3/auth/projects", token=token).status == 200
-    target_path = path.format(trustee=friend["id"], domain=domain["id"])
+    target_path = path.format(trustee=trustee["id"], domain=domain["id"])
     assert site.admin(method, target_path, body).status in {200, 204}
     assert site.call("GET", "/v3/auth/projects", token=token).status == 401

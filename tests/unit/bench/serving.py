@@ -29,12 +29,12 @@ async def serving(script: Script) -> AsyncIterator[str]:
         server.close()
 
 
-async def head_of(reader: asyncio.StreamReader) -> bytes:
+async def read_head(reader: asyncio.StreamReader) -> bytes:
     """Read the head of the next request."""
     return await reader.readuntil(b"\r\n\r\n")
 
 
-def answer(body: bytes = b"", status: str = "200 OK", *lines: str) -> bytes:
+def raw_response(body: bytes = b"", status: str = "200 OK", *lines: str) -> bytes:
     """Return a raw HTTP response with a Content-Length header."""
     head = "".join(f"{line}\r\n" for line in lines)
     return f"HTTP/1.1 {status}\r\n{head}Content-Length: {len(body)}\r\n\r\n".encode() + body

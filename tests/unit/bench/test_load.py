@@ -7,7 +7,7 @@ from bench import load
 from bench.load import CONSECUTIVE_FAILURES_MAX
 from cli.object_client.connection import Failed, Response
 
-GOOD = Response(200, b"", b"")
+OK_RESPONSE = Response(200, b"", b"")
 
 
 def run(action, numbers, *, check=lambda number, response: None, connections=4, seconds=60.0):
@@ -18,7 +18,7 @@ def test_each_operation_runs_once_and_the_run_ends():
 
     async def action(number):
         await asyncio.sleep(0)
-        return GOOD
+        return OK_RESPONSE
 
     tally = run(action, iter(range(100)))
     assert sorted(tally.succeeded) == list(range(100))
@@ -58,7 +58,7 @@ def test_deadline_lets_requests_in_progress_finish():
     """With a duration of zero, each connection still completes one request."""
 
     async def action(number):
-        return GOOD
+        return OK_RESPONSE
 
     tally = run(action, count(), connections=3, seconds=0.0)
     assert len(tally.latencies) == 3
@@ -68,7 +68,7 @@ def test_tallies_of_rounds_can_be_added():
     """Adding two tallies combines their operations and durations."""
 
     async def action(number):
-        return GOOD
+        return OK_RESPONSE
 
     first, second = run(action, iter(range(5))), run(action, iter(range(5, 7)))
     seconds = first.seconds + second.seconds

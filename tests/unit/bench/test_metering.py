@@ -7,7 +7,7 @@ from computed.agent.readings import CpuSample, device_readings, server_readings
 from meterd.collection.meters import SERVER_METERS, names_of
 
 # These come from the flavor, not from the host.
-OF_FLAVORS = {"disk.root.size", "disk.ephemeral.size"}
+FLAVOR_METERS = {"disk.root.size", "disk.ephemeral.size"}
 
 
 def test_a_simulated_guest_has_all_meters() -> None:
@@ -15,4 +15,4 @@ def test_a_simulated_guest_has_all_meters() -> None:
     readings = [server_readings("s", stats, CpuSample(0, 0), 1), *device_readings("s", stats)]
     assert {name for reading in readings for name in reading.values} == set(
         names_of(SERVER_METERS)
-    ) - OF_FLAVORS
+    ) - FLAVOR_METERS

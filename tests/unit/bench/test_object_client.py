@@ -6,7 +6,7 @@ import pytest
 
 from cli.object_client.clients import Failed, S3Client, SwiftClient
 from cli.object_client.connection import Pool
-from tests.unit.bench.serving import answer, head_of, serving
+from tests.unit.bench.serving import raw_response, read_head, serving
 
 
 def test_connections_are_reused():
@@ -17,8 +17,8 @@ def test_connections_are_reused():
         nonlocal connected
         connected += 1
         while True:
-            await head_of(reader)
-            writer.write(answer(b"body"))
+            await read_head(reader)
+            writer.write(raw_response(b"body"))
 
     async def main():
         async with serving(script) as url, S3Client(url, "a", "s") as client:
@@ -43,11 +43,11 @@ def test_request_on_closed_idle_connection_is_retried():
 
     async def script(reader, writer):
         nonlocal served
-        await head_of(reader)
+        await read_head(reader)
         served += 1
-        writer.write(answer(b"%d" % served))
+        writer.write(raw_response(b"%d" % served))
         await writer.drain()
-        await head_of(reader)  # Read the next request, then close without responding.
+        await read_head(reader)  # Read the next request, then close without responding.
 
     async def main():
         async with serving(script) as url:
@@ -68,7 +68,7 @@ def test_truncated_response_fails_without_retry(wire):
 
     async def script(reader, writer):
         nonlocal requests
-        await head_of(reader)
+        await read_head(reader)
         requests += 1
         writer.write(wire)
 
@@ -102,20 +102,20 @@ def test_only_http_endpoints_are_accepted():
 @pytest.mark.parametrize("size", [None, 3_000_000])
 def test_streamed_upload_with_content_length_or_chunked(size):
     """Three chunks from an async iterator arrive unchanged."""
-    got = []
+    received = []
 
     async def script(reader, writer):
-        head = await head_of(reader)
+        head = await read_head(reader)
         if size is None:
             assert b"transfer-encoding: chunked" in head
             while length := int(await reader.readline(), 16):
-                got.append(await reader.readexactly(length))
+                received.append(await reader.readexactly(length))
                 await reader.readexactly(2)
             await reader.readline()
         else:
             assert b"content-length: 3000000" in head
-            got.append(await reader.readexactly(size))
-        writer.write(answer(b"", "201 Created"))
+            received.append(await reader.readexactly(size))
+        writer.write(raw_response(b"", "201 Created"))
 
     async def pieces():
         for byte in (b"a", b"b", b"c"):
@@ -130,15 +130,15 @@ def test_streamed_upload_with_content_length_or_chunked(size):
             pool.close()
 
     asyncio.run(main())
-    assert b"".join(got) == b"a" * 1_000_000 + b"b" * 1_000_000 + b"c" * 1_000_000
+    assert b"".join(received) == b"a" * 1_000_000 + b"b" * 1_000_000 + b"c" * 1_000_000
 
 
 def test_early_response_ends_upload():
     """The client receives the server's rejection even though the body is endless."""
 
     async def script(reader, writer):
-        await head_of(reader)
-        writer.write(answer(b"no", "413 Too Large", "Connection: close"))
+        await read_head(reader)
+        writer.write(raw_response(b"no", "413 Too Large", "Connection: close"))
         await writer.drain()
         while await reader.read(1 << 20):
             pass
@@ -150,10 +150,10 @@ def test_early_response_ends_upload():
 
     async def main():
         async with serving(script) as url, S3Client(url, "a", "s") as client:
-            refused = await client.put("b", "n", endless(), size=1 << 40)
-            assert (refused.status, refused.body) == (413, b"no")
+            rejected = await client.put("b", "n", endless(), size=1 << 40)
+            assert (rejected.status, rejected.body) == (413, b"no")
             with pytest.raises(Failed, match="413 Too Large: no"):
-                refused.expect()
+                rejected.expect()
 
     asyncio.run(main())
 
@@ -167,19 +167,19 @@ def test_streamed_download_reuses_its_connection():
         nonlocal connected
         connected += 1
         while True:
-            await head_of(reader)
-            writer.write(answer(body))
+            await read_head(reader)
+            writer.write(raw_response(body))
             await writer.drain()
 
     async def main():
         async with serving(script) as url, S3Client(url, "a", "s") as client:
             async with client.stream("b", "n") as download:
                 assert (download.status, download.length) == (200, len(body))
-                got = bytearray()
+                received = bytearray()
                 async for piece in download:
-                    got += piece
+                    received += piece
                     await asyncio.sleep(0)
-            assert bytes(got) == body
+            assert bytes(received) == body
             await client.get("b", "n")
             assert connected == 1
             async with client.stream("b", "n") as download:
@@ -197,14 +197,14 @@ def test_swift_client_authenticates_and_uses_storage_url():
 
     async def script(reader, writer):
         while True:
-            head = (await head_of(reader)).decode()
+            head = (await read_head(reader)).decode()
             heads.append(head)
             host = head.partition("host: ")[2].partition("\r\n")[0]
             if head.startswith("GET /auth"):
                 storage = f"X-Storage-Url: http://{host}/v1/AUTH_a"
-                writer.write(answer(b"", "200 OK", storage, "X-Auth-Token: tk1"))
+                writer.write(raw_response(b"", "200 OK", storage, "X-Auth-Token: tk1"))
             else:
-                writer.write(answer(b'[{"name": "x", "bytes": 5}]'))
+                writer.write(raw_response(b'[{"name": "x", "bytes": 5}]'))
 
     async def main():
         async with serving(script) as url, SwiftClient(f"{url}/auth/v1.0", "u", "k") as client:
@@ -231,9 +231,9 @@ def test_s3_client_paginates_listings():
 
     async def script(reader, writer):
         while True:
-            head = (await head_of(reader)).decode()
+            head = (await read_head(reader)).decode()
             heads.append(head)
-            writer.write(answer(page(["a&amp;b"] if "start-after" in head else names)))
+            writer.write(raw_response(page(["a&amp;b"] if "start-after" in head else names)))
 
     async def main():
         async with serving(script) as url, S3Client(url, "a", "s") as client:

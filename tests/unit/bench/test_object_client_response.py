@@ -7,13 +7,13 @@ from hypothesis import strategies as st
 from cli.object_client.response import BadResponse, ResponseParser, header_fields
 
 BODIES = st.binary(max_size=2000)
-COUNTED, CHUNKED, ENDLESS = "counted", "chunked", "endless"
+WITH_LENGTH, CHUNKED, UNTIL_CLOSE = "counted", "chunked", "endless"
 
 
 def framed(body: bytes, framing: str, chunk: int) -> bytes:
-    if framing == COUNTED:
+    if framing == WITH_LENGTH:
         return b"content-length: %d\r\n\r\n" % len(body) + body
-    if framing == ENDLESS:
+    if framing == UNTIL_CLOSE:
         return b"Connection: close\r\n\r\n" + body
     pieces = [body[at : at + chunk] for at in range(0, len(body), chunk)]
     chunks = b"".join(b"%x;ext=1\r\n%s\r\n" % (len(piece), piece) for piece in pieces)
@@ -22,7 +22,7 @@ def framed(body: bytes, framing: str, chunk: int) -> bytes:
 
 @given(
     BODIES,
-    st.sampled_from([COUNTED, CHUNKED, ENDLESS]),
+    st.sampled_from([WITH_LENGTH, CHUNKED, UNTIL_CLOSE]),
     st.integers(1, 500),
     st.lists(st.integers(1, 300)),
     st.booleans(),
@@ -40,14 +40,14 @@ def test_parser_handles_every_framing_and_split(body, framing, chunk, cuts, inte
         parser.feed(piece)
         chunks += parser.pop_chunks()
     parser.feed(wire)
-    if framing == ENDLESS:
+    if framing == UNTIL_CLOSE:
         assert not parser.complete
         parser.eof()
     assert parser.complete
     assert parser.status == 200
     assert b"".join(chunks + parser.pop_chunks()) == body
     assert parser.body_bytes == len(body)
-    assert parser.keep_alive == (framing != ENDLESS)
+    assert parser.keep_alive == (framing != UNTIL_CLOSE)
     assert header_fields(parser.head)["x-one"] == "1"
 
 

@@ -8,7 +8,7 @@ from bench.peer_memcache import Memcache
 from bench.peer_swift import FILTERS, PROXY_PIPELINE, WORKERS, SwiftPeer, common_configuration
 
 
-class Pipe(asyncio.Transport):
+class RecordingTransport(asyncio.Transport):
     """Transport that records the bytes written to it."""
 
     def __init__(self) -> None:
@@ -19,13 +19,13 @@ class Pipe(asyncio.Transport):
         self.written += bytes(data)
 
 
-def talk(*pieces: bytes) -> bytes:
-    pipe, server = Pipe(), Memcache()
+def exchange(*pieces: bytes) -> bytes:
+    transport, server = RecordingTransport(), Memcache()
     peer_memcache.VALUES.clear()
-    server.connection_made(pipe)
+    server.connection_made(transport)
     for piece in pieces:
         server.data_received(piece)
-    return pipe.written
+    return transport.written
 
 
 def test_memcache_stub_implements_required_commands():
@@ -36,9 +36,9 @@ def test_memcache_stub_implements_required_commands():
         b"STORED\r\nVALUE k 2 4\r\na\r\nb\r\nEND\r\nNOT_STORED\r\nNOT_FOUND\r\n"
         b"STORED\r\n8\r\n0\r\nDELETED\r\nNOT_FOUND\r\nEND\r\n"
     )
-    assert talk(wire) == expected
-    assert talk(*(wire[at : at + 1] for at in range(len(wire)))) == expected
-    assert talk(b"set k 0 0 1 noreply\r\nv\r\nnonsense\r\n") == b"ERROR\r\n"
+    assert exchange(wire) == expected
+    assert exchange(*(wire[at : at + 1] for at in range(len(wire)))) == expected
+    assert exchange(b"set k 0 0 1 noreply\r\nv\r\nnonsense\r\n") == b"ERROR\r\n"
 
 
 def test_every_filter_of_the_pipeline_is_configured():

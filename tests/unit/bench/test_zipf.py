@@ -17,12 +17,12 @@ def test_every_probability_maps_to_a_valid_rank(count, exponent, chance):
 
 def test_rank_frequencies_follow_zipf_law():
     """In 100,000 draws, each of the top ten ranks is within 10% of its share."""
-    law, chance = Zipf(100), random.Random(7)
-    drawn = [law.rank(chance.random()) for _ in range(100_000)]
+    zipf, rng = Zipf(100), random.Random(7)
+    drawn = [zipf.rank(rng.random()) for _ in range(100_000)]
     for rank in range(10):
-        assert drawn.count(rank) == pytest.approx(100_000 * law.share(rank), rel=0.1)
-    assert law.share(0) == pytest.approx(2 * law.share(1))
-    assert sum(law.share(rank) for rank in range(100)) == pytest.approx(1)
+        assert drawn.count(rank) == pytest.approx(100_000 * zipf.share(rank), rel=0.1)
+    assert zipf.share(0) == pytest.approx(2 * zipf.share(1))
+    assert sum(zipf.share(rank) for rank in range(100)) == pytest.approx(1)
 
 
 @pytest.mark.parametrize(("count", "exponent"), [(0, 1.0), (3, -1.0)])

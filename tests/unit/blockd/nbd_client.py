@@ -11,12 +11,12 @@ from blockd.nbd import wire
 from blockd.nbd.wire import Chunk, Command, Option
 
 
-class Answer(NamedTuple):
+class OptionReply(NamedTuple):
     kind: int
     data: bytes
 
 
-class Chunks(NamedTuple):
+class StructuredReply(NamedTuple):
     """Structured reply: the error number (0 if none) and (type, payload) chunks."""
 
     error: int
@@ -42,28 +42,28 @@ class NbdClient:
     def send_option(self, option: int, data: bytes = b"") -> None:
         self.writer.write(wire.OPTION.pack(wire.OPTION_MAGIC, option, len(data)) + data)
 
-    async def option(self, option: int, data: bytes = b"") -> list[Answer]:
+    async def option(self, option: int, data: bytes = b"") -> list[OptionReply]:
         """Send an option and return all of its replies."""
         self.send_option(option, data)
         return await self.answers(option)
 
-    async def answers(self, option: int) -> list[Answer]:
-        answers = []
+    async def answers(self, option: int) -> list[OptionReply]:
+        replies = []
         while True:
             head = await self.reader.readexactly(wire.OPTION_REPLY.size)
             magic, replied_option, kind, length = wire.OPTION_REPLY.unpack(head)
             assert (magic, replied_option) == (wire.OPTION_REPLY_MAGIC, option)
-            answers.append(Answer(kind, await self.reader.readexactly(length)))
+            replies.append(OptionReply(kind, await self.reader.readexactly(length)))
             if kind == wire.Reply.ACK or kind & 0x80000000:
-                return answers
+                return replies
 
     async def go(self, name: str, *, structured: bool = True, extended: bool = False) -> None:
         if structured and not extended:
             assert (await self.option(Option.STRUCTURED_REPLY))[-1].kind == wire.Reply.ACK
         if extended:
             assert (await self.option(Option.EXTENDED_HEADERS))[-1].kind == wire.Reply.ACK
-        answers = await self.option(Option.GO, text(name) + struct.pack(">H", 0))
-        assert answers[-1].kind == wire.Reply.ACK, answers
+        replies = await self.option(Option.GO, encode_string(name) + struct.pack(">H", 0))
+        assert replies[-1].kind == wire.Reply.ACK, replies
         self.structured, self.extended = structured or extended, extended
 
     def send(
@@ -83,7 +83,7 @@ class NbdClient:
         self.writer.write(head + payload)
         return self._cookie
 
-    async def receive(self) -> tuple[int, Chunks]:
+    async def receive(self) -> tuple[int, StructuredReply]:
         """Read one complete structured reply, and return its cookie and chunks."""
         chunks: list[tuple[int, bytes]] = []
         error = 0
@@ -101,11 +101,11 @@ class NbdClient:
                 error = struct.unpack_from(">I", payload)[0]
             chunks.append((kind, payload))
             if flags & wire.DONE:
-                return cookie, Chunks(error, chunks)
+                return cookie, StructuredReply(error, chunks)
 
     async def request(
         self, command: int, offset: int = 0, length: int = 0, payload: bytes = b"", flags: int = 0
-    ) -> Chunks:
+    ) -> StructuredReply:
         sent_cookie = self.send(command, offset, length, payload, flags)
         cookie, reply = await self.receive()
         assert cookie == sent_cookie
@@ -121,7 +121,7 @@ class NbdClient:
                 data[at : at + len(payload) - 8] = payload[8:]
         return bytes(data)
 
-    async def write(self, offset: int, data: bytes, flags: int = 0) -> Chunks:
+    async def write(self, offset: int, data: bytes, flags: int = 0) -> StructuredReply:
         return await self.request(Command.WRITE, offset, len(data), data, flags)
 
     async def gone(self) -> bool:
@@ -135,9 +135,13 @@ class NbdClient:
         self.writer.close()
 
 
-def text(value: str) -> bytes:
+def encode_string(value: str) -> bytes:
     return struct.pack(">I", len(value.encode())) + value.encode()
 
 
-def queries(name: str, *contexts: str) -> bytes:
-    return text(name) + struct.pack(">I", len(contexts)) + b"".join(map(text, contexts))
+def encode_context_queries(name: str, *contexts: str) -> bytes:
+    return (
+        encode_string(name)
+        + struct.pack(">I", len(contexts))
+        + b"".join(map(encode_string, contexts))
+    )

@@ -51,10 +51,10 @@ def test_second_attachment_requires_multiattach_type(site: BlockStorageHarness) 
     """A multiattach volume becomes available only after its last attachment ends."""
     plain = site.make("volume", size=1)["id"]
     attach(site, plain)
-    again = {"attachment": {"volume_uuid": plain, "instance_uuid": INSTANCE}}
-    assert site.call("POST", "/attachments", again).status == 400
-    kind = {"name": "shared", "extra_specs": {"multiattach": "<is> True"}}
-    assert site.admin("POST", "/types", {"volume_type": kind}).status == 200
+    second_attachment = {"attachment": {"volume_uuid": plain, "instance_uuid": INSTANCE}}
+    assert site.call("POST", "/attachments", second_attachment).status == 400
+    volume_type = {"name": "shared", "extra_specs": {"multiattach": "<is> True"}}
+    assert site.admin("POST", "/types", {"volume_type": volume_type}).status == 200
     shared = site.make("volume", size=1, volume_type="shared")["id"]
     ids = []
     for host in ("a", "b"):
@@ -101,16 +101,19 @@ def test_incomplete_reservation_expires_after_a_day(site: BlockStorageHarness) -
 
 def test_incomplete_multiattach_reservation_expires(site: BlockStorageHarness) -> None:
     """The volume's completed attachment is unaffected."""
-    kind = {"name": "shared", "extra_specs": {"multiattach": "<is> True"}}
-    site.admin("POST", "/types", {"volume_type": kind})
+    volume_type = {"name": "shared", "extra_specs": {"multiattach": "<is> True"}}
+    site.admin("POST", "/types", {"volume_type": volume_type})
     volume = site.make("volume", size=1, volume_type="shared")["id"]
     used = attach(site, volume, connector=CONNECTOR)["id"]
     site.call("POST", f"/attachments/{used}/action", {"os-complete": None})
     attach(site, volume)
     site.env.advance(86_401)
     site.run_until_idle()
-    left = site.call("GET", "/attachments").body["attachments"]
-    assert ([attachment["id"] for attachment in left], status(site, volume)) == ([used], "in-use")
+    remaining = site.call("GET", "/attachments").body["attachments"]
+    assert ([attachment["id"] for attachment in remaining], status(site, volume)) == (
+        [used],
+        "in-use",
+    )
 
 
 def test_attach_is_cleaned_up_after_daemon_outage(site: BlockStorageHarness) -> None:
@@ -193,7 +196,9 @@ def test_invalid_attachment_body_returns_400(site: BlockStorageHarness, given: o
 
 def test_qos_limits_are_applied_to_the_export(site: BlockStorageHarness) -> None:
     """Per-GiB limits are scaled by the volume's size."""
-    kind = site.admin("POST", "/types", {"volume_type": {"name": "slow"}}).body["volume_type"]["id"]
+    volume_type = site.admin("POST", "/types", {"volume_type": {"name": "slow"}}).body[
+        "volume_type"
+    ]["id"]
     specs = {
         "name": "slow",
         "consumer": "back-end",
@@ -201,7 +206,7 @@ def test_qos_limits_are_applied_to_the_export(site: BlockStorageHarness) -> None
         "read_iops_sec_per_gb": "3",
     }
     qos = site.admin("POST", "/qos-specs", {"qos_specs": specs}).body["qos_specs"]["id"]
-    path = f"/qos-specs/{qos}/associate?vol_type_id={kind}"
+    path = f"/qos-specs/{qos}/associate?vol_type_id={volume_type}"
     assert site.admin("GET", path).status == 202
     volume = site.make("volume", size=2, volume_type="slow")["id"]
     attachment = attach(site, volume, connector=CONNECTOR)

@@ -33,8 +33,8 @@ def test_disabled_service_rejects_new_volumes_and_backups(site: BlockStorageHarn
         assert site.admin("PUT", f"/os-services/{off}", body).status == 200
         row = site.admin("GET", "/os-services?binary=cinder-volume").body["services"][0]
         assert row["status"] == "disabled"
-        refused = site.make("volume", size=1)["id"]
-        assert site.status("volume", refused) == "error"
+        unscheduled = site.make("volume", size=1)["id"]
+        assert site.status("volume", unscheduled) == "error"
         assert "disabled" in str(site.call("GET", "/messages").body["messages"])
         site.make("snapshot", volume_id=volume)
         assert site.admin("PUT", f"/os-services/{on}", body).status == 200

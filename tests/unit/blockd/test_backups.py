@@ -49,15 +49,15 @@ def test_incremental_backup_stores_only_changed_chunks(site: BlockStorageHarness
     full = backup(site, volume)
     before = site.chunks.put_count
     site.write(volume, 2 * CHUNK, b"new" * 100)
-    part = backup(site, volume, incremental=True)
-    assert part["is_incremental"]
+    incremental = backup(site, volume, incremental=True)
+    assert incremental["is_incremental"]
     assert site.chunks.put_count - before == 2  # One chunk and the manifest.
     assert site.call("GET", f"/backups/{full['id']}").body["backup"]["has_dependent_backups"]
     assert site.call("DELETE", f"/backups/{full['id']}").status == 400
-    target = restore(site, part["id"])
+    target = restore(site, incremental["id"])
     assert site.read(target, 0, 3) == b"old"
     assert site.read(target, 2 * CHUNK, 3) == b"new"
-    assert site.call("DELETE", f"/backups/{part['id']}").status == 202
+    assert site.call("DELETE", f"/backups/{incremental['id']}").status == 202
     assert site.call("DELETE", f"/backups/{full['id']}").status == 202
     assert site.chunks.objects == {}
     assert site.run(site.volumes.describe(volume)).snapshots == ()
@@ -74,9 +74,9 @@ def test_incremental_backup_without_parent_snapshot_compares_digests(
     site.run(site.volumes.drop_snapshot(volume, f"backup-{full['id']}"))
     site.write(volume, CHUNK, bytes(7))
     before = site.chunks.put_count
-    part = backup(site, volume, incremental=True)
+    incremental = backup(site, volume, incremental=True)
     assert site.chunks.put_count - before == 1  # Only the manifest.
-    target = restore(site, part["id"])
+    target = restore(site, incremental["id"])
     assert site.read(target, 0, 4) == b"same"
     assert site.read(target, CHUNK, 7) == bytes(7)
 
@@ -87,13 +87,13 @@ def test_incremental_backup_of_snapshot_taken_before_extend(
     """The restore matches the snapshot, ignoring the parent's data beyond its size."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"old")
-    pin = site.make("snapshot", volume_id=volume)["id"]
+    snapshot = site.make("snapshot", volume_id=volume)["id"]
     site.call("POST", f"/volumes/{volume}/action", {"os-extend": {"new_size": 2}})
     site.write(volume, 0, b"new")
     site.write(volume, (1 << 30) + 5, b"beyond")
     backup(site, volume)
-    part = backup(site, volume, snapshot_id=pin, incremental=True)
-    target = restore(site, part["id"])
+    incremental = backup(site, volume, snapshot_id=snapshot, incremental=True)
+    target = restore(site, incremental["id"])
     assert site.status("volume", target) == "available"
     assert site.read(target, 0, 3) == b"old"
 
@@ -164,7 +164,7 @@ def test_failed_restore_rolls_back_the_volume(site: BlockStorageHarness, harm: s
     site.admin("POST", f"/volumes/{volume}/action", {"os-reset_status": {"status": "available"}})
     restore(site, backup_id, volume_id=volume)
     assert site.read(volume, CHUNK, 6) == b"monday"
-    assert [pin.id for pin in site.run(site.volumes.describe(volume)).snapshots] == [
+    assert [snapshot.id for snapshot in site.run(site.volumes.describe(volume)).snapshots] == [
         f"backup-{backup_id}"
     ]
 
@@ -175,10 +175,10 @@ def test_volume_can_be_created_from_backup(site: BlockStorageHarness) -> None:
     site.call("POST", f"/volumes/{volume}/action", {"os-set_bootable": {"bootable": True}})
     site.write(volume, 0, b"seed")
     created = backup(site, volume)
-    grown = site.make("volume", backup_id=created["id"], size=2)
-    assert (grown["metadata"], grown["bootable"]) == ({"kind": "garden"}, "true")
-    assert site.read(grown["id"], 0, 4) == b"seed"
-    assert grown["size"] == 2
+    restored = site.make("volume", backup_id=created["id"], size=2)
+    assert (restored["metadata"], restored["bootable"]) == ({"kind": "garden"}, "true")
+    assert site.read(restored["id"], 0, 4) == b"seed"
+    assert restored["size"] == 2
 
 
 def test_backup_record_can_be_exported_and_imported(site: BlockStorageHarness) -> None:
@@ -189,12 +189,12 @@ def test_backup_record_can_be_exported_and_imported(site: BlockStorageHarness) -
     record = site.admin("GET", f"/backups/{created['id']}/export_record").body["backup-record"]
     assert site.call("GET", f"/backups/{created['id']}/export_record").status == 403
     assert site.admin("POST", "/backups/import_record", {"backup-record": record}).status == 400
-    inside = json.loads(base64.b64decode(record["backup_url"]))
-    inside["id"] = "99999999-9999-4999-8999-999999999999"
-    record["backup_url"] = base64.b64encode(json.dumps(inside).encode()).decode()
+    decoded = json.loads(base64.b64decode(record["backup_url"]))
+    decoded["id"] = "99999999-9999-4999-8999-999999999999"
+    record["backup_url"] = base64.b64encode(json.dumps(decoded).encode()).decode()
     reply = site.admin("POST", "/backups/import_record", {"backup-record": record})
     assert reply.status == 201
-    reply = site.admin("POST", f"/backups/{inside['id']}/restore", {"restore": {}})
+    reply = site.admin("POST", f"/backups/{decoded['id']}/restore", {"restore": {}})
     assert site.read(reply.body["restore"]["volume_id"], 0, 5) == b"moved"
     for url in ("????", base64.b64encode(b"[]").decode(), base64.b64encode(b'{"id":1}').decode()):
         broken = {**record, "backup_url": url}
@@ -263,15 +263,15 @@ def test_backup_objects_are_kept_while_referenced(site: BlockStorageHarness) -> 
     site.write(volume, 0, b"old")
     full = backup(site, volume)["id"]
     site.write(volume, CHUNK, b"new")
-    part = backup(site, volume, incremental=True)["id"]
-    record = site.admin("GET", f"/backups/{part}/export_record").body["backup-record"]
-    inside = json.loads(base64.b64decode(record["backup_url"]))
-    inside["id"] = "99999999-0000-4000-8000-000000000001"
-    record["backup_url"] = base64.b64encode(json.dumps(inside).encode()).decode()
+    incremental = backup(site, volume, incremental=True)["id"]
+    record = site.admin("GET", f"/backups/{incremental}/export_record").body["backup-record"]
+    decoded = json.loads(base64.b64decode(record["backup_url"]))
+    decoded["id"] = "99999999-0000-4000-8000-000000000001"
+    record["backup_url"] = base64.b64encode(json.dumps(decoded).encode()).decode()
     assert site.admin("POST", "/backups/import_record", {"backup-record": record}).status == 201
-    assert site.call("DELETE", f"/backups/{part}").status == 202
+    assert site.call("DELETE", f"/backups/{incremental}").status == 202
     assert site.call("DELETE", f"/backups/{full}").status == 400
-    reply = site.admin("POST", f"/backups/{inside['id']}/restore", {"restore": {}})
+    reply = site.admin("POST", f"/backups/{decoded['id']}/restore", {"restore": {}})
     target = reply.body["restore"]["volume_id"]
     assert site.status("volume", target) == "available"
     assert (site.read(target, 0, 3), site.read(target, CHUNK, 3)) == (b"old", b"new")
@@ -282,14 +282,14 @@ def test_records_may_be_imported_in_any_order(site: BlockStorageHarness) -> None
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"old")
     names = [backup(site, volume)["id"], backup(site, volume, incremental=True)["id"]]
-    full, part = (site.admin("GET", f"/backups/{name}/export_record").body for name in names)
+    full, incremental = (site.admin("GET", f"/backups/{name}/export_record").body for name in names)
 
     async def lose() -> None:
         async with site.database.write() as db:
             await rows.delete(db, backups.TABLE, backups.TABLE.c.id.in_(names))
 
     site.run(lose())
-    for record in (part, full):
+    for record in (incremental, full):
         assert site.admin("POST", "/backups/import_record", record).status == 201
     assert site.admin("DELETE", f"/backups/{names[0]}").status == 400
     assert site.admin("DELETE", f"/backups/{names[1]}").status == 202

@@ -14,16 +14,16 @@ PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-block.md"
 ROW = re.compile(
     r"^\| `(?P<operation>[A-Z]+ /[^`]*)` \| (?P<since>3\.\d+) \| (?P<rule>[^|]+) \|$", re.MULTILINE
 )
-GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
+RULE_LABELS = {PUBLIC: "none (public)", OWN: "any valid token"}
 
 
 def row_of(route: Route | Action, operation: str) -> tuple[str, str, str]:
     """Return the documentation row expected for a route or action."""
     since = version_text(max(route.since, (3, 0)))
-    return operation, since, GUARDS.get(route.rule, f"`{route.rule}`")
+    return operation, since, RULE_LABELS.get(route.rule, f"`{route.rule}`")
 
 
-def served(site: BlockStorageHarness) -> list[tuple[str, str, str]]:
+def served_operations(site: BlockStorageHarness) -> list[tuple[str, str, str]]:
     """Return one row per operation, listing each action by name."""
     operations = []
     for route in site.app.table.routes:
@@ -43,6 +43,6 @@ def served(site: BlockStorageHarness) -> list[tuple[str, str, str]]:
 def test_the_page_lists_every_operation_and_no_other(site: BlockStorageHarness) -> None:
     page = PAGE.read_text()
     listed = [(row["operation"], row["since"], row["rule"]) for row in ROW.finditer(page)]
-    expected = served(site)
+    expected = served_operations(site)
     assert sorted(listed) == expected
     assert f"{len(expected)} operations" in page

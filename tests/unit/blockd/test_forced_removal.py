@@ -32,8 +32,10 @@ def test_only_an_administrator_cascades_to_snapshots_of_another_project(
 
 def test_group_members_and_migrating_volumes_cannot_be_unmanaged(site: BlockStorageHarness) -> None:
     volume = site.make("volume", size=1)
-    kind = site.admin("POST", "/group_types", {"group_type": {"name": "g"}}).body["group_type"]
-    group_spec = {"group_type": kind["id"], "volume_types": [volume["volume_type"]]}
+    group_type = site.admin("POST", "/group_types", {"group_type": {"name": "g"}}).body[
+        "group_type"
+    ]
+    group_spec = {"group_type": group_type["id"], "volume_types": [volume["volume_type"]]}
     group = site.call("POST", "/groups", {"group": group_spec}).body["group"]["id"]
     path, action = f"/groups/{group}", f"/volumes/{volume['id']}/action"
     assert site.call("PUT", path, {"group": {"add_volumes": volume["id"]}}).status == 202

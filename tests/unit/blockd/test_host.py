@@ -60,7 +60,7 @@ def on_node(root: Path, work: Callable[[Node], Awaitable[None]]) -> None:
     asyncio.run(body())
 
 
-async def lose_since(volumes: MemoryVolumes, snapshot_id: str) -> None:
+async def lose_writes_since(volumes: MemoryVolumes, snapshot_id: str) -> None:
     """Simulate losing unflushed writes in a crash, without changing the owner."""
     owner = (await volumes.describe("v")).owner
     await volumes.revert("v", snapshot_id)
@@ -130,30 +130,30 @@ def test_relay_exposes_remote_export_on_local_socket(tmp_path: Path) -> None:
     """The relay reaches only that export, and is restored after a restart."""
 
     async def work(node: Node) -> None:
-        far = Node(tmp_path / "far", node.volumes)
-        port = await far.server.listen("127.0.0.1", 0, tls_settings(None))
+        remote = Node(tmp_path / "far", node.volumes)
+        port = await remote.server.listen("127.0.0.1", 0, tls_settings(None))
         for name, volume in (("a", "v"), ("b", "w")):
-            await far.host.open(OpenCall(name, volume))
+            await remote.host.open(OpenCall(name, volume))
         call = RelayCall("a", "127.0.0.1", port)
         info = await node.host.relay(call)
         assert await node.host.relay(call) == info
-        near, direct = await node.client("a"), await far.client("a")
-        await near.write(0, b"hello" * 100_000)
+        relayed, direct = await node.client("a"), await remote.client("a")
+        await relayed.write(0, b"hello" * 100_000)
         assert await direct.read(0, 500_000) == b"hello" * 100_000
-        assert await near.read(0, 500_000) == b"hello" * 100_000
+        assert await relayed.read(0, 500_000) == b"hello" * 100_000
         other = await NbdClient.connect(node.server.socket("a"))
         with pytest.raises(AssertionError):
             await other.go("b")
         with pytest.raises(Conflict):
-            await far.host.relay(call)
-        again = Node(node.root, node.volumes)
+            await remote.host.relay(call)
+        restarted = Node(node.root, node.volumes)
         await node.host.stop()
-        assert await near.gone()
-        await again.host.restore()
-        assert await (await again.client("a")).read(0, 5) == b"hello"
-        await again.host.close("a")
-        assert not again.server.socket("a").exists()
-        await far.host.stop()
+        assert await relayed.gone()
+        await restarted.host.restore()
+        assert await (await restarted.client("a")).read(0, 5) == b"hello"
+        await restarted.host.close("a")
+        assert not restarted.server.socket("a").exists()
+        await remote.host.stop()
 
     for name in ("near", "far"):
         (tmp_path / name).mkdir()
@@ -167,17 +167,20 @@ def test_remote_client_writes_are_durable_when_acknowledged(tmp_path: Path) -> N
     """
 
     async def work(node: Node) -> None:
-        far = Node(tmp_path / "far", node.volumes)
-        port = await far.server.listen("127.0.0.1", 0, tls_settings(None))
-        await far.host.open(OpenCall("a", "v"))
+        remote = Node(tmp_path / "far", node.volumes)
+        port = await remote.server.listen("127.0.0.1", 0, tls_settings(None))
+        await remote.host.open(OpenCall("a", "v"))
         await node.host.relay(RelayCall("a", "127.0.0.1", port))
-        for client, is_durable in ((await node.client("a"), True), (await far.client("a"), False)):
+        for client, is_durable in (
+            (await node.client("a"), True),
+            (await remote.client("a"), False),
+        ):
             assert (await client.write(0, b"answered")).error == 0
             assert (await client.request(Command.WRITE_ZEROES, 0, 4096)).error == 0
-            journals = (far.root / "spool").glob("*/v")
+            journals = (remote.root / "spool").glob("*/v")
             unflushed = [record for journal in journals for record in Spool(journal).records()]
             assert (not unflushed) == is_durable
-        await far.host.stop()
+        await remote.host.stop()
 
     for name in ("near", "far"):
         (tmp_path / name).mkdir()
@@ -216,16 +219,16 @@ def test_exports_are_restored_after_daemon_is_killed(tmp_path: Path) -> None:
         await client.write(0, b"kept", 1)
         await node.server.close()  # Simulate a kill: the disks are not closed.
         await node.volumes.delete("w")
-        again = Node(node.root, node.volumes)
-        await again.host.restore()
-        assert [row.name for row in again.host.rows()] == ["a"]
-        assert again.host.secret("a") == node.host.secret("a")
-        client = await again.client("a")
+        restarted = Node(node.root, node.volumes)
+        await restarted.host.restore()
+        assert [row.name for row in restarted.host.rows()] == ["a"]
+        assert restarted.host.secret("a") == node.host.secret("a")
+        client = await restarted.client("a")
         assert await client.read(0, 4) == b"kept"
-        export = again.server.export("a")
+        export = restarted.server.export("a")
         assert export is not None
         assert export.limits == Limits(total_iops=1000)
-        await again.host.stop()
+        await restarted.host.stop()
 
     on_node(tmp_path, work)
 
@@ -237,19 +240,19 @@ def test_snapshots_are_rejected_until_spool_is_replayed(tmp_path: Path) -> None:
         await node.host.open(OpenCall("a", "v"))
         await (await node.client("a")).write(0, b"late")
         await node.server.close()  # Simulate a kill: the disks are not closed.
-        again = Node(node.root, node.volumes)
+        restarted = Node(node.root, node.volumes)
         with pytest.raises(Unavailable):
-            await again.host.flush(["v"])
+            await restarted.host.flush(["v"])
         with pytest.raises(Unavailable):
-            await again.host.snapshot([("w", "s"), ("v", "s")])
+            await restarted.host.snapshot([("w", "s"), ("v", "s")])
         with pytest.raises(Unavailable):
-            again.host.hold(["v"])
+            restarted.host.hold(["v"])
         with pytest.raises(Unavailable):
-            await again.host.resize("v", 2 * MIB)
-        await again.host.flush(["w"])
-        await again.host.restore()
-        await again.host.snapshot([("w", "s"), ("v", "s")])
-        await again.host.stop()
+            await restarted.host.resize("v", 2 * MIB)
+        await restarted.host.flush(["w"])
+        await restarted.host.restore()
+        await restarted.host.snapshot([("w", "s"), ("v", "s")])
+        await restarted.host.stop()
 
     on_node(tmp_path, work)
 
@@ -263,15 +266,15 @@ def test_open_before_restore_keeps_spooled_writes(tmp_path: Path) -> None:
             before = await node.volumes.snapshot("v", f"s{number}")
             await (await node.client("a")).write(0, first.encode())
             await node.server.close()  # Simulate a kill: the disks are not closed.
-            await lose_since(node.volumes, before.id)
-            again = Node(node.root, node.volumes)
-            await again.host.open(OpenCall(first, "v"))
-            await again.host.restore()
-            assert {row.name for row in again.host.rows()} == {"a", first}
-            assert await (await again.client("a")).read(0, 1) == first.encode()
+            await lose_writes_since(node.volumes, before.id)
+            restarted = Node(node.root, node.volumes)
+            await restarted.host.open(OpenCall(first, "v"))
+            await restarted.host.restore()
+            assert {row.name for row in restarted.host.rows()} == {"a", first}
+            assert await (await restarted.client("a")).read(0, 1) == first.encode()
             for name in ("a", "b"):
-                await again.host.close(name)
-            node = again
+                await restarted.host.close(name)
+            node = restarted
 
     on_node(tmp_path, work)
 
@@ -369,8 +372,12 @@ def test_control_socket_carries_calls_and_errors(tmp_path: Path) -> None:
     "error", [NotFound("A", "a"), Conflict("B", "b"), Refused("C", "c"), Unavailable("D", "d")]
 )
 def test_wire_error_preserves_type_code_and_message(error: RingstackError) -> None:
-    again = error_of(failure_of(error))
-    assert (type(again), again.code, again.message) == (type(error), error.code, error.message)
+    decoded = error_of(failure_of(error))
+    assert (type(decoded), decoded.code, decoded.message) == (
+        type(error),
+        error.code,
+        error.message,
+    )
 
 
 def test_stale_disk_is_not_reused_after_attach_elsewhere(tmp_path: Path) -> None:
@@ -430,8 +437,8 @@ def test_delayed_open_does_not_steal_volume_from_another_node(tmp_path: Path) ->
             await node.host.open(late)
         await other.write(0, b"x" * 4096)
         assert node.host.rows() == ()
-        now = (await node.volumes.describe("v")).writer
-        await node.host.open(OpenCall("a", "v", after=now))
+        current_writer = (await node.volumes.describe("v")).writer
+        await node.host.open(OpenCall("a", "v", after=current_writer))
         # This node now owns it.
         assert await node.host.open(late) == await node.host.open(OpenCall("a", "v"))
 
@@ -455,13 +462,13 @@ def test_ended_attachment_is_not_restored_after_kill(tmp_path: Path, taken: str)
             await node.volumes.drop_snapshot("v", "s")
             await node.volumes.delete("v")
             await node.volumes.create("v", MIB)
-        again = Node(node.root, node.volumes)
-        await again.host.open(OpenCall("b", "v"))
-        await again.host.restore()
-        assert [row.name for row in again.host.rows()] == ["b"]
+        restarted = Node(node.root, node.volumes)
+        await restarted.host.open(OpenCall("b", "v"))
+        await restarted.host.restore()
+        assert [row.name for row in restarted.host.rows()] == ["b"]
         expected = b"new" if taken == "attached" else bytes(3)
-        assert await (await again.client("b")).read(0, 3) == expected
-        await again.host.close("b")
+        assert await (await restarted.client("b")).read(0, 3) == expected
+        await restarted.host.close("b")
         await Node(node.root, node.volumes).host.restore()
 
     on_node(tmp_path, work)
@@ -476,12 +483,12 @@ def test_closing_one_export_keeps_another_exports_writes(tmp_path: Path) -> None
         durable = await node.volumes.snapshot("v", "s")
         await (await node.client("a")).write(0, b"kept")
         await node.server.close()  # Simulate a kill: the disks are not closed.
-        await lose_since(node.volumes, durable.id)
-        again = Node(node.root, node.volumes)
-        await again.host.close("b")
-        await again.host.restore()
-        assert await (await again.client("a")).read(0, 4) == b"kept"
-        await again.host.stop()
+        await lose_writes_since(node.volumes, durable.id)
+        restarted = Node(node.root, node.volumes)
+        await restarted.host.close("b")
+        await restarted.host.restore()
+        assert await (await restarted.client("a")).read(0, 4) == b"kept"
+        await restarted.host.stop()
 
     on_node(tmp_path, work)
 
@@ -494,7 +501,7 @@ def test_failed_volume_still_owned_is_reattached(tmp_path: Path) -> None:
         durable = await node.volumes.snapshot("v", "s")
         client = await node.client("a")
         await client.write(0, b"kept")
-        await lose_since(node.volumes, durable.id)
+        await lose_writes_since(node.volumes, durable.id)
         assert (await client.write(0, b"lost")).error == Error.ESHUTDOWN
         await node.host.drop_lost()
         assert await client.gone()
@@ -535,10 +542,10 @@ def test_exports_file_of_earlier_release_is_restored(tmp_path: Path) -> None:
         await node.volumes.attach("v", "node n1")
         path = node.root / "exports.json"
         path.write_text('{"exports": [{"name": "a", "volume_id": "v"}], "relays": []}')
-        again = Node(node.root, node.volumes)
-        await again.host.restore()
-        assert [row.name for row in again.host.rows()] == ["a"]
-        await again.host.stop()
+        restarted = Node(node.root, node.volumes)
+        await restarted.host.restore()
+        assert [row.name for row in restarted.host.rows()] == ["a"]
+        await restarted.host.stop()
 
     on_node(tmp_path, work)
 
@@ -587,10 +594,10 @@ def test_spool_from_newer_release_is_preserved(tmp_path: Path) -> None:
         (file,) = (node.root / "spool").glob("*/v/1")
         newer = b"SPL4" + file.read_bytes()[4:]
         file.write_bytes(newer)
-        again = Node(node.root, node.volumes)
+        restarted = Node(node.root, node.volumes)
         with pytest.raises(Corrupt, match="newer release"):
-            await again.host.open(OpenCall("a", "v"))
-        assert again.host.rows() == ()
+            await restarted.host.open(OpenCall("a", "v"))
+        assert restarted.host.rows() == ()
         assert file.read_bytes() == newer
 
     on_node(tmp_path, work)

@@ -13,14 +13,19 @@ from imaged.image_api import Image
 from tests.support.block_harness import BlockStorageHarness
 
 GIB = 1 << 30
-BYTES = b"bootable"
+IMAGE_DATA = b"bootable"
 
 
 @pytest.fixture
 def image(site: BlockStorageHarness) -> str:
     """Return the ID of an active 2 GiB image."""
-    about = {"name": "linux", "size": 2 * GIB, "min_disk": 1, "properties": {"os_distro": "minix"}}
-    return site.images.add(BYTES, **about)
+    attributes = {
+        "name": "linux",
+        "size": 2 * GIB,
+        "min_disk": 1,
+        "properties": {"os_distro": "minix"},
+    }
+    return site.images.add(IMAGE_DATA, **attributes)
 
 
 @pytest.mark.parametrize("reference", ["{}", "linux", "http://cloud.test/v2/images/{}"])
@@ -30,7 +35,7 @@ def test_volume_is_created_from_image_by_id_name_or_url(
     """The volume is bootable, has the image's properties and must be large enough."""
     image_ref = reference.format(image)
     row = site.make("volume", imageRef=image_ref, size=3)
-    assert site.read(row["id"], 0, 8) == BYTES
+    assert site.read(row["id"], 0, 8) == IMAGE_DATA
     assert row["bootable"] == "true"
     assert row["volume_image_metadata"]["image_id"] == image
     assert row["volume_image_metadata"]["os_distro"] == "minix"
@@ -63,7 +68,7 @@ def test_unknown_ambiguous_or_inactive_image_is_rejected(
     site: BlockStorageHarness, image: str
 ) -> None:
     for _ in range(2):
-        site.images.add(BYTES, name="twice")
+        site.images.add(IMAGE_DATA, name="twice")
     site.images.add(status="queued", name="raw")
     for reference, status in (("none", 400), ("twice", 409), ("raw", 400)):
         body = {"volume": {"imageRef": reference, "size": 3}}
@@ -74,9 +79,11 @@ def test_encrypted_volume_from_plain_image_is_encrypted(
     site: BlockStorageHarness, image: str
 ) -> None:
     """The data is copied into a volume with its own key, rather than cloned."""
-    kind = site.admin("POST", "/types", {"volume_type": {"name": "sealed"}}).body["volume_type"]
+    volume_type = site.admin("POST", "/types", {"volume_type": {"name": "sealed"}}).body[
+        "volume_type"
+    ]
     encryption = {"provider": "luks", "control_location": "back-end", "cipher": "aes-xts-plain64"}
-    path = f"/types/{kind['id']}/encryption"
+    path = f"/types/{volume_type['id']}/encryption"
     assert site.admin("POST", path, {"encryption": encryption}).status == 200
     row = site.make("volume", imageRef=image, size=2, volume_type="sealed")
     assert row["encrypted"] is True
@@ -124,8 +131,8 @@ def test_failed_image_upload_deletes_the_image(site: BlockStorageHarness) -> Non
     image = upload(site, row["id"])
     # Take the snapshot, but do not run the image service yet.
     site.run(site.worker.run_until_idle())
-    (pin,) = site.run(site.volumes.describe(row["id"])).snapshots
-    site.run(site.volumes.drop_snapshot(row["id"], pin.id))
+    (snapshot,) = site.run(site.volumes.describe(row["id"])).snapshots
+    site.run(site.volumes.drop_snapshot(row["id"], snapshot.id))
     site.run_until_idle()
     assert site.images.row(image) is None
     assert site.status("volume", row["id"]) == "available"
@@ -150,16 +157,16 @@ def test_volume_can_be_reimaged(site: BlockStorageHarness, image: str) -> None:
     """From microversion 3.68. The old data is kept only while a snapshot needs it."""
     row = site.make("volume", size=2)
     site.write(row["id"], 0, b"old data")
-    pin = site.make("snapshot", volume_id=row["id"])
+    snapshot = site.make("snapshot", volume_id=row["id"])
     assert reimage(site, row["id"], image, version="3.67").status == 404
     assert reimage(site, row["id"], image).status == 202
     volume_body = site.call("GET", f"/volumes/{row['id']}").body["volume"]
     assert (volume_body["status"], volume_body["bootable"]) == ("available", "true")
-    back = site.make("volume", snapshot_id=pin["id"])
-    assert site.read(back["id"], 0, 8) == b"old data"
+    from_snapshot = site.make("volume", snapshot_id=snapshot["id"])
+    assert site.read(from_snapshot["id"], 0, 8) == b"old data"
     attach_args = {"instance_uuid": row["id"], "mountpoint": "/dev/vdb"}
     site.call("POST", f"/volumes/{row['id']}/action", {"os-attach": attach_args})
-    assert site.call("DELETE", f"/snapshots/{pin['id']}").status == 202
+    assert site.call("DELETE", f"/snapshots/{snapshot['id']}").status == 202
     with pytest.raises(NotFound):
         site.run(site.volumes.describe(row["id"]))  # Nothing refers to the old data any more.
 
@@ -182,8 +189,8 @@ def test_failed_reimage_keeps_the_old_data(site: BlockStorageHarness, image: str
     site.run(site.library.drop_snapshot(image_row["volume_id"], image_row["volume_id"]))
     site.run_until_idle()
     assert site.status("volume", row["id"]) == "error"
-    again = {"os-reset_status": {"status": "available"}}
-    assert site.admin("POST", f"/volumes/{row['id']}/action", again).status == 202
+    reset_status = {"os-reset_status": {"status": "available"}}
+    assert site.admin("POST", f"/volumes/{row['id']}/action", reset_status).status == 202
     for _ in range(3):
         site.env.advance(7300)
         site.run_until_idle()
@@ -206,7 +213,7 @@ def test_volume_cannot_be_attached_during_reimage(site: BlockStorageHarness, ima
     attachment_id = site.call("POST", "/attachments", {"attachment": attributes}).body[
         "attachment"
     ]["id"]
-    assert site.read(site.exports.open_exports[attachment_id][0], 0, 8) == BYTES
+    assert site.read(site.exports.open_exports[attachment_id][0], 0, 8) == IMAGE_DATA
     assert reimage(site, row["id"], image).status == 400
 
 
@@ -224,7 +231,7 @@ def test_volume_is_created_even_if_image_is_deleted_meanwhile(
     name = volume.body["volume"]["id"]
     site.run_until_idle()
     assert site.status("volume", name) == "available"
-    assert site.read(name, 0, 8) == BYTES
+    assert site.read(name, 0, 8) == IMAGE_DATA
     site.env.advance(60)
     site.run_until_idle()
     assert set(site.volumes._volumes) == {name}

@@ -31,10 +31,10 @@ def test_restarted_worker_finishes_a_claimed_job(site: BlockStorageHarness) -> N
     site.run_until_idle()
     # The job still appears to belong to another worker.
     assert site.status("volume", name) == "creating"
-    fresh = create_worker(site.service)
+    restarted_worker = create_worker(site.service)
 
     async def start() -> None:
-        task = asyncio.create_task(fresh.run_forever())
+        task = asyncio.create_task(restarted_worker.run_forever())
         async with asyncio.timeout(20):
             while True:
                 async with site.database.read() as db:
@@ -152,14 +152,14 @@ def test_unschedulable_volume_gets_a_user_message(site: BlockStorageHarness) -> 
     assert site.call("GET", "/messages").body["messages"] == []
 
 
-class Frozen:
+class FrozenWorker:
     """Simulation of a worker that freezes at its first call of a given method."""
 
-    def __init__(self, site: BlockStorageHarness, owner: object, verb: str) -> None:
+    def __init__(self, site: BlockStorageHarness, owner: object, method_name: str) -> None:
         self.site = site
-        self._owner, self._verb, self._real = owner, verb, getattr(owner, verb)
+        self._owner, self._verb, self._real = owner, method_name, getattr(owner, method_name)
         self._asked, self._wake = asyncio.Event(), asyncio.Event()
-        setattr(owner, verb, self._wait)
+        setattr(owner, method_name, self._wait)
 
     async def _wait(self, *args: object, **kwargs: object) -> object:
         setattr(self._owner, self._verb, self._real)
@@ -197,9 +197,9 @@ def test_stale_revert_does_not_overwrite_guest_writes(site: BlockStorageHarness)
     """A frozen node resumes its revert after another finished it and a guest wrote."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"at the snapshot")
-    pin = site.make("snapshot", volume_id=volume)["id"]
+    snapshot = site.make("snapshot", volume_id=volume)["id"]
     site.settles = False
-    site.call("POST", f"/volumes/{volume}/action", {"revert": {"snapshot_id": pin}})
+    site.call("POST", f"/volumes/{volume}/action", {"revert": {"snapshot_id": snapshot}})
 
     async def use() -> None:
         disk = await site.volumes.attach(volume, "guest")
@@ -207,7 +207,7 @@ def test_stale_revert_does_not_overwrite_guest_writes(site: BlockStorageHarness)
         guests.append(disk)
 
     guests: list[Disk] = []
-    Frozen(site, site.volumes, "revert").while_frozen(use)
+    FrozenWorker(site, site.volumes, "revert").while_frozen(use)
     assert site.status("volume", volume) == "available"
     site.run(guests[0].flush())  # The guest still has the volume attached.
     assert site.read(volume, 0, 13) == b"written since"
@@ -226,18 +226,18 @@ def test_stale_restore_does_not_write_to_volume_in_use(site: BlockStorageHarness
         disk = await site.volumes.attach(volume, "guest")
         await disk.write(0, b"since then")
 
-    Frozen(site, site.volumes, "attach").while_frozen(use)
+    FrozenWorker(site, site.volumes, "attach").while_frozen(use)
     assert site.status("volume", volume) == "available"
     assert site.read(volume, 0, 10) == b"since then"
 
 
 def test_stale_attempt_does_not_replace_group_snapshot(site: BlockStorageHarness) -> None:
     """The second attempt's snapshot stays, although the first one resumes later."""
-    kind = site.call("GET", "/types/default").body["volume_type"]["id"]
+    volume_type = site.call("GET", "/types/default").body["volume_type"]["id"]
     group_type = site.call("GET", "/group_types/default").body["group_type"]["id"]
-    group_spec = {"group_type": group_type, "volume_types": [kind], "name": "group"}
+    group_spec = {"group_type": group_type, "volume_types": [volume_type], "name": "group"}
     group = site.call("POST", "/groups", {"group": group_spec}).body["group"]["id"]
-    volume = site.make("volume", size=1, group_id=group, volume_type=kind)["id"]
+    volume = site.make("volume", size=1, group_id=group, volume_type=volume_type)["id"]
     site.write(volume, 0, b"before")
     site.settles = False
     reply = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
@@ -247,15 +247,15 @@ def test_stale_attempt_does_not_replace_group_snapshot(site: BlockStorageHarness
         disk = await site.volumes.attach(volume, "guest")
         await disk.write(0, b"after!")
 
-    Frozen(site, site.volumes, "snapshot").while_frozen(use)
-    (pin,) = site.call("GET", "/snapshots").body["snapshots"]
-    assert pin["status"] == "available"
+    FrozenWorker(site, site.volumes, "snapshot").while_frozen(use)
+    (snapshot,) = site.call("GET", "/snapshots").body["snapshots"]
+    assert snapshot["status"] == "available"
     site.settles = True
-    copy = site.make("volume", size=1, snapshot_id=pin["id"])["id"]
+    copy = site.make("volume", size=1, snapshot_id=snapshot["id"])["id"]
     assert site.read(copy, 0, 6) == b"before"
 
 
-async def nothing() -> None:
+async def do_nothing() -> None:
     """Do nothing."""
 
 
@@ -270,10 +270,10 @@ def test_stale_backup_attempt_writes_the_same_manifest(site: BlockStorageHarness
         update = {"volume": {"metadata": {"is": "new"}}}
         assert (await site.acall("PUT", f"/volumes/{volume}", update)).status == 200
 
-    Frozen(site, site.chunks, "put").while_frozen(nothing, change)
+    FrozenWorker(site, site.chunks, "put").while_frozen(do_nothing, change)
     site.settles = True
-    grown = site.make("volume", backup_id=backup, size=1)
-    assert (grown["status"], grown["metadata"]) == ("available", {"is": "old"})
+    restored = site.make("volume", backup_id=backup, size=1)
+    assert (restored["status"], restored["metadata"]) == ("available", {"is": "old"})
 
 
 def test_deleting_a_volume_during_restore_leaves_no_data(
@@ -290,7 +290,7 @@ def test_deleting_a_volume_during_restore_leaves_no_data(
         path = f"/volumes/{target}/action"
         assert (await site.acall("POST", path, {"os-force_delete": {}}, who="admin")).status == 202
 
-    Frozen(site, site.volumes, "create").while_frozen(nothing, remove, silent_s=0)
+    FrozenWorker(site, site.volumes, "create").while_frozen(do_nothing, remove, silent_s=0)
     site.run_until_idle()
     assert site.status("volume", target) == "gone"
     assert site.status("backup", backup) == "available"
@@ -310,13 +310,13 @@ def test_restored_database_does_not_overwrite_later_writes(
     site.write(volume, 0, b"then")
     request: tuple[str, object]
     if job == "revert":
-        pin = site.make("snapshot", volume_id=volume)["id"]
-        request = f"/volumes/{volume}/action", {"revert": {"snapshot_id": pin}}
+        snapshot = site.make("snapshot", volume_id=volume)["id"]
+        request = f"/volumes/{volume}/action", {"revert": {"snapshot_id": snapshot}}
     elif job == "copy":
-        kind = site.admin("POST", "/types", {"volume_type": {"name": "sealed"}})
-        path = f"/types/{kind.body['volume_type']['id']}/encryption"
-        sealed = {"provider": "luks", "control_location": "back-end"}
-        assert site.admin("POST", path, {"encryption": sealed}).status == 200
+        volume_type = site.admin("POST", "/types", {"volume_type": {"name": "sealed"}})
+        path = f"/types/{volume_type.body['volume_type']['id']}/encryption"
+        encryption = {"provider": "luks", "control_location": "back-end"}
+        assert site.admin("POST", path, {"encryption": encryption}).status == 200
         request = "/volumes", {"volume": {"source_volid": volume, "volume_type": "sealed"}}
     else:
         backup = site.make("backup", volume_id=volume)["id"]

@@ -35,7 +35,7 @@ def act(
     return site.call("POST", f"/volumes/{volume}/action", {action: arguments}, who=who).status
 
 
-def begin(site: BlockStorageHarness, kind: str, **attributes: Any) -> str:
+def start_create(site: BlockStorageHarness, kind: str, **attributes: Any) -> str:
     """Request a resource without waiting for it, and return its ID."""
     reply = site.call("POST", f"/{kind}s", {kind: attributes})
     assert reply.status == 202, reply
@@ -47,18 +47,18 @@ def test_clone_has_source_contents_at_request_time(site: BlockStorageHarness, wh
     """Later operations on the source wait for the clone, whose data and size hold."""
     source = site.make("volume", size=1)["id"]
     site.write(source, 0, b"old")
-    pin = site.make("snapshot", volume_id=source)["id"] if what == "reverted" else ""
-    if pin:
+    snapshot = site.make("snapshot", volume_id=source)["id"] if what == "reverted" else ""
+    if snapshot:
         site.write(source, 0, b"new")
     image = site.images.add(b"img")
     site.settles = False
-    copy = begin(site, "volume", source_volid=source)
+    copy = start_create(site, "volume", source_volid=source)
     if what == "extended":
         assert act(site, source, "os-extend", new_size=2) == 202
     elif what == "deleted":
         assert site.call("DELETE", f"/volumes/{source}").status == 202
     elif what == "reverted":
-        assert act(site, source, "revert", snapshot_id=pin) == 202
+        assert act(site, source, "revert", snapshot_id=snapshot) == 202
     else:
         assert act(site, source, "os-reimage", image_id=image) == 202
     site.reverse_job_order()
@@ -67,11 +67,15 @@ def test_clone_has_source_contents_at_request_time(site: BlockStorageHarness, wh
         site.env.advance(5)
     site.run_until_idle()
     assert site.status("volume", copy) == "available"
-    assert site.read(copy, 0, 3) == (b"new" if pin else b"old")
+    assert site.read(copy, 0, 3) == (b"new" if snapshot else b"old")
     assert site.run(site.volumes.describe(copy)).size == GIB
     assert site.status("volume", source) == ("gone" if what == "deleted" else "available")
-    left = {pin.id for pin in site.run(site.volumes.describe(source)).snapshots} if pin else set()
-    assert left == ({pin} if pin else set())
+    remaining = (
+        {snapshot.id for snapshot in site.run(site.volumes.describe(source)).snapshots}
+        if snapshot
+        else set()
+    )
+    assert remaining == ({snapshot} if snapshot else set())
 
 
 @pytest.mark.parametrize("way", ["transfer", "unmanage"])
@@ -92,9 +96,9 @@ def test_volume_cannot_change_owner_while_a_job_reads_it(
 
     site.settles = False
     if what == "copy":
-        begin(site, "volume", source_volid=source)
+        start_create(site, "volume", source_volid=source)
     elif what == "backup":
-        begin(site, "backup", volume_id=source)
+        start_create(site, "backup", volume_id=source)
     else:
         assert act(site, source, "os-volume_upload_image", image_name="i") == 202
     assert act(site, source, "os-reset_status", who="admin", status="available") == 202
@@ -106,15 +110,15 @@ def test_volume_cannot_change_owner_while_a_job_reads_it(
 def test_volume_is_created_from_snapshot_deleted_after_request(site: BlockStorageHarness) -> None:
     source = site.make("volume", size=1)["id"]
     site.write(source, 0, b"old")
-    pin = site.make("snapshot", volume_id=source)["id"]
+    snapshot = site.make("snapshot", volume_id=source)["id"]
     site.settles = False
-    copy = begin(site, "volume", snapshot_id=pin)
-    assert site.call("DELETE", f"/snapshots/{pin}").status == 202
+    copy = start_create(site, "volume", snapshot_id=snapshot)
+    assert site.call("DELETE", f"/snapshots/{snapshot}").status == 202
     site.reverse_job_order()
     site.run_until_idle()
     site.env.advance(5)
     site.run_until_idle()
-    assert (site.status("volume", copy), site.status("snapshot", pin)) == ("available", "gone")
+    assert (site.status("volume", copy), site.status("snapshot", snapshot)) == ("available", "gone")
     assert site.read(copy, 0, 3) == b"old"
     assert site.run(site.volumes.describe(source)).snapshots == ()
 
@@ -123,14 +127,14 @@ def test_snapshot_keeps_its_size_when_source_is_extended(site: BlockStorageHarne
     """A volume can be created from the snapshot despite the immediate extension."""
     source = site.make("volume", size=1)["id"]
     site.settles = False
-    pin = begin(site, "snapshot", volume_id=source)
+    snapshot = start_create(site, "snapshot", volume_id=source)
     assert act(site, source, "os-extend", new_size=2) == 202
     site.reverse_job_order()
     site.run_until_idle()
     site.env.advance(5)
     site.run_until_idle()
     assert site.status("volume", source) == "available"
-    copy = begin(site, "volume", snapshot_id=pin)
+    copy = start_create(site, "volume", snapshot_id=snapshot)
     site.run_until_idle()
     assert site.status("volume", copy) == "available"
 
@@ -138,12 +142,12 @@ def test_snapshot_keeps_its_size_when_source_is_extended(site: BlockStorageHarne
 def test_force_delete_does_not_cascade_to_snapshots(site: BlockStorageHarness) -> None:
     """Force only overrides the status check; `cascade` deletes the snapshots."""
     volume = site.make("volume", size=1)["id"]
-    pin = site.make("snapshot", volume_id=volume)["id"]
+    snapshot = site.make("snapshot", volume_id=volume)["id"]
     assert act(site, volume, "os-force_delete", who="admin") == 400
     assert site.admin("DELETE", f"/volumes/{volume}?force=true").status == 400
-    assert site.status("snapshot", pin) == "available"
+    assert site.status("snapshot", snapshot) == "available"
     assert site.call("DELETE", f"/volumes/{volume}?cascade=true").status == 202
-    assert (site.status("volume", volume), site.status("snapshot", pin)) == ("gone", "gone")
+    assert (site.status("volume", volume), site.status("snapshot", snapshot)) == ("gone", "gone")
 
 
 @pytest.mark.parametrize("kind", ["volume", "snapshot"])
@@ -154,12 +158,12 @@ def test_reset_status_cancels_pending_deletion(site: BlockStorageHarness, kind: 
     name = site.make("snapshot", volume_id=volume)["id"] if kind == "snapshot" else volume
     site.settles = False
     assert site.call("DELETE", f"/{kind}s/{name}").status == 202
-    back = {"os-reset_status": {"status": "available"}}
-    assert site.admin("POST", f"/{kind}s/{name}/action", back).status == 202
+    reset_status = {"os-reset_status": {"status": "available"}}
+    assert site.admin("POST", f"/{kind}s/{name}/action", reset_status).status == 202
     site.run_until_idle()
     assert site.status(kind, name) == "available"
     if kind == "snapshot":
-        name = begin(site, "volume", snapshot_id=name)
+        name = start_create(site, "volume", snapshot_id=name)
         site.run_until_idle()
     assert site.read(name, 0, 4) == b"kept"
 
@@ -215,7 +219,7 @@ def test_final_status_reflects_detach_during_operation(
     elif what == "upload":
         assert act(site, volume, "os-volume_upload_image", image_name="i", force=True) == 202
     else:
-        begin(site, "backup", volume_id=volume, force=True)
+        start_create(site, "backup", volume_id=volume, force=True)
     assert site.status("volume", volume) in {"extending", "uploading", "backing-up"}
     assert site.admin("DELETE", f"/attachments/{attachment['id']}").status == 200
     site.run_until_idle()
@@ -253,22 +257,22 @@ def test_deleting_last_snapshots_concurrently_frees_old_data(
     Each deletion job still sees the other snapshot.
     """
     volume = site.make("volume", size=1)["id"]
-    pins = [site.make("snapshot", volume_id=volume)["id"] for _ in range(2)]
+    snapshot_ids = [site.make("snapshot", volume_id=volume)["id"] for _ in range(2)]
     assert act(site, volume, "os-reimage", image_id=site.images.add(b"img")) == 202
     site.run_until_idle()
     assert site.run(site.volumes.describe(volume))
     site.settles = False
-    for pin in pins:
-        assert site.call("DELETE", f"/snapshots/{pin}").status == 202
+    for snapshot in snapshot_ids:
+        assert site.call("DELETE", f"/snapshots/{snapshot}").status == 202
 
     async def at_once() -> None:
         async with site.service.database.read() as db:
             delete_jobs = await rows.filter_by(db, job_queue.TABLE, kind="snapshot.delete")
-        ends = [await delete_snapshot(site.service, job) for job in delete_jobs]
-        assert len(ends) == 2
-        for end in ends:
+        finishers = [await delete_snapshot(site.service, job) for job in delete_jobs]
+        assert len(finishers) == 2
+        for finish in finishers:
             async with site.service.database.write() as db:
-                await end(db)
+                await finish(db)
 
     site.run(at_once())
     site.run_until_idle()
@@ -287,9 +291,9 @@ def test_operation_waiting_for_long_copy_does_not_time_out(
     encryption = {"provider": "luks", "control_location": "back-end"}
     assert site.admin("POST", path, {"encryption": encryption}).status == 200
     source = site.make("volume", size=1)["id"]
-    pin = site.make("snapshot", volume_id=source)["id"]
+    snapshot = site.make("snapshot", volume_id=source)["id"]
     site.settles = False
-    copy = begin(site, "volume", source_volid=source, volume_type="sealed")
+    copy = start_create(site, "volume", source_volid=source, volume_type="sealed")
 
     async def copying(until_us: int) -> None:
         async with site.database.write() as db:
@@ -302,7 +306,7 @@ def test_operation_waiting_for_long_copy_does_not_time_out(
     if what == "extended":
         assert act(site, source, "os-extend", new_size=2) == 202
     else:
-        assert act(site, source, "revert", snapshot_id=pin) == 202
+        assert act(site, source, "revert", snapshot_id=snapshot) == 202
     for _ in range(3):
         site.run_until_idle()
         site.env.advance(3600)
@@ -313,7 +317,7 @@ def test_operation_waiting_for_long_copy_does_not_time_out(
     assert (site.status("volume", copy), site.status("volume", source)) == ("available",) * 2
 
 
-class Interrupted(CrashObjects):
+class FlakyObjects(CrashObjects):
     """Object store whose first delete fails as unavailable."""
 
     def __init__(self) -> None:
@@ -329,12 +333,12 @@ class Interrupted(CrashObjects):
 
 def test_interrupted_deletion_is_retried_until_data_is_gone(site: BlockStorageHarness) -> None:
     """The volume is already marked as deleted when removing its objects fails."""
-    objects = Interrupted()
+    objects = FlakyObjects()
     storage = create_context(site.env, objects, MemoryKeys(site.env), DEFAULT_TUNING)
     library = StoreVolumes(storage, BLOCK_STORAGE)
     worker = create_worker(dataclasses.replace(site.service, volumes=library))
     site.settles = False
-    volume = begin(site, "volume", size=1)
+    volume = start_create(site, "volume", size=1)
     site.run(worker.run_until_idle())
 
     async def write() -> None:

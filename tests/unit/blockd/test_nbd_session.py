@@ -17,7 +17,7 @@ from blockd.nbd.export import Export
 from blockd.nbd.negotiation import ALLOCATION, CHANGED_SINCE
 from blockd.nbd.server import NbdServer
 from blockd.nbd.wire import Chunk, Command, Error, Flag, Option, Reply
-from tests.unit.blockd.nbd_client import NbdClient, queries, text
+from tests.unit.blockd.nbd_client import NbdClient, encode_context_queries, encode_string
 from tests.unit.blockd.write_through_disk import WriteThroughDisk
 from volume.contract import Disk
 from volume.memory import MemoryVolumes
@@ -210,12 +210,12 @@ def test_block_status_reports_holes_and_changes(tmp_path: Path, extended: bool) 
         option = Option.EXTENDED_HEADERS if extended else Option.STRUCTURED_REPLY
         await client.option(option)
         names = (ALLOCATION, CHANGED_SINCE + "s", "unknown:x")
-        answers = await client.option(Option.SET_META_CONTEXT, queries("v", *names))
+        replies = await client.option(Option.SET_META_CONTEXT, encode_context_queries("v", *names))
         context_ids = {
-            option_reply.data[4:].decode(): option_reply.data[:4] for option_reply in answers[:-1]
+            option_reply.data[4:].decode(): option_reply.data[:4] for option_reply in replies[:-1]
         }
         assert list(context_ids) == [ALLOCATION, CHANGED_SINCE + "s"]
-        await client.option(Option.GO, text("v") + b"\0\0")
+        await client.option(Option.GO, encode_string("v") + b"\0\0")
         client.structured, client.extended = True, extended
         runs: dict[str, list[tuple[int, int]]] = {}
         for flags in (0, Flag.REQ_ONE):
@@ -246,9 +246,13 @@ def test_contexts_are_listed_by_name_and_by_namespace(tmp_path: Path) -> None:
             ((CHANGED_SINCE + "s",), [CHANGED_SINCE + "s"]),
             (("other:",), []),
         ):
-            answers = await client.option(Option.LIST_META_CONTEXT, queries("v", *context_queries))
-            assert [listed.data[4:].decode() for listed in answers[:-1]] == expected
-        (set_reply,) = await client.option(Option.SET_META_CONTEXT, queries("v", ALLOCATION))
+            replies = await client.option(
+                Option.LIST_META_CONTEXT, encode_context_queries("v", *context_queries)
+            )
+            assert [listed.data[4:].decode() for listed in replies[:-1]] == expected
+        (set_reply,) = await client.option(
+            Option.SET_META_CONTEXT, encode_context_queries("v", ALLOCATION)
+        )
         # Structured replies have not been negotiated.
         assert set_reply.kind == Reply.ERR_INVALID
         client.close()
@@ -266,8 +270,8 @@ def test_export_socket_exposes_only_its_own_export(tmp_path: Path) -> None:
         client = await NbdClient.connect(site.path)
         listed = await client.option(Option.LIST)
         assert [option_reply.data[4:] for option_reply in listed[:-1]] == [b"v"]
-        (refused,) = await client.option(Option.INFO, text("w") + b"\0\0")
-        assert refused.kind == Reply.ERR_UNKNOWN
+        (error_reply,) = await client.option(Option.INFO, encode_string("w") + b"\0\0")
+        assert error_reply.kind == Reply.ERR_UNKNOWN
         client.send_option(Option.EXPORT_NAME, b"w")
         assert await client.gone()
 
@@ -340,7 +344,7 @@ def test_requests_can_be_pipelined_behind_the_handshake(tmp_path: Path) -> None:
 
     async def work(site: Site) -> None:
         client = await NbdClient.connect(site.path)
-        name = text("v") + struct.pack(">H", 0)
+        name = encode_string("v") + struct.pack(">H", 0)
         head = wire.REQUEST_MAGIC, 0, Command.WRITE_ZEROES
         count = transmission.BUFFER_BYTES // wire.REQUEST.size + 2 * transmission.REQUESTS_MAX
         pipelined = b"".join(
@@ -350,9 +354,9 @@ def test_requests_can_be_pipelined_behind_the_handshake(tmp_path: Path) -> None:
         client.writer.write(go + pipelined)
         assert (await client.answers(Option.GO))[-1].kind == Reply.ACK
         raw = await client.reader.readexactly(count * wire.SIMPLE_REPLY.size)
-        answers = list(wire.SIMPLE_REPLY.iter_unpack(raw))
-        assert {error for _, error, _ in answers} == {0}
-        assert sorted(cookie for _, _, cookie in answers) == list(range(count))
+        replies = list(wire.SIMPLE_REPLY.iter_unpack(raw))
+        assert {error for _, error, _ in replies} == {0}
+        assert sorted(cookie for _, _, cookie in replies) == list(range(count))
 
     on_site(tmp_path, work)
 
@@ -401,10 +405,10 @@ def test_qos_limits_throttle_requests(tmp_path: Path) -> None:
         site.export.set_limits(Limits(write_iops=50))
         loop = asyncio.get_running_loop()
         clients = [await site.client(), await site.client()]
-        began = loop.time()
+        started = loop.time()
         for number in range(60):
             await clients[number % 2].write(0, b"x")
-        assert loop.time() - began > 0.15  # A burst of 50, then 10 more at 50 per second.
+        assert loop.time() - started > 0.15  # A burst of 50, then 10 more at 50 per second.
         for client in clients:
             client.close()
 

@@ -49,7 +49,9 @@ def serve(root: Path, work: Work, trust: Trust | None = None) -> None:
     uvloop.run(body())
 
 
-def in_thread(root: Path, work: Callable[[str, int], None], trust: Trust | None = None) -> None:
+def serve_with_thread(
+    root: Path, work: Callable[[str, int], None], trust: Trust | None = None
+) -> None:
     serve(root, lambda uri, port: asyncio.to_thread(work, uri, port), trust)
 
 
@@ -72,7 +74,7 @@ def test_nbdinfo_and_nbdcopy_over_four_connections(tmp_path: Path) -> None:
             (SIZE // 4, "data"),
         ]
 
-    in_thread(tmp_path, work)
+    serve_with_thread(tmp_path, work)
 
 
 def test_qemu_reads_writes_maps_and_compares(tmp_path: Path) -> None:
@@ -92,8 +94,8 @@ def test_qemu_reads_writes_maps_and_compares(tmp_path: Path) -> None:
             "aio_flush",
             "read -P 3 4M 2M",
         ]
-        words = [word for command in commands for word in ("-c", command)]
-        output = run("qemu-io", "-f", "raw", *words, uri).lower()
+        arguments = [word for command in commands for word in ("-c", command)]
+        output = run("qemu-io", "-f", "raw", *arguments, uri).lower()
         assert not {"fail", "error", "mismatch"} & set(output.split())
         raw, image = tmp_path / "raw", tmp_path / "image.qcow2"
         raw.write_bytes(os.urandom(SIZE // 4) + bytes(SIZE // 2) + os.urandom(SIZE // 4))
@@ -102,7 +104,7 @@ def test_qemu_reads_writes_maps_and_compares(tmp_path: Path) -> None:
         assert "identical" in run("qemu-img", "compare", "-f", "raw", "-F", "raw", raw, uri)
         assert '"zero": true' in run("qemu-img", "map", "--output=json", "-f", "raw", uri)
 
-    in_thread(tmp_path, work)
+    serve_with_thread(tmp_path, work)
 
 
 def test_nbdsh_out_of_range_requests_are_rejected(tmp_path: Path) -> None:
@@ -124,7 +126,7 @@ h.trim(4096, 0, nbd.CMD_FLAG_FUA); h.cache(1 << 20, 0); h.flush()
 """
         assert nbdsh(uri, script).split() == ["EINVAL", "ENOSPC", "EINVAL", "EINVAL", "ENOSPC"]
 
-    in_thread(tmp_path, work)
+    serve_with_thread(tmp_path, work)
 
 
 def test_fio_verifies_random_writes(tmp_path: Path) -> None:
@@ -138,7 +140,7 @@ def test_fio_verifies_random_writes(tmp_path: Path) -> None:
             f"--output={tmp_path}/fio.log", f"--aux-path={tmp_path}",
         )  # fmt: skip
 
-    in_thread(tmp_path, work)
+    serve_with_thread(tmp_path, work)
 
 
 def test_tls_psk_opens_only_its_export(tmp_path: Path) -> None:
@@ -158,14 +160,14 @@ def test_tls_psk_opens_only_its_export(tmp_path: Path) -> None:
             ]
 
         assert run(*at("disk", "disk")).strip() == str(SIZE)
-        for refused in (
+        for rejected in (
             at("disk", "other"),
             at("other", "other"),
             at("disk", "disk", wrong),
             ["nbdinfo", "--size", f"nbd://127.0.0.1:{port}/disk"],
         ):
             with pytest.raises(AssertionError):
-                run(*refused)
+                run(*rejected)
         listed = run("nbdinfo", "--list", at("disk", "")[2])
         assert 'export="disk"' in listed
         assert "other" not in listed
@@ -175,7 +177,7 @@ def test_tls_psk_opens_only_its_export(tmp_path: Path) -> None:
         run("nbdcopy", at("disk", "disk")[2], tmp_path / "copy")
         assert source.read_bytes() == (tmp_path / "copy").read_bytes()
 
-    in_thread(tmp_path, work)
+    serve_with_thread(tmp_path, work)
 
 
 def test_tls_with_the_certificate_of_a_node(tmp_path: Path) -> None:
@@ -213,4 +215,4 @@ h.pwrite(b'x' * 512, 0); print(h.pread(512, 0) == b'x' * 512)
         keys.write_text(f"disk:{SECRET.hex()}\n")
         run("nbdinfo", f"nbds://disk@127.0.0.1:{port}/disk?tls-psk-file={keys}")
 
-    in_thread(tmp_path, work, Trust(alpha.identity))
+    serve_with_thread(tmp_path, work, Trust(alpha.identity))

@@ -11,27 +11,27 @@ from core.http.server import Request
 from tests.support.block_harness import PROJECTS, BlockStorageHarness
 from tests.support.identity_harness import reply_of
 
-DEMO = f"/os-quota-sets/{PROJECTS['demo']}"
+DEMO_QUOTA_PATH = f"/os-quota-sets/{PROJECTS['demo']}"
 
 
-def limit(site: BlockStorageHarness, **limits: int) -> None:
+def set_quotas(site: BlockStorageHarness, **limits: int) -> None:
     """Set quotas of the demo project."""
-    assert site.admin("PUT", DEMO, {"quota_set": limits}).status == 200
+    assert site.admin("PUT", DEMO_QUOTA_PATH, {"quota_set": limits}).status == 200
 
 
 def test_quotas_apply_to_volumes_snapshots_and_backups(site: BlockStorageHarness) -> None:
     """Requests over quota get 413 and do not change the usage."""
-    limit(site, volumes=1, gigabytes=4, snapshots=1, backups=0)
+    set_quotas(site, volumes=1, gigabytes=4, snapshots=1, backups=0)
     row = site.make("volume", size=2)
     assert site.call("POST", "/volumes", {"volume": {"size": 1}}).status == 413
     site.make("snapshot", volume_id=row["id"])
-    refused = site.call("POST", "/snapshots", {"snapshot": {"volume_id": row["id"]}})
-    assert refused.status == 413
-    assert refused.body["overLimit"]["code"] == 413
+    rejected = site.call("POST", "/snapshots", {"snapshot": {"volume_id": row["id"]}})
+    assert rejected.status == 413
+    assert rejected.body["overLimit"]["code"] == 413
     assert site.call("POST", "/backups", {"backup": {"volume_id": row["id"]}}).status == 413
     action = f"/volumes/{row['id']}/action"
     assert site.call("POST", action, {"os-extend": {"new_size": 3}}).status == 413
-    used = site.call("GET", f"{DEMO}?usage=true").body["quota_set"]
+    used = site.call("GET", f"{DEMO_QUOTA_PATH}?usage=true").body["quota_set"]
     assert used["volumes"] == {"limit": 1, "in_use": 1, "reserved": 0}
     assert used["gigabytes"]["in_use"] == 4
     absolute = site.call("GET", "/limits").body["limits"]["absolute"]
@@ -41,12 +41,12 @@ def test_quotas_apply_to_volumes_snapshots_and_backups(site: BlockStorageHarness
 def test_volume_types_have_separate_quotas(site: BlockStorageHarness) -> None:
     """A per-type quota applies even if the project's total allows more."""
     site.admin("POST", "/types", {"volume_type": {"name": "rare"}})
-    limit(site, volumes_rare=1, gigabytes_rare=5)
+    set_quotas(site, volumes_rare=1, gigabytes_rare=5)
     site.make("volume", size=2, volume_type="rare")
     body = {"volume": {"size": 1, "volume_type": "rare"}}
     assert site.call("POST", "/volumes", body).status == 413
     site.make("volume", size=1)
-    limit(site, per_volume_gigabytes=3)
+    set_quotas(site, per_volume_gigabytes=3)
     assert site.call("POST", "/volumes", {"volume": {"size": 4}}).status == 413
 
 
@@ -55,26 +55,26 @@ def test_volume_types_have_separate_quotas(site: BlockStorageHarness) -> None:
     [{"apples": 1}, {"volumes": -2}, {"volumes": "many"}, {"volumes": True}, {"volumes": 2**31}],
 )
 def test_invalid_quota_values_return_400(site: BlockStorageHarness, given: object) -> None:
-    assert site.admin("PUT", DEMO, {"quota_set": given}).status == 400
+    assert site.admin("PUT", DEMO_QUOTA_PATH, {"quota_set": given}).status == 400
 
 
 def test_only_admin_can_set_quotas(site: BlockStorageHarness) -> None:
     """A project can read its own quotas. The `default` class applies to all projects."""
-    assert site.call("PUT", DEMO, {"quota_set": {"volumes": 99}}).status == 403
-    assert site.call("GET", DEMO).status == 200
-    assert site.call("GET", DEMO, who="other").status == 403
-    strange = f"/os-quota-sets/{'x' * 65}"
-    assert site.admin("PUT", strange, {"quota_set": {"volumes": 1}}).status == 400
+    assert site.call("PUT", DEMO_QUOTA_PATH, {"quota_set": {"volumes": 99}}).status == 403
+    assert site.call("GET", DEMO_QUOTA_PATH).status == 200
+    assert site.call("GET", DEMO_QUOTA_PATH, who="other").status == 403
+    invalid_path = f"/os-quota-sets/{'x' * 65}"
+    assert site.admin("PUT", invalid_path, {"quota_set": {"volumes": 1}}).status == 400
     body = {"quota_class_set": {"volumes": 7}}
     assert site.admin("PUT", "/os-quota-class-sets/default", body).status == 200
-    assert site.call("GET", DEMO).body["quota_set"]["volumes"] == 7
-    limit(site, volumes=3)
-    assert site.admin("DELETE", DEMO).status == 200
-    assert site.call("GET", f"{DEMO}/defaults").body["quota_set"]["volumes"] == 7
+    assert site.call("GET", DEMO_QUOTA_PATH).body["quota_set"]["volumes"] == 7
+    set_quotas(site, volumes=3)
+    assert site.admin("DELETE", DEMO_QUOTA_PATH).status == 200
+    assert site.call("GET", f"{DEMO_QUOTA_PATH}/defaults").body["quota_set"]["volumes"] == 7
 
 
 def test_concurrent_requests_cannot_exceed_quota(site: BlockStorageHarness) -> None:
-    limit(site, volumes=3)
+    set_quotas(site, volumes=3)
     site.settles = False
 
     async def create_volume() -> int:
@@ -99,10 +99,10 @@ def test_volume_transfer_requires_auth_key_and_quota(site: BlockStorageHarness, 
     row = site.make("volume", size=1)
     reply = site.call("POST", path, {"transfer": {"volume_id": row["id"]}})
     assert reply.status == 202
-    offer, key = reply.body["transfer"]["id"], reply.body["transfer"]["auth_key"]
+    transfer_id, key = reply.body["transfer"]["id"], reply.body["transfer"]["auth_key"]
     assert site.status("volume", row["id"]) == "awaiting-transfer"
     assert site.call("POST", path, {"transfer": {"volume_id": row["id"]}}).status == 400
-    accept = f"{path}/{offer}/accept"
+    accept = f"{path}/{transfer_id}/accept"
     wrong = {"accept": {"auth_key": "0" * 32}}
     assert site.call("POST", accept, wrong, who="other").status == 400
     site.admin("PUT", f"/os-quota-sets/{PROJECTS['other']}", {"quota_set": {"volumes": 0}})

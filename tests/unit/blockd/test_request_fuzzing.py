@@ -26,7 +26,7 @@ QUERIES = [
 ]
 
 
-def path_of(rng: random.Random, route: Route, existing_ids: dict[str, str]) -> str:
+def random_path(rng: random.Random, route: Route, existing_ids: dict[str, str]) -> str:
     """Return a route's path, filled mostly with the IDs of existing resources."""
     path = route.path.removeprefix("/v3")
     while "{" in path:
@@ -37,21 +37,21 @@ def path_of(rng: random.Random, route: Route, existing_ids: dict[str, str]) -> s
     return path or "/"
 
 
-def body_of(rng: random.Random, route: Route, values: list[Any]) -> Any:
+def random_body(rng: random.Random, route: Route, values: list[Any]) -> Any:
     """Return a body with the route's attribute names and random values."""
     inner = getattr(getattr(route.handler, "__wrapped__", None), "__self__", None)
     if isinstance(inner, Actions):
         action = rng.choice(list(inner.actions.values()))
-        return {action.name: filled(rng, action.body, values)}
-    return filled(rng, route.body, values)
+        return {action.name: random_value(rng, action.body, values)}
+    return random_value(rng, route.body, values)
 
 
-def filled(rng: random.Random, shape: Any, values: list[Any]) -> Any:
+def random_value(rng: random.Random, schema: Any, values: list[Any]) -> Any:
     """Return an object that follows a schema's structure, with random values."""
-    if not isinstance(shape, ObjectSchema) or rng.random() < 0.05:
+    if not isinstance(schema, ObjectSchema) or rng.random() < 0.05:
         return rng.choice(values)
-    chosen = {name for name in shape.attributes if rng.random() < 0.5} | set(shape.required)
-    return {name: filled(rng, shape.attributes.get(name), values) for name in sorted(chosen)}
+    chosen = {name for name in schema.attributes if rng.random() < 0.5} | set(schema.required)
+    return {name: random_value(rng, schema.attributes.get(name), values) for name in sorted(chosen)}
 
 
 @pytest.mark.parametrize("seed", [1, 2])
@@ -59,22 +59,22 @@ def test_no_request_causes_a_server_error(site: BlockStorageHarness, seed: int) 
     """Requests are sent as an administrator, so that they reach the most code."""
     rng = random.Random(seed)
     volume = site.make("volume", size=1, who="admin")["id"]
-    pin = site.make("snapshot", volume_id=volume, who="admin")["id"]
+    snapshot = site.make("snapshot", volume_id=volume, who="admin")["id"]
     backup = site.make("backup", volume_id=volume, who="admin")["id"]
-    kind = site.admin("GET", "/types/default").body["volume_type"]["id"]
+    volume_type = site.admin("GET", "/types/default").body["volume_type"]["id"]
     existing_ids = {
         "volume_id": volume,
         "owner_id": volume,
-        "snapshot_id": pin,
+        "snapshot_id": snapshot,
         "backup_id": backup,
-        "type_id": kind,
+        "type_id": volume_type,
     }
-    values = [*VALUES, volume, pin, backup, kind, [volume]]
+    values = [*VALUES, volume, snapshot, backup, volume_type, [volume]]
     routes = [route for route in site.app.table.routes if "{project_id}" not in route.path]
     site.settles = False
     for _ in range(REQUESTS):
         route = rng.choice(routes)
-        path = path_of(rng, route, existing_ids) + rng.choice(QUERIES)
-        body = None if route.method in {"GET", "DELETE"} else body_of(rng, route, values)
+        path = random_path(rng, route, existing_ids) + rng.choice(QUERIES)
+        body = None if route.method in {"GET", "DELETE"} else random_body(rng, route, values)
         reply = site.call(route.method, path, body, who="admin")
         assert reply.status < 500 or reply.status == 501, (route.method, path, body)

@@ -9,15 +9,15 @@ from core.api.route import OWN, PUBLIC
 from tests.support.block_harness import BlockStorageHarness
 
 # Discovery needs no token.
-OPEN = {("GET", "/"), ("GET", "/v3")}
+PUBLIC_ROUTES = {("GET", "/"), ("GET", "/v3")}
 
 
 def test_every_route_has_a_defined_policy_rule(site: BlockStorageHarness) -> None:
-    """Public routes must be listed explicitly in `OPEN`."""
+    """Public routes must be listed explicitly in `PUBLIC_ROUTES`."""
     rule_names = {rule.name for rule in RULES}
     for route in site.app.table.routes:
         if route.rule == PUBLIC:
-            assert (route.method, route.path) in OPEN, route
+            assert (route.method, route.path) in PUBLIC_ROUTES, route
         elif route.rule != OWN:
             assert route.rule in rule_names, route
 

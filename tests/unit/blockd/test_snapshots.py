@@ -12,14 +12,14 @@ from tests.support.block_harness import BlockStorageHarness
 def test_snapshot_create_update_and_delete(site: BlockStorageHarness) -> None:
     """Details include the progress, and deletion removes the stored snapshot."""
     row = site.make("volume", size=1)
-    pin = site.make("snapshot", volume_id=row["id"], name="first", metadata={"a": "b"})
-    assert pin["status"] == "available"
-    assert pin["os-extended-snapshot-attributes:progress"] == "100%"
-    changed = site.call("PUT", f"/snapshots/{pin['id']}", {"snapshot": {"name": "second"}})
+    snapshot = site.make("snapshot", volume_id=row["id"], name="first", metadata={"a": "b"})
+    assert snapshot["status"] == "available"
+    assert snapshot["os-extended-snapshot-attributes:progress"] == "100%"
+    changed = site.call("PUT", f"/snapshots/{snapshot['id']}", {"snapshot": {"name": "second"}})
     assert changed.body["snapshot"]["name"] == "second"
-    assert site.call("GET", "/snapshots?name=second").body["snapshots"][0]["id"] == pin["id"]
-    assert site.call("DELETE", f"/snapshots/{pin['id']}").status == 202
-    assert site.status("snapshot", pin["id"]) == "gone"
+    assert site.call("GET", "/snapshots?name=second").body["snapshots"][0]["id"] == snapshot["id"]
+    assert site.call("DELETE", f"/snapshots/{snapshot['id']}").status == 202
+    assert site.status("snapshot", snapshot["id"]) == "gone"
     assert site.run(site.volumes.describe(row["id"])).snapshots == ()
 
 
@@ -56,29 +56,33 @@ def test_invalid_snapshot_request_is_rejected(
 def test_update_snapshot_status_validates_state_and_progress(site: BlockStorageHarness) -> None:
     """The status can only be updated from `creating`, and progress must be valid."""
     row = site.make("volume", size=1)
-    pin = site.make("snapshot", volume_id=row["id"])
-    action = f"/snapshots/{pin['id']}/action"
+    snapshot = site.make("snapshot", volume_id=row["id"])
+    action = f"/snapshots/{snapshot['id']}/action"
     report = {"os-update_snapshot_status": {"status": "error"}}
     assert site.call("POST", action, report).status == 400
     assert site.admin("POST", action, {"os-reset_status": {"status": "creating"}}).status == 202
-    odd = {"os-update_snapshot_status": {"status": "available", "progress": "lots"}}
-    assert site.call("POST", action, odd).status == 400
-    fine = {"os-update_snapshot_status": {"status": "available", "progress": "80%"}}
-    assert site.call("POST", action, fine).status == 202
-    assert site.call("GET", f"/snapshots/{pin['id']}").body["snapshot"]["status"] == "available"
+    invalid = {"os-update_snapshot_status": {"status": "available", "progress": "lots"}}
+    assert site.call("POST", action, invalid).status == 400
+    valid = {"os-update_snapshot_status": {"status": "available", "progress": "80%"}}
+    assert site.call("POST", action, valid).status == 202
+    assert (
+        site.call("GET", f"/snapshots/{snapshot['id']}").body["snapshot"]["status"] == "available"
+    )
 
 
 def test_unmanaged_volumes_and_snapshots_can_be_managed_again(site: BlockStorageHarness) -> None:
     """Only administrators can manage them, by backend name, and the data is kept."""
     row = site.make("volume", size=1, who="admin")
     site.write(row["id"], 0, b"kept")
-    pin = site.make("snapshot", volume_id=row["id"], who="admin")
-    assert site.admin("POST", f"/snapshots/{pin['id']}/action", {"os-unmanage": {}}).status == 202
-    body = {"volume_id": row["id"], "ref": {"source-name": f"snapshot-{pin['id']}"}}
+    snapshot = site.make("snapshot", volume_id=row["id"], who="admin")
+    assert (
+        site.admin("POST", f"/snapshots/{snapshot['id']}/action", {"os-unmanage": {}}).status == 202
+    )
+    body = {"volume_id": row["id"], "ref": {"source-name": f"snapshot-{snapshot['id']}"}}
     reply = site.admin("POST", "/manageable_snapshots", {"snapshot": body})
     assert reply.status == 202
-    again = reply.body["snapshot"]["id"]
-    assert site.admin("DELETE", f"/snapshots/{again}").status == 202
+    managed_snapshot_id = reply.body["snapshot"]["id"]
+    assert site.admin("DELETE", f"/snapshots/{managed_snapshot_id}").status == 202
     assert site.admin("POST", f"/volumes/{row['id']}/action", {"os-unmanage": {}}).status == 202
     assert site.status("volume", row["id"]) == "gone"
     # The source name is either Cinder's backend name or the bare ID.
@@ -87,8 +91,8 @@ def test_unmanaged_volumes_and_snapshots_can_be_managed_again(site: BlockStorage
         "ref": {"source-name": f"volume-{row['id']}"},
     }
     assert site.call("POST", "/manageable_volumes", {"volume": manage_request}).status == 403
-    strange = {**manage_request, "ref": {"source-name": "somebody-elses"}}
-    assert site.admin("POST", "/manageable_volumes", {"volume": strange}).status == 400
+    unknown_source = {**manage_request, "ref": {"source-name": "somebody-elses"}}
+    assert site.admin("POST", "/manageable_volumes", {"volume": unknown_source}).status == 400
     reply = site.admin("POST", "/manageable_volumes", {"volume": manage_request})
     assert reply.status == 202
     managed_id = reply.body["volume"]["id"]
@@ -108,41 +112,42 @@ def test_manageable_volumes_are_paginated(site: BlockStorageHarness) -> None:
         entries = site.admin("GET", path).body["manageable-volumes"]
         return [entry["reference"]["source-name"] for entry in entries]
 
-    largest, middle, least = sorted(sizes, key=lambda name: -sizes[name])
-    assert page("sort=size") == [largest, middle, least]
-    assert page("sort=size:asc&limit=2") == [least, middle]
+    largest, middle, smallest = sorted(sizes, key=lambda name: -sizes[name])
+    assert page("sort=size") == [largest, middle, smallest]
+    assert page("sort=size:asc&limit=2") == [smallest, middle]
     marker = quote(str({"source-name": middle}))
     assert page(f"sort=size:asc&limit=2&marker={marker}") == [largest]
     for query in ("sort=colour", "marker=gone"):
         assert site.admin("GET", f"/manageable_volumes?host=node1&{query}").status == 400
 
 
-def group_of(site: BlockStorageHarness, count: int) -> tuple[str, list[str]]:
+def create_group(site: BlockStorageHarness, count: int) -> tuple[str, list[str]]:
     """Create a group with `count` volumes; return the group ID and the volume IDs."""
-    kind = site.call("GET", "/types/default").body["volume_type"]["id"]
+    volume_type = site.call("GET", "/types/default").body["volume_type"]["id"]
     group_type = site.call("GET", "/group_types/default").body["group_type"]["id"]
-    group_spec = {"group_type": group_type, "volume_types": [kind], "name": "group"}
+    group_spec = {"group_type": group_type, "volume_types": [volume_type], "name": "group"}
     group = site.call("POST", "/groups", {"group": group_spec}).body["group"]["id"]
     names = [
-        site.make("volume", size=1, group_id=group, volume_type=kind)["id"] for _ in range(count)
+        site.make("volume", size=1, group_id=group, volume_type=volume_type)["id"]
+        for _ in range(count)
     ]
     return group, names
 
 
 def test_group_snapshot_is_consistent_and_can_be_cloned(site: BlockStorageHarness) -> None:
     """The daemon snapshots the volumes together, and the new group gets new volumes."""
-    group, names = group_of(site, 2)
+    group, names = create_group(site, 2)
     for name in names:
         site.write(name, 0, name.encode())
     attach_args = {"instance_uuid": names[0], "mountpoint": "/dev/vdb"}
     site.call("POST", f"/volumes/{names[0]}/action", {"os-attach": attach_args})
     reply = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
     assert reply.status == 202
-    pin = reply.body["group_snapshot"]["id"]
+    snapshot = reply.body["group_snapshot"]["id"]
     assert sorted(site.exports.cuts[0]) == sorted(names)
-    assert site.status("group_snapshot", pin) == "available"
+    assert site.status("group_snapshot", snapshot) == "available"
     assert site.call("DELETE", f"/volumes/{names[1]}").status == 400
-    copied = {"create-from-src": {"group_snapshot_id": pin, "name": "copy"}}
+    copied = {"create-from-src": {"group_snapshot_id": snapshot, "name": "copy"}}
     copy = site.call("POST", "/groups/action", copied).body["group"]["id"]
     site.env.advance(5)
     site.run_until_idle()
@@ -154,8 +159,8 @@ def test_group_snapshot_is_consistent_and_can_be_cloned(site: BlockStorageHarnes
     delete = {"delete": {"delete-volumes": True}}
     # The group still has a snapshot.
     assert site.call("POST", f"/groups/{group}/action", delete).status == 400
-    assert site.call("DELETE", f"/group_snapshots/{pin}").status == 202
-    assert site.status("group_snapshot", pin) == "gone"
+    assert site.call("DELETE", f"/group_snapshots/{snapshot}").status == 202
+    assert site.status("group_snapshot", snapshot) == "gone"
     assert site.call("GET", "/snapshots").body["snapshots"] == []
     assert site.call("POST", f"/groups/{copy}/action", delete).status == 202
     assert site.status("group", copy) == "gone"
@@ -165,26 +170,26 @@ def test_failed_group_snapshot_leaves_no_volume_snapshots(
     site: BlockStorageHarness,
 ) -> None:
     """Snapshots taken before another volume failed are removed with it."""
-    group, names = group_of(site, 2)
+    group, names = create_group(site, 2)
     site.run(site.volumes.delete(names[1]))
     reply = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
-    pin = reply.body["group_snapshot"]["id"]
-    assert site.status("group_snapshot", pin) == "error"
-    assert site.call("DELETE", f"/group_snapshots/{pin}").status == 202
-    assert site.status("group_snapshot", pin) == "gone"
+    snapshot = reply.body["group_snapshot"]["id"]
+    assert site.status("group_snapshot", snapshot) == "error"
+    assert site.call("DELETE", f"/group_snapshots/{snapshot}").status == 202
+    assert site.status("group_snapshot", snapshot) == "gone"
     assert site.run(site.volumes.describe(names[0])).snapshots == ()
 
 
 def test_volumes_can_be_added_to_and_removed_from_groups(site: BlockStorageHarness) -> None:
     """A volume can belong to only one group at a time."""
-    group, names = group_of(site, 1)
-    alone = site.make("volume", size=1)["id"]
-    change = {"group": {"add_volumes": alone, "remove_volumes": names[0]}}
+    group, names = create_group(site, 1)
+    ungrouped = site.make("volume", size=1)["id"]
+    change = {"group": {"add_volumes": ungrouped, "remove_volumes": names[0]}}
     assert site.call("PUT", f"/groups/{group}", change).status == 202
     group_body = site.call("GET", f"/groups/{group}?list_volume=true").body["group"]
-    assert group_body["volumes"] == [alone]
-    other, _ = group_of(site, 0)
-    already_grouped = {"group": {"add_volumes": alone}}
+    assert group_body["volumes"] == [ungrouped]
+    other, _ = create_group(site, 0)
+    already_grouped = {"group": {"add_volumes": ungrouped}}
     assert site.call("PUT", f"/groups/{other}", already_grouped).status == 400
     unknown = {"group": {"add_volumes": "none"}}
     assert site.call("PUT", f"/groups/{other}", unknown).status == 404

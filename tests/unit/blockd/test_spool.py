@@ -18,7 +18,7 @@ from blockd.agent.spool import Record, Spool, decode_records, encode_record, res
 from core.errors import Unavailable
 from core.real import boot_id
 from tests.unit.blockd.write_through_disk import WriteThroughDisk
-from tests.unit.volume.test_store_failures import Moody, on_moody
+from tests.unit.volume.test_store_failures import FaultyObjects, run_on_faulty_store
 from volume.contract import BLOCK_BYTES, WriteAcceptance, WriteCallback
 from volume.manager import StoreVolumes
 from volume.memory import MemoryDisk, MemoryVolumes
@@ -52,16 +52,16 @@ def test_reading_stops_at_the_first_torn_record(records: list[Record], data: st.
     later = encode_record(Record(spools.ZERO, 0, 1, b""), 8)
     assert len(list(decode_records(encoded + later))) == len(records) or not records
     if encoded:
-        spoiled = bytearray(encoded)
+        corrupted = bytearray(encoded)
         at = data.draw(st.integers(0, len(encoded) - 1))
-        spoiled[at] ^= 1 << data.draw(st.integers(0, 7))
+        corrupted[at] ^= 1 << data.draw(st.integers(0, 7))
         hit = next(n for n in range(len(pieces)) if sum(map(len, pieces[: n + 1])) > at)
         decoded = [
-            record._replace(data=bytes(record.data)) for record in decode_records(bytes(spoiled))
+            record._replace(data=bytes(record.data)) for record in decode_records(bytes(corrupted))
         ]
         start = sum(map(len, pieces[:hit]))
         # One flipped bit turns the magic into the earlier release's, whose records mean the same.
-        renamed = spoiled.startswith(spools.PREVIOUS_MAGIC, start)
+        renamed = corrupted.startswith(spools.PREVIOUS_MAGIC, start)
         assert decoded == (records if renamed else records[:hit])
 
 
@@ -77,11 +77,11 @@ def test_every_acknowledged_write_survives_a_kill(tmp_path: Path) -> None:
         await volumes.create("v", SIZE)
         model = bytearray(SIZE)
         root = tmp_path / str(seed)
-        for life in range(3):
+        for incarnation in range(3):
             lossy = await volumes.attach("v", "me")
             disk = await resume(lossy, Spool(root))
-            assert await disk.read(0, SIZE) == bytes(model), (seed, life)
-            durable = await volumes.snapshot("v", f"life{life}")
+            assert await disk.read(0, SIZE) == bytes(model), (seed, incarnation)
+            durable = await volumes.snapshot("v", f"life{incarnation}")
             for step in range(60):
                 longest = 90_000 if rng.random() < 0.1 else 9000
                 offset, length = rng.randrange(SIZE - longest), rng.randrange(1, longest)
@@ -91,13 +91,13 @@ def test_every_acknowledged_write_survives_a_kill(tmp_path: Path) -> None:
                     await disk.write(offset, data, durable=flushes)
                     model[offset : offset + length] = data
                     if flushes:
-                        durable = await volumes.snapshot("v", f"life{life}-{step}")
+                        durable = await volumes.snapshot("v", f"life{incarnation}-{step}")
                 elif kind < 0.8:
                     await disk.zero(offset, length, allocate=rng.random() < 0.5)
                     model[offset : offset + length] = bytes(length)
                 else:
                     await disk.flush()
-                    durable = await volumes.snapshot("v", f"life{life}-{step}")
+                    durable = await volumes.snapshot("v", f"life{incarnation}-{step}")
             # Simulate the kill, which loses the unflushed data.
             await volumes.revert("v", durable.id)
         assert (
@@ -109,12 +109,12 @@ def test_every_acknowledged_write_survives_a_kill(tmp_path: Path) -> None:
         asyncio.run(run_seed(seed))
 
 
-def recorded(root: Path) -> list[bytes]:
+def spooled_data(root: Path) -> list[bytes]:
     """Return the spooled data that would survive if the process were killed now."""
     return [bytes(record.data) for record in Spool(root).records()]
 
 
-class Slow(MemoryDisk):
+class BlockingFlushDisk(MemoryDisk):
     """Disk whose flushes block until the test sets `gate`."""
 
     def __init__(self, *arguments: Any) -> None:
@@ -134,23 +134,23 @@ def test_flush_covers_only_earlier_writes(tmp_path: Path) -> None:
         await volumes.create("v", SIZE)
         attached: Any = await volumes.attach("v", "me")
         disk = await resume(attached, Spool(tmp_path))
-        attached.__class__, attached.gate = Slow, asyncio.Event()
+        attached.__class__, attached.gate = BlockingFlushDisk, asyncio.Event()
         await disk.write(0, b"first")
         flushing = asyncio.create_task(disk.flush())
         await asyncio.sleep(0)
         await disk.write(100, b"second")
         attached.gate.set()
         await flushing
-        assert recorded(tmp_path) == [b"first", b"second"]
+        assert spooled_data(tmp_path) == [b"first", b"second"]
         await disk.flush()
-        assert recorded(tmp_path) == []
+        assert spooled_data(tmp_path) == []
         await disk.close()
         assert not tmp_path.exists()
 
     asyncio.run(work())
 
 
-class Away(MemoryDisk):
+class FailingCloseDisk(MemoryDisk):
     """Disk whose store is unavailable when it is closed."""
 
     async def close(self) -> None:
@@ -164,7 +164,7 @@ def test_unflushed_writes_stay_in_spool_if_close_fails(tmp_path: Path) -> None:
         volumes = MemoryVolumes(lambda: 0)
         await volumes.create("v", SIZE)
         attached = await volumes.attach("v", "me")
-        attached.__class__ = Away
+        attached.__class__ = FailingCloseDisk
         disk = await resume(attached, Spool(tmp_path))
         await disk.write(0, b"kept")
         with pytest.raises(Unavailable):
@@ -183,29 +183,27 @@ def test_only_writes_acknowledged_before_durable_are_spooled(tmp_path: Path) -> 
         attached: Any = await volumes.attach("v", "me")
         attached.__class__ = WriteThroughDisk
         disk = await resume(attached, Spool(tmp_path))
-        answers: list[tuple[str, bool]] = []
+        acks: list[tuple[str, bool]] = []
 
         def take(name: str) -> WriteCallback:
-            outcome = disk.try_write(
-                0, name.encode(), lambda durable: answers.append((name, durable))
-            )
+            outcome = disk.try_write(0, name.encode(), lambda durable: acks.append((name, durable)))
             assert outcome == WriteAcceptance.DEFERRED
             return attached.acknowledge
 
         take("a")(True)
-        assert recorded(tmp_path) == []
+        assert spooled_data(tmp_path) == []
         assert disk.flushed()
         first, second = take("b"), take("c")
         first(True)
-        assert recorded(tmp_path) == []
+        assert spooled_data(tmp_path) == []
         second(False)
-        assert answers == [("a", True), ("b", True), ("c", False)]
-        assert recorded(tmp_path)[-1] == b"c"
+        assert acks == [("a", True), ("b", True), ("c", False)]
+        assert spooled_data(tmp_path)[-1] == b"c"
         take("d")
         await disk.write(0, b"e")
-        assert recorded(tmp_path)[-3:] == [b"c", b"d", b"e"]
+        assert spooled_data(tmp_path)[-3:] == [b"c", b"d", b"e"]
         assert disk.flushed()
-        assert recorded(tmp_path) == []
+        assert spooled_data(tmp_path) == []
 
     asyncio.run(work())
 
@@ -232,25 +230,25 @@ def test_full_spool_delays_acknowledgement_until_durable(tmp_path: Path) -> None
         spool = SmallSpool(tmp_path)
         disk = await resume(attached, spool)
         attached.__class__ = WriteThroughDisk
-        answers: list[bool] = []
-        disk.try_write(0, b"old", answers.append)
-        disk.try_write(0, b"new", answers.append)
+        acks: list[bool] = []
+        disk.try_write(0, b"old", acks.append)
+        disk.try_write(0, b"new", acks.append)
         durable, spool.room = attached.acknowledge, 1
         assert not spool.write_queued()
-        assert recorded(tmp_path) == [b"old"]
+        assert spooled_data(tmp_path) == [b"old"]
         durable(True)
-        assert (answers, recorded(tmp_path)) == ([True], [])
-        attached.__class__, attached.gate = Slow, asyncio.Event()
+        assert (acks, spooled_data(tmp_path)) == ([True], [])
+        attached.__class__, attached.gate = BlockingFlushDisk, asyncio.Event()
         writing = asyncio.create_task(disk.write(0, b"third"))
         await asyncio.sleep(0.01)
         assert not writing.done()
-        assert disk.try_write(0, b"more", answers.append) == WriteAcceptance.NO
+        assert disk.try_write(0, b"more", acks.append) == WriteAcceptance.NO
         spool.room = 1000
         attached.gate.set()
         await writing
         await disk.write(0, b"more")
-        assert disk.try_write(0, b"fifth", answers.append) == WriteAcceptance.YES
-        assert recorded(tmp_path) == [b"more", b"fifth"]
+        assert disk.try_write(0, b"fifth", acks.append) == WriteAcceptance.YES
+        assert spooled_data(tmp_path) == [b"more", b"fifth"]
 
     asyncio.run(work())
 
@@ -258,7 +256,7 @@ def test_full_spool_delays_acknowledgement_until_durable(tmp_path: Path) -> None
 def test_slow_write_does_not_block_other_flushes(tmp_path: Path) -> None:
     """A partial-block write waits on a slow read. Data flushed meanwhile survives."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def work(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         engine = await volumes.attach("v", "me")
         await engine.write(8 * BLOCK_BYTES, b"old" * 2000, durable=True)
         await engine.close()
@@ -269,23 +267,23 @@ def test_slow_write_does_not_block_other_flushes(tmp_path: Path) -> None:
         await asyncio.sleep(0.1)
         for number in range(1, 11):
             done: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-            how = disk.try_write(0, bytes([number]) * BLOCK_BYTES, done.set_result)
-            assert how == WriteAcceptance.YES or await done
+            acceptance = disk.try_write(0, bytes([number]) * BLOCK_BYTES, done.set_result)
+            assert acceptance == WriteAcceptance.YES or await done
             if not disk.flushed():
                 await disk.flush()
         assert not slow.done()
         objects.read_s = 0
         engine.abandon()
-        again = await resume(await volumes.attach("v", "me"), Spool(tmp_path))
-        assert (await again.read(0, 1))[0] == 10
+        recovered = await resume(await volumes.attach("v", "me"), Spool(tmp_path))
+        assert (await recovered.read(0, 1))[0] == 10
 
-    on_moody(work)
+    run_on_faulty_store(work)
 
 
 def test_interrupted_replay_does_not_overwrite_flushed_data(tmp_path: Path) -> None:
     """The machine fails during replay and loses its spool; flushed data must remain."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def work(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         engine = await volumes.attach("v", "me")
         disk = await resume(engine, Spool(tmp_path))
         for block in [*range(20), 0]:
@@ -303,14 +301,14 @@ def test_interrupted_replay_does_not_overwrite_flushed_data(tmp_path: Path) -> N
             return name in entries and len(entries) > 2  # The first log entry is the END.
 
         objects.concerns, objects.error = all_but_the_first, Unavailable("Away", "away")
-        again = await volumes.attach("v", "me")
+        recovered = await volumes.attach("v", "me")
         with suppress(Unavailable):
-            await resume(again, Spool(tmp_path))
-        again.abandon()
+            await resume(recovered, Spool(tmp_path))
+        recovered.abandon()
         objects.error = None
         assert await (await volumes.attach("v", "other")).read(0, 7) == b"flushed"
 
-    on_moody(work)
+    run_on_faulty_store(work)
 
 
 def test_concurrent_flushes_do_not_drop_later_writes(tmp_path: Path) -> None:

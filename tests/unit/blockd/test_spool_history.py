@@ -98,7 +98,7 @@ class Model:
         return any(write.number == number and may_be_last(write) for write in self.sectors[sector])
 
 
-class Store(CrashObjects):
+class FaultyStore(CrashObjects):
     """Object store with injectable errors and read latency."""
 
     error: RingstackError | None = None
@@ -131,11 +131,11 @@ class Store(CrashObjects):
 
     def killed(self) -> StoreState:
         """Return the store's contents after a kill, with some in-flight writes applied."""
-        now = CrashPoint(dict(self.world), tuple(self._in_flight.values()), None)
-        return self._rng.choice(now.crash_states(self._rng))
+        crash_point = CrashPoint(dict(self.world), tuple(self._in_flight.values()), None)
+        return self._rng.choice(crash_point.crash_states(self._rng))
 
 
-class TightSpool(Spool):
+class RecordingSpool(Spool):
     """Spool that can simulate a full disk, and records the volume after each change."""
 
     tight = False
@@ -160,7 +160,7 @@ class TightSpool(Spool):
         super()._append(record)
 
 
-class Life:
+class Incarnation:
     """One process lifetime, with its clients and injected faults."""
 
     def __init__(self, chance: random.Random, model: Model, disk: SpooledDisk) -> None:
@@ -202,7 +202,9 @@ class Life:
             if zero:
                 await self.disk.zero(first * SECTOR, count * SECTOR, durable=durable)
             elif durable or not await self.take(first, count, entry.number):
-                await self.disk.write(first * SECTOR, filled(entry.number, count), durable=durable)
+                await self.disk.write(
+                    first * SECTOR, sector_data(entry.number, count), durable=durable
+                )
         except Unavailable:
             return
         if not self.over:
@@ -216,7 +218,7 @@ class Life:
             if not done.done():
                 done.set_result(durable)
 
-        outcome = self.disk.try_write(first * SECTOR, filled(number, count), on_acknowledged)
+        outcome = self.disk.try_write(first * SECTOR, sector_data(number, count), on_acknowledged)
         if outcome == WriteAcceptance.DEFERRED and not await done:
             self.disk.check()
         return outcome != WriteAcceptance.NO
@@ -242,7 +244,7 @@ class Life:
             for index, number in enumerate(numbers_in(data)):
                 self.model.saw(first + index, number, began)
 
-    async def trouble(self, store: Store, spool: TightSpool) -> None:
+    async def trouble(self, store: FaultyStore, spool: RecordingSpool) -> None:
         """Inject random store errors, read latency and a full spool disk."""
         while True:
             await asyncio.sleep(self.chance.random() * 0.05)
@@ -252,7 +254,7 @@ class Life:
             spool.tight = self.chance.random() < 0.15
 
 
-def filled(number: int, count: int) -> bytes:
+def sector_data(number: int, count: int) -> bytes:
     return number.to_bytes(8, "big") * (SECTOR // 8 * count)
 
 
@@ -261,63 +263,67 @@ def numbers_in(data: bytes | memoryview) -> list[int]:
     view, numbers = bytes(data), []
     for at in range(0, len(view), SECTOR):
         number = int.from_bytes(view[at : at + 8], "big")
-        assert view[at : at + SECTOR] == filled(number, 1), "a sector of two writes"
+        assert view[at : at + SECTOR] == sector_data(number, 1), "a sector of two writes"
         numbers.append(number)
     return numbers
 
 
-async def begun(env: SimEnv, chance: random.Random, world: StoreState, spool: Path) -> StoreState:
+async def kill_during_replay(
+    env: SimEnv, chance: random.Random, world: StoreState, spool: Path
+) -> StoreState:
     """Return the store's contents after killing a process during spool replay."""
-    store = Store(world, chance, lambda: None)
+    store = FaultyStore(world, chance, lambda: None)
     engine = await StoreVolumes(create_context(env, store, MemoryKeys(env), SMALL_TUNING)).attach(
         "v", "me"
     )
     replay = asyncio.create_task(resume(engine, Spool(spool)))
     await asyncio.sleep(chance.random() * chance.choice([0.002, 0.02]))
-    left = store.killed()
+    store_state = store.killed()
     replay.cancel()
     await asyncio.wait([replay])
     engine.abandon()
     await asyncio.sleep(1)
-    return left
+    return store_state
 
 
-async def history(env: SimEnv, chance: random.Random, root: Path) -> None:
+async def run_history(env: SimEnv, chance: random.Random, root: Path) -> None:
     """Run and kill several processes in turn, checking the volume at each recovery.
 
     Some are killed during replay, and sometimes the spool is lost too.
     """
-    model, world, spool = Model(), StoreState(), TightSpool(root)
-    for life in range(5):
-        begins = life and chance.randrange(3)
-        for _ in range(begins):
-            world = await begun(env, chance, world, root / str(life))
-        store = Store(world, chance, lambda: None)
+    model, world, spool = Model(), StoreState(), RecordingSpool(root)
+    for incarnation in range(5):
+        interrupted_replays = incarnation and chance.randrange(3)
+        for _ in range(interrupted_replays):
+            world = await kill_during_replay(env, chance, world, root / str(incarnation))
+        store = FaultyStore(world, chance, lambda: None)
         volumes = StoreVolumes(create_context(env, store, MemoryKeys(env), SMALL_TUNING))
         await volumes.create("v", SECTORS * SECTOR)
         engine: Attachment = await volumes.attach("v", "me")
-        lost = life > 0 and chance.random() < (0.5 if begins else 0.2)
+        lost = incarnation > 0 and chance.random() < (0.5 if interrupted_replays else 0.2)
         if lost:
-            shutil.rmtree(root / str(life), ignore_errors=True)
-        before, spool = spool, TightSpool(root / str(life))
+            shutil.rmtree(root / str(incarnation), ignore_errors=True)
+        previous_spool, spool = spool, RecordingSpool(root / str(incarnation))
         disk = await resume(engine, spool)
         recovered = numbers_in(await disk.read(0, SECTORS * SECTOR))
-        wrong = [s for s, n in enumerate(recovered) if life and not model.allows(s, n, lost=lost)]
-        assert not wrong, f"life {life}, lost {lost}: sectors {wrong}"
-        assert not life or before.was_tight or recovered in before.moments, (
-            f"life {life}: no moment"
+        wrong = [
+            s for s, n in enumerate(recovered) if incarnation and not model.allows(s, n, lost=lost)
+        ]
+        assert not wrong, f"life {incarnation}, lost {lost}: sectors {wrong}"
+        assert not incarnation or previous_spool.was_tight or recovered in previous_spool.moments, (
+            f"life {incarnation}: no moment"
         )
         spool.moments.append(recovered)
         model.restart(recovered)
-        now = Life(chance, model, disk)
-        tasks = [asyncio.create_task(now.client()) for _ in range(CLIENTS)]
-        tasks.append(asyncio.create_task(now.trouble(store, spool)))
+        process = Incarnation(chance, model, disk)
+        tasks = [asyncio.create_task(process.client()) for _ in range(CLIENTS)]
+        tasks.append(asyncio.create_task(process.trouble(store, spool)))
         await asyncio.sleep(chance.random() * chance.choice([0.02, 0.2, 1]))
         for task in tasks:
             assert not task.done(), task.exception()
-        now.over, world = True, store.killed()
-        if (root / str(life)).exists():
-            shutil.copytree(root / str(life), root / str(life + 1))
+        process.over, world = True, store.killed()
+        if (root / str(incarnation)).exists():
+            shutil.copytree(root / str(incarnation), root / str(incarnation + 1))
         for task in tasks:
             task.cancel()
         engine.abandon()
@@ -331,6 +337,6 @@ def test_acknowledged_writes_survive_a_kill(tmp_path: Path, first: int) -> None:
     for seed in range(first, first + 15):
         chance, root = random.Random(seed), tmp_path / str(seed)
         try:
-            in_virtual_time(lambda env, c=chance, r=root: history(env, c, r), seed)  # type: ignore[misc]
+            in_virtual_time(lambda env, c=chance, r=root: run_history(env, c, r), seed)  # type: ignore[misc]
         except AssertionError as error:
             raise AssertionError(f"seed {seed}: {error}") from error

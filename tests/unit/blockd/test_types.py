@@ -10,7 +10,7 @@ from core.sql import rows
 from tests.support.block_harness import PROJECTS, BlockStorageHarness
 
 
-def new_type(site: BlockStorageHarness, name: str, **more: object) -> str:
+def create_type(site: BlockStorageHarness, name: str, **more: object) -> str:
     """Create a volume type and return its ID."""
     reply = site.admin("POST", "/types", {"volume_type": {"name": name, **more}})
     assert reply.status == 200, reply
@@ -22,17 +22,17 @@ def test_volume_type_create_update_and_delete(site: BlockStorageHarness) -> None
 
     The default type and types in use cannot be deleted.
     """
-    kind = new_type(site, "fast", extra_specs={"a": "b"})
+    type_id = create_type(site, "fast", extra_specs={"a": "b"})
     assert site.call("POST", "/types", {"volume_type": {"name": "x"}}).status == 403
-    again = {"volume_type": {"name": "fast"}}
-    assert site.admin("POST", "/types", again).status == 409
+    duplicate = {"volume_type": {"name": "fast"}}
+    assert site.admin("POST", "/types", duplicate).status == 409
     renamed = {"volume_type": {"name": "faster"}}
-    assert site.admin("PUT", f"/types/{kind}", renamed).body["volume_type"]["name"] == "faster"
+    assert site.admin("PUT", f"/types/{type_id}", renamed).body["volume_type"]["name"] == "faster"
     volume = site.make("volume", size=1, volume_type="faster")
     assert volume["volume_type"] == "faster"
-    assert site.admin("DELETE", f"/types/{kind}").status == 400
+    assert site.admin("DELETE", f"/types/{type_id}").status == 400
     site.call("DELETE", f"/volumes/{volume['id']}")
-    assert site.admin("DELETE", f"/types/{kind}").status == 202
+    assert site.admin("DELETE", f"/types/{type_id}").status == 202
     default = site.call("GET", "/types/default").body["volume_type"]["id"]
     assert site.admin("DELETE", f"/types/{default}").status == 400
     assert site.admin("PUT", f"/types/{default}", renamed).status == 400
@@ -40,33 +40,35 @@ def test_volume_type_create_update_and_delete(site: BlockStorageHarness) -> None
 
 def test_private_type_is_visible_only_to_projects_with_access(site: BlockStorageHarness) -> None:
     """Other projects get 404."""
-    kind = new_type(site, "secret", is_public=False)
-    path = f"/types/{kind}"
+    type_id = create_type(site, "secret", is_public=False)
+    path = f"/types/{type_id}"
     assert site.call("GET", path).status == 404
     body = {"volume": {"size": 1, "volume_type": "secret"}}
     assert site.call("POST", "/volumes", body).status == 404
-    give = {"addProjectAccess": {"project": PROJECTS["demo"]}}
-    assert site.admin("POST", f"{path}/action", give).status == 202
-    assert site.admin("POST", f"{path}/action", give).status == 409
+    add_access = {"addProjectAccess": {"project": PROJECTS["demo"]}}
+    assert site.admin("POST", f"{path}/action", add_access).status == 202
+    assert site.admin("POST", f"{path}/action", add_access).status == 409
     assert site.call("GET", path).status == 200
     assert site.call("GET", path, who="other").status == 404
     assert "secret" in [
         volume_type["name"] for volume_type in site.call("GET", "/types").body["volume_types"]
     ]
     listed = site.admin("GET", f"{path}/os-volume-type-access").body["volume_type_access"]
-    assert listed == [{"volume_type_id": kind, "project_id": PROJECTS["demo"]}]
-    take = {"removeProjectAccess": {"project": PROJECTS["demo"]}}
-    assert site.admin("POST", f"{path}/action", take).status == 202
-    assert site.admin("POST", f"{path}/action", take).status == 404
+    assert listed == [{"volume_type_id": type_id, "project_id": PROJECTS["demo"]}]
+    remove_access = {"removeProjectAccess": {"project": PROJECTS["demo"]}}
+    assert site.admin("POST", f"{path}/action", remove_access).status == 202
+    assert site.admin("POST", f"{path}/action", remove_access).status == 404
     assert site.call("GET", path).status == 404
 
 
 def test_only_admin_sees_all_extra_specs(site: BlockStorageHarness) -> None:
     """Other users see only the user-visible specs."""
-    kind = new_type(site, "specs", extra_specs={"multiattach": "<is> True", "inner": "secret"})
-    visible_specs = site.call("GET", f"/types/{kind}").body["volume_type"]["extra_specs"]
+    type_id = create_type(
+        site, "specs", extra_specs={"multiattach": "<is> True", "inner": "secret"}
+    )
+    visible_specs = site.call("GET", f"/types/{type_id}").body["volume_type"]["extra_specs"]
     assert visible_specs == {"multiattach": "<is> True"}
-    path = f"/types/{kind}/extra_specs"
+    path = f"/types/{type_id}/extra_specs"
     assert site.admin("GET", path).body["extra_specs"]["inner"] == "secret"
     assert site.call("GET", f"{path}/inner").status == 404
     assert site.admin("PUT", f"{path}/inner", {"inner": "new"}).status == 200
@@ -78,13 +80,13 @@ def test_only_admin_sees_all_extra_specs(site: BlockStorageHarness) -> None:
     filtered = "/types?extra_specs=%7B%27multiattach%27%3A%27%3Cis%3E+True%27%7D"
     assert [
         volume_type["id"] for volume_type in site.admin("GET", filtered).body["volume_types"]
-    ] == [kind]
+    ] == [type_id]
 
 
 def test_encryption_type_can_change_only_while_unused(site: BlockStorageHarness) -> None:
     """Once a volume has the type, its encryption cannot be deleted or retyped away."""
-    kind = new_type(site, "sealed")
-    path = f"/types/{kind}/encryption"
+    type_id = create_type(site, "sealed")
+    path = f"/types/{type_id}/encryption"
     assert site.admin("GET", path).body == {}
     attributes = {"provider": "luks", "control_location": "back-end", "key_size": 256}
     created = site.admin("POST", path, {"encryption": attributes}).body["encryption"]
@@ -106,13 +108,13 @@ def test_encryption_type_can_change_only_while_unused(site: BlockStorageHarness)
 
 def test_copy_job_gets_a_longer_deadline_than_a_clone(site: BlockStorageHarness) -> None:
     """Cloning from a plain to an encrypted type copies data, which can take hours."""
-    path = f"/types/{new_type(site, 'sealed')}/encryption"
+    path = f"/types/{create_type(site, 'sealed')}/encryption"
     encryption = {"provider": "luks", "control_location": "back-end"}
     site.admin("POST", path, {"encryption": encryption})
     source = site.make("volume", size=1)["id"]
     site.settles = False
-    for kind in ("__DEFAULT__", "sealed"):
-        attributes = {"source_volid": source, "volume_type": kind}
+    for type_id in ("__DEFAULT__", "sealed"):
+        attributes = {"source_volid": source, "volume_type": type_id}
         assert site.call("POST", "/volumes", {"volume": attributes}).status == 202
 
     async def jobs() -> list[tuple[str, int]]:
@@ -138,15 +140,15 @@ def test_qos_specs_lifecycle_and_association(site: BlockStorageHarness) -> None:
     path = f"/qos-specs/{created['id']}"
     assert created["specs"] == {"total_iops_sec": "100"}
     assert site.admin("POST", "/qos-specs", {"qos_specs": attributes}).status == 409
-    odd = {"qos_specs": {"name": "odd", "consumer": "moon"}}
-    assert site.admin("POST", "/qos-specs", odd).status == 400
+    invalid = {"qos_specs": {"name": "odd", "consumer": "moon"}}
+    assert site.admin("POST", "/qos-specs", invalid).status == 400
     site.admin("PUT", path, {"qos_specs": {"read_iops_sec": "5"}})
     assert site.admin("PUT", f"{path}/delete_keys", {"keys": ["none"]}).status == 400
     assert site.admin("PUT", f"{path}/delete_keys", {"keys": ["total_iops_sec"]}).status == 202
     assert site.admin("GET", path).body["qos_specs"]["specs"] == {"read_iops_sec": "5"}
-    kind = new_type(site, "golden")
-    assert site.admin("GET", f"{path}/associate?vol_type_id={kind}").status == 202
-    assert site.admin("GET", f"{path}/associations").body["qos_associations"][0]["id"] == kind
+    type_id = create_type(site, "golden")
+    assert site.admin("GET", f"{path}/associate?vol_type_id={type_id}").status == 202
+    assert site.admin("GET", f"{path}/associations").body["qos_associations"][0]["id"] == type_id
     assert site.admin("DELETE", path).status == 400
     assert site.admin("GET", f"{path}/disassociate_all").status == 202
     assert site.admin("DELETE", path).status == 202
@@ -155,13 +157,13 @@ def test_qos_specs_lifecycle_and_association(site: BlockStorageHarness) -> None:
 
 def test_project_can_have_its_own_default_type(site: BlockStorageHarness) -> None:
     """Volumes created without a type get the project's default."""
-    kind = new_type(site, "ours")
+    type_id = create_type(site, "ours")
     path = f"/default-types/{PROJECTS['demo']}"
     body = {"default_type": {"volume_type": "ours"}}
     assert site.call("PUT", path, body).status == 403
     assert site.admin("PUT", path, body).status == 200
-    assert site.make("volume", size=1)["volume_type_id"] == kind
-    assert site.admin("DELETE", f"/types/{kind}").status == 400
+    assert site.make("volume", size=1)["volume_type_id"] == type_id
+    assert site.admin("DELETE", f"/types/{type_id}").status == 400
     assert site.admin("DELETE", path).status == 204
     assert site.admin("GET", path).status == 404
 
@@ -176,7 +178,7 @@ def test_invalid_volume_type_returns_400(site: BlockStorageHarness, given: objec
 
 def test_unscheduled_volume_is_deleted_immediately(site: BlockStorageHarness) -> None:
     """Its type can then be deleted too, as Terraform destroys both in one run."""
-    kind = new_type(site, "elsewhere", extra_specs={"volume_backend_name": "another"})
+    type_id = create_type(site, "elsewhere", extra_specs={"volume_backend_name": "another"})
     body = {"volume": {"size": 1, "volume_type": "elsewhere"}}
     volume = site.call("POST", "/volumes", body).body["volume"]["id"]
     assert site.status("volume", volume) == "error"
@@ -184,21 +186,21 @@ def test_unscheduled_volume_is_deleted_immediately(site: BlockStorageHarness) ->
     site.settles = False
     assert site.call("DELETE", f"/volumes/{volume}").status == 202
     assert site.call("GET", f"/volumes/{volume}").status == 404
-    assert site.admin("DELETE", f"/types/{kind}").status == 202
+    assert site.admin("DELETE", f"/types/{type_id}").status == 202
 
 
 @pytest.mark.parametrize("source", ["snapshot", "volume", "image"])
 def test_clone_uses_storage_policy_of_its_own_type(site: BlockStorageHarness, source: str) -> None:
     """New writes get the redundancy of the clone's type rather than the source's."""
-    new_type(site, "safe", extra_specs={"ringstack:policy": "erasure-2-1"})
+    create_type(site, "safe", extra_specs={"ringstack:policy": "erasure-2-1"})
     volume = site.make("volume", size=1)["id"]
-    pin = site.make("snapshot", volume_id=volume)["id"]
-    begun = {
-        "snapshot": {"snapshot_id": pin},
+    snapshot_id = site.make("snapshot", volume_id=volume)["id"]
+    source_args = {
+        "snapshot": {"snapshot_id": snapshot_id},
         "volume": {"source_volid": volume},
         "image": {"imageRef": site.images.add(b"img")},
     }
-    copy = site.make("volume", size=1, volume_type="safe", **begun[source])
+    copy = site.make("volume", size=1, volume_type="safe", **source_args[source])
     assert copy["status"] == "available"
     assert site.run(site.volumes.describe(copy["id"])).policy == "erasure-2-1"
 
@@ -210,8 +212,8 @@ def test_retype_cannot_change_storage_policy_or_retention(
     site: BlockStorageHarness, specs: dict[str, str]
 ) -> None:
     """The volume would get the type's name without its guarantees."""
-    new_type(site, "other", extra_specs=specs)
-    new_type(site, "alike")
+    create_type(site, "other", extra_specs=specs)
+    create_type(site, "alike")
     volume = site.make("volume", size=1)["id"]
     for name, status in (("other", 400), ("alike", 202)):
         action = {"os-retype": {"new_type": name}}

@@ -24,7 +24,7 @@ from core.sql.database import Connection
 from tests.support.block_harness import PROJECTS, BlockStorageHarness
 
 SERVERS = ("aaaaaaaa-0000-4000-8000-000000000001", "aaaaaaaa-0000-4000-8000-000000000002")
-SMALL = VolumeRequest("made", 1)
+SMALL_VOLUME = VolumeRequest("made", 1)
 
 
 class Aborted(Exception):
@@ -66,12 +66,15 @@ class Api:
 
     def attach(self, volume: str, server: str, caller: str = "demo") -> str:
         """Attach a volume completely and return the attachment's ID."""
-        name: str = self("attachment_create", volume, server, who=caller)
+        attachment_id: str = self("attachment_create", volume, server, who=caller)
         self.site.run_until_idle()
-        export = self.site.run(self.remote.open_export(name, "node1", "vdb"))
-        assert self("attachment_connected", name, "node1", "vdb", export)["attachment_id"] == name
-        self("attachment_complete", name)
-        return name
+        export = self.site.run(self.remote.open_export(attachment_id, "node1", "vdb"))
+        assert (
+            self("attachment_connected", attachment_id, "node1", "vdb", export)["attachment_id"]
+            == attachment_id
+        )
+        self("attachment_complete", attachment_id)
+        return attachment_id
 
 
 @pytest.fixture
@@ -84,7 +87,7 @@ def test_volume_is_created_and_reserved_in_callers_transaction(api: Api) -> None
     """Both roll back with the transaction. A volume can be reserved while creating."""
 
     async def make(volumes: VolumeAPI, db: Connection) -> tuple[str, str]:
-        volume = await volumes.create(db, api.context("demo"), SMALL)
+        volume = await volumes.create(db, api.context("demo"), SMALL_VOLUME)
         return volume.id, await volumes.attachment_create(
             db, api.context("demo"), volume.id, SERVERS[0]
         )
@@ -96,28 +99,28 @@ def test_volume_is_created_and_reserved_in_callers_transaction(api: Api) -> None
     with pytest.raises(Aborted):
         api.all(fail)
     assert api.site.call("GET", "/volumes").body["volumes"] == []
-    volume, name = api.all(make)
+    volume, attachment_id = api.all(make)
     assert api.site.run(_status(api, volume)) == "creating"
     with pytest.raises(Unavailable):
-        api.site.run(api.remote.open_export(name, "node1", "vdb"))
+        api.site.run(api.remote.open_export(attachment_id, "node1", "vdb"))
     with pytest.raises(Refused):
         api("attachment_create", volume, SERVERS[1], who="demo")
     api.site.run_until_idle()
     assert api("volume", volume, who="demo").status == "reserved"
-    export = api.site.run(api.remote.open_export(name, "node1", "vdb"))
-    info = api("attachment_connected", name, "node1", "vdb", export)
+    export = api.site.run(api.remote.open_export(attachment_id, "node1", "vdb"))
+    info = api("attachment_connected", attachment_id, "node1", "vdb", export)
     assert (info["driver_volume_type"], info["volume_id"]) == ("nbd", volume)
     assert api("volume", volume, who="demo").status == "attaching"
-    api("attachment_complete", name)
+    api("attachment_complete", attachment_id)
     assert api("volume", volume, who="demo").status == "in-use"
-    api.site.run(api.remote.close_export(name))
-    api("attachment_delete", name)
-    api("attachment_delete", name)
-    api.site.run(api.remote.close_export(name))
+    api.site.run(api.remote.close_export(attachment_id))
+    api("attachment_delete", attachment_id)
+    api("attachment_delete", attachment_id)
+    api.site.run(api.remote.close_export(attachment_id))
     assert api("volume", volume, who="demo").status == "available"
     assert api.site.exports.open_exports == {}
     with pytest.raises(NotFound):
-        api("attachment_complete", name)
+        api("attachment_complete", attachment_id)
 
 
 async def _status(api: Api, volume: str) -> str:
@@ -127,12 +130,12 @@ async def _status(api: Api, volume: str) -> str:
 
 def test_other_projects_resources_are_not_found(api: Api) -> None:
     """Block storage's policy applies regardless of which service forwards the caller."""
-    volume = api("create", SMALL, who="demo").id
-    pin = api.site.make("volume", size=1)["id"]
-    pin = api.site.make("snapshot", volume_id=pin)["id"]
+    volume = api("create", SMALL_VOLUME, who="demo").id
+    snapshot = api.site.make("volume", size=1)["id"]
+    snapshot = api.site.make("snapshot", volume_id=snapshot)["id"]
     for name, arguments in (
         ("volume", (volume,)),
-        ("snapshot", (pin,)),
+        ("snapshot", (snapshot,)),
         ("attachment_create", (volume, SERVERS[0])),
         ("snapshot_create", (volume, "x")),
         ("reimage", (volume, "x")),
@@ -141,31 +144,31 @@ def test_other_projects_resources_are_not_found(api: Api) -> None:
             api(name, *arguments, who="other")
         with pytest.raises((NotFound, Refused)):
             api(name, "nothing", *arguments[1:], who="demo")
-    api("snapshot_delete", pin, who="other")
+    api("snapshot_delete", snapshot, who="other")
     api("delete", volume, who="other")
     api.site.run_until_idle()
     assert api("volume", volume, who="demo").status == "available"
-    assert api("snapshot", pin, who="demo").status == "available"
+    assert api("snapshot", snapshot, who="demo").status == "available"
 
 
 def test_delete_skips_volumes_that_are_still_referenced(api: Api) -> None:
     """Volumes with snapshots, attachments or another owner are kept."""
     with_snapshot = api.site.make("volume", size=1)["id"]
-    pin = api("snapshot_create", with_snapshot, "before the upgrade", who="demo")
+    snapshot = api("snapshot_create", with_snapshot, "before the upgrade", who="demo")
     attached = api.site.make("volume", size=1)["id"]
     api.attach(attached, SERVERS[0])
     foreign = api.site.make("volume", size=1, who="other")["id"]
-    unmade = api("create", SMALL, who="demo").id
-    for volume in (with_snapshot, attached, foreign, unmade, unmade, "nothing"):
+    still_creating = api("create", SMALL_VOLUME, who="demo").id
+    for volume in (with_snapshot, attached, foreign, still_creating, still_creating, "nothing"):
         api("delete", volume, who="demo")
     api.site.run_until_idle()
-    assert api("snapshot", pin.id, who="demo").status == "available"
+    assert api("snapshot", snapshot.id, who="demo").status == "available"
     assert api.site.status("volume", with_snapshot) == "available"
     assert api.site.status("volume", attached) == "in-use"
     assert api.site.status("volume", foreign) == "available"
-    assert api.site.status("volume", unmade) == "gone"
-    api("snapshot_delete", pin.id, who="demo")
-    api("snapshot_delete", pin.id, who="demo")
+    assert api.site.status("volume", still_creating) == "gone"
+    api("snapshot_delete", snapshot.id, who="demo")
+    api("snapshot_delete", snapshot.id, who="demo")
     api.site.run_until_idle()
     api("delete", with_snapshot, who="demo")
     api.site.run_until_idle()
@@ -179,13 +182,13 @@ def test_deleting_a_busy_volume_waits_for_its_operation(api: Api, busy: str, the
     """References are then rechecked, so a volume that was used meanwhile is kept."""
     site = api.site
     volume = site.make("volume", size=1)["id"]
-    pin = site.make("snapshot", volume_id=volume)["id"] if busy == "snapshot going" else ""
+    snapshot = site.make("snapshot", volume_id=volume)["id"] if busy == "snapshot going" else ""
     action = f"/volumes/{volume}/action"
     requests_by_case: dict[str, tuple[str, str, object]] = {
         "backup": ("POST", "/backups", {"backup": {"volume_id": volume}}),
         "upload": ("POST", action, {"os-volume_upload_image": {"image_name": "i"}}),
         "extend": ("POST", action, {"os-extend": {"new_size": 2}}),
-        "snapshot going": ("DELETE", f"/snapshots/{pin}", None),
+        "snapshot going": ("DELETE", f"/snapshots/{snapshot}", None),
     }
     site.settles = False
     assert site.call(*requests_by_case[busy]).status == 202
@@ -211,9 +214,9 @@ def test_quotas_apply_to_projects_but_not_to_the_service(api: Api) -> None:
     quota = {"quota_set": {"volumes": 1, "snapshots": 0}}
     path = f"/os-quota-sets/{PROJECTS['demo']}"
     assert api.site.admin("PUT", path, quota).status == 200
-    volume = api("create", SMALL, who="demo").id
+    volume = api("create", SMALL_VOLUME, who="demo").id
     api.site.run_until_idle()
-    for name, arguments in (("create", (SMALL,)), ("snapshot_create", (volume, "x"))):
+    for name, arguments in (("create", (SMALL_VOLUME,)), ("snapshot_create", (volume, "x"))):
         with pytest.raises(Refused) as refused:
             api(name, *arguments, who="demo")
         assert refused.value.code == "OverQuota"
@@ -223,7 +226,7 @@ def test_quotas_apply_to_projects_but_not_to_the_service(api: Api) -> None:
 def test_service_jobs_are_queued_under_the_requesting_project(api: Api) -> None:
     """One project's many service-owned server disks must not delay other projects."""
     REQUESTER.set("crowd")
-    api("create", SMALL, who="service")
+    api("create", SMALL_VOLUME, who="service")
     jobs = api.all(lambda _, db: rows.fetch_all(db, sa.select(job_queue.TABLE.c.project_id)))
     assert jobs == [{"project_id": "crowd"}]
 
@@ -236,19 +239,19 @@ def test_create_from_image_or_snapshot_and_reimage(api: Api) -> None:
     assert root_volume.image_properties["image_id"] == image
     api.site.run_until_idle()
     assert api.site.read(root_volume.id, 0, 8) == b"bootable"
-    pin = api("snapshot_create", root_volume.id, "x", who="demo")
+    snapshot = api("snapshot_create", root_volume.id, "x", who="demo")
     api.site.run_until_idle()
-    copy = api("create", VolumeRequest("copy", 2, snapshot_id=pin.id), who="demo").id
+    copy = api("create", VolumeRequest("copy", 2, snapshot_id=snapshot.id), who="demo").id
     api.site.run_until_idle()
     assert api.site.read(copy, 0, 8) == b"bootable"
     api.site.write(copy, 0, b"old data")
-    name = api("attachment_create", copy, SERVERS[0], who="demo")
+    attachment_id = api("attachment_create", copy, SERVERS[0], who="demo")
     api("reimage", copy, image, who="demo")
     assert api("volume", copy, who="demo").status == "downloading"
     api.site.run_until_idle()
     assert api("volume", copy, who="demo").status == "reserved"
-    export = api.site.run(api.remote.open_export(name, "node1", "vda"))
+    export = api.site.run(api.remote.open_export(attachment_id, "node1", "vda"))
     assert api.site.read(export["engine_id"], 0, 8) == b"bootable"
-    api("attachment_connected", name, "node1", "vda", export)
+    api("attachment_connected", attachment_id, "node1", "vda", export)
     with pytest.raises(Refused):
         api("reimage", copy, image, who="demo")

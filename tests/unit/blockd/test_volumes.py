@@ -17,16 +17,16 @@ def test_volume_create_show_and_delete(site: BlockStorageHarness) -> None:
     assert reply.status == 202
     assert reply.body["volume"]["status"] == "creating"
     assert reply.headers["openstack-api-version"] == "volume 3.71"
-    name = reply.body["volume"]["id"]
+    volume_id = reply.body["volume"]["id"]
     site.run_until_idle()
-    volume_body = site.call("GET", f"/volumes/{name}").body["volume"]
+    volume_body = site.call("GET", f"/volumes/{volume_id}").body["volume"]
     assert volume_body["status"] == "available"
     assert volume_body["name"] == "one"
-    assert site.run(site.volumes.describe(name)).size == 2 * GIB
-    assert site.call("DELETE", f"/volumes/{name}").status == 202
-    assert site.status("volume", name) == "deleting"
+    assert site.run(site.volumes.describe(volume_id)).size == 2 * GIB
+    assert site.call("DELETE", f"/volumes/{volume_id}").status == 202
+    assert site.status("volume", volume_id) == "deleting"
     site.run_until_idle()
-    assert site.status("volume", name) == "gone"
+    assert site.status("volume", volume_id) == "gone"
 
 
 def test_clones_have_the_contents_of_their_source(site: BlockStorageHarness) -> None:
@@ -106,16 +106,16 @@ def test_unknown_source_or_type_returns_404(site: BlockStorageHarness, name: str
 
 def test_other_projects_volumes_return_404(site: BlockStorageHarness) -> None:
     """No operation can reach them, but an administrator can see them."""
-    name = site.make("volume", size=1)["id"]
-    path = f"/volumes/{name}"
+    volume_id = site.make("volume", size=1)["id"]
+    path = f"/volumes/{volume_id}"
     assert site.call("GET", path, who="other").status == 404
     assert site.call("PUT", path, {"volume": {"name": "mine"}}, who="other").status == 404
     assert site.call("DELETE", path, who="other").status == 404
-    clone_request = {"volume": {"size": 1, "source_volid": name}}
+    clone_request = {"volume": {"size": 1, "source_volid": volume_id}}
     assert site.call("POST", "/volumes", clone_request, who="other").status == 404
-    pin = {"snapshot": {"volume_id": name}}
-    assert site.call("POST", "/snapshots", pin, who="other").status == 404
-    reserve = {"attachment": {"volume_uuid": name}}
+    snapshot = {"snapshot": {"volume_id": volume_id}}
+    assert site.call("POST", "/snapshots", snapshot, who="other").status == 404
+    reserve = {"attachment": {"volume_uuid": volume_id}}
     assert site.call("POST", "/attachments", reserve, who="other").status == 404
     assert site.call("POST", f"{path}/action", {"os-reserve": None}, who="other").status == 404
     assert site.admin("GET", path).status == 200
@@ -124,23 +124,23 @@ def test_other_projects_volumes_return_404(site: BlockStorageHarness) -> None:
 
 
 def test_reader_role_cannot_modify_volumes(site: BlockStorageHarness) -> None:
-    name = site.make("volume", size=1)["id"]
-    assert site.call("GET", f"/volumes/{name}", who="demo:reader").status == 200
+    volume_id = site.make("volume", size=1)["id"]
+    assert site.call("GET", f"/volumes/{volume_id}", who="demo:reader").status == 200
     assert site.call("GET", "/volumes/detail", who="demo:reader").status == 200
     for method, path, body in (
         ("POST", "/volumes", {"volume": {"size": 1}}),
-        ("PUT", f"/volumes/{name}", {"volume": {"name": "x"}}),
-        ("DELETE", f"/volumes/{name}", None),
-        ("POST", f"/volumes/{name}/action", {"os-extend": {"new_size": 2}}),
-        ("POST", "/snapshots", {"snapshot": {"volume_id": name}}),
+        ("PUT", f"/volumes/{volume_id}", {"volume": {"name": "x"}}),
+        ("DELETE", f"/volumes/{volume_id}", None),
+        ("POST", f"/volumes/{volume_id}/action", {"os-extend": {"new_size": 2}}),
+        ("POST", "/snapshots", {"snapshot": {"volume_id": volume_id}}),
     ):
         assert site.call(method, path, body, who="demo:reader").status == 403, path
 
 
 def test_project_id_in_path_must_match_the_token(site: BlockStorageHarness) -> None:
-    name = site.make("volume", size=1)["id"]
-    assert site.call("GET", f"/{PROJECTS['demo']}/volumes/{name}").status == 200
-    assert site.call("GET", f"/{PROJECTS['other']}/volumes/{name}").status == 400
+    volume_id = site.make("volume", size=1)["id"]
+    assert site.call("GET", f"/{PROJECTS['demo']}/volumes/{volume_id}").status == 200
+    assert site.call("GET", f"/{PROJECTS['other']}/volumes/{volume_id}").status == 400
 
 
 def test_volume_list_is_sorted_filtered_and_paginated(site: BlockStorageHarness) -> None:
@@ -164,8 +164,8 @@ def test_volume_list_is_sorted_filtered_and_paginated(site: BlockStorageHarness)
     first = site.call("GET", "/volumes?sort=name:asc&limit=2&with_count=true").body
     assert [row["name"] for row in first["volumes"]] == ["a", "b"]
     assert first["count"] == 3
-    rest = first["volumes_links"][0]["href"].partition("/volume/v3")[2]
-    assert [row["name"] for row in site.call("GET", rest).body["volumes"]] == ["c"]
+    next_page = first["volumes_links"][0]["href"].partition("/volume/v3")[2]
+    assert [row["name"] for row in site.call("GET", next_page).body["volumes"]] == ["c"]
     assert names("sort=name:asc&offset=1&limit=1") == ["b"]
 
 
@@ -225,12 +225,12 @@ def test_delete_with_snapshots_requires_cascade(site: BlockStorageHarness) -> No
     """With cascade, the snapshots are deleted too, but their clones keep their data."""
     row = site.make("volume", size=1)
     site.write(row["id"], 0, b"kept")
-    pin = site.make("snapshot", volume_id=row["id"])
-    clone = site.make("volume", snapshot_id=pin["id"])
+    snapshot = site.make("snapshot", volume_id=row["id"])
+    clone = site.make("volume", snapshot_id=snapshot["id"])
     assert site.call("DELETE", f"/volumes/{row['id']}").status == 400
     assert site.call("DELETE", f"/volumes/{row['id']}?cascade=true").status == 202
     assert site.status("volume", row["id"]) == "gone"
-    assert site.status("snapshot", pin["id"]) == "gone"
+    assert site.status("snapshot", snapshot["id"]) == "gone"
     assert site.read(clone["id"], 0, 4) == b"kept"
 
 

@@ -27,7 +27,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "me"
 
 
-def cloud(data: Path) -> Path:
+def create_data_dir(data: Path) -> Path:
     data.mkdir(parents=True)
     (data / "config.json").write_text("{}")
     return data
@@ -38,10 +38,10 @@ def test_the_home_cloud_takes_precedence_over_the_installed_cloud(
 ) -> None:
     home_data = home / ".local/share/ringstack"
     assert locate_data_dir.default_data() == home_data
-    installed = cloud(tmp_path / os.fsdecode(b"gro\xdf"))
+    installed = create_data_dir(tmp_path / os.fsdecode(b"gro\xdf"))
     locate_data_dir.SYSTEM_DATA_DIR_FILE.write_bytes(os.fsencode(f"{installed}\n"))
     assert locate_data_dir.default_data() == installed
-    cloud(home_data)
+    create_data_dir(home_data)
     assert locate_data_dir.default_data() == home_data
 
 
@@ -49,17 +49,17 @@ def test_default_cloud_depends_on_environment_and_sudo_user(
     home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Root prefers its own cloud, then the sudo caller's, which is also the default."""
-    callers = tmp_path / "ann/.local/share/ringstack"
+    caller_data = tmp_path / "ann/.local/share/ringstack"
     monkeypatch.setenv("SUDO_USER", "ann")
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     account = pwd.struct_passwd(("ann", "x", 7, 7, "", str(tmp_path / "ann"), "/bin/sh"))
     monkeypatch.setattr(pwd, "getpwnam", lambda _: account)
-    assert locate_data_dir.default_data() == callers
-    root_data = cloud(home / ".local/share/ringstack")
+    assert locate_data_dir.default_data() == caller_data
+    root_data = create_data_dir(home / ".local/share/ringstack")
     assert locate_data_dir.default_data() == root_data
     shutil.rmtree(root_data)
-    cloud(callers)
-    assert locate_data_dir.default_data() == callers
+    create_data_dir(caller_data)
+    assert locate_data_dir.default_data() == caller_data
     monkeypatch.setenv("RINGSTACK_DATA", str(tmp_path / "other"))
     result = CliRunner().invoke(main, ["env"])
     assert str(tmp_path / "other") in result.output
@@ -68,7 +68,7 @@ def test_default_cloud_depends_on_environment_and_sudo_user(
 
 @pytest.mark.slow
 def test_starting_another_cloud_does_not_change_the_default(home: Path, tmp_path: Path) -> None:
-    installed = cloud(tmp_path / "installed")
+    installed = create_data_dir(tmp_path / "installed")
     locate_data_dir.SYSTEM_DATA_DIR_FILE.write_text(f"{installed}\n")
     scratch = RunningCloud(tmp_path / "scratch")
     try:
@@ -85,16 +85,23 @@ def test_install_creates_a_systemd_service(tmp_path: Path) -> None:
 
     Installing is idempotent and does not replace another program of the same name.
     """
-    data, root, program = cloud(tmp_path / "a 100% cloud"), tmp_path / "root", tmp_path / "program"
+    data, root, program = (
+        create_data_dir(tmp_path / "a 100% cloud"),
+        tmp_path / "root",
+        tmp_path / "program",
+    )
     for _ in range(2):
         install_all(root, program, data)
     assert (root / "usr/local/bin/ringstack").readlink() == program
     unit = (root / "etc/systemd/system/ringstack.service").read_text()
     assert f'up --detach --data "{tmp_path}/a 100%% cloud"' in unit
     assert "User=" not in unit
-    note = root / "etc/ringstack/data"
-    assert note.read_text() == f"{data}\n"
-    assert (note.stat().st_mode & 0o777, note.parent.stat().st_mode & 0o777) == (0o644, 0o755)
+    pointer_file = root / "etc/ringstack/data"
+    assert pointer_file.read_text() == f"{data}\n"
+    assert (pointer_file.stat().st_mode & 0o777, pointer_file.parent.stat().st_mode & 0o777) == (
+        0o644,
+        0o755,
+    )
     (root / "usr/local/bin/ringstack").unlink()
     (root / "usr/local/bin/ringstack").write_text("another")
     with pytest.raises(Conflict, match="another program"):

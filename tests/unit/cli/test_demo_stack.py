@@ -8,10 +8,10 @@ from stackd.template.definition import ResolvedTemplate, StackDefinition
 
 
 def test_demo_template_is_valid() -> None:
-    design = ResolvedTemplate(StackDefinition(template()), PSEUDO_PARAMETERS)
-    for name in design.resources:
-        resolve_resource(design, name)
-    lines = format_graph(design.dependencies)
+    resolved = ResolvedTemplate(StackDefinition(template()), PSEUDO_PARAMETERS)
+    for name in resolved.resources:
+        resolve_resource(resolved, name)
+    lines = format_graph(resolved.dependencies)
     assert lines[0].startswith("disk1 · disk2")
     assert "ready (done, server1, server2)" in lines[-1]
 

@@ -48,7 +48,7 @@ def test_network_faults_are_reported_once_per_host() -> None:
 def test_unwritable_and_recovering_devices_are_distinguished() -> None:
     """An unwritable device is a failure, and a recovering one is only a note."""
     status = wire.DeviceStatus(1, "d1", 10**9, 10**6, 10**6, 5, 7, 1, writable=True)
-    good, failed, learning = (
+    good, failed, recovering = (
         device_finding(device_status, "objectd-1")
         for device_status in (
             status,
@@ -59,20 +59,20 @@ def test_unwritable_and_recovering_devices_are_distinguished() -> None:
     assert (good.good, good.note) == (True, False)
     assert not failed.good
     assert "ringstack logs objectd-1" in failed.text
-    assert (learning.good, learning.note) == (True, True)
+    assert (recovering.good, recovering.note) == (True, True)
 
 
 def test_process_that_has_not_started_is_not_a_failure() -> None:
     """Some daemons start after the cloud is up. Exited or hung ones are failures."""
     row: dict[str, Any] = {"name": "blockd", "pid": 0, "ready": False, "restarts": 0}
-    waiting, gone = process_finding(row), process_finding({**row, "pid": 7, "restarts": 1})
+    waiting, exited = process_finding(row), process_finding({**row, "pid": 7, "restarts": 1})
     starting = process_finding({**row, "pid": 7, "starting": True})
     assert (starting.good, starting.note) == (True, True)
     hung = process_finding({**row, "pid": 7, "ready": True, "silent": True})
     assert not hung.good
     assert "kill -9 7" in hung.text
     assert (waiting.good, waiting.note) == (True, True)
-    assert (gone.good, gone.text) == (
+    assert (exited.good, exited.text) == (
         False,
         "is not ready; see `ringstack logs blockd`, restarted 1 time",
     )
@@ -81,8 +81,8 @@ def test_process_that_has_not_started_is_not_a_failure() -> None:
 def test_expiring_certificate_is_reported() -> None:
     """A certificate is a failure from two weeks before it expires."""
     now = dt.datetime(2026, 1, 1, tzinfo=dt.UTC)
-    ends = [None, *(now + dt.timedelta(days=days) for days in (100, 13, -1))]
-    assert [[finding.good for finding in check_certificate(end, now)] for end in ends] == [
+    expiry_times = [None, *(now + dt.timedelta(days=days) for days in (100, 13, -1))]
+    assert [[finding.good for finding in check_certificate(end, now)] for end in expiry_times] == [
         [],
         [True],
         [False],

@@ -30,8 +30,8 @@ def cloud(tmp_path: Path) -> Installation:
     return installation
 
 
-def output(cloud: Installation, form: str) -> str:
-    result = CliRunner().invoke(main, ["env", "--data", str(cloud.data), "--format", form])
+def env_output(cloud: Installation, output_format: str) -> str:
+    result = CliRunner().invoke(main, ["env", "--data", str(cloud.data), "--format", output_format])
     assert result.exit_code == 0, result.output
     return result.output
 
@@ -41,13 +41,16 @@ def test_all_formats_contain_the_same_values(cloud: Installation) -> None:
     expected = variables(cloud, cloud.secrets())
     assert expected["AWS_ENDPOINT_URL"] == "http://127.0.0.1:8123"
     assert expected["AWS_SECRET_ACCESS_KEY"] == cloud.secrets().secret_key
-    assert json.loads(output(cloud, "json")) == expected
+    assert json.loads(env_output(cloud, "json")) == expected
     shell = subprocess.run(
-        ["bash", "-c", f"{output(cloud, 'sh')}\nenv -0"], capture_output=True, text=True, check=True
+        ["bash", "-c", f"{env_output(cloud, 'sh')}\nenv -0"],
+        capture_output=True,
+        text=True,
+        check=True,
     )
     shell_env = dict(line.partition("=")[::2] for line in shell.stdout.split("\0"))
     assert expected.items() <= shell_env.items()
-    auth = yaml.safe_load(output(cloud, "clouds.yaml"))["clouds"]["ringstack"]["auth"]
+    auth = yaml.safe_load(env_output(cloud, "clouds.yaml"))["clouds"]["ringstack"]["auth"]
     assert auth == {
         "auth_url": expected["OS_AUTH_URL"],
         "username": expected["OS_USERNAME"],

@@ -204,7 +204,7 @@ def test_orphans_are_reported_only_after_two_sweeps(tmp_path: Path) -> None:
 # -- Offline checks -------------------------------------------------------------------------------
 
 
-def stored(data: Path, *, clean: bool = True) -> Installation:
+def create_stopped_cloud(data: Path, *, clean: bool = True) -> Installation:
     """Create a stopped cloud that contains data."""
     installation = install_cloud(data, "4")
 
@@ -244,7 +244,7 @@ def run_fsck(data: Path, *options: str) -> tuple[int, dict]:
     return result.exit_code, json.loads(result.stdout)
 
 
-def snapshot(data: Path) -> dict[str, bytes]:
+def read_all_files(data: Path) -> dict[str, bytes]:
     files = (path for path in data.rglob("*") if path.is_file())
     return {str(path): path.read_bytes() for path in files if path.name != "lock"}
 
@@ -252,19 +252,19 @@ def snapshot(data: Path) -> dict[str, bytes]:
 @pytest.mark.parametrize("clean", [True, False])
 def test_offline_check_does_not_modify_the_cloud(tmp_path: Path, *, clean: bool) -> None:
     """No byte changes, whether the cloud was stopped cleanly or killed."""
-    stored(tmp_path / "cloud", clean=clean)
-    before = snapshot(tmp_path)
+    create_stopped_cloud(tmp_path / "cloud", clean=clean)
+    before = read_all_files(tmp_path)
     for options in ((), ("--deep",)):
         code, report = run_fsck(tmp_path / "cloud", *options)
         assert (code, report["findings"]) == (0, [])
         assert report["looked"]["registers"] == 18
-    assert snapshot(tmp_path) == before
+    assert read_all_files(tmp_path) == before
 
 
 def test_log_corruption_is_found_offline(tmp_path: Path) -> None:
     """One bit is flipped in a register, and one in a blob."""
     data = tmp_path / "cloud"
-    stored(data)
+    create_stopped_cloud(data)
     logs = sorted(data.glob("devices/*/log/00000001.seg"))
     for needle, kind, options in (
         (SMALL, "bad", ()),
@@ -286,7 +286,7 @@ def test_log_corruption_is_found_offline(tmp_path: Path) -> None:
 def test_rebuilt_index_equals_the_old_one(tmp_path: Path) -> None:
     """A rebuild also works without an old index. A differing old index is kept."""
     data = tmp_path / "cloud"
-    installation = stored(data)
+    installation = create_stopped_cloud(data)
     for number in range(4):
         code, report = run_fsck(data, "--rebuild", f"d{number}")
         assert (code, report["findings"]) == (0, [])
@@ -295,10 +295,10 @@ def test_rebuilt_index_equals_the_old_one(tmp_path: Path) -> None:
     assert run_fsck(data, "--rebuild", "1")[0] == 0
     assert run_fsck(data)[0] == 0
     epoch = offline.ring_of(installation)
-    report_of = Report()
-    with offline.OfflineDevices(installation, epoch, report_of) as devices:
+    offline_report = Report()
+    with offline.OfflineDevices(installation, epoch, offline_report) as devices:
         devices.open_all()
-        assert report_of.clean
+        assert offline_report.clean
         number, key = next(
             (number, key)
             for number, opened in devices.devices.items()
@@ -320,7 +320,7 @@ def test_rebuilt_index_equals_the_old_one(tmp_path: Path) -> None:
     assert run_fsck(data)[0] == 0
 
 
-def first_register(content: bytes) -> int:
+def first_register_offset(content: bytes) -> int:
     """Return the offset of a segment's first register record, or its length."""
     offset = 0
     while offset < len(content):
@@ -334,12 +334,12 @@ def first_register(content: bytes) -> int:
 def test_device_is_in_doubt_if_rebuilt_index_lacks_records(tmp_path: Path) -> None:
     """The index cannot show that registers are missing, so the device must record it."""
     data = tmp_path / "cloud"
-    installation = stored(data)
+    installation = create_stopped_cloud(data)
     for number in range(4):  # By chance, a device may hold no register.
         path, known_path = data / "devices" / f"d{number}", installation.known / f"device-{number}"
         segment = path / "log" / "00000001.seg"
         content = segment.read_bytes()
-        offset = first_register(content)
+        offset = first_register_offset(content)
         if offset < len(content):
             break
     segment.write_bytes(content[:offset] + b"?" * 60 + content[offset + 60 :])
@@ -357,7 +357,7 @@ def test_device_is_in_doubt_if_rebuilt_index_lacks_records(tmp_path: Path) -> No
 
 def test_device_in_use_is_not_checked_or_rebuilt(tmp_path: Path) -> None:
     data = tmp_path / "cloud"
-    stored(data)
+    create_stopped_cloud(data)
     with offline.lock_device(data / "devices" / "d2"):
         code, report = run_fsck(data)
         assert code == 1
@@ -379,7 +379,7 @@ def test_truncated_log_is_reported_even_after_rebuild(tmp_path: Path, trusted: b
     The device then starts on its new index and is marked as in doubt.
     """
     data = tmp_path / "cloud"
-    stored(data)
+    create_stopped_cloud(data)
     path = data / "devices" / "d1"
     segment = path / segment_path(1)
     size = segment.stat().st_size

@@ -38,7 +38,7 @@ def test_disk_wait_and_computation_do_not_count_as_hung(
 
 
 @contextlib.contextmanager
-def program(directory: Path, name: str, text: str) -> Iterator[Daemon]:
+def python_daemon(directory: Path, name: str, text: str) -> Iterator[Daemon]:
     """Yield a Daemon that runs the given Python source."""
     (directory / "logs").mkdir()
     (directory / f"{name}.py").write_text(text)
@@ -67,7 +67,7 @@ def test_slow_daemon_can_report_ready_after_start_timeout(tmp_path: Path) -> Non
         await daemon._report_reader
         assert daemon.state.ready
 
-    with program(tmp_path, "slow", text) as daemon:
+    with python_daemon(tmp_path, "slow", text) as daemon:
         asyncio.run(work(daemon))
 
 
@@ -99,7 +99,7 @@ def test_stopped_process_is_detected_and_killed(tmp_path: Path) -> None:
         daemon.check_heartbeat(hang_detection.HUNG_S)
         assert await daemon.wait() == -signal.SIGKILL
 
-    with program(tmp_path, "speaking", text) as daemon:
+    with python_daemon(tmp_path, "speaking", text) as daemon:
         asyncio.run(work(daemon))
 
 
@@ -113,10 +113,10 @@ def test_heartbeats_do_not_block_on_a_full_pipe() -> None:
     os.environ[ALIVE_FD] = str(writer)
 
     async def work() -> None:
-        speaking = asyncio.create_task(send_heartbeats())
+        heartbeat_task = asyncio.create_task(send_heartbeats())
         await asyncio.sleep(0)
-        assert not speaking.done()
-        speaking.cancel()
+        assert not heartbeat_task.done()
+        heartbeat_task.cancel()
 
     asyncio.run(work())
     assert ALIVE_FD not in os.environ

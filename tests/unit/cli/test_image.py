@@ -22,7 +22,7 @@ from imaged.simplestreams import (
     product_files,
     root_of,
 )
-from tests.support import disk_images as made
+from tests.support import disk_images
 from tests.support.web_server import WebServer
 
 CONSOLE = Console(stderr=True, quiet=True)
@@ -32,7 +32,7 @@ CONSOLE = Console(stderr=True, quiet=True)
 def mirror() -> Iterator[WebServer]:
     """Yield a distribution mirror with two products."""
     server = WebServer()
-    disk = made.qcow2()
+    disk = disk_images.qcow2()
     server.files["/images/server/noble.img"] = disk
     item = {
         "ftype": "disk1.img",
@@ -71,7 +71,7 @@ def test_the_newest_disk_of_a_product_is_fetched(mirror: WebServer, tmp_path: Pa
     """The CLI follows the index to the product's file and verifies its hash."""
     url = f"{mirror.url}/images/streams/v1/index.json"
     image_file = resolve_source(url, "*:amd64", tmp_path, CONSOLE)
-    assert image_file.path.read_bytes() == made.qcow2()
+    assert image_file.path.read_bytes() == disk_images.qcow2()
     assert image_file.name == "ubuntu 24.04 LTS amd64 20260101"
     assert format_of(image_file.path) == "qcow2"
 
@@ -86,7 +86,7 @@ def test_ambiguous_or_unmatched_product_is_rejected(mirror: WebServer, tmp_path:
 
 
 def test_download_with_wrong_hash_is_rejected(mirror: WebServer, tmp_path: Path) -> None:
-    mirror.files["/images/server/noble.img"] = b"x" + made.qcow2()[1:]
+    mirror.files["/images/server/noble.img"] = b"x" + disk_images.qcow2()[1:]
     with pytest.raises(Refused, match="checksum"):
         resolve_source(f"{mirror.url}/images/streams/v1/index.json", "*:amd64", tmp_path, CONSOLE)
 
@@ -94,7 +94,7 @@ def test_download_with_wrong_hash_is_rejected(mirror: WebServer, tmp_path: Path)
 def test_local_files_and_urls_are_located(mirror: WebServer, tmp_path: Path) -> None:
     """A file is used in place and a URL is downloaded. Missing or short data fails."""
     path = tmp_path / "debian.raw"
-    path.write_bytes(made.partitioned())
+    path.write_bytes(disk_images.partitioned())
     assert resolve_source(str(path), None, tmp_path, CONSOLE) == (path, "debian")
     assert format_of(path) == "raw"
     (tmp_path / "new").mkdir()
@@ -113,7 +113,7 @@ def test_local_files_and_urls_are_located(mirror: WebServer, tmp_path: Path) -> 
 def test_unsafe_image_files_are_not_uploaded(tmp_path: Path) -> None:
     """The CLI applies the same format check as the image service."""
     path = tmp_path / "bad.qcow2"
-    path.write_bytes(made.qcow2(backing=b"/etc/passwd"))
+    path.write_bytes(disk_images.qcow2(backing=b"/etc/passwd"))
     with pytest.raises(Refused, match="backing file"):
         format_of(path)
 
@@ -150,8 +150,8 @@ def test_arbitrary_json_is_parsed_or_rejected(body: object, kind: str) -> None:
     """Only Refused may be raised, and no returned path may leave the mirror."""
     payload = {**body, "format": kind} if isinstance(body, dict) else body
     try:
-        read = parse_document(json.dumps(payload).encode())
-        paths = [*product_files(read), *(disk.path for disk in find_disks(read))]
+        document = parse_document(json.dumps(payload).encode())
+        paths = [*product_files(document), *(disk.path for disk in find_disks(document))]
     except Refused:
         return
     assert all(".." not in path.split("/") for path in paths)

@@ -152,7 +152,7 @@ def test_region_name_is_configurable_and_validated(tmp_path: Path) -> None:
     assert not (tmp_path / "other").exists()
 
 
-def elsewhere(listen: str) -> dict[str, object]:
+def address_settings(listen: str) -> dict[str, object]:
     return {"listen": listen, "object_port": free_port(listen), "api_port": free_port(listen)}
 
 
@@ -160,19 +160,19 @@ def test_only_single_node_cloud_can_change_address(tmp_path: Path) -> None:
     """Other nodes would still use the old address."""
     installation = install_cloud(tmp_path / "cloud", "1")
     old = public_addresses(installation.config())
-    new_address = elsewhere("127.0.0.2")
+    new_address = address_settings("127.0.0.2")
     save_address_settings(installation, new_address)
     config = installation.config()
     assert {name: getattr(config, name) for name in new_address} == new_address
     assert set(config.former) == set(old)
-    primary, home = create_primary(tmp_path / "keeper"), elsewhere("127.0.0.2")
-    save_address_settings(primary, home)
+    primary, primary_address = create_primary(tmp_path / "keeper"), address_settings("127.0.0.2")
+    save_address_settings(primary, primary_address)
     assert is_single_node(primary, primary.config())
     add_node(primary, tmp_path / "beta", "beta")
     assert not is_single_node(primary, primary.config())
-    save_address_settings(primary, home)
+    save_address_settings(primary, primary_address)
     with pytest.raises(Conflict, match="other nodes"):
-        save_address_settings(primary, elsewhere("127.0.0.3"))
+        save_address_settings(primary, address_settings("127.0.0.3"))
 
 
 def test_running_cloud_rejects_changed_options(tmp_path: Path) -> None:

@@ -9,10 +9,10 @@ from core.auth.random_secret import random_secret
 def test_no_secret_starts_with_a_dash() -> None:
     """One random secret in 64 starts with a dash and would be parsed as an option."""
     samples = [new_secrets() for _ in range(2000)]
-    firsts = {
+    first_characters = {
         word[0] for sample in samples for word in (sample.key, sample.demo_key, sample.secret_key)
     }
-    assert "-" not in firsts
+    assert "-" not in first_characters
 
 
 def test_secret_starting_with_a_dash_is_regenerated() -> None:

@@ -28,7 +28,7 @@ from core.installation import IDENTITY, Installation
 from core.real import check_writable, make_directory, write_durably
 from tests.unit.cli.test_install import install_cloud
 
-SOMEBODY = 65534
+OWNER_UID = 65534
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root makes files of root's")
 
@@ -39,13 +39,13 @@ def installation(tmp_path: Path) -> Installation:
     cloud = Installation(tmp_path / "cloud")
     cloud.run.mkdir(parents=True)
     (cloud.data / "config.json").write_text("{}")
-    os.chown(cloud.data, SOMEBODY, SOMEBODY)
+    os.chown(cloud.data, OWNER_UID, OWNER_UID)
     return cloud
 
 
 @contextlib.contextmanager
 def as_unprivileged_user() -> Iterator[None]:
-    os.seteuid(SOMEBODY)
+    os.seteuid(OWNER_UID)
     try:
         yield
     finally:
@@ -58,7 +58,7 @@ def test_files_written_by_root_belong_to_the_owner_immediately(
     """Daemons may read them at any time, such as a key that root has just rotated."""
     make_directory(installation.keys)
     write_durably(installation.keys / "1", b"key")
-    assert {path.stat().st_uid for path in installation.keys.parent.rglob("*")} == {SOMEBODY}
+    assert {path.stat().st_uid for path in installation.keys.parent.rglob("*")} == {OWNER_UID}
 
 
 def test_root_command_leaves_no_root_owned_files(
@@ -71,8 +71,8 @@ def test_root_command_leaves_no_root_owned_files(
     (installation.run / "name").hardlink_to(other)
     (installation.run / "index").write_text("")
     CliRunner().invoke(main, ["status", "--data", str(installation.data)])
-    assert (installation.run / "index").stat().st_uid == SOMEBODY
-    assert (installation.run / "link").lstat().st_uid == SOMEBODY
+    assert (installation.run / "index").stat().st_uid == OWNER_UID
+    assert (installation.run / "link").lstat().st_uid == OWNER_UID
     assert other.stat().st_uid == 0
 
 
@@ -86,10 +86,10 @@ def test_directory_without_device_identity_is_not_handed_over(tmp_path: Path) ->
     (device / IDENTITY).write_text(f'{{"device": 0, "installation": "{name}"}}')
     for directory in (device, home):
         (directory / "key").touch()
-        os.chown(directory, SOMEBODY, SOMEBODY)
-    os.chown(cloud.data, SOMEBODY, SOMEBODY)
+        os.chown(directory, OWNER_UID, OWNER_UID)
+    os.chown(cloud.data, OWNER_UID, OWNER_UID)
     restore_owner(cloud)
-    assert [(directory / "key").stat().st_uid for directory in (device, home)] == [SOMEBODY, 0]
+    assert [(directory / "key").stat().st_uid for directory in (device, home)] == [OWNER_UID, 0]
 
 
 def test_root_owned_state_gives_a_one_line_sudo_hint(
@@ -97,14 +97,14 @@ def test_root_owned_state_gives_a_one_line_sudo_hint(
 ) -> None:
     """This happens while root runs the cloud, or after it lost power."""
     installation.pid_file.write_text("1\n")
-    monkeypatch.setattr(os, "geteuid", lambda: SOMEBODY)
+    monkeypatch.setattr(os, "geteuid", lambda: OWNER_UID)
     with pytest.raises(Refused, match="sudo"):
         check_ownership(installation)
-    done = CliRunner().invoke(main, ["status", "--data", str(installation.data)])
-    assert (done.exit_code, len(done.output.splitlines())) == (1, 1)
+    result = CliRunner().invoke(main, ["status", "--data", str(installation.data)])
+    assert (result.exit_code, len(result.output.splitlines())) == (1, 1)
     monkeypatch.undo()
     restore_owner(installation)
-    monkeypatch.setattr(os, "geteuid", lambda: SOMEBODY)
+    monkeypatch.setattr(os, "geteuid", lambda: OWNER_UID)
     check_ownership(installation)
 
 
@@ -143,10 +143,10 @@ def test_unwritable_disk_is_rejected() -> None:
 def test_permission_error_is_reported_in_one_line(tmp_path: Path) -> None:
     tmp_path.chmod(0o700)
     with as_unprivileged_user():
-        done = CliRunner().invoke(main, ["status", "--data", str(tmp_path / "cloud")])
-    assert done.exit_code == 1
-    assert "sudo ringstack status" in done.output
-    assert len(done.output.splitlines()) == 1
+        result = CliRunner().invoke(main, ["status", "--data", str(tmp_path / "cloud")])
+    assert result.exit_code == 1
+    assert "sudo ringstack status" in result.output
+    assert len(result.output.splitlines()) == 1
 
 
 def test_command_for_root_cloud_reruns_with_sudo(
@@ -154,34 +154,38 @@ def test_command_for_root_cloud_reruns_with_sudo(
 ) -> None:
     """It keeps its arguments and data directory. Without sudo, it prints the reason."""
     installation.pid_file.write_text("1\n")
-    words = [
+    arguments = [
         "-c",
-        f"import os, cli.main; os.geteuid = lambda: {SOMEBODY}; cli.main.main()",
+        f"import os, cli.main; os.geteuid = lambda: {OWNER_UID}; cli.main.main()",
         "status",
     ]
 
     def call() -> subprocess.CompletedProcess[str]:
-        shell = {"PATH": str(tmp_path), "RINGSTACK_DATA": str(installation.data)}
+        environment = {"PATH": str(tmp_path), "RINGSTACK_DATA": str(installation.data)}
         return subprocess.run(
-            [sys.executable, *words], env=shell, capture_output=True, text=True, check=False
+            [sys.executable, *arguments],
+            env=environment,
+            capture_output=True,
+            text=True,
+            check=False,
         )
 
     assert "run this command with `sudo`" in call().stderr
     (tmp_path / "sudo").write_text('#!/bin/sh\nprintf "%s\\n" "$@"\n')
     (tmp_path / "sudo").chmod(0o755)
     cloud = f"RINGSTACK_DATA={installation.data}"
-    assert call().stdout.splitlines() == ["env", cloud, sys.executable, *words]
+    assert call().stdout.splitlines() == ["env", cloud, sys.executable, *arguments]
 
 
 def test_device_created_by_root_belongs_to_the_cloud_owner(tmp_path: Path) -> None:
     """A later start without root needs it. An existing directory keeps its owner."""
     cloud, new, old = install_cloud(tmp_path / "cloud", "1"), tmp_path / "new", tmp_path / "old"
-    os.chown(cloud.data, SOMEBODY, SOMEBODY)
+    os.chown(cloud.data, OWNER_UID, OWNER_UID)
     old.mkdir()
     for path in (new, old):
-        words = ["ring", "add", "--data", str(cloud.data), "--path", str(path)]
-        assert CliRunner().invoke(main, words).exit_code == 0
-    assert (new.stat().st_uid, old.stat().st_uid) == (SOMEBODY, 0)
+        arguments = ["ring", "add", "--data", str(cloud.data), "--path", str(path)]
+        assert CliRunner().invoke(main, arguments).exit_code == 0
+    assert (new.stat().st_uid, old.stat().st_uid) == (OWNER_UID, 0)
 
 
 @pytest.mark.parametrize("stamp", [".ready", ".ready-dev"])
@@ -191,10 +195,10 @@ def test_venv_installed_by_root_belongs_to_the_clone_owner(tmp_path: Path, stamp
         (tmp_path / name).touch()
     (tmp_path / "setup.sh").write_text('#!/bin/sh\nmkdir -p "$2/lib"\n')
     (tmp_path / "setup.sh").chmod(0o755)
-    os.chown(tmp_path, SOMEBODY, SOMEBODY)
-    rules = Path(__file__).parents[3] / "Makefile"
-    subprocess.run(["make", "-f", rules, f".venv/{stamp}"], cwd=tmp_path, check=True)
-    assert {entry.stat().st_uid for entry in tmp_path.glob(".venv/*")} == {SOMEBODY}
+    os.chown(tmp_path, OWNER_UID, OWNER_UID)
+    makefile = Path(__file__).parents[3] / "Makefile"
+    subprocess.run(["make", "-f", makefile, f".venv/{stamp}"], cwd=tmp_path, check=True)
+    assert {entry.stat().st_uid for entry in tmp_path.glob(".venv/*")} == {OWNER_UID}
 
 
 def test_advice_names_a_command_on_sudos_path() -> None:
@@ -212,9 +216,9 @@ def test_no_automatic_sudo_in_another_users_directory(
     """An attacker could create `/tmp/cloud` first and make root follow its links."""
     installation.pid_file.write_text("1\n")
     (link := tmp_path / "link").symlink_to(installation.data)
-    places = {"pid": installation.pid_file, "directory": installation.data}
-    os.lchown({**places, "parent": tmp_path, "link": link}[whose], 4242, 4242)
-    monkeypatch.setattr(os, "geteuid", lambda: SOMEBODY)
+    paths = {"pid": installation.pid_file, "directory": installation.data}
+    os.lchown({**paths, "parent": tmp_path, "link": link}[whose], 4242, 4242)
+    monkeypatch.setattr(os, "geteuid", lambda: OWNER_UID)
     with pytest.raises(Refused, match="another user") as raised:
         check_ownership(Installation(link))
     assert not isinstance(raised.value, RootRequired)
@@ -237,10 +241,10 @@ def test_root_does_not_follow_symlink_at_temporary_file(
     installation: Installation, tmp_path: Path
 ) -> None:
     """The name is guessable, and the written file is handed to the directory's owner."""
-    precious = tmp_path / "shadow"
-    precious.write_text("root's")
+    protected_file = tmp_path / "shadow"
+    protected_file.write_text("root's")
     guessed = f".config.json.{os.getpid()}-{threading.get_native_id()}.tmp"
-    (installation.data / guessed).symlink_to(precious)
+    (installation.data / guessed).symlink_to(protected_file)
     write_durably(installation.data / "config.json", b"new")
-    assert (precious.read_text(), precious.stat().st_uid) == ("root's", 0)
+    assert (protected_file.read_text(), protected_file.stat().st_uid) == ("root's", 0)
     assert (installation.data / "config.json").read_text() == "new"

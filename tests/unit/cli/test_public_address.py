@@ -29,7 +29,7 @@ def cloud(tmp_path: Path) -> Installation:
     return installation
 
 
-def change(cloud: Installation, **options: object) -> dict[str, str]:
+def apply_options(cloud: Installation, **options: object) -> dict[str, str]:
     """Apply `up` options and return the resulting client environment."""
     save_address_settings(cloud, settings_of(cloud, **options))
     refresh_self_signed_certificate(cloud)
@@ -39,41 +39,41 @@ def change(cloud: Installation, **options: object) -> dict[str, str]:
 def test_self_signed_tls_can_be_enabled_and_disabled(cloud: Installation) -> None:
     """Clients get the CA file's path, while local programs keep using plain HTTP."""
     former = public_addresses(cloud.config())
-    values = change(cloud, tls=True)
+    values = apply_options(cloud, tls=True)
     assert values["AWS_ENDPOINT_URL"].startswith("https://")
     assert values["OS_CACERT"] == values["AWS_CA_BUNDLE"] == str(cloud.generated_certificate[0])
     assert cloud.generated_certificate[0].read_text().startswith("-----BEGIN CERTIFICATE")
     assert local_variables(cloud)["AWS_ENDPOINT_URL"].startswith("http://")
     assert set(cloud.config().former) == set(former)
-    values = change(cloud, tls=False)
+    values = apply_options(cloud, tls=False)
     assert values["OS_AUTH_URL"].startswith("http://")
     assert "OS_CACERT" not in values
 
 
 def test_self_signed_certificate_moves_with_the_cloud(cloud: Installation) -> None:
     """A certificate supplied by the operator keeps its original path."""
-    change(cloud, tls=True)
+    apply_options(cloud, tls=True)
     moved = Installation(cloud.data.rename(cloud.data.with_name("elsewhere")))
     assert tls_context(moved.config()) is not None
     assert variables(moved, moved.secrets())["OS_CACERT"] == str(moved.generated_certificate[0])
     files = [Path(shutil.copy(source, moved.data.parent)) for source in moved.generated_certificate]
     save_address_settings(moved, settings_of(moved, certificate=files[0], certificate_key=files[1]))
-    again = Installation(moved.data.rename(cloud.data))
-    assert again.config().certificate == str(files[0])
+    moved_back = Installation(moved.data.rename(cloud.data))
+    assert moved_back.config().certificate == str(files[0])
 
 
 def test_public_urls_omit_the_self_signed_ca(cloud: Installation) -> None:
     """A reverse proxy in front of the cloud has its own certificate."""
-    change(cloud, tls=True)
+    apply_options(cloud, tls=True)
     urls = {
         "public_url": "https://cloud.example.org:5443/",
         "public_object_url": "https://o.example",
     }
-    values = change(cloud, **urls)
+    values = apply_options(cloud, **urls)
     assert values["OS_AUTH_URL"] == "https://cloud.example.org:5443/identity/v3"
     assert values["ST_AUTH"] == "https://o.example/auth/v1.0"
     assert not {"OS_CACERT", "AWS_CA_BUNDLE"} & values.keys()
-    assert change(cloud, public_url="")["OS_AUTH_URL"].startswith("https://127.0.0.1")
+    assert apply_options(cloud, public_url="")["OS_AUTH_URL"].startswith("https://127.0.0.1")
 
 
 @pytest.mark.parametrize(
@@ -131,7 +131,7 @@ def test_invalid_public_options_are_rejected(
 
 
 def test_clouds_yaml_includes_the_ca_certificate(cloud: Installation) -> None:
-    change(cloud, tls=True)
+    apply_options(cloud, tls=True)
     command = ["env", "--data", str(cloud.data), "--format", "clouds.yaml"]
     output = CliRunner().invoke(main, command).output
     assert output.count(f"cacert: {cloud.generated_certificate[0]}") == 3

@@ -15,14 +15,14 @@ from tests.model import rings
 
 def test_each_added_replica_copies_all_data() -> None:
     """Going from one replica to three copies everything twice."""
-    begun = rings.draft(rings.devices(1, 1, 1), widths=(1,), part_power=4)
-    epoch = build(begun, None).epoch
+    initial_draft = rings.draft(rings.devices(1, 1, 1), widths=(1,), part_power=4)
+    epoch = build(initial_draft, None).epoch
     rows = {
         (0, partition, 0): PiecesRow(0, partition, 0, 1, 100, bytes(16)) for partition in range(16)
     }
-    settings = dataclasses.replace(begun.settings, index_replicas=3)
+    settings = dataclasses.replace(initial_draft.settings, index_replicas=3)
     target_draft = dataclasses.replace(
-        begun, settings=settings, policies=rings.policies(3), devices=rings.devices(1, 3, 1)
+        initial_draft, settings=settings, policies=rings.policies(3), devices=rings.devices(1, 3, 1)
     )
     size = bytes_of_moves(epoch, {0: DeviceSummary(rows, {})})
     moves = [move for change in build_all(target_draft, epoch) for move in change.moves]

@@ -43,8 +43,8 @@ class Operator:
 
     def add(self, number: int) -> None:
         name = f"n{number // 2}"
-        where = ("--node", name, "--address", f"unix:run/{name}.sock")
-        self.ok("add", *where, "--path", f"disks/{number}")
+        location_options = ("--node", name, "--address", f"unix:run/{name}.sock")
+        self.ok("add", *location_options, "--path", f"disks/{number}")
 
 
 @pytest.fixture
@@ -154,7 +154,7 @@ def test_a_change_is_paused_throttled_and_aborted(operator: Operator) -> None:
     assert operator.json("status")["staged"] == []
 
 
-def _with_data(operator: Operator) -> RingStore:
+def _put_data_on_device(operator: Operator) -> RingStore:
     """Put data on a device, so that only the running cloud can carry out changes."""
     log = operator.data / "disks" / "2" / "log"
     log.mkdir(parents=True)
@@ -162,7 +162,7 @@ def _with_data(operator: Operator) -> RingStore:
     return RingStore(operator.data / "ring")
 
 
-def _go_on(store: RingStore) -> Epoch:
+def _publish_next_epochs(store: RingStore) -> Epoch:
     """Publish the next joint and stable epochs as a running ring change would."""
     goal, current = store.goal(), store.current()
     assert goal is not None
@@ -178,14 +178,14 @@ def test_reapplying_removal_keeps_a_device_that_is_draining(
     operator: Operator,
 ) -> None:
     """The device must stay in the ring until the cloud has confirmed that it is empty."""
-    store = _with_data(operator)
+    store = _put_data_on_device(operator)
     operator.add(4)
     operator.ok("apply")
-    _go_on(store)
+    _publish_next_epochs(store)
     store.end_goal()
     operator.ok("remove", "2")
     operator.ok("apply")
-    moving = _go_on(store)
+    moving = _publish_next_epochs(store)
     operator.ok("apply")
     current = store.current()
     assert current is not None
@@ -197,10 +197,10 @@ def test_abort_reverts_all_applied_changes_and_is_idempotent(
     operator: Operator,
 ) -> None:
     """The goal becomes the ring before the first change, not an intermediate one."""
-    store = _with_data(operator)
+    store = _put_data_on_device(operator)
     operator.add(4)
     operator.ok("apply")
-    _go_on(store)
+    _publish_next_epochs(store)
     operator.ok("set-weight", "0", "50")
     operator.ok("apply")
     for _ in range(2):
@@ -248,9 +248,9 @@ def test_locate_resolves_accounts_but_not_containers(operator: Operator) -> None
     account = operator.json("locate", "AUTH_test")
     assert len(account["primaries"]) == 3
     assert account["note"] is None
-    deeper = operator.json("locate", "AUTH_test", "photos", "cat.jpg")
-    assert deeper["primaries"] == account["primaries"]
-    assert "photos" in deeper["note"]
+    object_location = operator.json("locate", "AUTH_test", "photos", "cat.jpg")
+    assert object_location["primaries"] == account["primaries"]
+    assert "photos" in object_location["note"]
     assert "running cloud" in operator.ok("locate", "AUTH_test", "photos")
 
 
@@ -377,12 +377,12 @@ def test_unstage_discards_staged_changes(operator: Operator) -> None:
 def test_replace_is_rejected_while_old_device_is_mounted(tmp_path: Path) -> None:
     """The new device could never start in that directory, even if the cloud is down."""
     installation = create_primary(tmp_path / "cloud")
-    operator, mark = Operator(installation.data), installation.devices / "d1" / IDENTITY
-    mark.parent.mkdir(parents=True)
-    mark.touch()
+    operator, identity_file = Operator(installation.data), installation.devices / "d1" / IDENTITY
+    identity_file.parent.mkdir(parents=True)
+    identity_file.touch()
     assert "mount the new disk" in operator.fails("replace", "1", "--accept-loss")
     assert operator.json("status")["staged"] == []
-    mark.unlink()
+    identity_file.unlink()
     operator.ok("replace", "1")
 
 

@@ -90,7 +90,7 @@ def test_every_command_has_short_help(command: str) -> None:
     assert len(text.partition("\n  Example:")[0].splitlines()) < 30
 
 
-ENDING = """
+SLOW_EXIT_SCRIPT = """
 import os, signal, sys, time
 def end(*_):
     os.unlink(sys.argv[3])
@@ -114,8 +114,14 @@ def test_down_waits_for_the_last_process_to_exit(tmp_path: Path) -> None:
         proxy_count=1,
     )
     installation.run.mkdir(exist_ok=True)
-    words = ["-c", ENDING, "cli.supervisor", str(tmp_path), str(installation.pid_file)]
-    with subprocess.Popen([sys.executable, *words], stdout=subprocess.PIPE) as last:
+    arguments = [
+        "-c",
+        SLOW_EXIT_SCRIPT,
+        "cli.supervisor",
+        str(tmp_path),
+        str(installation.pid_file),
+    ]
+    with subprocess.Popen([sys.executable, *arguments], stdout=subprocess.PIPE) as last:
         assert last.stdout is not None
         last.stdout.readline()
         installation.pid_file.write_text(f"{last.pid}\n")
@@ -160,9 +166,9 @@ def test_supervisor_names_daemons_that_do_not_serve(tmp_path: Path) -> None:
 
 
 @contextlib.contextmanager
-def fake_process(name: str, *words: str, code: str = "") -> Iterator[int]:
+def fake_process(name: str, *arguments: str, code: str = "") -> Iterator[int]:
     """Start a process with this command line, let it run `code`, and yield its PID."""
-    command = [name, "-c", f"import os\n{code}\nprint(flush=True)\nos.read(0, 1)", *words]
+    command = [name, "-c", f"import os\n{code}\nprint(flush=True)\nos.read(0, 1)", *arguments]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, executable=sys.executable, stdin=pipe, stdout=pipe) as process:
         assert process.stdout is not None
@@ -175,8 +181,10 @@ def test_running_cloud_is_found_through_any_path_to_it(tmp_path: Path) -> None:
     installation = Installation(tmp_path / "cloud")
     installation.run.mkdir(parents=True)
     (tmp_path / "link").symlink_to(installation.data)
-    words = ("cli.supervisor", "--data", str(installation.data))
-    with fake_process("python", *words, code=f"lock = open('{installation.run}/lock', 'w')") as pid:
+    arguments = ("cli.supervisor", "--data", str(installation.data))
+    with fake_process(
+        "python", *arguments, code=f"lock = open('{installation.run}/lock', 'w')"
+    ) as pid:
         installation.pid_file.write_text(f"{pid}\n")
         shutil.copytree(installation.data, tmp_path / "copy")
         for name, runs in (("link", True), ("copy/../cloud", True), ("copy", False)):

@@ -32,7 +32,7 @@ from ring.file import encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore, local_devices
 from tests.support.small_disk import fill, small_disk
-from tests.unit.cli.test_install import elsewhere, install_cloud
+from tests.unit.cli.test_install import address_settings, install_cloud
 
 
 def test_free_port_is_below_the_ephemeral_range() -> None:
@@ -47,9 +47,9 @@ def test_an_address_of_another_machine_is_an_error() -> None:
         free_port("203.0.113.9")
 
 
-def alone(data: Path) -> Installation:
+def install_single_node(data: Path) -> Installation:
     installation = install_cloud(data, "3")
-    save_address_settings(installation, elsewhere("127.0.0.1"))
+    save_address_settings(installation, address_settings("127.0.0.1"))
     return installation
 
 
@@ -80,7 +80,7 @@ def configured_hosts(installation: Installation) -> set[str]:
 )
 def test_rejected_start_changes_nothing(tmp_path: Path, words: list[str]) -> None:
     """The next start, without options, would otherwise fail too."""
-    installation = alone(tmp_path / "cloud")
+    installation = install_single_node(tmp_path / "cloud")
     config = installation.config()
     command = ["up", "--detach", "--data", str(installation.data), "--proxies", "7", *words]
     result = CliRunner().invoke(main, command)
@@ -91,7 +91,7 @@ def test_rejected_start_changes_nothing(tmp_path: Path, words: list[str]) -> Non
 
 def test_moved_primary_node_is_listed_at_its_new_address(tmp_path: Path) -> None:
     """Join tokens direct new machines to the address in the membership list."""
-    installation = alone(tmp_path / "cloud")
+    installation = install_single_node(tmp_path / "cloud")
     for host in ("127.0.0.2", "127.0.0.3"):
         apply_changed_options(installation, {}, f"{host}:{free_port(host)}", plain_links=False)
         assert configured_hosts(installation) == {f"tls:{host}"}
@@ -101,7 +101,7 @@ def test_moved_primary_node_is_listed_at_its_new_address(tmp_path: Path) -> None
     assert configured_hosts(installation) == {"tls:127.0.0.3", "tcp:127.0.0.3"}
 
 
-KILLED = """
+KILLED_AT_WRITE_SCRIPT = """
 import itertools, json, os, pathlib, sys
 from cli.cloud.up import Installation, apply_changed_options
 writes = itertools.count()
@@ -121,16 +121,18 @@ def test_interrupted_address_change_is_finished_by_next_start(tmp_path: Path) ->
     The ring must not keep addresses that other nodes cannot reach.
     """
     for write in itertools.count():
-        installation = alone(tmp_path / str(write))
+        installation = install_single_node(tmp_path / str(write))
         words = (str(installation.data), f"127.0.0.2:{free_port('127.0.0.2')}", str(write), "{}")
-        done = subprocess.run([sys.executable, "-B", "-c", KILLED, *words], check=False)
-        assert done.returncode in {0, 9}
+        result = subprocess.run(
+            [sys.executable, "-B", "-c", KILLED_AT_WRITE_SCRIPT, *words], check=False
+        )
+        assert result.returncode in {0, 9}
         apply_changed_options(installation, {}, None, plain_links=False)
         if installation.config().cluster_listen is None:
             assert RingStore(installation.ring).numbers() == [1]
         else:
             assert configured_hosts(installation) == {"tls:127.0.0.2"}
-        if not done.returncode:
+        if not result.returncode:
             break
     assert write > 3
 
@@ -139,26 +141,34 @@ def test_interrupted_address_change_is_finished_by_next_start(tmp_path: Path) ->
 def test_name_and_zone_change_is_atomic(tmp_path: Path) -> None:
     """A node with another name in the ring would serve no device. No data moves."""
     for write in itertools.count():
-        installation = alone(tmp_path / str(write))
+        installation = install_single_node(tmp_path / str(write))
         apply_changed_options(
             installation, {}, f"127.0.0.2:{free_port('127.0.0.2')}", plain_links=False
         )
         store = RingStore(installation.ring)
         before = store.current()
         words = (str(installation.data), "", str(write), '{"node": "alpha", "zone": 7}')
-        done = subprocess.run([sys.executable, "-B", "-c", KILLED, *words], check=False)
-        assert done.returncode in {0, 9}
+        result = subprocess.run(
+            [sys.executable, "-B", "-c", KILLED_AT_WRITE_SCRIPT, *words], check=False
+        )
+        assert result.returncode in {0, 9}
         apply_changed_options(installation, {}, None, plain_links=False)
-        config, epoch, roster = installation.config(), store.current(), membership_of(installation)
+        config, epoch, membership = (
+            installation.config(),
+            store.current(),
+            membership_of(installation),
+        )
         assert epoch is not None
         assert before is not None
-        places = {(device.node, device.zone) for device in (*epoch.devices, *store.draft().devices)}
-        places |= {(member.name, member.zone) for member in roster.members}
-        assert places == {(config.node, config.zone)} == {(roster.keeper, config.zone)}
+        locations = {
+            (device.node, device.zone) for device in (*epoch.devices, *store.draft().devices)
+        }
+        locations |= {(member.name, member.zone) for member in membership.members}
+        assert locations == {(config.node, config.zone)} == {(membership.keeper, config.zone)}
         assert epoch.tables == before.tables
-        if not done.returncode:
+        if not result.returncode:
             break
-    assert (write > 3, places) == (True, {("alpha", 7)})
+    assert (write > 3, locations) == (True, {("alpha", 7)})
     with pytest.raises(Conflict, match="to change --zone"):
         check_unchanged(installation, {"zone": 0}, {})
 
@@ -167,7 +177,7 @@ def rename(installation: Installation, **options: object) -> None:
     apply_changed_options(installation, options, None, plain_links=False)
 
 
-def as_if_run(installation: Installation) -> None:
+def initialize_devices(installation: Installation) -> None:
     """Write the identity and ring copy that each device has after the cloud has run."""
     epoch = RingStore(installation.ring).current()
     assert epoch is not None
@@ -180,8 +190,8 @@ def as_if_run(installation: Installation) -> None:
 
 
 def test_old_node_name_on_devices_is_not_another_machine(tmp_path: Path) -> None:
-    installation = alone(tmp_path)
-    as_if_run(installation)
+    installation = install_single_node(tmp_path)
+    initialize_devices(installation)
     rename(installation, node="alpha")
     device_cluster_record.adopt_newer(installation)
     assert len(device_cluster_record.device_paths(installation)) == 3
@@ -193,14 +203,14 @@ def test_copy_from_before_a_rename_accepts_only_the_same_name(tmp_path: Path, op
     for letter in "abc":
         (tmp_path / letter).mkdir()
     installation = install_cloud(tmp_path / "data", *(str(tmp_path / letter) for letter in "abc"))
-    save_address_settings(installation, elsewhere("127.0.0.1"))
+    save_address_settings(installation, address_settings("127.0.0.1"))
     if opened:
         apply_changed_options(
             installation, {}, f"127.0.0.2:{free_port('127.0.0.2')}", plain_links=False
         )
     shutil.copytree(installation.data, tmp_path / "copy")
     rename(installation, node="alpha", zone=7)
-    as_if_run(installation)
+    initialize_devices(installation)
     copy = Installation(tmp_path / "copy")
     with pytest.raises(Refused, match="--name alpha --zone 7"):
         device_cluster_record.adopt_newer(copy)
@@ -213,7 +223,7 @@ def test_copy_from_before_a_rename_accepts_only_the_same_name(tmp_path: Path, op
 
 def test_rename_is_rejected_during_a_ring_change(tmp_path: Path) -> None:
     """The change's goal and its rollback ring contain the old names."""
-    installation = alone(tmp_path)
+    installation = install_single_node(tmp_path)
     store = RingStore(installation.ring)
     store.write_goal(Goal(store.draft(), 0, max(store.numbers()), 0, 0))
     with pytest.raises(Conflict, match="in progress"):
@@ -222,7 +232,7 @@ def test_rename_is_rejected_during_a_ring_change(tmp_path: Path) -> None:
 
 def test_ring_cannot_change_during_an_unfinished_rename(tmp_path: Path) -> None:
     """A staged device or a goal would otherwise keep the wrong name."""
-    installation = alone(tmp_path)
+    installation = install_single_node(tmp_path)
     with RingStore(installation.ring).locked(), pytest.raises(Conflict, match="another command"):
         rename(installation, node="alpha")
     with pytest.raises(Conflict, match="ringstack up"):
@@ -233,16 +243,16 @@ def test_ring_cannot_change_during_an_unfinished_rename(tmp_path: Path) -> None:
 
 def test_rename_uses_the_newly_given_database_url(tmp_path: Path) -> None:
     """This also applies to an interrupted rename, or no start could fix the URL."""
-    gone, valid_url = (
+    invalid_url, valid_url = (
         f"sqlite+aiosqlite:///{tmp_path}/{stem}.db" for stem in ("gone/cloud", "cloud")
     )
-    installation = alone(tmp_path / "data")
-    save_address_settings(installation, {"database": gone})
+    installation = install_single_node(tmp_path / "data")
+    save_address_settings(installation, {"database": invalid_url})
     rename(installation, zone=7)  # A zone change does not touch the database.
     rename(installation, node="alpha", database=valid_url)
     with RingStore(installation.ring).locked(), pytest.raises(Conflict, match="another command"):
         rename(installation, node="beta")
-    save_address_settings(installation, {"database": gone})
+    save_address_settings(installation, {"database": invalid_url})
     rename(installation, database=valid_url)
     assert installation.config().database == valid_url
     assert {device.node for device in local_devices(installation)} == {"beta"}
@@ -252,7 +262,7 @@ def test_rename_uses_the_newly_given_database_url(tmp_path: Path) -> None:
 def test_start_on_a_full_disk_reports_it(tmp_path: Path) -> None:
     """The error must be printed, because no log can be written."""
     with small_disk(tmp_path / "disk", 8) as disk:
-        installation = alone(disk / "cloud")
+        installation = install_single_node(disk / "cloud")
         for keys in (installation.keys, installation.object_keys):
             keyring.create(keys, RealEnv())
         fill(disk)

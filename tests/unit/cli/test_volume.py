@@ -36,8 +36,8 @@ from tests.support.block_harness import BlockStorageHarness
 @pytest.mark.skipif(os.geteuid() != 0, reason="devices are the administrator's")
 def test_missing_tools_are_reported_before_attaching(tmp_path: Path) -> None:
     """The check precedes any API call, so no volume is left in use."""
-    words = ["volume", "attach", "data", "--data", str(tmp_path / "none")]
-    result = CliRunner().invoke(main, words, env={"PATH": str(tmp_path)})
+    arguments = ["volume", "attach", "data", "--data", str(tmp_path / "none")]
+    result = CliRunner().invoke(main, arguments, env={"PATH": str(tmp_path)})
     assert result.exit_code == 1
     assert "apt-get install fuse3 libnbd-bin nbdkit" in result.output
 

@@ -15,10 +15,12 @@ from core.real import boot_id
 def test_detected_accelerator_is_cached(tmp_path: Path) -> None:
     """The result is cached only if the KVM device was accessible."""
     cache_file = tmp_path / "cache" / "accelerator"
-    verdict = asyncio.run(detect_accelerator(cache_file))
-    assert verdict in {"kvm", "qemu"}
-    tried = os.access(KVM, os.R_OK | os.W_OK)
-    assert read_cached_accelerator(cache_file, boot_id().decode()) == (verdict if tried else "")
+    accelerator = asyncio.run(detect_accelerator(cache_file))
+    assert accelerator in {"kvm", "qemu"}
+    kvm_accessible = os.access(KVM, os.R_OK | os.W_OK)
+    assert read_cached_accelerator(cache_file, boot_id().decode()) == (
+        accelerator if kvm_accessible else ""
+    )
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ from core.errors import NotFound
 from tests.support.compute_harness import PROJECTS, ComputeHarness
 
 
-class Consoles:
+class ConsoleProxyHarness:
     """Harness with one server and a console proxy for it."""
 
     def __init__(self, directory: Path) -> None:
@@ -64,7 +64,7 @@ class Consoles:
         await server.stop(0.05)
 
 
-async def ends(url: str, code: int) -> None:
+async def assert_closed_with(url: str, code: int) -> None:
     """Assert that a console connection is closed immediately with this code."""
     async with connect(url) as client:
         with pytest.raises(websockets.ConnectionClosed):
@@ -74,27 +74,27 @@ async def ends(url: str, code: int) -> None:
 
 def test_token_opens_only_its_own_console(tmp_path: Path) -> None:
     """Input reaches the guest. A wrong console type, bad or expired token is rejected."""
-    consoles = Consoles(tmp_path)
-    screen, serial = consoles.path(), consoles.path("serial", "serial")
+    consoles = ConsoleProxyHarness(tmp_path)
+    vnc_path, serial = consoles.path(), consoles.path("serial", "serial")
 
     async def work() -> None:
-        async with connect(f"ws://{consoles.at}{screen}") as client:
+        async with connect(f"ws://{consoles.at}{vnc_path}") as client:
             assert await client.recv() == VNC_GREETING
             await client.send(VNC_GREETING)
-            end = consoles.machine.consoles[-1]
-            assert await asyncio.to_thread(end.recv, 100) == VNC_GREETING
+            guest_socket = consoles.machine.consoles[-1]
+            assert await asyncio.to_thread(guest_socket.recv, 100) == VNC_GREETING
         async with connect(f"ws://{consoles.at}{serial}") as client:
             assert await client.recv() == PROMPT
             await client.send(b"root\n")
-            end = consoles.machine.consoles[-1]
-            assert await asyncio.to_thread(end.recv, 100) == b"root\n"
-            end.close()
+            guest_socket = consoles.machine.consoles[-1]
+            assert await asyncio.to_thread(guest_socket.recv, 100) == b"root\n"
+            guest_socket.close()
             with pytest.raises(websockets.ConnectionClosed):
                 await client.recv()
-        for path in (screen.replace("/vnc?", "/serial?"), "/screen/vnc", "/screen/vnc?token=bad"):
-            await ends(f"ws://{consoles.at}{path}", 1008)
+        for path in (vnc_path.replace("/vnc?", "/serial?"), "/screen/vnc", "/screen/vnc?token=bad"):
+            await assert_closed_with(f"ws://{consoles.at}{path}", 1008)
         consoles.site.env.advance(601)
-        await ends(f"ws://{consoles.at}{screen}", 1008)
+        await assert_closed_with(f"ws://{consoles.at}{vnc_path}", 1008)
 
     consoles.run(work)
     consoles.site.close()
@@ -105,7 +105,7 @@ def test_cross_origin_websocket_is_rejected(tmp_path: Path) -> None:
 
     Another port on the same host is also foreign, because the object store serves tenant content.
     """
-    consoles = Consoles(tmp_path)
+    consoles = ConsoleProxyHarness(tmp_path)
     path = consoles.path()
 
     async def work() -> None:
@@ -123,7 +123,7 @@ def test_cross_origin_websocket_is_rejected(tmp_path: Path) -> None:
 
 
 def test_concurrent_connections_per_token_are_limited(tmp_path: Path) -> None:
-    consoles = Consoles(tmp_path)
+    consoles = ConsoleProxyHarness(tmp_path)
     path = consoles.path()
 
     async def work() -> None:
@@ -132,7 +132,7 @@ def test_concurrent_connections_per_token_are_limited(tmp_path: Path) -> None:
             for _ in range(CONNECTIONS_PER_TOKEN_MAX):
                 client = await stack.enter_async_context(connect(url))
                 assert await client.recv() == VNC_GREETING
-            await ends(url, 1013)
+            await assert_closed_with(url, 1013)
         async with connect(url) as client:
             assert await client.recv() == VNC_GREETING
 
@@ -142,24 +142,24 @@ def test_concurrent_connections_per_token_are_limited(tmp_path: Path) -> None:
 
 def test_console_closes_when_its_users_role_is_revoked(tmp_path: Path) -> None:
     """Its URL also stops working, while another user's console stays open."""
-    consoles = Consoles(tmp_path)
-    screen, other = consoles.path(), consoles.path(who="demo:admin")
+    consoles = ConsoleProxyHarness(tmp_path)
+    vnc_path, other = consoles.path(), consoles.path(who="demo:admin")
 
     async def work() -> None:
         async with (
-            connect(f"ws://{consoles.at}{screen}") as client,
+            connect(f"ws://{consoles.at}{vnc_path}") as client,
             connect(f"ws://{consoles.at}{other}") as colleague,
         ):
             assert await client.recv() == await colleague.recv() == VNC_GREETING
-            lost = f"{'m' * 31}d/{PROJECTS['demo']}"
-            consoles.revoked.add(Revocation(1, GRANT, lost, consoles.site.env.wall_us()))
+            grant_key = f"{'m' * 31}d/{PROJECTS['demo']}"
+            consoles.revoked.add(Revocation(1, GRANT, grant_key, consoles.site.env.wall_us()))
             with pytest.raises(websockets.ConnectionClosed):
                 await client.recv()
             assert client.close_code == 1008
             await colleague.send(VNC_GREETING)
-            end = consoles.machine.consoles[-1]
-            assert await asyncio.to_thread(end.recv, 100) == VNC_GREETING
-        await ends(f"ws://{consoles.at}{screen}", 1008)
+            guest_socket = consoles.machine.consoles[-1]
+            assert await asyncio.to_thread(guest_socket.recv, 100) == VNC_GREETING
+        await assert_closed_with(f"ws://{consoles.at}{vnc_path}", 1008)
 
     consoles.run(work)
     consoles.site.close()

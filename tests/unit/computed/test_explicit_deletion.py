@@ -14,7 +14,7 @@ from core.sql import rows
 from tests.support.compute_harness import ComputeHarness
 
 
-def copied(site: ComputeHarness) -> dict[str, list[dict[str, Any]]]:
+def back_up_database(site: ComputeHarness) -> dict[str, list[dict[str, Any]]]:
     """Return all rows of the compute service, as a database backup would hold them."""
 
     async def read() -> dict[str, list[dict[str, Any]]]:
@@ -28,13 +28,13 @@ def copied(site: ComputeHarness) -> dict[str, list[dict[str, Any]]]:
     return backup
 
 
-def put_back(site: ComputeHarness, copy: dict[str, list[dict[str, Any]]]) -> None:
+def restore_database(site: ComputeHarness, snapshot: dict[str, list[dict[str, Any]]]) -> None:
     async def write() -> None:
         async with site.database.write() as db:
             for table in reversed(metadata.sorted_tables):
                 await db.execute(sa.delete(table))
             for table in metadata.sorted_tables:
-                await rows.insert_all(db, table, copy[table.name])
+                await rows.insert_all(db, table, snapshot[table.name])
 
     site.run(write())
 
@@ -45,14 +45,14 @@ def test_database_restore_removes_nothing_from_guests(small: ComputeHarness) -> 
     The operator sees the unknown guest, and servers in the backup can still be deleted.
     """
     old = small.boot()["id"]
-    copy = copied(small)
+    snapshot = back_up_database(small)
     volume = small.volumes.add(size_gb=3)
     body = {"volumeAttachment": {"volumeId": volume.id}}
     assert small.call("POST", f"/servers/{old}/os-volume_attachments", body).status == 200
     new = small.boot()["id"]
     machines = {name: fake.machines for fake in small.fakes.values() for name in fake.machines}
     assert len(machines[old][old].disks) == 2
-    put_back(small, copy)
+    restore_database(small, snapshot)
     assert small.status(new) == "gone"
     for name in small.agents:
         small.report(name)
@@ -75,10 +75,10 @@ def test_servers_stop_and_start_after_a_database_restore(small: ComputeHarness) 
     """The hosts have already executed commands with higher IDs than those in the backup."""
     name = small.boot()["id"]
     machines = small.fakes[small.show(name)["OS-EXT-SRV-ATTR:host"]].machines
-    copy = copied(small)
+    snapshot = back_up_database(small)
     for _ in range(3):
         small.act(name, "reboot", {"type": "HARD"})
-    put_back(small, copy)
+    restore_database(small, snapshot)
     for host in small.agents:
         small.report(host)
     for action, power in (("os-stop", STOPPED), ("os-start", RUNNING)):
@@ -119,5 +119,5 @@ def test_only_the_affected_host_is_woken_by_a_change(small: ComputeHarness) -> N
     """This matters with many hosts, because each poll reads a host's whole state."""
     feeds = {host: small.service.desired_state_changed.of(host) for host in small.fakes}
     before = {host: feed.mark for host, feed in feeds.items()}
-    home = small.boot()["OS-EXT-SRV-ATTR:host"]
-    assert [host for host, feed in feeds.items() if feed.mark > before[host]] == [home]
+    server_host = small.boot()["OS-EXT-SRV-ATTR:host"]
+    assert [host for host, feed in feeds.items() if feed.mark > before[host]] == [server_host]

@@ -25,29 +25,29 @@ def name(site: ComputeHarness) -> str:
     """Return the ID of a UEFI server whose guest has set a boot entry."""
     site.images.add(UEFI, name="uefi", properties={"hw_firmware_type": "uefi"})
     server_id = str(site.boot(imageRef=UEFI)["id"])
-    file_of(site, server_id).write_bytes(VARIABLES)
+    nvram_path(site, server_id).write_bytes(VARIABLES)
     return server_id
 
 
-def file_of(site: ComputeHarness, name: str) -> Path:
+def nvram_path(site: ComputeHarness, name: str) -> Path:
     host = site.show(name)["OS-EXT-SRV-ATTR:host"]
     return site.directory / f"files-{host}" / f"{name}.nvram"
 
 
 def test_uefi_variables_survive_migration(site: ComputeHarness, name: str) -> None:
-    before = file_of(site, name)
+    before = nvram_path(site, name)
     assert site.act(name, "migrate", who="admin").status == 202
     assert site.act(name, "confirmResize").status == 204
-    assert file_of(site, name) != before
-    assert file_of(site, name).read_bytes() == VARIABLES
+    assert nvram_path(site, name) != before
+    assert nvram_path(site, name).read_bytes() == VARIABLES
 
 
 def test_uefi_variables_survive_shelving(site: ComputeHarness, name: str) -> None:
-    before = file_of(site, name)
+    before = nvram_path(site, name)
     site.act(name, "shelve")
     before.unlink()  # The hypervisor would delete the file.
     site.act(name, "unshelve")
-    assert file_of(site, name).read_bytes() == VARIABLES
+    assert nvram_path(site, name).read_bytes() == VARIABLES
     site.call("DELETE", f"/servers/{name}")
     site.run_until_idle()
     assert site.volumes.do(lambda db: rows.fetch_all(db, sa.select(servers.FIRMWARE))) == []
@@ -55,21 +55,21 @@ def test_uefi_variables_survive_shelving(site: ComputeHarness, name: str) -> Non
 
 def test_only_the_current_host_can_access_uefi_variables(site: ComputeHarness, name: str) -> None:
     """A host that returns after being considered dead has stale variables."""
-    here = site.show(name)["OS-EXT-SRV-ATTR:host"]
+    current_host = site.show(name)["OS-EXT-SRV-ATTR:host"]
     for host in site.fakes:
         path = f"/compute/host/{host}/firmware/{name}"
-        for node, status in ((host, 200 if host == here else 404), ("host9", 403)):
+        for node, status in ((host, 200 if host == current_host else 404), ("host9", 403)):
             request = request_of(wire.CallHead("GET", path, (), "", node), b"")
             assert reply_of(site.run(site.app.handle(request))).status == status
 
 
 def test_oversized_uefi_variables_are_not_decompressed(site: ComputeHarness, name: str) -> None:
     """Another host supplied the data. The guest starts without its variables."""
-    before = file_of(site, name)
+    before = nvram_path(site, name)
     site.act(name, "shelve")
     before.unlink()
     bomb = {"variables": zlib.compress(bytes(FILE_BYTES_MAX + 1))}
     site.volumes.do(lambda db: rows.update(db, servers.FIRMWARE, name, bomb))
     site.act(name, "unshelve")
     assert site.show(name)["status"] == "ACTIVE"
-    assert not file_of(site, name).exists()
+    assert not nvram_path(site, name).exists()

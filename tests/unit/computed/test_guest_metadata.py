@@ -18,7 +18,7 @@ from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
 USER_DATA = b"#cloud-config\n" + b"# padding\n" * 1000
 
 
-def get(site: ComputeHarness, server_id: str, path: str) -> Any:
+def get_metadata(site: ComputeHarness, server_id: str, path: str) -> Any:
     """Return the metadata service's reply to a guest."""
     port = next(port for port in site.networks.ports.values() if port.device_id == server_id)
     url = f"/metadata/{port.id}/{path}".rstrip("/")
@@ -30,7 +30,7 @@ def domain_of(site: ComputeHarness, server_id: str) -> Domain:
     return fake.machines[server_id].domain
 
 
-def drive_of(site: ComputeHarness, server_id: str) -> dict[str, bytes]:
+def config_drive_files(site: ComputeHarness, server_id: str) -> dict[str, bytes]:
     domain = domain_of(site, server_id)
     files = {path: base64.b64decode(text) for path, text in domain.config_drive.items()}
     return files | {copy: files[path] for copy, path in domain.config_drive_copies.items()}
@@ -72,20 +72,22 @@ def test_each_openstack_version_has_its_files_and_fields(
     shared: ComputeHarness, server: str, version: str, files: str, fields: str
 ) -> None:
     expected = {"meta_data.json", "user_data", *files.split()}
-    assert set(get(shared, server, f"openstack/{version}").raw.decode().split()) == expected
+    assert (
+        set(get_metadata(shared, server, f"openstack/{version}").raw.decode().split()) == expected
+    )
     for name in expected:
-        assert get(shared, server, f"openstack/{version}/{name}").status == 200
-    always = {"uuid", "name", "hostname", "launch_index", "availability_zone"}
-    document = get(shared, server, f"openstack/{version}/meta_data.json").body
-    assert document.keys() == always | set(fields.split())
+        assert get_metadata(shared, server, f"openstack/{version}/{name}").status == 200
+    common_fields = {"uuid", "name", "hostname", "launch_index", "availability_zone"}
+    document = get_metadata(shared, server, f"openstack/{version}/meta_data.json").body
+    assert document.keys() == common_fields | set(fields.split())
     prefix = f"openstack/{version}/"
-    on_drive = [path for path in drive_of(shared, server) if path.startswith(prefix)]
+    on_drive = [path for path in config_drive_files(shared, server) if path.startswith(prefix)]
     assert {path.removeprefix(prefix) for path in on_drive} == expected - {"password"}
 
 
 def test_ec2_tree(shared: ComputeHarness, server: str) -> None:
     def text(path: str) -> str:
-        return str(get(shared, server, path).raw.decode())
+        return str(get_metadata(shared, server, path).raw.decode())
 
     mapping = "latest/meta-data/block-device-mapping"
     assert {name: text(f"{mapping}/{name}") for name in text(mapping).split()} == {
@@ -97,33 +99,35 @@ def test_ec2_tree(shared: ComputeHarness, server: str) -> None:
     }
     assert text("ec2/latest/meta-data/ami-id") == f"ami-{IMAGE[:8]}"
     assert text("latest/meta-data/security-groups") == "default"
-    assert get(shared, server, "1.0/meta-data/instance-type").status == 404
+    assert get_metadata(shared, server, "1.0/meta-data/instance-type").status == 404
     assert text("2007-08-29/meta-data/instance-type") == "e"
     for version in ("2009-04-04", "latest"):
-        tree = json.loads(drive_of(shared, server)[f"ec2/{version}/meta-data.json"])
+        tree = json.loads(config_drive_files(shared, server)[f"ec2/{version}/meta-data.json"])
         assert (tree["security-groups"], tree["ami-launch-index"]) == (["default"], 0)
         assert "public-keys" not in tree
 
 
 def test_device_tags_random_seed_and_vendor_data(shared: ComputeHarness, server: str) -> None:
-    first, second = (get(shared, server, "openstack/latest/meta_data.json").body for _ in range(2))
+    first, second = (
+        get_metadata(shared, server, "openstack/latest/meta_data.json").body for _ in range(2)
+    )
     disk, nic = first["devices"]
     assert (disk["tags"], disk["serial"] in shared.volumes.all_volumes) == (["db"], True)
     assert (nic["tags"], nic["vf_trusted"]) == (["front"], False)
     assert len(base64.b64decode(first["random_seed"])) == 512
     assert first["random_seed"] != second["random_seed"]
-    assert get(shared, server, "openstack/latest/vendor_data2.json").body == {"static": {}}
+    assert get_metadata(shared, server, "openstack/latest/vendor_data2.json").body == {"static": {}}
 
 
 def test_desired_state_holds_the_user_data_once(shared: ComputeHarness, server: str) -> None:
-    assert list(drive_of(shared, server).values()).count(USER_DATA) > 10
+    assert list(config_drive_files(shared, server).values()).count(USER_DATA) > 10
     sent = domain_of(shared, server).config_drive.values()
     assert [base64.b64decode(text) for text in sent].count(USER_DATA) == 1
 
 
 def test_admin_password_is_on_the_config_drive_only(small: ComputeHarness) -> None:
     def on_drive() -> str:
-        document = drive_of(small, server_id)["openstack/latest/meta_data.json"]
+        document = config_drive_files(small, server_id)["openstack/latest/meta_data.json"]
         return str(json.loads(document)["admin_pass"])
 
     def stored(server_id: str) -> Any:
@@ -131,7 +135,9 @@ def test_admin_password_is_on_the_config_drive_only(small: ComputeHarness) -> No
 
     server_id = small.boot(config_drive=True, adminPass="first")["id"]
     assert on_drive() == "first"
-    assert "admin_pass" not in get(small, server_id, "openstack/latest/meta_data.json").body
+    assert (
+        "admin_pass" not in get_metadata(small, server_id, "openstack/latest/meta_data.json").body
+    )
     assert small.act(server_id, "rescue", {}).body["adminPass"] == on_drive() != "first"
     small.act(server_id, "unrescue")
     assert on_drive() == "first"
@@ -153,12 +159,14 @@ def test_passwords_are_encrypted_in_the_database(small: ComputeHarness) -> None:
 
 def test_a_server_starts_without_secrets_that_do_not_decrypt(small: ComputeHarness) -> None:
     victim, thief = (small.boot(config_drive=True)["id"] for _ in range(2))
-    sealed = small.volumes.do(lambda db: servers.get(db, victim))["drive_secrets"]
+    encrypted = small.volumes.do(lambda db: servers.get(db, victim))["drive_secrets"]
     small.act(thief, "os-stop")
-    small.volumes.do(lambda db: rows.update(db, servers.TABLE, thief, {"drive_secrets": sealed}))
+    small.volumes.do(lambda db: rows.update(db, servers.TABLE, thief, {"drive_secrets": encrypted}))
     small.act(thief, "os-start")
     assert small.status(thief) == "ACTIVE"
-    assert "admin_pass" not in json.loads(drive_of(small, thief)["openstack/latest/meta_data.json"])
+    assert "admin_pass" not in json.loads(
+        config_drive_files(small, thief)["openstack/latest/meta_data.json"]
+    )
 
 
 def test_an_image_with_a_virtio_cdrom_bus_boots(small: ComputeHarness) -> None:

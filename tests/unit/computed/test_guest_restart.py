@@ -17,7 +17,7 @@ from tests.support.agent_harness import AgentHarness
 from tests.support.virtual_time import World, run
 
 CAPACITY = Capacity(8, 8192, 100, "QEMU", 7002000, "h1")
-MACHINE = Domain("s1", "instance-00000001", 64, 1)
+DOMAIN = Domain("s1", "instance-00000001", 64, 1)
 
 
 @pytest.fixture
@@ -87,12 +87,12 @@ def test_shutdown_is_repeated_for_up_to_a_minute(deaf_s: int, verb: str) -> None
 
     async def work(world: World) -> None:
         fake = FakeHypervisor(world.env(), CAPACITY)
-        fake.machines["s1"] = FakeGuest(MACHINE, RUNNING)
+        fake.machines["s1"] = FakeGuest(DOMAIN, RUNNING)
         fake.ignores_shutdown = {"s1"}
         asyncio.get_running_loop().call_later(deaf_s, fake.ignores_shutdown.clear)
-        begun_s = asyncio.get_running_loop().time()
+        start_s = asyncio.get_running_loop().time()
         await stop_all(fake)
-        assert asyncio.get_running_loop().time() - begun_s < 61
+        assert asyncio.get_running_loop().time() - start_s < 61
         assert fake.machines["s1"].power == STOPPED
         assert fake.verbs["stop"] == (verb == "stop")
 
@@ -105,9 +105,9 @@ def test_shutdown_error_for_one_guest_does_not_affect_others() -> None:
     async def work(world: World) -> None:
         fake = FakeHypervisor(world.env(), CAPACITY)
         fake.machines = {
-            "s1": FakeGuest(MACHINE, RUNNING),
-            "s2": FakeGuest(MACHINE, RUNNING),
-            "s3": FakeGuest(MACHINE, PAUSED),
+            "s1": FakeGuest(DOMAIN, RUNNING),
+            "s2": FakeGuest(DOMAIN, RUNNING),
+            "s3": FakeGuest(DOMAIN, PAUSED),
         }
         fake.failing["shutdown"] = Unavailable("Gone", "Unable to read from monitor")
         asyncio.get_running_loop().call_later(1, fake.failing.clear)

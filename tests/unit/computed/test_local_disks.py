@@ -22,7 +22,7 @@ def add_flavor(site: ComputeHarness, name: str, ephemeral_gb: int, swap_mb: int)
     site.admin("POST", "/flavors", {"flavor": flavor | {"OS-FLV-EXT-DATA:ephemeral": ephemeral_gb}})
 
 
-def local(guest_format: str, size: int) -> dict[str, Any]:
+def local_mapping(guest_format: str, size: int) -> dict[str, Any]:
     kind = {"source_type": "blank", "destination_type": "local"}
     return {**kind, "guest_format": guest_format, "volume_size": size}
 
@@ -31,7 +31,7 @@ def volume_ids(site: ComputeHarness) -> dict[str, str]:
     return {disk["device"]: disk["volume_id"] for disk in site.volumes.rows(servers.DISKS)}
 
 
-def head(site: ComputeHarness, device: str) -> bytes:
+def read_first_mib(site: ComputeHarness, device: str) -> bytes:
     view = site.run(site.volumes.engine.view(volume_ids(site)[device]))
     return bytes(site.run(view.read(0, MIB)))
 
@@ -40,7 +40,7 @@ def probe(site: ComputeHarness, device: str) -> tuple[str, str]:
     """Return the type and label that blkid finds on a disk."""
     find_system_tools()
     path = Path(site.directory, "probe")
-    path.write_bytes(head(site, device).ljust(2 * MIB, b"\0"))
+    path.write_bytes(read_first_mib(site, device).ljust(2 * MIB, b"\0"))
     command = ["blkid", "-p", "-o", "export", str(path)]
     lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
     values = dict(line.split("=", 1) for line in lines)
@@ -49,7 +49,7 @@ def probe(site: ComputeHarness, device: str) -> tuple[str, str]:
 
 
 def swap_mb(site: ComputeHarness, device: str) -> int:
-    last_page = int.from_bytes(head(site, device)[1028:1032], "little")
+    last_page = int.from_bytes(read_first_mib(site, device)[1028:1032], "little")
     return (last_page + 1) * 4096 // MIB
 
 
@@ -59,11 +59,11 @@ def test_flavor_disks_are_formatted_and_resize_keeps_ephemeral_data(small: Compu
     server_id = small.boot(flavorRef="before")["id"]
     assert (probe(small, "vdb"), probe(small, "vdc")) == (("ext4", "ephemeral0"), ("swap", ""))
     assert swap_mb(small, "vdc") == 64
-    ephemeral = head(small, "vdb")
+    ephemeral = read_first_mib(small, "vdb")
     small.act(server_id, "resize", {"flavorRef": "after"})
     assert small.status(server_id) == "VERIFY_RESIZE"
     assert swap_mb(small, "vdc") == 128
-    assert head(small, "vdb") == ephemeral
+    assert read_first_mib(small, "vdb") == ephemeral
     assert len(small.volumes.all_volumes) == 3
 
 
@@ -71,12 +71,18 @@ def test_mappings_choose_the_format_and_come_before_volumes(small: ComputeHarnes
     add_flavor(small, "e", 2, 64)
     volume = {"source_type": "blank", "destination_type": "volume", "volume_size": 1}
     cdrom = volume | {"device_type": "cdrom"}
-    mappings = [volume, cdrom, local("swap", 32), local("vfat", 1), local("ext2", 1)]
+    mappings = [
+        volume,
+        cdrom,
+        local_mapping("swap", 32),
+        local_mapping("vfat", 1),
+        local_mapping("ext2", 1),
+    ]
     server_id = small.boot(flavorRef="e", block_device_mapping_v2=mappings)["id"]
     assert probe(small, "vdb") == ("vfat", "ephemeral0")
     assert probe(small, "vdc") == ("ext2", "ephemeral1")
     assert swap_mb(small, "vdd") == 32
-    assert head(small, "vde") == bytes(MIB)
+    assert read_first_mib(small, "vde") == bytes(MIB)
     fake = next(fake for fake in small.fakes.values() if server_id in fake.machines)
     drives = [disk for disk in fake.machines[server_id].disks.values() if disk.kind == "cdrom"]
     assert [(disk.device, disk.bus) for disk in drives] == [("hda", "ide")]
@@ -85,10 +91,10 @@ def test_mappings_choose_the_format_and_come_before_volumes(small: ComputeHarnes
 @pytest.mark.parametrize(
     ("mappings", "message"),
     [
-        ([local("btrfs", 1)], "guest_format btrfs"),
-        ([local("swap", 65)], "larger than"),
-        ([local("swap", 8), local("swap", 8)], "More than one swap"),
-        ([local("ext4", 1) | {"device_type": "floppy"}], "device_type floppy"),
+        ([local_mapping("btrfs", 1)], "guest_format btrfs"),
+        ([local_mapping("swap", 65)], "larger than"),
+        ([local_mapping("swap", 8), local_mapping("swap", 8)], "More than one swap"),
+        ([local_mapping("ext4", 1) | {"device_type": "floppy"}], "device_type floppy"),
     ],
 )
 def test_unsupported_mappings_are_rejected(

@@ -13,11 +13,11 @@ from computed.scheduler.filters import HostView, Inventory, RequestSpec
 from tests.support.compute_harness import ComputeHarness
 from tests.support.identity_harness import Reply
 
-OTHER = "11111111-0000-4000-8000-000000000002"
+OTHER_IMAGE = "11111111-0000-4000-8000-000000000002"
 CONSUMER = "88888888-0000-4000-8000-000000000001"
 
 
-class Placement:
+class PlacementClient:
     """Client for a harness's Placement API."""
 
     def __init__(self, site: ComputeHarness) -> None:
@@ -31,7 +31,7 @@ class Placement:
 
 
 def test_hosts_are_providers_and_servers_consumers(small: ComputeHarness) -> None:
-    placement = Placement(small)
+    placement = PlacementClient(small)
     name = small.boot()["id"]
     providers = placement("GET", "/resource_providers").body["resource_providers"]
     assert [provider["name"] for provider in providers] == ["host1", "host2"]
@@ -39,20 +39,20 @@ def test_hosts_are_providers_and_servers_consumers(small: ComputeHarness) -> Non
     (used,) = allocations["allocations"].values()
     assert used["resources"] == {"VCPU": 1, "MEMORY_MB": 512, "DISK_GB": 1}
     assert allocations["project_id"] == "d" * 32
-    sums = placement("GET", f"/usages?project_id={'d' * 32}").body["usages"]
-    assert sums["MEMORY_MB"] == 512
+    usages = placement("GET", f"/usages?project_id={'d' * 32}").body["usages"]
+    assert usages["MEMORY_MB"] == 512
     assert placement("GET", "/resource_providers", who="demo").status == 403
 
 
 def test_stale_generation_is_rejected(site: ComputeHarness) -> None:
-    placement = Placement(site)
+    placement = PlacementClient(site)
     provider = placement("POST", "/resource_providers", {"name": "shelf"}).body
     path = f"/resource_providers/{provider['uuid']}/inventories"
     body = {"resource_provider_generation": 0, "inventories": {"VCPU": {"total": 4}}}
     assert placement("PUT", path, body).status == 200
-    late = placement("PUT", path, body)
-    assert late.status == 409
-    assert late.body["errors"][0]["code"] == "placement.concurrent_update"
+    stale_reply = placement("PUT", path, body)
+    assert stale_reply.status == 409
+    assert stale_reply.body["errors"][0]["code"] == "placement.concurrent_update"
     claim = {
         "allocations": {provider["uuid"]: {"resources": {"VCPU": 3}}},
         "project_id": "p",
@@ -61,9 +61,9 @@ def test_stale_generation_is_rejected(site: ComputeHarness) -> None:
     }
     assert placement("PUT", f"/allocations/{CONSUMER}", claim).status == 204
     for wrong in (None, -1, 7):
-        wrongly = {**claim, "consumer_generation": wrong}
-        assert placement("PUT", f"/allocations/{CONSUMER}", wrongly).status == 409, wrong
-        assert placement("POST", "/allocations", {CONSUMER: wrongly}).status == 409, wrong
+        stale_claim = {**claim, "consumer_generation": wrong}
+        assert placement("PUT", f"/allocations/{CONSUMER}", stale_claim).status == 409, wrong
+        assert placement("POST", "/allocations", {CONSUMER: stale_claim}).status == 409, wrong
     more = {**claim, "consumer_generation": 1}
     more["allocations"] = {provider["uuid"]: {"resources": {"VCPU": 5}}}
     assert placement("PUT", f"/allocations/{CONSUMER}", more).status == 409
@@ -73,7 +73,7 @@ def test_stale_generation_is_rejected(site: ComputeHarness) -> None:
 
 
 def test_candidates_are_filtered_by_resources_and_traits(small: ComputeHarness) -> None:
-    placement = Placement(small)
+    placement = PlacementClient(small)
     small.add_host("able", traits=("HW_CPU_X86_AVX2",))
     path = "/allocation_candidates?resources=VCPU:1,MEMORY_MB:512"
     assert len(placement("GET", path).body["allocation_requests"]) == 3
@@ -87,7 +87,7 @@ def test_candidates_are_filtered_by_resources_and_traits(small: ComputeHarness) 
 
 
 def test_custom_traits_and_resource_classes(small: ComputeHarness) -> None:
-    placement = Placement(small)
+    placement = PlacementClient(small)
     assert placement("PUT", "/traits/CUSTOM_GOLD").status == 201
     assert placement("PUT", "/traits/CUSTOM_GOLD").status == 204
     assert placement("PUT", "/traits/GOLD").status == 400
@@ -96,22 +96,27 @@ def test_custom_traits_and_resource_classes(small: ComputeHarness) -> None:
     assert placement("DELETE", "/resource_classes/CUSTOM_BAR").status == 204
 
 
-def host(name: str, room: int, **columns: Any) -> HostView:
-    stocks = {"VCPU": Inventory(64, 0), "MEMORY_MB": Inventory(1000, 1000 - room)}
-    return HostView(name, name, "nova", columns.pop("alive", True), True, stocks, **columns)
+def host_view(name: str, free_mb: int, **columns: Any) -> HostView:
+    inventories = {"VCPU": Inventory(64, 0), "MEMORY_MB": Inventory(1000, 1000 - free_mb)}
+    return HostView(name, name, "nova", columns.pop("alive", True), True, inventories, **columns)
 
 
 def test_scheduler_reasons_name_the_host_and_shortfall() -> None:
-    hosts = [host("a", 100), host("b", 900, alive=False), host("c", 700), host("d", 800)]
-    verdict = filters.choose_host(hosts, RequestSpec({"MEMORY_MB": 612}))
-    assert verdict.host is not None
-    assert verdict.host.name == "d"
-    reasons_by_host = {reason[0]: reason[2] for reason in verdict.reasons}
+    hosts = [
+        host_view("a", 100),
+        host_view("b", 900, alive=False),
+        host_view("c", 700),
+        host_view("d", 800),
+    ]
+    decision = filters.choose_host(hosts, RequestSpec({"MEMORY_MB": 612}))
+    assert decision.host is not None
+    assert decision.host.name == "d"
+    reasons_by_host = {reason[0]: reason[2] for reason in decision.reasons}
     assert reasons_by_host["a"] == "MB of RAM short by 512"
     assert reasons_by_host["b"] == "it is down"
-    nobody = filters.choose_host(hosts, RequestSpec({"MEMORY_MB": 2000}))
-    assert nobody.host is None
-    assert nobody.summary().startswith("No valid host was found. a: ")
+    no_match = filters.choose_host(hosts, RequestSpec({"MEMORY_MB": 2000}))
+    assert no_match.host is None
+    assert no_match.summary().startswith("No valid host was found. a: ")
 
 
 @settings(max_examples=60, deadline=None, derandomize=True)
@@ -119,19 +124,19 @@ def test_scheduler_reasons_name_the_host_and_shortfall() -> None:
     rooms=st.lists(st.integers(0, 1000), min_size=1, max_size=8),
     wanted=st.integers(1, 1000),
 )
-def test_scheduler_picks_the_roomiest_host_that_fits(rooms: list[int], wanted: int) -> None:
-    hosts = [host(f"h{at}", room) for at, room in enumerate(rooms)]
-    verdict = filters.choose_host(hosts, RequestSpec({"MEMORY_MB": wanted}))
-    assert (verdict.host is None) == (max(rooms) < wanted)
-    assert len(verdict.reasons) == len(hosts)
-    if verdict.host is not None:
-        assert verdict.host.inventories["MEMORY_MB"].free == max(rooms)
+def test_scheduler_picks_the_host_with_the_most_free_memory(rooms: list[int], wanted: int) -> None:
+    hosts = [host_view(f"h{at}", room) for at, room in enumerate(rooms)]
+    decision = filters.choose_host(hosts, RequestSpec({"MEMORY_MB": wanted}))
+    assert (decision.host is None) == (max(rooms) < wanted)
+    assert len(decision.reasons) == len(hosts)
+    if decision.host is not None:
+        assert decision.host.inventories["MEMORY_MB"].free == max(rooms)
 
 
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(rooms=st.lists(st.integers(0, 8), min_size=1, max_size=4), wanted=st.integers(1, 8))
 def test_candidates_never_exceed_the_inventory(rooms: list[int], wanted: int) -> None:
-    offers = [
+    providers = [
         ProviderSummary(
             f"p{at}", "root", None, {"VCPU": Inventory(room, 0)}, {}, {}, frozenset(), frozenset()
         )
@@ -139,7 +144,7 @@ def test_candidates_never_exceed_the_inventory(rooms: list[int], wanted: int) ->
     ]
     groups = [RequestGroup("_a", {"VCPU": wanted}), RequestGroup("_b", {"VCPU": wanted})]
     for isolate in (False, True):
-        for candidate in find_candidates(offers, groups, isolate=isolate):
+        for candidate in find_candidates(providers, groups, isolate=isolate):
             for name, amounts in candidate.amounts.items():
                 assert amounts["VCPU"] <= rooms[int(name[1:])]
             assert not isolate or len(candidate.amounts) == 2
@@ -158,5 +163,5 @@ def test_scheduler_honours_traits_hypervisor_type_and_zone(site: ComputeHarness)
     assert site.boot()["OS-EXT-SRV-ATTR:host"] == "able"
     site.admin("DELETE", "/flavors/1/os-extra_specs/trait:HW_CPU_X86_AVX2")
     assert site.boot(availability_zone="east")["OS-EXT-SRV-ATTR:host"] == "host2"
-    site.images.add(OTHER, name="odd", properties={"img_hv_type": "other"})
-    assert site.boot(imageRef=OTHER)["OS-EXT-SRV-ATTR:host"] == "other"
+    site.images.add(OTHER_IMAGE, name="odd", properties={"img_hv_type": "other"})
+    assert site.boot(imageRef=OTHER_IMAGE)["OS-EXT-SRV-ATTR:host"] == "other"

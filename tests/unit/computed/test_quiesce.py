@@ -10,8 +10,8 @@ from computed.agent.fake_hypervisor import FakeHypervisor
 from core.errors import Refused, Unavailable
 from tests.support.compute_harness import ComputeHarness
 
-AGENT = {"hw_qemu_guest_agent": "yes"}
-REQUIRED = {**AGENT, "os_require_quiesce": "yes"}
+WITH_GUEST_AGENT = {"hw_qemu_guest_agent": "yes"}
+QUIESCE_REQUIRED = {**WITH_GUEST_AGENT, "os_require_quiesce": "yes"}
 IMAGE = "11111111-0000-4000-8000-0000000000aa"
 both_backings = pytest.mark.parametrize("on_volumes", [False, True], ids=["image", "volumes"])
 
@@ -56,7 +56,7 @@ class Server:
 
 @both_backings
 def test_snapshots_are_taken_while_frozen(small: ComputeHarness, on_volumes: bool) -> None:
-    server = Server(small, AGENT, on_volumes)
+    server = Server(small, WITH_GUEST_AGENT, on_volumes)
     assert server.save() == "active"
     if not on_volumes:
         assert server.save("createBackup", backup_type="daily", rotation=1) == "active"
@@ -65,7 +65,9 @@ def test_snapshots_are_taken_while_frozen(small: ComputeHarness, on_volumes: boo
 
 
 @both_backings
-@pytest.mark.parametrize(("properties", "status"), [(AGENT, "active"), (REQUIRED, "deleted")])
+@pytest.mark.parametrize(
+    ("properties", "status"), [(WITH_GUEST_AGENT, "active"), (QUIESCE_REQUIRED, "deleted")]
+)
 def test_an_unresponsive_agent_fails_only_a_required_quiesce(
     small: ComputeHarness, on_volumes: bool, properties: dict[str, str], status: str
 ) -> None:
@@ -81,7 +83,7 @@ def test_a_failed_snapshot_thaws_the_guest(small: ComputeHarness, on_volumes: bo
     def fail() -> None:
         raise Refused("Broken", "the volume cannot be flushed")
 
-    server = Server(small, AGENT, on_volumes)
+    server = Server(small, WITH_GUEST_AGENT, on_volumes)
     server.at_snapshot = fail
     assert server.save() == "deleted"
     assert server.frozen_at_snapshot[0]
@@ -89,7 +91,7 @@ def test_a_failed_snapshot_thaws_the_guest(small: ComputeHarness, on_volumes: bo
 
 
 def test_a_freeze_that_ends_early_fails_a_required_quiesce(small: ComputeHarness) -> None:
-    server = Server(small, REQUIRED, on_volumes=False)
+    server = Server(small, QUIESCE_REQUIRED, on_volumes=False)
     server.at_snapshot = lambda: setattr(server.machine, "frozen", False)
     assert server.save() == "deleted"
 

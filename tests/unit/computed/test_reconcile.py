@@ -114,20 +114,20 @@ def test_unresponsive_guest_is_powered_off_after_the_timeout() -> None:
     """The shutdown is requested once, and the power is cut after `stop_s`."""
     clock = [0.0]
     fake = FakeHypervisor(ENV, CAPACITY)
-    hands = StepExecutor(fake, lambda: clock[0], {})
+    executor = StepExecutor(fake, lambda: clock[0], {})
     fake.ignores_shutdown.add("s1")
 
     async def run() -> None:
-        await hands.pass_once(
+        await executor.pass_once(
             desired_state(DesiredServer("s1", domain(), RUNNING, (Command(1, "start"),)))
         )
         off = desired_state(DesiredServer("s1", domain(), STOPPED, stop_s=60))
-        await hands.pass_once(off)
-        await hands.pass_once(off)
+        await executor.pass_once(off)
+        await executor.pass_once(off)
         assert fake.machines["s1"].power == RUNNING
         assert fake.verbs["shutdown"] == 1
         clock[0] = 61
-        await hands.pass_once(off)
+        await executor.pass_once(off)
         assert fake.machines["s1"].power == STOPPED
 
     asyncio.run(run())
@@ -135,7 +135,7 @@ def test_unresponsive_guest_is_powered_off_after_the_timeout() -> None:
 
 def test_one_servers_fault_does_not_affect_another() -> None:
     fake = FakeHypervisor(ENV, CAPACITY)
-    hands = StepExecutor(fake, lambda: 0.0, {})
+    executor = StepExecutor(fake, lambda: 0.0, {})
     command = (Command(1, "start"),)
     both = desired_state(
         DesiredServer("s1", domain(), RUNNING, command),
@@ -145,8 +145,8 @@ def test_one_servers_fault_does_not_affect_another() -> None:
     async def run() -> None:
         fake.machines["s1"] = FakeGuest(domain(), RUNNING)
         fake.failing["attach_disk"] = Unavailable("Down", "no such export")
-        await hands.pass_once(both)
-        assert "no such export" in hands.faults["s1"]
+        await executor.pass_once(both)
+        assert "no such export" in executor.faults["s1"]
         assert fake.machines["s2"].power == RUNNING
 
     asyncio.run(run())
@@ -190,23 +190,23 @@ def test_steps_converge_to_the_desired_state(
     commands = tuple(
         Command(at + 1, kind, "a" if kind == "resize_disk" else "") for at, kind in enumerate(kinds)
     )
-    hands = StepExecutor(fake, lambda: 0.0, {"s1": done})
+    executor = StepExecutor(fake, lambda: 0.0, {"s1": done})
     gone = tuple(sorted(held - asked))
     desired = DesiredServer(
         "s1", domain(disks=tuple(sorted(asked))), goal, commands, stop_s=1, gone=gone
     )
-    goal_now = desired_state(desired)
+    host_state = desired_state(desired)
     restarted = any(command.kind != "resize_disk" and command.id > done for command in commands)
     # Only the guest can release a device, and a paused guest cannot.
     assume(not gone or restarted or not power == goal == PAUSED)
 
     async def run() -> None:
         for _ in range(8):
-            if not await hands.pass_once(goal_now):
+            if not await executor.pass_once(host_state):
                 break
         else:
             pytest.fail("the steps do not end")
-        assert hands.faults == {}
+        assert executor.faults == {}
         if goal == ABSENT:
             assert "s1" not in fake.machines
             return

@@ -27,47 +27,47 @@ from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
 from tests.support.identity_harness import Reply, reply_of
 
 
-def machine_of(site: ComputeHarness, name: str) -> FakeGuest:
+def machine_of(site: ComputeHarness, server_id: str) -> FakeGuest:
     return next(
-        hypervisor.machines[name]
+        hypervisor.machines[server_id]
         for hypervisor in site.fakes.values()
-        if name in hypervisor.machines
+        if server_id in hypervisor.machines
     )
 
 
 def test_hard_reboot_does_not_reattach_a_detaching_disk(small: ComputeHarness) -> None:
     """Users reboot a guest precisely because it does not release the disk."""
-    name, volume = small.boot()["id"], small.volumes.add()
-    path = f"/servers/{name}/os-volume_attachments"
+    server_id, volume = small.boot()["id"], small.volumes.add()
+    path = f"/servers/{server_id}/os-volume_attachments"
     small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
     small.run_until_idle()
 
     def unplugged() -> bool:
-        disk_rows = small.volumes.do(lambda db: servers.get_disks(db, name))
+        disk_rows = small.volumes.do(lambda db: servers.get_disks(db, server_id))
         return [disk["connection"] for disk in disk_rows if not disk["hidden"]] == [None]
 
     with small.at_work() as call_hosts:
         assert small.call("DELETE", f"{path}/{volume.id}").status == 202
         small.wait_for(unplugged)
-        small.call("POST", f"/servers/{name}/action", {"reboot": {"type": "HARD"}})
+        small.call("POST", f"/servers/{server_id}/action", {"reboot": {"type": "HARD"}})
         small.run(asyncio.sleep(0.1))
         assert unplugged()
         call_hosts()
         small.rest()
-    assert small.status(name) == "ACTIVE"
-    assert len(machine_of(small, name).disks) == 1
+    assert small.status(server_id) == "ACTIVE"
+    assert len(machine_of(small, server_id).disks) == 1
     assert small.volumes.all_volumes[volume.id].status == "available"
 
 
 def test_detaching_volume_is_not_deleted_with_its_server(small: ComputeHarness) -> None:
     """The user's earlier detach overrides `delete_on_termination`."""
-    name, volume = small.boot()["id"], small.volumes.add()
-    path = f"/servers/{name}/os-volume_attachments"
+    server_id, volume = small.boot()["id"], small.volumes.add()
+    path = f"/servers/{server_id}/os-volume_attachments"
     attachment = {"volumeId": volume.id, "delete_on_termination": True}
     small.call("POST", path, {"volumeAttachment": attachment})
     small.run_until_idle()
     assert small.call("DELETE", f"{path}/{volume.id}").status == 202
-    assert small.call("DELETE", f"/servers/{name}").status == 204
+    assert small.call("DELETE", f"/servers/{server_id}").status == 204
     small.run_until_idle()
     assert {remaining.id: remaining.status for remaining in small.volumes.all_volumes.values()} == {
         volume.id: "available"
@@ -77,7 +77,7 @@ def test_detaching_volume_is_not_deleted_with_its_server(small: ComputeHarness) 
 @pytest.mark.parametrize("end", ["delete", "reset"])
 def test_active_image_survives_deletion_of_its_server(small: ComputeHarness, end: str) -> None:
     """The client sees the image active and deletes the server before the job ends."""
-    name = small.boot()["id"]
+    server_id = small.boot()["id"]
     jobs = servers.JOBS.table.name
     small._execute(
         f"CREATE TRIGGER late BEFORE DELETE ON {jobs} WHEN OLD.kind = 'server.image'"
@@ -86,13 +86,13 @@ def test_active_image_survives_deletion_of_its_server(small: ComputeHarness, end
     with small.at_work() as call_hosts:
         call_hosts()
         action = {"createImage": {"name": "kept"}}
-        image_id = small.call("POST", f"/servers/{name}/action", action).body["image_id"]
+        image_id = small.call("POST", f"/servers/{server_id}/action", action).body["image_id"]
         small.wait_for(lambda: small.images.all_images[image_id].status == "active")
     small._execute("DROP TRIGGER late")
     if end == "delete":
-        assert small.call("DELETE", f"/servers/{name}").status == 204
+        assert small.call("DELETE", f"/servers/{server_id}").status == 204
     else:
-        small.admin("POST", f"/servers/{name}/action", {"os-resetState": {"state": "active"}})
+        small.admin("POST", f"/servers/{server_id}/action", {"os-resetState": {"state": "active"}})
     small.run_until_idle()
     assert small.images.all_images[image_id].status == "active"
     assert small.volumes.snapshots == {}
@@ -100,8 +100,8 @@ def test_active_image_survives_deletion_of_its_server(small: ComputeHarness, end
 
 def test_detach_cancels_a_pending_attach(small: ComputeHarness) -> None:
     """The guest never gets the device, so later operations would wait for minutes."""
-    name, volume = small.boot()["id"], small.volumes.add()
-    path, nics = f"/servers/{name}/os-volume_attachments", f"/servers/{name}/os-interface"
+    server_id, volume = small.boot()["id"], small.volumes.add()
+    path, nics = f"/servers/{server_id}/os-volume_attachments", f"/servers/{server_id}/os-interface"
     small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
     reply = small.call("POST", nics, {"interfaceAttachment": {"net_id": NETWORK}})
     port_id = reply.body["interfaceAttachment"]["port_id"]
@@ -112,14 +112,14 @@ def test_detach_cancels_a_pending_attach(small: ComputeHarness) -> None:
     small.run_until_idle()
     assert small.volumes.all_volumes[volume.id].status == "available"
     assert port_id not in small.networks.ports
-    assert len(machine_of(small, name).disks) == 1
+    assert len(machine_of(small, server_id).disks) == 1
 
 
 def test_agent_with_lost_state_does_not_repeat_reboots(small: ComputeHarness) -> None:
     """This can happen when its data directory is restored from an older copy."""
-    name = small.boot()["id"]
-    small.act(name, "reboot", {"type": "HARD"})
-    host, boots = small.show(name)["OS-EXT-SRV-ATTR:host"], machine_of(small, name).boots
+    server_id = small.boot()["id"]
+    small.act(server_id, "reboot", {"type": "HARD"})
+    host, boots = small.show(server_id)["OS-EXT-SRV-ATTR:host"], machine_of(small, server_id).boots
     commands = CommandLog(small.directory / "other.json")
     agent = Agent(host, small.fakes[host], small.apis[host], commands)
 
@@ -130,7 +130,7 @@ def test_agent_with_lost_state_does_not_repeat_reboots(small: ComputeHarness) ->
         task.cancel()
 
     small.run(live())
-    assert machine_of(small, name).boots == boots
+    assert machine_of(small, server_id).boots == boots
 
 
 @pytest.mark.parametrize("lost", [True, False])
@@ -141,17 +141,17 @@ def test_server_starts_only_after_its_disk_is_reconnected(
 
     A guest that boots without its disk does not look for it again.
     """
-    name = small.boot()["id"]
+    server_id = small.boot()["id"]
     (attachment_id,) = small.volumes.attachments
-    table, name_of_row = (attachments.TABLE, attachment_id) if lost else (servers.DISKS, "")
+    table, row_id = (attachments.TABLE, attachment_id) if lost else (servers.DISKS, "")
     if not lost:
-        small.act(name, "os-stop")
-        (name_of_row,) = (disk["id"] for disk in small.volumes.rows(table))
-    small.volumes.do(lambda db: rows.update(db, table, name_of_row, {"connection": None}))
+        small.act(server_id, "os-stop")
+        (row_id,) = (disk["id"] for disk in small.volumes.rows(table))
+    small.volumes.do(lambda db: rows.update(db, table, row_id, {"connection": None}))
     daemon: Any = small.volumes.service.nodes.exports("")
-    plain, machine, starts = daemon.open, machine_of(small, name), list[tuple[str, ...]]()
+    original, machine, starts = daemon.open, machine_of(small, server_id), list[tuple[str, ...]]()
 
-    host = small.fakes[small.show(name)["OS-EXT-SRV-ATTR:host"]]
+    host = small.fakes[small.show(server_id)["OS-EXT-SRV-ATTR:host"]]
     host.failing["start"] = Unavailable("Away", "nobody serves the disk")
 
     async def open_late(*args: Any, **options: Any) -> Any:
@@ -159,11 +159,11 @@ def test_server_starts_only_after_its_disk_is_reconnected(
         for _ in range(50):  # Give the host time to act on its desired state.
             await asyncio.sleep(0.005)
         starts.append(machine.boot_disks)
-        return await plain(*args, **options)
+        return await original(*args, **options)
 
     daemon.open = open_late
-    small.act(name, "reboot", {"type": "HARD"})
-    assert small.status(name) == "ACTIVE"
+    small.act(server_id, "reboot", {"type": "HARD"})
+    assert small.status(server_id) == "ACTIVE"
     assert [*starts, machine.boot_disks] == [(attachment_id,), (attachment_id,)]
     (row,) = small.volumes.rows(attachments.TABLE)
     assert row["connection"]["data"]["node"] == "node1"
@@ -171,27 +171,27 @@ def test_server_starts_only_after_its_disk_is_reconnected(
 
 def test_host_reports_are_processed_in_order(small: ComputeHarness) -> None:
     """Processing an old "stopped" report after "running" would stop the server."""
-    name = small.boot()["id"]
-    host = small.show(name)["OS-EXT-SRV-ATTR:host"]
-    small.act(name, "os-stop")
+    server_id = small.boot()["id"]
+    host = small.show(server_id)["OS-EXT-SRV-ATTR:host"]
+    small.act(server_id, "os-stop")
     stopped = small.agents[host]._last_report
     assert stopped is not None
     started = replace(stopped.servers[0], power="running", command_done=2)
     running = replace(stopped, servers=(started,))
-    plain = small.database.read
-    late = asyncio.Event()
+    original = small.database.read
+    release = asyncio.Event()
 
     @contextlib.asynccontextmanager
     async def read() -> AsyncIterator[Connection]:
         """Delay the first read, so that the second report could overtake it."""
-        small.database.read = plain  # type: ignore[method-assign]
-        await late.wait()
-        async with plain() as db:
+        small.database.read = original  # type: ignore[method-assign]
+        await release.wait()
+        async with original() as db:
             yield db
 
     def report(host_report: Any) -> asyncio.Future[Any]:
-        sent = {b"host": b"cloud.test", b"x-auth-token": small.token("service").encode()}
-        request = Request("POST", f"/compute/host/{host}", "", sent)
+        headers = {b"host": b"cloud.test", b"x-auth-token": small.token("service").encode()}
+        request = Request("POST", f"/compute/host/{host}", "", headers)
         request.body.feed(msgspec.json.encode(host_report))
         request.body.finish()
         return asyncio.ensure_future(small.app.handle(request))
@@ -200,14 +200,14 @@ def test_host_reports_are_processed_in_order(small: ComputeHarness) -> None:
         small.database.read = read  # type: ignore[method-assign]
         reports = [report(stopped), report(running)]
         await asyncio.wait(reports, timeout=0.1)
-        late.set()
+        release.set()
         return [(await pending).status for pending in reports]
 
     with small.at_work():
-        assert small.call("POST", f"/servers/{name}/action", {"os-start": None}).status == 202
+        assert small.call("POST", f"/servers/{server_id}/action", {"os-start": None}).status == 202
         assert small.run(both()) == [204, 204]
         small.rest()
-    assert small.status(name) == "ACTIVE"
+    assert small.status(server_id) == "ACTIVE"
 
 
 @pytest.mark.parametrize("state", ["error", "active"])
@@ -220,110 +220,112 @@ def test_reset_state_cancels_a_build_and_frees_its_resources(
         {"boot_index": 0, "uuid": IMAGE, "source_type": "image", "destination_type": "local"},
         {"uuid": volume.id, "source_type": "volume", "destination_type": "volume"},
     ]
-    name = small.begin(block_device_mapping_v2=disks)
+    server_id = small.begin(block_device_mapping_v2=disks)
     reset = {"os-resetState": {"state": state}}
-    assert small.admin("POST", f"/servers/{name}/action", reset).status == 202
-    refused = small.call("POST", f"/servers/{name}/action", {"reboot": {"type": "HARD"}})
+    assert small.admin("POST", f"/servers/{server_id}/action", reset).status == 202
+    refused = small.call("POST", f"/servers/{server_id}/action", {"reboot": {"type": "HARD"}})
     assert refused.status == 409
     small.run_until_idle()
-    assert small.status(name) == state.upper()
+    assert small.status(server_id) == state.upper()
     assert list(small.volumes.all_volumes) == [volume.id]
     assert small.volumes.all_volumes[volume.id].status == "available"
     assert (small.volumes.attachments, small.networks.ports) == ({}, {})
 
 
 def test_reset_state_does_not_cancel_a_volume_attach(small: ComputeHarness) -> None:
-    name, volume = small.boot()["id"], small.volumes.add()
-    path = f"/servers/{name}/os-volume_attachments"
+    server_id, volume = small.boot()["id"], small.volumes.add()
+    path = f"/servers/{server_id}/os-volume_attachments"
     small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
-    small.act(name, "os-resetState", {"state": "active"}, who="admin")
+    small.act(server_id, "os-resetState", {"state": "active"}, who="admin")
     assert small.volumes.all_volumes[volume.id].status == "in-use"
 
 
 def test_reset_state_leaves_one_claim_after_a_resize(small: ComputeHarness) -> None:
     """During a resize or before its confirmation, a reset makes reverting impossible."""
-    name = small.boot()["id"]
+    server_id = small.boot()["id"]
 
     def claimed() -> int:
         body = small.admin("GET", "/os-hypervisors/statistics", version="2.80").body
         return int(body["hypervisor_statistics"]["vcpus_used"])
 
     for settles in (False, True):
-        small.call("POST", f"/servers/{name}/action", {"resize": {"flavorRef": "2"}})
+        small.call("POST", f"/servers/{server_id}/action", {"resize": {"flavorRef": "2"}})
         if settles:
             small.run_until_idle()
         assert claimed() == 2
-        small.act(name, "os-resetState", {"state": "active"}, who="admin")
-        assert (small.status(name), claimed()) == ("ACTIVE", 1)
-    assert small.show(name)["flavor"]["original_name"] == "f2"
+        small.act(server_id, "os-resetState", {"state": "active"}, who="admin")
+        assert (small.status(server_id), claimed()) == ("ACTIVE", 1)
+    assert small.show(server_id)["flavor"]["original_name"] == "f2"
 
 
 def test_second_reboot_supersedes_the_first(small: ComputeHarness) -> None:
     """The first job ends, so that its timeout cannot undo the second reboot."""
-    name = small.boot()["id"]
+    server_id = small.boot()["id"]
     for kind in ("SOFT", "HARD"):
         action = {"reboot": {"type": kind}}
-        assert small.call("POST", f"/servers/{name}/action", action).status == 202
+        assert small.call("POST", f"/servers/{server_id}/action", action).status == 202
     assert small.run(small._pending()) == 1
     small.run_until_idle()
-    assert small.status(name) == "ACTIVE"
-    done = small.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
-    assert [entry["message"] for entry in done if entry["action"] == "reboot"] == [None, "Error"]
+    assert small.status(server_id) == "ACTIVE"
+    actions = small.call("GET", f"/servers/{server_id}/os-instance-actions").body["instanceActions"]
+    assert [entry["message"] for entry in actions if entry["action"] == "reboot"] == [None, "Error"]
 
 
 def test_export_opened_after_server_deletion_is_closed(small: ComputeHarness) -> None:
     """The deletion closed the export before the delayed open had completed."""
     daemon: Any = small.volumes.service.nodes.exports("")
-    plain, open_started, late = daemon.open, asyncio.Event(), asyncio.Event()
+    original, open_started, release = daemon.open, asyncio.Event(), asyncio.Event()
 
     async def open_late(*args: Any, **options: Any) -> Any:
         open_started.set()
-        await late.wait()
-        return await plain(*args, **options)
+        await release.wait()
+        return await original(*args, **options)
 
     daemon.open = open_late
     with small.at_work() as call_hosts:
         call_hosts()
-        name = small.begin()
+        server_id = small.begin()
         small.run(open_started.wait())
-        assert small.call("DELETE", f"/servers/{name}").status == 204
+        assert small.call("DELETE", f"/servers/{server_id}").status == 204
         small.wait_for(lambda: "export.close" in small.steps.names)
-        late.set()
+        release.set()
         small.rest()
         small.wait_for(lambda: "export.opened" in small.steps.names)
         small.wait_for(lambda: not daemon.open_exports)
-    assert small.status(name) == "gone"
+    assert small.status(server_id) == "gone"
 
 
-def test_concurrent_power_orders_are_both_kept(small: ComputeHarness) -> None:
+def test_concurrent_power_commands_are_both_kept(small: ComputeHarness) -> None:
     """A disk resize is queued just as a job requests a start; the guest gets both."""
-    name = small.boot()["id"]
-    plain = small.database.write
+    server_id = small.boot()["id"]
+    original = small.database.write
 
     async def command(kind: str) -> None:
-        async with plain() as db:
-            columns = servers.power_request_columns(await servers.get(db, name), "running", kind)
-            await servers.update(db, small.service, name, **columns)
+        async with original() as db:
+            columns = servers.power_request_columns(
+                await servers.get(db, server_id), "running", kind
+            )
+            await servers.update(db, small.service, server_id, **columns)
 
     @contextlib.asynccontextmanager
     async def write() -> AsyncIterator[Connection]:
         """Let a competing write commit first."""
-        small.database.write = plain  # type: ignore[method-assign]
+        small.database.write = original  # type: ignore[method-assign]
         await command("resize_disk")
-        async with plain() as db:
+        async with original() as db:
             yield db
 
     async def start() -> list[str]:
-        work = {"subject_id": name, "kind": "server.power", "parameters": {}}
+        job_row = {"subject_id": server_id, "kind": "server.power", "parameters": {}}
         small.database.write = write  # type: ignore[method-assign]
-        await ServerJob(small.service, work).request_power_state("running", "start")
+        await ServerJob(small.service, job_row).request_power_state("running", "start")
         async with small.database.read() as db:
-            return [entry["kind"] for entry in (await servers.get(db, name))["commands"]]
+            return [entry["kind"] for entry in (await servers.get(db, server_id))["commands"]]
 
     assert small.run(start()) == ["resize_disk", "start"]
 
 
-def claimed(site: ComputeHarness) -> int:
+def claimed_vcpus(site: ComputeHarness) -> int:
     body = site.admin("GET", "/os-hypervisors/statistics", version="2.80").body
     return int(body["hypervisor_statistics"]["vcpus_used"])
 
@@ -333,51 +335,51 @@ def test_reset_state_ends_a_resize_and_keeps_one_claim(
     small: ComputeHarness, *, resized: bool
 ) -> None:
     """The resize can no longer be confirmed or reverted, so a claim would leak."""
-    name = small.boot()["id"]
+    server_id = small.boot()["id"]
     action = {"resize": {"flavorRef": "2"}}
-    assert small.call("POST", f"/servers/{name}/action", action).status == 202
+    assert small.call("POST", f"/servers/{server_id}/action", action).status == 202
     if resized:
         small.run_until_idle()
-        assert small.status(name) == "VERIFY_RESIZE"
-    assert claimed(small) == 2
-    small.act(name, "os-resetState", {"state": "active"}, who="admin")
-    assert claimed(small) == 1
-    assert small.status(name) == "ACTIVE"
-    host = small.show(name)["OS-EXT-SRV-ATTR:host"]
+        assert small.status(server_id) == "VERIFY_RESIZE"
+    assert claimed_vcpus(small) == 2
+    small.act(server_id, "os-resetState", {"state": "active"}, who="admin")
+    assert claimed_vcpus(small) == 1
+    assert small.status(server_id) == "ACTIVE"
+    host = small.show(server_id)["OS-EXT-SRV-ATTR:host"]
     used = small.admin("GET", "/os-hypervisors/detail", version="2.80").body["hypervisors"]
     assert [
         hypervisor["hypervisor_hostname"] for hypervisor in used if hypervisor["vcpus_used"]
     ] == [host]
-    assert small.act(name, "reboot", {"type": "HARD"}).status == 202
-    assert machine_of(small, name).power == "running"
+    assert small.act(server_id, "reboot", {"type": "HARD"}).status == 202
+    assert machine_of(small, server_id).power == "running"
 
 
 def test_reboot_leaves_rescue_mode_after_reset_state(small: ComputeHarness) -> None:
     """A server that is no longer in the rescued state cannot be unrescued."""
-    name = small.boot()["id"]
-    original_disks = machine_of(small, name).domain.disks
-    small.act(name, "rescue", {})
-    small.act(name, "os-resetState", {"state": "active"}, who="admin")
-    small.act(name, "reboot", {"type": "HARD"})
-    assert small.status(name) == "ACTIVE"
-    assert machine_of(small, name).domain.disks == original_disks
+    server_id = small.boot()["id"]
+    original_disks = machine_of(small, server_id).domain.disks
+    small.act(server_id, "rescue", {})
+    small.act(server_id, "os-resetState", {"state": "active"}, who="admin")
+    small.act(server_id, "reboot", {"type": "HARD"})
+    assert small.status(server_id) == "ACTIVE"
+    assert machine_of(small, server_id).domain.disks == original_disks
     assert len(small.volumes.all_volumes) == 1
 
 
 def test_reset_state_cancels_a_rebuild_and_deletes_its_disk(small: ComputeHarness) -> None:
     """The new disk would share the old one's device name and prevent every start."""
-    name = small.boot()["id"]
-    original_disks = machine_of(small, name).domain.disks
+    server_id = small.boot()["id"]
+    original_disks = machine_of(small, server_id).domain.disks
     other = "11111111-0000-4000-8000-000000000002"
     small.images.add(other, name="other", properties={"hw_firmware_type": "uefi"})
     rebuild = {"rebuild": {"imageRef": other}}
-    assert small.call("POST", f"/servers/{name}/action", rebuild).status == 202
-    small.act(name, "os-resetState", {"state": "active"}, who="admin")
-    small.act(name, "reboot", {"type": "HARD"})
-    assert small.status(name) == "ACTIVE"
-    assert machine_of(small, name).domain.disks == original_disks
-    assert machine_of(small, name).domain.firmware == ""
-    assert small.show(name)["image"]["id"] == IMAGE
+    assert small.call("POST", f"/servers/{server_id}/action", rebuild).status == 202
+    small.act(server_id, "os-resetState", {"state": "active"}, who="admin")
+    small.act(server_id, "reboot", {"type": "HARD"})
+    assert small.status(server_id) == "ACTIVE"
+    assert machine_of(small, server_id).domain.disks == original_disks
+    assert machine_of(small, server_id).domain.firmware == ""
+    assert small.show(server_id)["image"]["id"] == IMAGE
     assert len(small.volumes.all_volumes) == 1
 
 
@@ -386,16 +388,16 @@ def test_shelved_server_can_be_unshelved_after_reset_state(
     small: ComputeHarness, state: str
 ) -> None:
     """Without a host no other action is possible, and its disk is intact."""
-    name = small.boot()["id"]
-    small.act(name, "shelve")
-    small.act(name, "os-resetState", {"state": state}, who="admin")
-    assert small.act(name, "unshelve").status == 202
-    assert small.status(name) == "ACTIVE"
-    assert machine_of(small, name).power == "running"
+    server_id = small.boot()["id"]
+    small.act(server_id, "shelve")
+    small.act(server_id, "os-resetState", {"state": state}, who="admin")
+    assert small.act(server_id, "unshelve").status == 202
+    assert small.status(server_id) == "ACTIVE"
+    assert machine_of(small, server_id).power == "running"
     assert [image.name for image in small.images.all_images.values()] == ["tiny"]
 
 
-def boot_together(site: ComputeHarness, *disks: dict[str, Any]) -> list[Reply]:
+def boot_concurrently(site: ComputeHarness, *disks: dict[str, Any]) -> list[Reply]:
     """Create a server per disk, with all lookups done before the first write."""
     root_disk = {
         "boot_index": 0,
@@ -408,9 +410,9 @@ def boot_together(site: ComputeHarness, *disks: dict[str, Any]) -> list[Reply]:
     for disk in disks:
         server = {"name": "one", "flavorRef": "1", "imageRef": IMAGE}
         body = {"server": {**server, "block_device_mapping_v2": [root_disk, disk]}}
-        sent = {b"host": b"cloud.test", b"x-auth-token": site.token("demo").encode()}
-        sent[b"content-type"] = b"application/json"
-        request = Request("POST", "/compute/v2.1/servers", "", sent)
+        headers = {b"host": b"cloud.test", b"x-auth-token": site.token("demo").encode()}
+        headers[b"content-type"] = b"application/json"
+        request = Request("POST", "/compute/v2.1/servers", "", headers)
         request.body.feed(msgspec.json.encode(body))
         request.body.finish()
         request_tasks.append(site.loop.create_task(site.app.handle(request)))
@@ -425,7 +427,7 @@ def test_second_concurrent_boot_with_same_volume_is_rejected(
     """The rejected server leaves nothing, and its `delete_on_termination` is ignored."""
     volume = small.volumes.add()
     disk = {"uuid": volume.id, "source_type": "volume", "destination_type": "volume"}
-    first, second = boot_together(small, disk, {**disk, "delete_on_termination": True})
+    first, second = boot_concurrently(small, disk, {**disk, "delete_on_termination": True})
     assert (first.status, second.status) == (202, 409)
     small.run_until_idle()
     (server,) = small.call("GET", "/servers/detail").body["servers"]

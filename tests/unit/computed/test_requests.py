@@ -65,9 +65,14 @@ def test_invalid_create_request_is_rejected(
 
 def test_image_larger_than_the_flavor_is_rejected(small: ComputeHarness) -> None:
     small.images.change(IMAGE, min_disk=5)
-    sent = {"uuid": IMAGE, "source_type": "image", "destination_type": "local", "boot_index": 0}
+    image_mapping = {
+        "uuid": IMAGE,
+        "source_type": "image",
+        "destination_type": "local",
+        "boot_index": 0,
+    }
     # Clients also send the image as a block device mapping.
-    for form in ({}, {"block_device_mapping_v2": [sent]}):
+    for form in ({}, {"block_device_mapping_v2": [image_mapping]}):
         reply = small.call("POST", "/servers", create_body(**form))
         assert reply.status == 400
         assert "Flavor's disk is smaller" in reply.body["badRequest"]["message"]
@@ -82,8 +87,8 @@ def test_local_disks_cannot_exceed_the_flavor(small: ComputeHarness) -> None:
     assert small.call("POST", "/servers", create_body(flavorRef="9")).status == 403
 
     def blank(*sizes: int, **more: Any) -> list[Any]:
-        usual = {"source_type": "blank", "destination_type": "local", "boot_index": -1}
-        return [{**usual, "volume_size": size, **more} for size in sizes]
+        defaults = {"source_type": "blank", "destination_type": "local", "boot_index": -1}
+        return [{**defaults, "volume_size": size, **more} for size in sizes]
 
     for disks in (blank(4), blank(2, 2), blank(1025, guest_format="swap")):
         reply = small.call(
@@ -95,7 +100,7 @@ def test_local_disks_cannot_exceed_the_flavor(small: ComputeHarness) -> None:
     reply = small.call(
         "POST", "/servers", create_body(flavorRef="8", block_device_mapping_v2=typed)
     )
-    assert (reply.status, "no volume type" in str(reply.body)) == (400, True)
+    assert (reply.status, "cannot have a volume type" in str(reply.body)) == (400, True)
     small.boot(flavorRef="8", block_device_mapping_v2=blank(1, 2))
     assert sorted(volume.size_gb for volume in small.volumes.all_volumes.values()) == [1, 1, 1, 2]
     name = small.boot()["id"]
@@ -203,12 +208,15 @@ def test_guest_can_set_its_password_only_once(small: ComputeHarness) -> None:
     assert post(b"secret") == 200
     assert stored_password() == (200, b"secret")
     assert post(b"other") == 409
-    where = f"/servers/{name}/os-server-password"
-    assert small.call("GET", where).body == {"password": "secret"}
-    assert small.call("DELETE", where).status == 204
+    password_path = f"/servers/{name}/os-server-password"
+    assert small.call("GET", password_path).body == {"password": "secret"}
+    assert small.call("DELETE", password_path).status == 204
     assert post(b"other") == 200
-    gone = "/metadata/absent/openstack/2013-10-17/password"
-    assert small.call("POST", gone, raw=b"x", who="service", prefix="/compute").status == 404
+    unknown_port_path = "/metadata/absent/openstack/2013-10-17/password"
+    assert (
+        small.call("POST", unknown_port_path, raw=b"x", who="service", prefix="/compute").status
+        == 404
+    )
 
 
 def test_key_pairs_can_be_generated_or_imported(small: ComputeHarness) -> None:
@@ -401,9 +409,9 @@ def test_non_bootable_first_volume_is_allowed_with_an_image(small: ComputeHarnes
     """The first disk must be bootable only if there is no image, as for PXE installs."""
     disk = {"source_type": "volume", "destination_type": "volume", "boot_index": 0}
     disk["uuid"] = small.volumes.add().id
-    without = create_body(block_device_mapping_v2=[disk])
-    del without["server"]["imageRef"]
-    assert small.call("POST", "/servers", without).status == 400
+    without_image = create_body(block_device_mapping_v2=[disk])
+    del without_image["server"]["imageRef"]
+    assert small.call("POST", "/servers", without_image).status == 400
     assert small.call("POST", "/servers", create_body(block_device_mapping_v2=[disk])).status == 202
 
 

@@ -15,16 +15,16 @@ from core.api.route import OWN, PUBLIC, Route
 from tests.support.compute_harness import ComputeHarness
 
 DOCS = Path(__file__).parents[3] / "docs"
-OPEN = {("GET", "/"), ("GET", "/v2.1")}
-GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
+PUBLIC_ROUTES = {("GET", "/"), ("GET", "/v2.1")}
+RULE_LABELS = {PUBLIC: "none (public)", OWN: "any valid token"}
 
 
 def test_every_route_has_an_existing_policy_rule(shared: ComputeHarness) -> None:
-    """Each public route must be listed explicitly in `OPEN`."""
+    """Each public route must be listed explicitly in `PUBLIC_ROUTES`."""
     rule_names = {rule.name for rule in RULES}
     for route in (*shared.app.table.routes, *placement_routes(shared.service)[1:]):
         if route.rule == PUBLIC:
-            assert (route.method, route.path) in OPEN, route
+            assert (route.method, route.path) in PUBLIC_ROUTES, route
         elif route.rule != OWN:
             assert route.rule in rule_names, route
         inner = getattr(getattr(route.handler, "__wrapped__", None), "__self__", None)
@@ -78,21 +78,21 @@ def test_microversion_negotiation(shared: ComputeHarness, version: str | None, s
 
 def test_other_projects_cannot_access_a_server(small: ComputeHarness) -> None:
     """Every operation on another project's server is rejected, normally with 404."""
-    name = small.boot()["id"]
+    server_id = small.boot()["id"]
     for route in small.app.table.routes:
         if "{server_id}" in route.path and route.path.startswith("/v2.1/servers"):
-            path = route.path.replace("{server_id}", name).replace("{", "").replace("}", "")
+            path = route.path.replace("{server_id}", server_id).replace("{", "").replace("}", "")
             body = {"os-stop": None} if path.endswith("/action") else {}
             reply = small.call(route.method, path, body, who="other", prefix="/compute")
             assert reply.status in {400, 403, 404}, (route, reply)
-    assert small.status(name) == "ACTIVE"
+    assert small.status(server_id) == "ACTIVE"
 
 
 def test_readers_cannot_modify_servers(small: ComputeHarness) -> None:
-    name = small.boot()["id"]
-    assert small.call("GET", f"/servers/{name}", who="demo:reader").status == 200
-    assert small.call("DELETE", f"/servers/{name}", who="demo:reader").status == 403
-    assert small.act(name, "os-stop", who="demo:reader").status == 403
+    server_id = small.boot()["id"]
+    assert small.call("GET", f"/servers/{server_id}", who="demo:reader").status == 200
+    assert small.call("DELETE", f"/servers/{server_id}", who="demo:reader").status == 403
+    assert small.act(server_id, "os-stop", who="demo:reader").status == 403
 
 
 @pytest.mark.parametrize("raw", [b"", b"[]", b"{", b'{"server": 1}', b"\xff", b"[" * 100_000])
@@ -102,12 +102,12 @@ def test_malformed_bodies_return_400(shared: ComputeHarness, raw: bytes) -> None
     assert reply.body["badRequest"]["message"]
 
 
-def row_of(route: Route | Action, operation: str) -> str:
+def format_table_row(route: Route | Action, operation: str) -> str:
     since = version_text(max(route.since, (2, 1)))
-    return f"| `{operation}` | {since} | {GUARDS.get(route.rule, f'`{route.rule}`')} |"
+    return f"| `{operation}` | {since} | {RULE_LABELS.get(route.rule, f'`{route.rule}`')} |"
 
 
-def served(site: ComputeHarness) -> list[str]:
+def served_operation_rows(site: ComputeHarness) -> list[str]:
     """Return the documentation table row of each operation and each named action."""
     table_rows = []
     for route in site.app.table.routes:
@@ -117,13 +117,14 @@ def served(site: ComputeHarness) -> list[str]:
         inner = getattr(getattr(route.handler, "__wrapped__", None), "__self__", None)
         if isinstance(inner, Actions):
             table_rows += [
-                row_of(action, f"{operation} {action.name}") for action in inner.actions.values()
+                format_table_row(action, f"{operation} {action.name}")
+                for action in inner.actions.values()
             ]
         else:
-            table_rows.append(row_of(route, operation))
+            table_rows.append(format_table_row(route, operation))
     for route in placement_routes(site.service):
         since = version_text(max(route.since, (1, 0)))
-        rule = GUARDS.get(route.rule, f"`{route.rule}`")
+        rule = RULE_LABELS.get(route.rule, f"`{route.rule}`")
         table_rows.append(f"| `{route.method} /placement{route.path}` | {since} | {rule} |")
     return sorted(table_rows)
 
@@ -131,7 +132,7 @@ def served(site: ComputeHarness) -> list[str]:
 def test_conformance_page_lists_exactly_the_served_operations(shared: ComputeHarness) -> None:
     page = (DOCS / "reference/conformance-compute.md").read_text()
     listed = [line for line in page.splitlines() if line.startswith("| `") and " /" in line[:14]]
-    assert sorted(listed) == served(shared)
+    assert sorted(listed) == served_operation_rows(shared)
     assert f"{len(listed)} operations" in page
 
 
@@ -143,5 +144,5 @@ def test_every_state_has_a_status_and_actions_use_known_states() -> None:
     for action in ACTIONS.values():
         assert not action.end_state or action.end_state in STATUSES
         assert set(action.states) <= set(STATUSES)
-    for words in STATUSES.values():
-        assert "" in words
+    for status_by_task in STATUSES.values():
+        assert "" in status_by_task

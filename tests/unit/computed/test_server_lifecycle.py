@@ -12,7 +12,7 @@ from core.errors import Refused
 from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
 
 
-def machines(site: ComputeHarness) -> dict[str, str]:
+def power_states(site: ComputeHarness) -> dict[str, str]:
     return {
         name: machine.power
         for fake in site.fakes.values()
@@ -28,14 +28,14 @@ def test_server_boot_and_delete_leak_no_resources(
     assert row["status"] == "ACTIVE"
     assert row["addresses"]["private"][0]["addr"] == "10.0.0.2"
     assert row["os-extended-volumes:volumes_attached"] == []
-    assert machines(site) == {row["id"]: "running"}
+    assert power_states(site) == {row["id"]: "running"}
     assert [attachment[2] for attachment in site.volumes.attachments.values()] == ["attached"]
     usage = site.admin("GET", "/os-hypervisors/statistics", version="2.80").body
     assert usage["hypervisor_statistics"]["vcpus_used"] == 1
     assert site.call("DELETE", f"/servers/{row['id']}").status == 204
     site.run_until_idle()
     assert site.status(row["id"]) == "gone"
-    assert machines(site) == {}
+    assert power_states(site) == {}
     assert (site.volumes.all_volumes, site.volumes.attachments, site.networks.ports) == ({}, {}, {})
     usage = site.admin("GET", "/os-hypervisors/statistics", version="2.80").body
     assert usage["hypervisor_statistics"]["vcpus_used"] == 0
@@ -91,7 +91,7 @@ def test_address_exhaustion_releases_all_resources(site: ComputeHarness) -> None
     assert row["status"] == "ERROR"
     assert "No more IP addresses" in row["fault"]["message"]
     assert (site.volumes.all_volumes, site.volumes.attachments, site.networks.ports) == ({}, {}, {})
-    assert machines(site) == {}
+    assert power_states(site) == {}
 
 
 def test_volume_attach_and_detach(small: ComputeHarness) -> None:
@@ -142,7 +142,7 @@ def test_resize_can_be_reverted_until_confirmed(site: ComputeHarness) -> None:
     assert site.act(name, "confirmResize").status == 204
     assert site.status(name) == "ACTIVE"
     assert claimed() == 1
-    assert len(machines(site)) == 1
+    assert len(power_states(site)) == 1
 
 
 def test_a_larger_flavor_enlarges_the_disk(small: ComputeHarness) -> None:
@@ -230,9 +230,9 @@ def test_rebuild_replaces_the_disk_and_keeps_the_port(small: ComputeHarness) -> 
 
 def test_virtual_hardware_follows_image_properties(small: ComputeHarness) -> None:
     """A rebuild applies the new image's properties, and rejects unsupported ones."""
-    old, odd = (f"11111111-0000-4000-8000-{n:012}" for n in (3, 4))
+    old, unsupported_image = (f"11111111-0000-4000-8000-{n:012}" for n in (3, 4))
     small.images.add(old, name="old", properties={"hw_disk_bus": "sata", "hw_vif_model": "e1000"})
-    small.images.add(odd, name="odd", properties={"hw_disk_bus": "xen"})
+    small.images.add(unsupported_image, name="odd", properties={"hw_disk_bus": "xen"})
     name = small.boot(imageRef=old)["id"]
 
     def hardware() -> tuple[str, str, str, str]:
@@ -245,7 +245,9 @@ def test_virtual_hardware_follows_image_properties(small: ComputeHarness) -> Non
     assert small.act(name, "rebuild", {"imageRef": IMAGE}).status == 202
     small.run_until_idle()
     assert hardware() == ("virtio", "vda", "virtio", "/dev/vda")
-    reply = small.call("POST", f"/servers/{name}/action", {"rebuild": {"imageRef": odd}})
+    reply = small.call(
+        "POST", f"/servers/{name}/action", {"rebuild": {"imageRef": unsupported_image}}
+    )
     assert reply.status == 400
     assert "hw_disk_bus=xen" in str(reply.body)
 
@@ -266,19 +268,24 @@ def test_unsupported_hardware_properties_are_rejected_immediately(
     small: ComputeHarness, properties: dict[str, str]
 ) -> None:
     """Otherwise the build would retry for 15 minutes or silently ignore a property."""
-    name, odd = small.boot()["id"], "11111111-0000-4000-8000-000000000003"
-    small.images.add(odd, name="odd", properties=properties)
-    disk = {"source_type": "image", "destination_type": "volume", "uuid": odd, "boot_index": 0}
+    name, unsupported_image = small.boot()["id"], "11111111-0000-4000-8000-000000000003"
+    small.images.add(unsupported_image, name="odd", properties=properties)
+    disk = {
+        "source_type": "image",
+        "destination_type": "volume",
+        "uuid": unsupported_image,
+        "boot_index": 0,
+    }
     body = {"name": "odd", "flavorRef": "1", "networks": "none"}
     mapping = [{**disk, "volume_size": 1}]
-    for way, path, request_body in (
-        ("image", "/servers", {"server": {**body, "imageRef": odd}}),
+    for source, path, request_body in (
+        ("image", "/servers", {"server": {**body, "imageRef": unsupported_image}}),
         ("volume", "/servers", {"server": {**body, "block_device_mapping_v2": mapping}}),
-        ("rebuild", f"/servers/{name}/action", {"rebuild": {"imageRef": odd}}),
+        ("rebuild", f"/servers/{name}/action", {"rebuild": {"imageRef": unsupported_image}}),
     ):
-        assert small.call("POST", path, request_body).status == 400, way
+        assert small.call("POST", path, request_body).status == 400, source
     if "hw_machine_type" not in properties:
-        rescue = {"rescue": {"rescue_image_ref": odd}}
+        rescue = {"rescue": {"rescue_image_ref": unsupported_image}}
         assert small.call("POST", f"/servers/{name}/action", rescue).status == 400
 
 
@@ -302,7 +309,7 @@ def test_shelve_offloads_the_server_and_unshelve_restores_it(site: ComputeHarnes
     assert site.act(name, "shelve").status == 202
     row = site.show(name)
     assert (row["status"], row["OS-EXT-SRV-ATTR:host"]) == ("SHELVED_OFFLOADED", None)
-    assert machines(site) == {}
+    assert power_states(site) == {}
     assert [image.name for image in site.images.all_images.values()] == ["tiny", "one-shelved"]
     assert site.act(name, "unshelve", None, version="2.60").status == 202
     assert site.status(name) == "ACTIVE"
@@ -368,7 +375,7 @@ def test_server_with_error_extending_volume_can_migrate(
     assert sorted(volume.size_gb for volume in small.volumes.all_volumes.values()) == [1, 2]
 
 
-def refuse(*_: object) -> Any:
+def raise_refused(*_: object) -> Any:
     """Raise Refused, like a block daemon that is temporarily broken."""
     raise Refused("Broken", "the daemon cannot")
 
@@ -377,7 +384,7 @@ def test_server_can_be_imaged_and_shelved_after_failed_resize(small: ComputeHarn
     """The root disk is intact, and the user cannot reset the hidden volume's status."""
     name = small.boot()["id"]
     daemon: Any = small.volumes.service.nodes.exports("")
-    daemon.resize = refuse
+    daemon.resize = raise_refused
     small.act(name, "resize", {"flavorRef": "2"})
     assert small.status(name) == "ERROR"
     small.act(name, "reboot", {"type": "HARD"})
@@ -387,12 +394,12 @@ def test_server_can_be_imaged_and_shelved_after_failed_resize(small: ComputeHarn
     assert small.status(name) == "SHELVED_OFFLOADED"
 
 
-def stranded(site: ComputeHarness, **attributes: Any) -> str:
+def boot_and_fail_migration(site: ComputeHarness, **attributes: Any) -> str:
     """Return the ID of a server whose migration failed after it left its source host."""
     name: str = site.boot(**attributes)["id"]
-    site.steps.meanwhile["export.close"] = refuse
+    site.steps.meanwhile["export.close"] = raise_refused
     site.act(name, "migrate", who="admin")
-    assert (site.status(name), machines(site)) == ("ERROR", {})
+    assert (site.status(name), power_states(site)) == ("ERROR", {})
     return name
 
 
@@ -410,16 +417,16 @@ def test_server_can_be_rescued_or_rebuilt_after_failed_migration(
         root |= {"destination_type": "volume", "volume_size": 1}
     data = {"uuid": small.volumes.add().id, "source_type": "volume", "destination_type": "volume"}
     image = None if on_volume else IMAGE
-    name = stranded(small, imageRef=image, block_device_mapping_v2=[root, data])
+    name = boot_and_fail_migration(small, imageRef=image, block_device_mapping_v2=[root, data])
     small.act(name, action, {key: IMAGE})
-    assert (small.status(name), machines(small)) == (end, {name: "running"})
+    assert (small.status(name), power_states(small)) == (end, {name: "running"})
     host = small.show(name)["OS-EXT-SRV-ATTR:host"]
     assert {disk["connection"]["at"] for disk in small.volumes.rows(servers.DISKS)} == {host}
 
 
 def test_server_can_attach_and_shelve_after_failed_migration(small: ComputeHarness) -> None:
     """Once stopped, it behaves like any stopped server, although it has no machine."""
-    name, volume = stranded(small), small.volumes.add()
+    name, volume = boot_and_fail_migration(small), small.volumes.add()
     small.act(name, "os-stop")
     attachment = {"volumeAttachment": {"volumeId": volume.id}}
     assert small.call("POST", f"/servers/{name}/os-volume_attachments", attachment).status == 200
@@ -461,7 +468,7 @@ def test_address_is_not_reused_if_deleted_during_evacuation(
     assert small.admin("POST", f"/servers/{name}/action", {"evacuate": {}}).status == 200
     assert small.call("DELETE", f"/servers/{name}").status == 204
     small.run_until_idle()
-    assert (small.status(name), machines(small)) == ("gone", {name: "running"})
+    assert (small.status(name), power_states(small)) == ("gone", {name: "running"})
     assert small.networks.add().addresses[0][1] != row["addresses"]["private"][0]["addr"]
 
 
@@ -542,22 +549,22 @@ def test_unscheduled_server_is_deleted_synchronously(site: ComputeHarness) -> No
             reply = site.call("POST", f"/servers/{name}/action", {action: None})
             assert reply.status == 202
         assert site.status(name) == "gone"
-    done = site.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
-    assert [entry["action"] for entry in done] == ["delete", "create"]
+    actions = site.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
+    assert [entry["action"] for entry in actions] == ["delete", "create"]
 
 
 def test_status_stays_transitional_until_the_action_ends(small: ComputeHarness) -> None:
     """Clients poll for the final status, so no intermediate step may show it."""
     name = small.boot()["id"]
     small.watch()
-    for action, body, meanwhile, after in (
+    for action, body, transitional_status, after in (
         ("rebuild", {"imageRef": IMAGE}, "REBUILD", "ACTIVE"),
         ("resize", {"flavorRef": "2"}, "RESIZE", "VERIFY_RESIZE"),
         ("revertResize", None, "REVERT_RESIZE", "ACTIVE"),
     ):
         assert small.act(name, action, body).status == 202
         steps = [(state, task) for state, task in small.recorded_states() if task is not None]
-        assert {status_of(*step) for step in steps} == {meanwhile}, steps
+        assert {status_of(*step) for step in steps} == {transitional_status}, steps
         assert small.status(name) == after
 
 
@@ -600,12 +607,12 @@ def test_guest_sees_an_extended_volume(small: ComputeHarness) -> None:
     path = f"/servers/{name}/os-volume_attachments"
     small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
     small.run_until_idle()
-    below = small.volumes
-    below.do(lambda db: below.api.extend(db, below.demo, volume.id, 3))
+    block_storage = small.volumes
+    block_storage.do(lambda db: block_storage.api.extend(db, block_storage.demo, volume.id, 3))
     small.run_until_idle()
     machine = next(fake.machines[name] for fake in small.fakes.values() if name in fake.machines)
     assert sorted(disk.size_bytes >> 30 for disk in machine.disks.values()) == [1, 3]
-    top = f"/servers/{name}/os-instance-actions"
-    newest = small.call("GET", top).body["instanceActions"][0]
+    actions_path = f"/servers/{name}/os-instance-actions"
+    newest = small.call("GET", actions_path).body["instanceActions"][0]
     assert newest["action"] == "extend_volume"
-    assert small.call("GET", f"{top}/{newest['request_id']}").status == 200
+    assert small.call("GET", f"{actions_path}/{newest['request_id']}").status == 200

@@ -14,12 +14,12 @@ from computed.db import servers
 from core.sql import rows
 from core.sql.database import Connection
 from tests.support.compute_harness import IMAGE, ComputeHarness
-from tests.unit.computed.test_crash import each_step
+from tests.unit.computed.test_crash import crash_at_each_step
 
-OTHER = "11111111-0000-4000-8000-000000000002"
+OTHER_IMAGE = "11111111-0000-4000-8000-000000000002"
 
 
-def booted(site: ComputeHarness, **volume: object) -> tuple[str, str]:
+def boot_from_volume(site: ComputeHarness, **volume: object) -> tuple[str, str]:
     """Boot a server from a volume of IMAGE, with a data volume.
 
     Return the IDs of the server and the root volume.
@@ -41,8 +41,8 @@ def test_image_of_volume_backed_server_lists_snapshots_and_boots(small: ComputeH
 
     Each server booted from it gets its own volumes.
     """
-    name, root = booted(small)
-    reply = small.act(name, "createImage", {"name": "saved", "metadata": {"a": "b"}})
+    server_id, root = boot_from_volume(small)
+    reply = small.act(server_id, "createImage", {"name": "saved", "metadata": {"a": "b"}})
     image = small.images.all_images[reply.body["image_id"]]
     assert (image.status, image.size, image.min_disk) == ("active", 0, 0)
     assert (image.properties["bdm_v2"], image.properties["root_device_name"]) == (
@@ -53,12 +53,19 @@ def test_image_of_volume_backed_server_lists_snapshots_and_boots(small: ComputeH
     assert [(entry["boot_index"], entry["volume_size"]) for entry in mapping] == [(0, 2), (None, 3)]
     assert {entry["snapshot_id"] for entry in mapping} == set(small.volumes.snapshots)
     assert small.volumes.snapshots[mapping[0]["snapshot_id"]][0] == root
-    again = small.boot(imageRef=image.id)
-    assert (again["status"], again["image"]) == ("ACTIVE", "")
-    assert len(again["os-extended-volumes:volumes_attached"]) == 2
+    from_image = small.boot(imageRef=image.id)
+    assert (from_image["status"], from_image["image"]) == ("ACTIVE", "")
+    assert len(from_image["os-extended-volumes:volumes_attached"]) == 2
     # Clients may also send the image as a block device mapping.
-    sent = {"uuid": image.id, "source_type": "image", "destination_type": "local", "boot_index": 0}
-    assert small.boot(imageRef=image.id, block_device_mapping_v2=[sent])["status"] == "ACTIVE"
+    image_mapping = {
+        "uuid": image.id,
+        "source_type": "image",
+        "destination_type": "local",
+        "boot_index": 0,
+    }
+    assert (
+        small.boot(imageRef=image.id, block_device_mapping_v2=[image_mapping])["status"] == "ACTIVE"
+    )
 
 
 def test_disk_over_the_image_size_limit_is_rejected_immediately(small: ComputeHarness) -> None:
@@ -67,14 +74,14 @@ def test_disk_over_the_image_size_limit_is_rejected_immediately(small: ComputeHa
     The image of a volume-backed server has no data, so it is still created.
     """
     server, volume = small.boot()["id"], small.volumes.add().id
-    on_volumes, _ = booted(small)
+    on_volumes, _ = boot_from_volume(small)
 
     async def limit(db: Connection) -> None:
         service = {"id": "images", "type": "image", "enabled": True, "extra": {}}
         await rows.insert(db, services.TABLE, service)
-        most = {"resource_name": "image_size_total", "default_limit": 100}
+        limit_values = {"resource_name": "image_size_total", "default_limit": 100}
         where = {"id": "size", "service_id": "images", "region_id": ""}
-        await rows.insert(db, limits.REGISTERED, {**where, **most})
+        await rows.insert(db, limits.REGISTERED, {**where, **limit_values})
 
     small.images.do(limit)
     upload = {"os-volume_upload_image": {"image_name": "saved"}}
@@ -90,9 +97,13 @@ def test_disk_over_the_image_size_limit_is_rejected_immediately(small: ComputeHa
 def test_image_hardware_properties_apply_to_every_boot_source(small: ComputeHarness) -> None:
     """A volume carries the properties of its image, and images of such a server inherit them."""
     small.images.add(
-        OTHER, name="old", properties={"hw_firmware_type": "uefi", "hw_disk_bus": "sata"}
+        OTHER_IMAGE, name="old", properties={"hw_firmware_type": "uefi", "hw_disk_bus": "sata"}
     )
-    properties = {**small.images.all_images[OTHER].properties, "image_id": OTHER, "min_disk": "0"}
+    properties = {
+        **small.images.all_images[OTHER_IMAGE].properties,
+        "image_id": OTHER_IMAGE,
+        "min_disk": "0",
+    }
     root = small.volumes.add(bootable=True, image_properties=properties)
     snapshot_body = {"snapshot": {"volume_id": root.id, "name": "then"}}
     snapshot = small.call("POST", "/snapshots", snapshot_body, prefix="/volume/v3").body[
@@ -105,13 +116,15 @@ def test_image_hardware_properties_apply_to_every_boot_source(small: ComputeHarn
         mapping = [{**disk, "volume_size": 1}]
         return str(small.boot(imageRef=None, block_device_mapping_v2=mapping)["id"])
 
-    for kind, uuid in (("image", OTHER), ("snapshot", snapshot), ("volume", root.id)):
-        name = boot(kind, uuid)
+    for kind, uuid in (("image", OTHER_IMAGE), ("snapshot", snapshot), ("volume", root.id)):
+        server_id = boot(kind, uuid)
         (domain,) = [
-            fake.machines[name].domain for fake in small.fakes.values() if name in fake.machines
+            fake.machines[server_id].domain
+            for fake in small.fakes.values()
+            if server_id in fake.machines
         ]
         assert (domain.firmware, domain.disks[0].bus) == ("uefi", "sata"), kind
-    image_id = small.act(name, "createImage", {"name": "saved"}).body["image_id"]
+    image_id = small.act(server_id, "createImage", {"name": "saved"}).body["image_id"]
     assert small.images.all_images[image_id].properties["hw_firmware_type"] == "uefi"
     assert "image_id" not in small.images.all_images[image_id].properties
 
@@ -121,10 +134,10 @@ def test_image_without_data_cannot_be_used_for_rescue_or_rebuild(small: ComputeH
 
     The server's disk would be lost or emptied.
     """
-    name, _ = booted(small)
-    image_id = small.act(name, "createImage", {"name": "saved"}).body["image_id"]
+    server_id, _ = boot_from_volume(small)
+    image_id = small.act(server_id, "createImage", {"name": "saved"}).body["image_id"]
     image_backed = small.boot()["id"]
-    for server in (image_backed, name):
+    for server in (image_backed, server_id):
         for action in (
             {"rescue": {"rescue_image_ref": image_id}},
             {"rebuild": {"imageRef": image_id}},
@@ -135,118 +148,131 @@ def test_image_without_data_cannot_be_used_for_rescue_or_rebuild(small: ComputeH
 
 def test_invalid_mapping_in_an_image_gives_a_clear_error(small: ComputeHarness) -> None:
     """The mapping is an ordinary image property, so it may contain anything."""
-    small.images.add(OTHER, name="odd")
-    odd = [{"snapshot_id": "../x"}, {"volume_size": 10**30}, {"tag": "x" * 999}, {"tag": "a,b"}]
-    usual = {"snapshot_id": OTHER, "boot_index": 0}
-    mappings = [json.dumps([usual | override]) for override in odd]
+    small.images.add(OTHER_IMAGE, name="odd")
+    invalid_overrides = [
+        {"snapshot_id": "../x"},
+        {"volume_size": 10**30},
+        {"tag": "x" * 999},
+        {"tag": "a,b"},
+    ]
+    defaults = {"snapshot_id": OTHER_IMAGE, "boot_index": 0}
+    mappings = [json.dumps([defaults | override]) for override in invalid_overrides]
     for mapping_text in ("{", "[1]", '[{"snapshot_id": 7}]', *mappings):
         small.images.change(
-            OTHER, properties={"block_device_mapping": mapping_text, "bdm_v2": "True"}
+            OTHER_IMAGE, properties={"block_device_mapping": mapping_text, "bdm_v2": "True"}
         )
-        body = {"name": "odd", "flavorRef": "1", "imageRef": OTHER, "networks": "none"}
+        body = {"name": "odd", "flavorRef": "1", "imageRef": OTHER_IMAGE, "networks": "none"}
         reply = small.call("POST", "/servers", {"server": body})
         assert (reply.status, "Mapping is Invalid" in str(reply.body)) == (400, True), mapping_text
 
 
 def test_volume_backed_image_is_created_once_despite_crashes(small: ComputeHarness) -> None:
-    name, _ = booted(small)
+    server_id, _ = boot_from_volume(small)
     image_ids: list[str] = []
     small.volumes.lift_quotas()
 
     def begin() -> str:
-        reply = small.call("POST", f"/servers/{name}/action", {"createImage": {"name": "saved"}})
+        reply = small.call(
+            "POST", f"/servers/{server_id}/action", {"createImage": {"name": "saved"}}
+        )
         assert reply.status == 202, reply
         return str(reply.body["image_id"])
 
     def check(image_id: str) -> None:
         assert small.images.all_images[image_id].status == "active"
-        assert small.show(name)["OS-EXT-STS:task_state"] is None
+        assert small.show(server_id)["OS-EXT-STS:task_state"] is None
         mapping = json.loads(small.images.all_images[image_id].properties["block_device_mapping"])
         assert {entry["snapshot_id"] for entry in mapping} <= set(small.volumes.snapshots)
         image_ids.append(image_id)
         assert len(small.volumes.snapshots) == 2 * len(image_ids)
 
-    assert each_step(small, begin, check) >= 2
+    assert crash_at_each_step(small, begin, check) >= 2
 
 
 def test_deleting_an_image_during_creation_leaves_the_server_intact(
     small: ComputeHarness,
 ) -> None:
     """The snapshots remain and belong to the user."""
-    name, _ = booted(small)
-    path = f"/servers/{name}/action"
+    server_id, _ = boot_from_volume(small)
+    path = f"/servers/{server_id}/action"
     image_id = small.call("POST", path, {"createImage": {"name": "saved"}}).body["image_id"]
     assert small.call("DELETE", f"/images/{image_id}", prefix="/image/v2").status == 204
     small.run_until_idle()
     assert len(small.volumes.snapshots) == 2
-    assert small.show(name)["OS-EXT-STS:task_state"] is None
+    assert small.show(server_id)["OS-EXT-STS:task_state"] is None
 
 
 def test_rebuild_keeps_the_volume_and_reimages_it_from_2_93(
     small: ComputeHarness,
 ) -> None:
-    small.images.add(OTHER, name="other")
-    name, root = booted(small)
-    refused = small.act(name, "rebuild", {"imageRef": OTHER}, version="2.92")
+    small.images.add(OTHER_IMAGE, name="other")
+    server_id, root = boot_from_volume(small)
+    refused = small.act(server_id, "rebuild", {"imageRef": OTHER_IMAGE}, version="2.92")
     assert refused.status == 400
     assert "different image for a volume-backed" in refused.body["badRequest"]["message"]
-    assert small.act(name, "rebuild", {"imageRef": IMAGE}, version="2.92").status == 202
+    assert small.act(server_id, "rebuild", {"imageRef": IMAGE}, version="2.92").status == 202
     assert small.volumes.all_volumes[root].image_properties == {"image_id": IMAGE}
-    assert small.status(name) == "ACTIVE"
-    assert small.act(name, "rebuild", {"imageRef": OTHER}, version="2.93").status == 202
-    assert (small.status(name), small.show(name)["image"]) == ("ACTIVE", "")
-    assert small.volumes.all_volumes[root].image_properties["image_id"] == OTHER
+    assert small.status(server_id) == "ACTIVE"
+    assert small.act(server_id, "rebuild", {"imageRef": OTHER_IMAGE}, version="2.93").status == 202
+    assert (small.status(server_id), small.show(server_id)["image"]) == ("ACTIVE", "")
+    assert small.volumes.all_volumes[root].image_properties["image_id"] == OTHER_IMAGE
     assert small.volumes.all_volumes[root].status == "in-use"
 
 
 def test_rebuild_applies_the_disk_bus_of_the_new_image(small: ComputeHarness) -> None:
-    small.images.add(OTHER, name="old", properties={"hw_disk_bus": "sata"})
-    name, root = booted(small)
-    assert small.act(name, "rebuild", {"imageRef": OTHER}, version="2.93").status == 202
+    small.images.add(OTHER_IMAGE, name="old", properties={"hw_disk_bus": "sata"})
+    server_id, root = boot_from_volume(small)
+    assert small.act(server_id, "rebuild", {"imageRef": OTHER_IMAGE}, version="2.93").status == 202
     (domain,) = [
-        fake.machines[name].domain for fake in small.fakes.values() if name in fake.machines
+        fake.machines[server_id].domain
+        for fake in small.fakes.values()
+        if server_id in fake.machines
     ]
     (disk,) = [candidate for candidate in domain.disks if candidate.volume_id == root]
     assert (disk.bus, disk.device) == ("sata", "sda")
-    assert small.show(name)["OS-EXT-SRV-ATTR:root_device_name"] == "/dev/sda"
+    assert small.show(server_id)["OS-EXT-SRV-ATTR:root_device_name"] == "/dev/sda"
 
 
 @pytest.mark.long
 def test_rebuild_completes_after_a_crash_at_any_step(small: ComputeHarness) -> None:
-    name, root = booted(small)
+    server_id, root = boot_from_volume(small)
 
     def begin() -> str:
-        reply = small.call("POST", f"/servers/{name}/action", {"rebuild": {"imageRef": IMAGE}})
+        reply = small.call("POST", f"/servers/{server_id}/action", {"rebuild": {"imageRef": IMAGE}})
         assert reply.status == 202, reply
-        return name
+        return server_id
 
     def check(_: str) -> None:
-        row = small.show(name)
+        row = small.show(server_id)
         assert (row["status"], row["OS-EXT-STS:task_state"]) == ("ACTIVE", None)
         assert small.volumes.all_volumes[root].status == "in-use"
         assert len(small.volumes.attachments) == 2
 
-    assert each_step(small, begin, check) >= 4
+    assert crash_at_each_step(small, begin, check) >= 4
 
 
 def test_password_change_requires_the_guest_agent_property(small: ComputeHarness) -> None:
     body = {"adminPass": "s3cret"}
-    silent = small.boot()["id"]
-    refused = small.act(silent, "changePassword", body)
+    without_agent = small.boot()["id"]
+    refused = small.act(without_agent, "changePassword", body)
     assert (refused.status, refused.body["conflictingRequest"]["message"]) == (
         409,
         "QEMU guest agent is not enabled",
     )
     agent_properties = {"hw_qemu_guest_agent": "yes", "os_admin_user": "me"}
-    small.images.add(OTHER, name="agent", properties=agent_properties)
-    name = small.boot(imageRef=OTHER)["id"]
-    assert small.act(name, "changePassword", body).status == 202
-    machine = next(fake.machines[name] for fake in small.fakes.values() if name in fake.machines)
+    small.images.add(OTHER_IMAGE, name="agent", properties=agent_properties)
+    server_id = small.boot(imageRef=OTHER_IMAGE)["id"]
+    assert small.act(server_id, "changePassword", body).status == 202
+    machine = next(
+        fake.machines[server_id] for fake in small.fakes.values() if server_id in fake.machines
+    )
     assert machine.passwords == {"me": "s3cret"}
 
 
-def machine_of(site: ComputeHarness, name: str) -> FakeGuest:
-    return next(fake.machines[name] for fake in site.fakes.values() if name in fake.machines)
+def machine_of(site: ComputeHarness, server_id: str) -> FakeGuest:
+    return next(
+        fake.machines[server_id] for fake in site.fakes.values() if server_id in fake.machines
+    )
 
 
 @pytest.mark.parametrize(
@@ -261,12 +287,12 @@ def test_failed_reimage_leaves_volume_and_domain_unchanged(
     The volume is intact, and the domain still matches the guest on it.
     """
     uefi = {"hw_firmware_type": "uefi"}
-    small.images.add(OTHER, name="no disk", container_format="docker", properties=uefi)
-    name, root = booted(small)
-    assert small.act(name, "rebuild", {"imageRef": OTHER}).status == 202
-    assert small.status(name) == "ERROR"
-    assert small.act(name, action, body).status in {200, 202}
-    assert (small.status(name), machine_of(small, name).domain.firmware) == (end, "")
+    small.images.add(OTHER_IMAGE, name="no disk", container_format="docker", properties=uefi)
+    server_id, root = boot_from_volume(small)
+    assert small.act(server_id, "rebuild", {"imageRef": OTHER_IMAGE}).status == 202
+    assert small.status(server_id) == "ERROR"
+    assert small.act(server_id, action, body).status in {200, 202}
+    assert (small.status(server_id), machine_of(small, server_id).domain.firmware) == (end, "")
     volume = small.volumes.all_volumes[root]
     assert (volume.status, volume.image_properties) == ("in-use", {"image_id": IMAGE})
 
@@ -276,18 +302,18 @@ def test_rebuild_is_rejected_early_if_the_volume_cannot_be_reimaged(
     small: ComputeHarness, min_disk: int, status: str
 ) -> None:
     """The image is too large or the volume is busy. In both cases the guest keeps running."""
-    small.images.add(OTHER, name="other", min_disk=min_disk)
-    name, root = booted(small)
+    small.images.add(OTHER_IMAGE, name="other", min_disk=min_disk)
+    server_id, root = boot_from_volume(small)
     small.volumes.change(root, status=status)
-    assert small.act(name, "rebuild", {"imageRef": OTHER}).status == 400
-    assert (small.status(name), machine_of(small, name).power) == ("ACTIVE", "running")
+    assert small.act(server_id, "rebuild", {"imageRef": OTHER_IMAGE}).status == 400
+    assert (small.status(server_id), machine_of(small, server_id).power) == ("ACTIVE", "running")
 
 
 def test_root_volume_of_a_shelved_server_cannot_be_detached(small: ComputeHarness) -> None:
     """A volume that is attached later would not become the root volume."""
-    name, root = booted(small)
-    small.act(name, "shelve")
-    assert small.call("DELETE", f"/servers/{name}/os-volume_attachments/{root}").status == 403
+    server_id, root = boot_from_volume(small)
+    small.act(server_id, "shelve")
+    assert small.call("DELETE", f"/servers/{server_id}/os-volume_attachments/{root}").status == 403
 
 
 @pytest.mark.parametrize("version", ["2.92", "2.93"])
@@ -295,9 +321,9 @@ def test_server_without_its_root_volume_cannot_be_rebuilt(
     small: ComputeHarness, version: str
 ) -> None:
     """Earlier releases allowed the root volume to be detached."""
-    name, root = booted(small)
+    server_id, root = boot_from_volume(small)
     small.volumes.do(lambda db: rows.delete(db, servers.DISKS, servers.DISKS.c.volume_id == root))
-    assert small.act(name, "rebuild", {"imageRef": IMAGE}, version=version).status == 409
+    assert small.act(server_id, "rebuild", {"imageRef": IMAGE}, version=version).status == 409
 
 
 @pytest.mark.parametrize("imaged", [False, True])
@@ -309,9 +335,9 @@ def test_aborted_rebuild_keeps_volume_and_domain_on_the_same_image(
 
     An unfinished reimage is cancelled, and a finished one is reflected in the domain.
     """
-    small.images.add(OTHER, name="other", properties={"hw_firmware_type": "uefi"})
-    name, root = booted(small)
-    small.call("POST", f"/servers/{name}/action", {"rebuild": {"imageRef": OTHER}})
+    small.images.add(OTHER_IMAGE, name="other", properties={"hw_firmware_type": "uefi"})
+    server_id, root = boot_from_volume(small)
+    small.call("POST", f"/servers/{server_id}/action", {"rebuild": {"imageRef": OTHER_IMAGE}})
     loops = (small.worker.run_forever(), *(agent.run_forever() for agent in small.agents.values()))
     tasks: list[asyncio.Task[None]] = [small.loop.create_task(loop) for loop in loops]
     small.wait_for(lambda: small.volumes.all_volumes[root].status == "downloading")
@@ -319,15 +345,15 @@ def test_aborted_rebuild_keeps_volume_and_domain_on_the_same_image(
     if imaged:
         small.run(small.volumes.worker.run_until_idle())
     if end == "reset":
-        small.admin("POST", f"/servers/{name}/action", {"os-resetState": {"state": "error"}})
+        small.admin("POST", f"/servers/{server_id}/action", {"os-resetState": {"state": "error"}})
     else:
         small.env.advance(1000)
         small.run(small.worker.run_until_idle())
-    assert small.status(name) == "ERROR"
+    assert small.status(server_id) == "ERROR"
     small.run_until_idle()
-    small.act(name, "reboot", {"type": "HARD"})
-    volume, firmware = small.volumes.all_volumes[root], machine_of(small, name).domain.firmware
-    assert (small.status(name), volume.status) == ("ACTIVE", "in-use")
+    small.act(server_id, "reboot", {"type": "HARD"})
+    volume, firmware = small.volumes.all_volumes[root], machine_of(small, server_id).domain.firmware
+    assert (small.status(server_id), volume.status) == ("ACTIVE", "in-use")
     assert (volume.image_properties["image_id"], firmware) == (
-        (OTHER, "uefi") if imaged else (IMAGE, "")
+        (OTHER_IMAGE, "uefi") if imaged else (IMAGE, "")
     )

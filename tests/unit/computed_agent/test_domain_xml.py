@@ -29,7 +29,7 @@ from computed.contract import Disk, Domain, Interface
 from computed.guest import image_properties
 from core.errors import Corrupt, Refused, Unavailable
 
-AROUND = HostSettings("qemu", "/data/compute/m")
+HOST_SETTINGS = HostSettings("qemu", "/data/compute/m")
 SERVER = "0b6a8f1e-0000-4000-8000-00000000f001"
 texts = st.text(st.characters(min_codepoint=32, blacklist_categories=["Cs"], max_codepoint=0xFFFD))
 
@@ -39,7 +39,7 @@ def test_names_cannot_inject_xml(name: str, export: str, socket: str, tap: str) 
     """For any name, the XML has the same elements and the name round-trips."""
     disk = Disk("volume-1", "attachment-1", "vda", export, socket, boot_index=0)
     interface = Interface("port-1", "fa:16:3e:00:00:01", tap, 1450)
-    xml = domain_xml(Domain(SERVER, name, 64, 1, (disk,), (interface,)), AROUND)
+    xml = domain_xml(Domain(SERVER, name, 64, 1, (disk,), (interface,)), HOST_SETTINGS)
     root = etree.fromstring(xml)
     assert root.findtext("name") == name or not name
     source = root.find("devices/disk/source")
@@ -57,7 +57,7 @@ def test_names_cannot_inject_xml(name: str, export: str, socket: str, tap: str) 
 def test_name_with_invalid_xml_characters_is_rejected(name: str) -> None:
     """The name must not be truncated or escaped into a different one."""
     with pytest.raises((ValueError, UnicodeError)):
-        domain_xml(Domain(SERVER, name, 64, 1), AROUND)
+        domain_xml(Domain(SERVER, name, 64, 1), HOST_SETTINGS)
 
 
 def test_disk_format_is_always_raw() -> None:
@@ -73,8 +73,10 @@ def test_q35_has_spare_ports_for_hotplug() -> None:
     """By default, a q35 machine has only one free slot."""
     machine = Domain(SERVER, "i", 64, 1, machine="q35")
     ports = "devices/controller[@model='pcie-root-port']"
-    assert len(etree.fromstring(domain_xml(machine, AROUND)).findall(ports)) > 20
-    assert not etree.fromstring(domain_xml(replace(machine, machine="pc"), AROUND)).findall(ports)
+    assert len(etree.fromstring(domain_xml(machine, HOST_SETTINGS)).findall(ports)) > 20
+    assert not etree.fromstring(domain_xml(replace(machine, machine="pc"), HOST_SETTINGS)).findall(
+        ports
+    )
 
 
 @pytest.mark.parametrize(
@@ -94,7 +96,7 @@ def test_the_config_drive_is_a_cdrom_in_a_free_slot(
     disks = tuple(Disk("v", name, name, "x", "/s") for name in devices)
     domain = Domain(SERVER, "i", 64, 1, disks, config_drive={"a": ""})
     bus, machine = image_properties.cdrom_bus(properties), image_properties.machine(properties)
-    xml = domain_xml(replace(domain, config_drive_bus=bus, machine=machine), AROUND)
+    xml = domain_xml(replace(domain, config_drive_bus=bus, machine=machine), HOST_SETTINGS)
     drive = etree.fromstring(xml).find("devices/disk[@type='file'][@device='cdrom']/target")
     assert drive is not None
     assert (drive.get("dev"), drive.get("bus")) == target
@@ -104,7 +106,7 @@ def test_the_config_drive_is_a_cdrom_in_a_free_slot(
 
 
 def test_smbios_identifies_the_cloud_and_the_server() -> None:
-    root = etree.fromstring(domain_xml(Domain(SERVER, "i", 64, 1), AROUND))
+    root = etree.fromstring(domain_xml(Domain(SERVER, "i", 64, 1), HOST_SETTINGS))
     entries = {entry.get("name"): entry.text for entry in root.iterfind("sysinfo/system/entry")}
     assert root.find("os/smbios[@mode='sysinfo']") is not None
     assert entries["product"] == "OpenStack Nova"
@@ -117,14 +119,14 @@ def test_the_serial_is_the_whole_volume_id() -> None:
 
 @pytest.mark.parametrize(("local_time", "offset"), [(False, "utc"), (True, "localtime")])
 def test_clock_offset(local_time: bool, offset: str) -> None:
-    xml = domain_xml(Domain(SERVER, "i", 64, 1, local_time=local_time), AROUND)
+    xml = domain_xml(Domain(SERVER, "i", 64, 1, local_time=local_time), HOST_SETTINGS)
     assert f'<clock offset="{offset}"/>' in xml
 
 
 def test_devices_are_looked_up_by_id() -> None:
     """A lookup returns the element or guest device name, and None for unknown IDs."""
     disks = tuple(Disk("v", f"a{n}", f"vd{n}", "x", "/s") for n in "ab")
-    xml = domain_xml(Domain(SERVER, "i", 64, 1, disks), AROUND)
+    xml = domain_xml(Domain(SERVER, "i", 64, 1, disks), HOST_SETTINGS)
     assert target_of(xml, "ab") == "vdb"
     assert target_of(xml, "ac") is None
     element = device_xml(xml, "disk", "aa")
@@ -137,9 +139,12 @@ def test_devices_are_looked_up_by_id() -> None:
 @given(st.text(max_size=200))
 def test_invalid_domain_xml_raises_corrupt(text: str) -> None:
     """The inputs are random text and a document that would read a host file."""
-    for noise in (text, f"<!DOCTYPE x [<!ENTITY e SYSTEM 'file:///etc/passwd'>]><domain>&e;{text}"):
+    for invalid_xml in (
+        text,
+        f"<!DOCTYPE x [<!ENTITY e SYSTEM 'file:///etc/passwd'>]><domain>&e;{text}",
+    ):
         with pytest.raises(Corrupt):
-            devices_of(noise if not noise.startswith("<domain") else "<")
+            devices_of(invalid_xml if not invalid_xml.startswith("<domain") else "<")
 
 
 def test_remote_and_read_only_disks() -> None:
@@ -166,7 +171,7 @@ def test_config_drive_rejects_content_that_is_not_base64() -> None:
         decode_files({"openstack/latest/user_data": "#!/bin/sh"})
 
 
-class Monitor:
+class FakeMonitor:
     """Fake QEMU monitor for resize tests, which tracks block nodes and their children."""
 
     def __init__(self, fails_at: int = 0) -> None:
@@ -182,7 +187,7 @@ class Monitor:
         self.count += 1
         if self.count == self.fails_at:
             return json.dumps({"error": {"desc": "Connection refused"}})
-        words = command["arguments"]
+        arguments = command["arguments"]
         match command["execute"]:
             case "query-block":
                 device = {"qdev": "/machine/peripheral/ua-a1/virtio-backend"}
@@ -191,24 +196,24 @@ class Monitor:
             case "query-named-block-nodes":
                 return json.dumps({"return": [{"node-name": name} for name in self.nodes]})
             case "blockdev-add":
-                if words["node-name"] in self.nodes:
+                if arguments["node-name"] in self.nodes:
                     return json.dumps({"error": {"desc": "Duplicate nodes"}})
-                self.nodes[words["node-name"]] = None
+                self.nodes[arguments["node-name"]] = None
             case "blockdev-del":
-                if words["node-name"] in self.nodes.values():
+                if arguments["node-name"] in self.nodes.values():
                     return json.dumps({"error": {"desc": "in use"}})
-                del self.nodes[words["node-name"]]
+                del self.nodes[arguments["node-name"]]
             case "blockdev-reopen":
-                options = words["options"][0]
+                options = arguments["options"][0]
                 self.nodes[options["node-name"]] = options["file"]
             case "block_resize":
-                self.size = words["size"]
+                self.size = arguments["size"]
         return json.dumps({"return": {}})
 
 
 def test_resize_preserves_the_node_names_known_to_libvirt() -> None:
     """This also holds if an earlier attempt left a spare node behind."""
-    monitor, disk = Monitor(), Disk("v", "a1", "vda", "x", "/s", size_bytes=7)
+    monitor, disk = FakeMonitor(), Disk("v", "a1", "vda", "x", "/s", size_bytes=7)
     monitor.nodes["libvirt-1-storage" + disk_resize.TEMPORARY_NODE_SUFFIX] = None
     for _ in range(2):
         disk_resize.notify_guest(monitor, disk)
@@ -224,9 +229,9 @@ def test_resize_preserves_the_node_names_known_to_libvirt() -> None:
 def test_resize_succeeds_on_retry_after_failing_at_any_step() -> None:
     """The block daemon may restart at any step, leaving the disk on either connection."""
     disk = Disk("v", "a1", "vda", "x", "/s", size_bytes=7)
-    disk_resize.notify_guest(reference := Monitor(), disk)
+    disk_resize.notify_guest(reference := FakeMonitor(), disk)
     for step in range(1, reference.count + 1):
-        monitor = Monitor(fails_at=step)
+        monitor = FakeMonitor(fails_at=step)
         with pytest.raises(Unavailable):
             disk_resize.notify_guest(monitor, disk)
         disk_resize.notify_guest(monitor, disk)
@@ -236,21 +241,26 @@ def test_resize_succeeds_on_retry_after_failing_at_any_step() -> None:
 def test_domain_xml_is_updated_after_the_cloud_is_moved() -> None:
     """Disks get their current addresses, and other files keep their base names."""
     files = [
-        path_of(AROUND.directory, SERVER) for path_of in (serial_log, serial_socket, console_socket)
+        path_of(HOST_SETTINGS.directory, SERVER)
+        for path_of in (serial_log, serial_socket, console_socket)
     ]
-    near, far = (
+    local_disk, remote_disk = (
         Disk("v", "a1", "vda", "x", "/data/run/nbd/1.sock"),
         Disk("w", "a2", "vdb", "y", "/s"),
     )
-    xml = domain_xml(Domain(SERVER, "i", 64, 1, (near, far), config_drive={"a": ""}), AROUND)
-    assert with_current_paths(xml, (near, far), files) is None
+    xml = domain_xml(
+        Domain(SERVER, "i", 64, 1, (local_disk, remote_disk), config_drive={"a": ""}), HOST_SETTINGS
+    )
+    assert with_current_paths(xml, (local_disk, remote_disk), files) is None
     moved = HostSettings("qemu", "/srv/data/compute/m")
-    moved_files = [path.replace(AROUND.directory, moved.directory) for path in files]
+    moved_files = [path.replace(HOST_SETTINGS.directory, moved.directory) for path in files]
     moved_files.append(config_drive_path(moved.directory, SERVER))
-    near = replace(near, unix_socket="/srv/data/run/nbd/1.sock")
-    far = replace(far, unix_socket="", host="10.0.0.2", port=10809)
-    expected = domain_xml(Domain(SERVER, "i", 64, 1, (near, far), config_drive={"a": ""}), moved)
-    assert with_current_paths(xml, (near, far), moved_files) == expected
+    local_disk = replace(local_disk, unix_socket="/srv/data/run/nbd/1.sock")
+    remote_disk = replace(remote_disk, unix_socket="", host="10.0.0.2", port=10809)
+    expected = domain_xml(
+        Domain(SERVER, "i", 64, 1, (local_disk, remote_disk), config_drive={"a": ""}), moved
+    )
+    assert with_current_paths(xml, (local_disk, remote_disk), moved_files) == expected
 
 
 def test_rescue_disk_boots_first() -> None:
@@ -263,7 +273,7 @@ def test_rescue_disk_boots_first() -> None:
     ]
     data = Disk("volume-2", "attachment-2", "vdc", "e")
     rescue = Disk("volume-3", "attachment-3", "vdd", "e", boot_index=0)
-    xml = domain_xml(Domain(SERVER, "one", 64, 1, (*boot_disks, data)), AROUND)
+    xml = domain_xml(Domain(SERVER, "one", 64, 1, (*boot_disks, data)), HOST_SETTINGS)
     for _ in range(2):  # Rescue a second time before the domain is redefined.
         rescued = etree.fromstring(with_disk(xml, rescue))
         orders = {

@@ -15,7 +15,7 @@ from core.errors import Unavailable
 from tests.support import virtual_time
 
 SERVER = "0b6a8f1e-0000-4000-8000-00000000f001"
-SILENT = Unavailable("NoAgent", "the guest agent does not respond")
+NO_AGENT_ERROR = Unavailable("NoAgent", "the guest agent does not respond")
 
 
 def run(directory: Path, scenario: Callable[[Freezer, FakeHypervisor], Awaitable[None]]) -> None:
@@ -57,7 +57,7 @@ def test_a_repeated_freeze_keeps_its_lease_and_a_stale_thaw_is_ignored(tmp_path:
 def test_a_failed_thaw_is_retried(tmp_path: Path) -> None:
     async def scenario(freezer: Freezer, host: FakeHypervisor) -> None:
         await freezer.freeze(SERVER, "job")
-        host.failing["thaw"] = SILENT
+        host.failing["thaw"] = NO_AGENT_ERROR
         assert not await freezer.thaw(SERVER, "job")
         await asyncio.sleep(3600)
         host.failing.clear()
@@ -68,7 +68,7 @@ def test_a_failed_thaw_is_retried(tmp_path: Path) -> None:
 
 def test_a_freeze_that_completes_after_its_timeout_is_undone(tmp_path: Path) -> None:
     async def scenario(freezer: Freezer, host: FakeHypervisor) -> None:
-        host.failing["freeze"] = SILENT
+        host.failing["freeze"] = NO_AGENT_ERROR
         with pytest.raises(Unavailable):
             await freezer.freeze(SERVER, "job")
         host.machines[SERVER].frozen = True
@@ -80,7 +80,7 @@ def test_a_freeze_that_completes_after_its_timeout_is_undone(tmp_path: Path) -> 
 def test_restarted_agent_thaws_guests_left_frozen(tmp_path: Path) -> None:
     async def scenario(freezer: Freezer, host: FakeHypervisor) -> None:
         await freezer.freeze(SERVER, "job")
-        host.failing["thaw"] = SILENT
+        host.failing["thaw"] = NO_AGENT_ERROR
         await freezer.close()
         host.failing.clear()
         await asyncio.sleep(2 * LEASE_S)

@@ -33,9 +33,9 @@ def test_connecting_to_a_busy_serial_socket_does_not_block(tmp_path: Path) -> No
     Each waiting client would hold one of the few threads that all guests share.
     """
     path = str(tmp_path / "tty")
-    with socket.socket(socket.AF_UNIX) as line:
-        line.bind(path)
-        line.listen(0)
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(path)
+        listener.listen(0)
         first = connect_console(path)
         assert first.getblocking()
         with pytest.raises(NotFound):
@@ -51,11 +51,11 @@ def test_host_reports_status_while_guest_calls_block(tmp_path: Path) -> None:
     """
 
     async def work() -> None:
-        around, over = HostSettings("test", str(tmp_path)), threading.Event()
-        hypervisor = LibvirtHypervisor(RealEnv(), "test:///default", around, CAPACITY)
+        settings, release = HostSettings("test", str(tmp_path)), threading.Event()
+        hypervisor = LibvirtHypervisor(RealEnv(), "test:///default", settings, CAPACITY)
         executors = [None] * THREADS + [hypervisor._slow_call_pool] * SLOW_CALL_THREADS
         waiting = [
-            asyncio.create_task(hypervisor._run(over.wait, executor)) for executor in executors
+            asyncio.create_task(hypervisor._run(release.wait, executor)) for executor in executors
         ]
         await asyncio.sleep(0)
         try:
@@ -63,7 +63,7 @@ def test_host_reports_status_while_guest_calls_block(tmp_path: Path) -> None:
                 assert len(await hypervisor.observe()) == 1
                 assert (await hypervisor.capacity()).hypervisor_version
         finally:
-            over.set()
+            release.set()
             await asyncio.gather(*waiting)
             hypervisor.close()
 

@@ -22,7 +22,7 @@ def site(tmp_path: Path) -> Iterator[AgentHarness]:
     site.close()
 
 
-def running(site: AgentHarness) -> str:
+def boot_server(site: AgentHarness) -> str:
     """Create a server that the agent has started and reported, and return its ID."""
     site.start()
     server = site.begin()
@@ -33,14 +33,14 @@ def running(site: AgentHarness) -> str:
 
 def test_server_is_started_and_deleted(site: AgentHarness) -> None:
     """The agent creates, reports and removes the server, leaving nothing behind."""
-    site.call("DELETE", f"/servers/{running(site)}")
+    site.call("DELETE", f"/servers/{boot_server(site)}")
     site.wait(2)
     assert (site.fake.machines, site.line.reports[-1].servers) == ({}, ())
 
 
-def test_order_is_executed_once_across_an_agent_crash(site: AgentHarness) -> None:
+def test_command_is_executed_once_across_an_agent_crash(site: AgentHarness) -> None:
     """A reboot is not repeated after a crash. The API missed the report and still requests it."""
-    server = running(site)
+    server = boot_server(site)
     machine, done = site.fake.machines[server], site.told().command_done
     boots = machine.boots
     site.line.lost = {"POST"}
@@ -69,7 +69,7 @@ def test_failure_is_reported_and_retried(site: AgentHarness) -> None:
 
 def test_agent_removes_nothing_while_the_api_is_unreachable(site: AgentHarness) -> None:
     """Guests keep running during the outage and are reported afterwards."""
-    server = running(site)
+    server = boot_server(site)
     site.line.lost = {"GET", "POST"}
     site.start()
     site.wait(2 * HEARTBEAT_S)
@@ -82,7 +82,7 @@ def test_agent_removes_nothing_while_the_api_is_unreachable(site: AgentHarness) 
 def test_guest_ignoring_shutdown_is_powered_off(site: AgentHarness) -> None:
     """The power-off happens after the shutdown timeout."""
     site.images.change(IMAGE, properties={"os_shutdown_timeout": "5"})
-    server = running(site)
+    server = boot_server(site)
     site.fake.ignores_shutdown.add(server)
     site.start_action(server, "os-stop")
     site.wait(4)
@@ -91,7 +91,7 @@ def test_guest_ignoring_shutdown_is_powered_off(site: AgentHarness) -> None:
     assert (site.fake.machines[server].power, site.fake.verbs["shutdown"]) == (STOPPED, 1)
 
 
-def test_orders_of_deleted_servers_are_purged(tmp_path: Path) -> None:
+def test_commands_of_deleted_servers_are_purged(tmp_path: Path) -> None:
     """This keeps the commands file from growing forever."""
     commands = CommandLog(tmp_path / "orders.json")
     commands.record_completed("a", 3)

@@ -16,7 +16,7 @@ from core.http.server import Request, Response
 from core.real import RealEnv
 
 
-async def nobody(request: Request) -> Identity | None:
+async def no_token(request: Request) -> Identity | None:
     """Authenticate a request that has no token."""
     del request
     return None
@@ -28,7 +28,7 @@ async def invalid_token(request: Request) -> Identity | None:
 
 
 def send_request(
-    path: Path, *, authenticate: Authenticate = nobody, method: str = "GET", pages: bool = False
+    path: Path, *, authenticate: Authenticate = no_token, method: str = "GET", pages: bool = False
 ) -> Response:
     """Send one cross-origin request to an API with a single operation."""
 
@@ -53,7 +53,7 @@ def send_request(
     return asyncio.run(app.handle(request))
 
 
-@pytest.mark.parametrize("authenticate", [nobody, invalid_token])
+@pytest.mark.parametrize("authenticate", [no_token, invalid_token])
 def test_unauthenticated_response_names_the_identity_endpoint(
     tmp_path: Path, authenticate: Authenticate
 ) -> None:

@@ -10,21 +10,21 @@ import pytest
 from core.checksummed_json import with_sum, without_sum
 from core.errors import Corrupt
 
-TOLD = b'{"name":"a","numbers":[1,2,3]}'
+DOCUMENT = b'{"name":"a","numbers":[1,2,3]}'
 
 
 def test_any_single_bit_error_is_corrected() -> None:
     """The flipped bit may be in the object or in its checksum."""
-    data = with_sum(TOLD)
+    data = with_sum(DOCUMENT)
     for bit in range(8 * len(data)):
         flipped = (int.from_bytes(data) ^ 1 << bit).to_bytes(len(data))
-        assert without_sum(flipped, "file") == TOLD
+        assert without_sum(flipped, "file") == DOCUMENT
 
 
 def test_two_bit_errors_raise_corrupt() -> None:
     """The file is rejected even though it is still valid JSON."""
     with pytest.raises(Corrupt, match="file is damaged"):
-        without_sum(with_sum(TOLD).replace(b"[1", b"[2"), "file")
+        without_sum(with_sum(DOCUMENT).replace(b"[1", b"[2"), "file")
 
 
 def test_long_file_without_a_checksum_is_accepted_unchanged() -> None:

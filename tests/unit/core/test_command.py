@@ -8,21 +8,23 @@ from core.errors import NotFound, Unavailable
 from core.runtime import command
 
 
-async def outcome(*words: str, data: bytes = b"", timeout_s: float = 10.0) -> command.CommandResult:
-    return await command.run(*words, data=data, timeout_s=timeout_s)
+async def run_async(
+    *arguments: str, data: bytes = b"", timeout_s: float = 10.0
+) -> command.CommandResult:
+    return await command.run(*arguments, data=data, timeout_s=timeout_s)
 
 
-def run(*words: str, data: bytes = b"", timeout_s: float = 10.0) -> command.CommandResult:
+def run(*arguments: str, data: bytes = b"", timeout_s: float = 10.0) -> command.CommandResult:
     import asyncio
 
-    return asyncio.run(outcome(*words, data=data, timeout_s=timeout_s))
+    return asyncio.run(run_async(*arguments, data=data, timeout_s=timeout_s))
 
 
 def test_command_receives_input_and_returns_output() -> None:
     """The status, standard output and standard error are returned separately."""
     assert run("cat", data=b"hello") == (0, b"hello", "")
-    done = run("sh", "-c", "echo no >&2; exit 3")
-    assert (done.status, done.errors) == (3, "no")
+    result = run("sh", "-c", "echo no >&2; exit 3")
+    assert (result.status, result.errors) == (3, "no")
 
 
 def test_missing_or_hanging_command_raises_an_error() -> None:

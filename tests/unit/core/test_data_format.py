@@ -52,7 +52,7 @@ STORED_RECORDS = (
     "volume.checkpoint:Root",
     "volume.state:Checkpoint",
     "volume.state:Pin",
-    "volume.state:State",
+    "volume.state:VolumeState",
 )
 # Add an entry for each new version. Never change an entry that has been published.
 FINGERPRINTS = {2: "364859ab59c9005b"}

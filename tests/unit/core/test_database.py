@@ -24,7 +24,7 @@ METADATA = sa.MetaData()
 PAIRS = sa.Table("pairs", METADATA, sa.Column("id", sa.String(8), primary_key=True))
 
 
-async def with_table(directory: Path) -> Database:
+async def open_with_table(directory: Path) -> Database:
     database = open_database(directory)
     async with database.write() as db:
         await db.run_sync(METADATA.create_all)
@@ -53,7 +53,7 @@ def test_waiting_for_another_writer_does_not_block_the_loop(tmp_path: Path) -> N
     """The other writer runs in the same event loop, so a blocking wait would deadlock."""
 
     async def work() -> None:
-        first = await with_table(tmp_path)
+        first = await open_with_table(tmp_path)
         other = open_database(tmp_path)
         async with first.write() as db:
             waiting = asyncio.create_task(add_pair(other, 1))
@@ -73,7 +73,7 @@ def test_cancelled_writer_commits_all_or_nothing(tmp_path: Path) -> None:
     """This holds at every cancellation point, and the connection stays usable afterwards."""
 
     async def work() -> None:
-        database = await with_table(tmp_path)
+        database = await open_with_table(tmp_path)
         for steps in range(60):
             writing = asyncio.create_task(add_pair(database, steps))
             for _ in range(steps):
@@ -171,9 +171,9 @@ def test_outage_raises_unavailable_but_bad_sql_does_not(
     asyncio.run(
         work(Database(postgres.new_database()), "SELECT pg_terminate_backend(pg_backend_pid())")
     )
-    away = Database(f"sqlite+aiosqlite:///{tmp_path}/nowhere/cloud.db")
+    unreachable = Database(f"sqlite+aiosqlite:///{tmp_path}/nowhere/cloud.db")
     with pytest.raises(Unavailable):
-        asyncio.run(work(away, "SELECT 1"))
+        asyncio.run(work(unreachable, "SELECT 1"))
 
 
 def test_full_disk_raises_full(tmp_path: Path) -> None:
@@ -183,7 +183,7 @@ def test_full_disk_raises_full(tmp_path: Path) -> None:
     """
 
     async def work() -> None:
-        database = await with_table(tmp_path)
+        database = await open_with_table(tmp_path)
         with pytest.raises(Full, match="free some space"):
             await execute(database, "PRAGMA max_page_count = 1", "CREATE TABLE more (id TEXT)")
         with pytest.raises(sa.exc.OperationalError):
@@ -206,8 +206,8 @@ def test_terminated_connection_raises_unavailable_only_once(
         database, operator = Database(url), Database(url)
         await execute(database, "SELECT 1")
         others = "datname = current_database() AND pid <> pg_backend_pid()"
-        end = f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE {others}"
-        await execute(operator, end)
+        terminate_sql = f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE {others}"
+        await execute(operator, terminate_sql)
         with pytest.raises(Unavailable):
             await execute(database, "SELECT 1")
         await execute(database, "SELECT 1")
@@ -221,7 +221,7 @@ def test_task_outliving_a_transaction_gets_its_own_transaction(tmp_path: Path) -
     """The task does not join the outer transaction, and its writes are kept."""
 
     async def work() -> None:
-        database = await with_table(tmp_path)
+        database = await open_with_table(tmp_path)
         async with database.shared_transaction() as db:
             late = asyncio.create_task(add_pair(database, 2))
             await add_pair(database, 1)
@@ -239,7 +239,7 @@ async def add_with_change(database: Database) -> None:
         changed(db, "pair", "1")
 
 
-async def fill(db: Connection, changes: Changes) -> None:
+async def disk_filling_hook(db: Connection, changes: Changes) -> None:
     """Simulate a hook that fills the disk and suppresses the resulting error."""
     del changes
     pages = (await db.exec_driver_sql("PRAGMA page_count")).scalar_one()
@@ -249,7 +249,7 @@ async def fill(db: Connection, changes: Changes) -> None:
             await db.exec_driver_sql("INSERT INTO pairs VALUES (hex(zeroblob(1000000)))")
 
 
-async def fail(db: Connection, changes: Changes) -> None:
+async def failing_hook(db: Connection, changes: Changes) -> None:
     """Simulate a hook that fails after a partial write."""
     await rows.insert(db, PAIRS, {"id": "half"})
     raise ValueError(changes)
@@ -262,8 +262,8 @@ def test_full_disk_in_an_accounting_hook_fails_the_write(tmp_path: Path) -> None
     """
 
     async def work() -> None:
-        database = await with_table(tmp_path)
-        database.accounting_hooks.append(fill)
+        database = await open_with_table(tmp_path)
+        database.accounting_hooks.append(disk_filling_hook)
         with pytest.raises(Unavailable):
             await add_with_change(database)
         assert await count(database) == 0
@@ -274,8 +274,8 @@ def test_full_disk_in_an_accounting_hook_fails_the_write(tmp_path: Path) -> None
 
 def test_failing_accounting_hook_does_not_fail_the_write(tmp_path: Path) -> None:
     async def work() -> None:
-        database = await with_table(tmp_path)
-        database.accounting_hooks.append(fail)
+        database = await open_with_table(tmp_path)
+        database.accounting_hooks.append(failing_hook)
         await add_with_change(database)
         assert await count(database) == 1
         await database.close()
@@ -284,7 +284,7 @@ def test_failing_accounting_hook_does_not_fail_the_write(tmp_path: Path) -> None
 
 
 # Selects the numbers up to a limit that satisfy a condition.
-COUNTING = (
+COUNTING_QUERY = (
     "SELECT x FROM (WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c LIMIT {})"
     " SELECT x FROM c) WHERE {}"
 )
@@ -299,13 +299,15 @@ def test_long_query_neither_blocks_the_loop_nor_rolls_back(
     """The delay may come before the first row or between two rows."""
 
     async def work() -> None:
-        database = await with_table(tmp_path)
+        database = await open_with_table(tmp_path)
         async with database.write() as db:
             await rows.insert(db, PAIRS, {"id": "before"})
-            turns: list[None] = []
-            asyncio.get_running_loop().call_soon(turns.append, None)
-            assert len((await db.exec_driver_sql(COUNTING.format(10**6, wanted))).all()) == found
-            assert turns
+            loop_iterations: list[None] = []
+            asyncio.get_running_loop().call_soon(loop_iterations.append, None)
+            assert (
+                len((await db.exec_driver_sql(COUNTING_QUERY.format(10**6, wanted))).all()) == found
+            )
+            assert loop_iterations
         assert await count(database) == 1
         await database.close()
 
@@ -314,10 +316,10 @@ def test_long_query_neither_blocks_the_loop_nor_rolls_back(
 
 def test_cancelling_the_caller_interrupts_the_query(tmp_path: Path) -> None:
     async def work() -> None:
-        database = await with_table(tmp_path)
+        database = await open_with_table(tmp_path)
         with pytest.raises(TimeoutError):
             async with database.read() as db, asyncio.timeout(0):
-                await db.exec_driver_sql(COUNTING.format(-1, "x = 0"))
+                await db.exec_driver_sql(COUNTING_QUERY.format(-1, "x = 0"))
         assert await count(database) == 0
         await database.close()
 

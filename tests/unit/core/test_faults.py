@@ -57,11 +57,11 @@ def test_process_reads_its_faults_from_the_environment(tmp_path: Path, skew_s: f
         "print(round(RealEnv().wall_us() / 1e6 - time.time()))"
     )
     environment = {FAULTS_FILE: str(path)} if skew_s else {}
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", code],
         env={"PYTHONPATH": ":".join(sys.path), **environment},
         capture_output=True,
         text=True,
         check=True,
     )
-    assert float(done.stdout) == skew_s
+    assert float(result.stdout) == skew_s

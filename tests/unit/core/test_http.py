@@ -44,7 +44,7 @@ def run(work):
         return runner.run(asyncio.wait_for(work, 20))
 
 
-async def read_answer(reader, method="GET"):
+async def read_response(reader, method="GET"):
     """Read one response and return its status, lower-cased headers and body."""
     head = await reader.readuntil(b"\r\n\r\n")
     status_line, *lines = head.decode().split("\r\n")[:-2]
@@ -67,18 +67,18 @@ async def read_answer(reader, method="GET"):
     return status, headers, body
 
 
-async def talk(handler, *messages, method="GET"):
+async def exchange(handler, *messages, method="GET"):
     """Send messages on one connection and return one response for each."""
     async with serving(handler) as connect:
         reader, writer = await connect()
-        answers = []
+        responses = []
         for message in messages:
             writer.write(message)
-            answers.append(await read_answer(reader, method))
-        return answers
+            responses.append(await read_response(reader, method))
+        return responses
 
 
-def head(method="GET", target="/", *lines, version="1.1"):
+def request_head(method="GET", target="/", *lines, version="1.1"):
     return "\r\n".join([f"{method} {target} HTTP/{version}", "Host: h", *lines, "", ""]).encode()
 
 
@@ -89,40 +89,42 @@ async def echo(request: Request) -> Response:
 
 
 def test_request_reaches_the_handler_unchanged():
-    answers = run(
-        talk(
+    responses = run(
+        exchange(
             echo,
-            head("GET", "/a%20b/%2e%2e//c?x=1&y=%00"),
-            head("PUT", "/p", "Content-Length: 3") + b"abc",
-            head("PUT", "/p", "Transfer-Encoding: chunked")
+            request_head("GET", "/a%20b/%2e%2e//c?x=1&y=%00"),
+            request_head("PUT", "/p", "Content-Length: 3") + b"abc",
+            request_head("PUT", "/p", "Transfer-Encoding: chunked")
             + b"2\r\nab\r\n1;ext=1\r\nc\r\n0\r\n\r\n",
         )
     )
-    assert [a[2] for a in answers] == [
+    assert [a[2] for a in responses] == [
         b"GET /a%20b/%2e%2e//c?x=1&y=%00 ",
         b"PUT /p? abc",
         b"PUT /p? abc",
     ]
-    assert all(a[1]["date"].endswith("GMT") for a in answers)
-    assert "connection" not in answers[0][1]
+    assert all(a[1]["date"].endswith("GMT") for a in responses)
+    assert "connection" not in responses[0][1]
 
 
 def test_raw_utf8_target_is_percent_encoded():
     """curl sends names as raw bytes, which must be treated like their encoded form."""
     raw = "GET /ü/%20?é HTTP/1.1\r\nHost: h\r\n\r\n".encode()
     put = "PUT /ü HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\nü".encode()
-    answers = run(talk(echo, raw, put, head("GET", "/a"), raw))
-    assert answers[0][2] == b"GET /%C3%BC/%20?%C3%A9 "
-    assert answers[1][2] == b"PUT /%C3%BC? " + "ü".encode()
-    assert answers[3][2] == answers[0][2]
+    responses = run(exchange(echo, raw, put, request_head("GET", "/a"), raw))
+    assert responses[0][2] == b"GET /%C3%BC/%20?%C3%A9 "
+    assert responses[1][2] == b"PUT /%C3%BC? " + "ü".encode()
+    assert responses[3][2] == responses[0][2]
 
 
 def test_repeated_headers_are_joined_and_names_lowered():
     async def handler(request: Request) -> Response:
         return Response(200, [], repr(sorted(request.headers.items())).encode())
 
-    message = head("GET", "/", "X-A: 1", "x-a: 2", "X-Ü: 3".encode().decode("latin-1")[:0] + "Y: z")
-    [(_, _, body)] = run(talk(handler, message))
+    message = request_head(
+        "GET", "/", "X-A: 1", "x-a: 2", "X-Ü: 3".encode().decode("latin-1")[:0] + "Y: z"
+    )
+    [(_, _, body)] = run(exchange(handler, message))
     assert b"(b'x-a', b'1,2')" in body
     assert b"(b'y', b'z')" in body
 
@@ -135,8 +137,8 @@ def test_head_announces_a_length_and_sends_no_body():
         return Response(200, [], b"abc")
 
     for handle, size in ((handler, "123"), (body_handler, "3")):
-        answers = run(talk(handle, head("HEAD"), head("HEAD"), method="HEAD"))
-        assert [a[1]["content-length"] for a in answers] == [size, size]
+        responses = run(exchange(handle, request_head("HEAD"), request_head("HEAD"), method="HEAD"))
+        assert [a[1]["content-length"] for a in responses] == [size, size]
 
 
 def test_204_and_304_carry_no_length():
@@ -145,9 +147,9 @@ def test_204_and_304_carry_no_length():
         async def handler(request: Request, status=status) -> Response:
             return Response(status, [], b"")
 
-        answers = run(talk(handler, head(), head()))
-        assert [a[0] for a in answers] == [status, status]
-        assert all("content-length" not in a[1] for a in answers)
+        responses = run(exchange(handler, request_head(), request_head()))
+        assert [a[0] for a in responses] == [status, status]
+        assert all("content-length" not in a[1] for a in responses)
 
 
 def test_streamed_body_without_length_is_chunked():
@@ -159,46 +161,54 @@ def test_streamed_body_without_length_is_chunked():
 
         return Response(200, [], body())
 
-    answers = run(talk(handler, head(), head()))
-    assert [a[2] for a in answers] == [b"abcde", b"abcde"]
-    [(_, headers, body)] = run(talk(handler, head(version="1.0")))
+    responses = run(exchange(handler, request_head(), request_head()))
+    assert [a[2] for a in responses] == [b"abcde", b"abcde"]
+    [(_, headers, body)] = run(exchange(handler, request_head(version="1.0")))
     assert body == b"abcde"
     assert "transfer-encoding" not in headers
 
 
 def test_http_10_closes_unless_keep_alive_is_requested():
-    [(_, headers, _)] = run(talk(echo, head(version="1.0")))
+    [(_, headers, _)] = run(exchange(echo, request_head(version="1.0")))
     assert headers["connection"] == "close"
-    answers = run(talk(echo, head("GET", "/", "Connection: keep-alive", version="1.0"), head()))
-    assert answers[0][1]["connection"] == "keep-alive"
-    [(_, headers, _)] = run(talk(echo, head("GET", "/", "Connection: close")))
+    responses = run(
+        exchange(
+            echo, request_head("GET", "/", "Connection: keep-alive", version="1.0"), request_head()
+        )
+    )
+    assert responses[0][1]["connection"] == "keep-alive"
+    [(_, headers, _)] = run(exchange(echo, request_head("GET", "/", "Connection: close")))
     assert headers["connection"] == "close"
 
 
 def test_absolute_target_is_reduced_to_its_path():
-    answers = run(
-        talk(
-            echo, head("GET", "http://other.example:80/p/q?r"), head("GET", "http://other.example")
+    responses = run(
+        exchange(
+            echo,
+            request_head("GET", "http://other.example:80/p/q?r"),
+            request_head("GET", "http://other.example"),
         )
     )
-    assert [a[2] for a in answers] == [b"GET /p/q?r ", b"GET /? "]
+    assert [a[2] for a in responses] == [b"GET /p/q?r ", b"GET /? "]
 
 
 def test_100_continue_is_sent_only_when_the_body_is_read():
     async def work():
         async with serving(echo) as connect:
             reader, writer = await connect()
-            writer.write(head("PUT", "/", "Content-Length: 3", "Expect: 100-continue"))
-            assert (await read_answer(reader))[0] == 100
+            writer.write(request_head("PUT", "/", "Content-Length: 3", "Expect: 100-continue"))
+            assert (await read_response(reader))[0] == 100
             writer.write(b"abc")
-            assert (await read_answer(reader))[2] == b"PUT /? abc"
+            assert (await read_response(reader))[2] == b"PUT /? abc"
             # A client that does not wait gets no 100 response and keeps its connection.
-            writer.write(head("PUT", "/", "Content-Length: 3", "Expect: 100-continue") + b"abc")
-            status, headers, _ = await read_answer(reader)
+            writer.write(
+                request_head("PUT", "/", "Content-Length: 3", "Expect: 100-continue") + b"abc"
+            )
+            status, headers, _ = await read_response(reader)
             assert (status, headers.get("connection")) == (200, None)
             # An empty body gets no 100 response. botocore sends Expect even for an empty file.
-            writer.write(head("PUT", "/", "Content-Length: 0", "Expect: 100-continue"))
-            status, headers, _ = await read_answer(reader)
+            writer.write(request_head("PUT", "/", "Content-Length: 0", "Expect: 100-continue"))
+            status, headers, _ = await read_response(reader)
             assert (status, headers.get("connection")) == (200, None)
 
         async def refuse(request: Request) -> Response:
@@ -206,8 +216,8 @@ def test_100_continue_is_sent_only_when_the_body_is_read():
 
         async with serving(refuse) as connect:
             reader, writer = await connect()
-            writer.write(head("PUT", "/", "Content-Length: 3", "Expect: 100-continue"))
-            status, headers, _ = await read_answer(reader)
+            writer.write(request_head("PUT", "/", "Content-Length: 3", "Expect: 100-continue"))
+            status, headers, _ = await read_response(reader)
             assert (status, headers["connection"]) == (413, "close")
 
     run(work())
@@ -227,8 +237,8 @@ def test_pipelined_requests_are_answered_in_order_one_at_a_time():
     async def work():
         async with serving(handler) as connect:
             reader, writer = await connect()
-            writer.write(b"".join(head("GET", f"/{i}") for i in range(200)))
-            return [(await read_answer(reader))[2] for _ in range(200)]
+            writer.write(b"".join(request_head("GET", f"/{i}") for i in range(200)))
+            return [(await read_response(reader))[2] for _ in range(200)]
 
     assert run(work()) == [f"/{i}".encode() for i in range(200)]
 
@@ -237,15 +247,15 @@ def test_pipelined_bodies_are_not_buffered_without_bound():
     """A client that keeps pipelining during a slow request is paused or disconnected."""
 
     async def work():
-        gate = asyncio.Event()
+        release = asyncio.Event()
 
         async def handler(request: Request) -> Response:
-            await gate.wait()
+            await release.wait()
             return await echo(request)
 
         async with serving(handler) as connect:
             _, writer = await connect()
-            message = head("PUT", "/", "Content-Length: 100000") + b"x" * 100_000
+            message = request_head("PUT", "/", "Content-Length: 100000") + b"x" * 100_000
             tracemalloc.start()
             sent = 0
             with contextlib.suppress(TimeoutError, ConnectionError):
@@ -258,19 +268,19 @@ def test_pipelined_bodies_are_not_buffered_without_bound():
             tracemalloc.stop()
             assert sent < 1000
             assert traced_bytes < 4 * limits.BODY_BUFFER_HIGH_BYTES
-            gate.set()
+            release.set()
 
     run(work())
 
 
 def test_upload_faster_than_its_handler_is_paused():
     async def work():
-        gate = asyncio.Event()
+        release = asyncio.Event()
         got = 0
 
         async def handler(request: Request) -> Response:
             nonlocal got
-            await gate.wait()
+            await release.wait()
             async for chunk in request.body:
                 got += len(chunk)
             return Response(201)
@@ -278,7 +288,7 @@ def test_upload_faster_than_its_handler_is_paused():
         async with serving(handler) as connect:
             reader, writer = await connect()
             total = 40 << 20
-            writer.write(head("PUT", "/", f"Content-Length: {total}"))
+            writer.write(request_head("PUT", "/", f"Content-Length: {total}"))
 
             async def send():
                 for _ in range(40):
@@ -293,9 +303,9 @@ def test_upload_faster_than_its_handler_is_paused():
             # One of these buffers belongs to the sender.
             assert traced_bytes < 4 * limits.BODY_BUFFER_HIGH_BYTES
             assert not sender.done()
-            gate.set()
+            release.set()
             await sender
-            assert (await read_answer(reader))[0] == 201
+            assert (await read_response(reader))[0] == 201
             assert got == total
 
     run(work())
@@ -317,11 +327,11 @@ def test_slow_reader_applies_back_pressure_to_the_response():
         async with serving(handler) as connect:
             reader, writer = await connect()
             writer.transport.pause_reading()
-            writer.write(head())
+            writer.write(request_head())
             await asyncio.sleep(0.2)
             assert chunks_produced < 30
             writer.transport.resume_reading()
-            _, _, body = await read_answer(reader)
+            _, _, body = await read_response(reader)
             assert len(body) == 200 << 20
 
     run(work())
@@ -331,9 +341,9 @@ def test_unread_small_body_is_drained_and_connection_kept():
     async def ignore(request: Request) -> Response:
         return Response(403, [], b"no")
 
-    big = head("PUT", "/", "Content-Length: 1000") + b"x" * 1000
-    answers = run(talk(ignore, big, head()))
-    assert [a[0] for a in answers] == [403, 403]
+    big = request_head("PUT", "/", "Content-Length: 1000") + b"x" * 1000
+    responses = run(exchange(ignore, big, request_head()))
+    assert [a[0] for a in responses] == [403, 403]
 
 
 @pytest.mark.parametrize(("bad", "expected"), [(b"x: " + b"a" * 70_000, 431), (b"no header", 400)])
@@ -346,10 +356,10 @@ def test_bad_headers_after_an_unread_body_get_a_response(bad, expected):
     async def work():
         async with serving(refuse) as connect:
             reader, writer = await connect()
-            writer.write(head("PUT", "/", "Content-Length: 1"))
-            first = await read_answer(reader)
+            writer.write(request_head("PUT", "/", "Content-Length: 1"))
+            first = await read_response(reader)
             writer.write(b"x" + b"GET / HTTP/1.1\r\nHost: h\r\n" + bad + b"\r\n\r\n")
-            return first[0], (await asyncio.wait_for(read_answer(reader), 5))[0]
+            return first[0], (await asyncio.wait_for(read_response(reader), 5))[0]
 
     assert run(work()) == (403, expected if is_engine() else 400)
 
@@ -363,11 +373,11 @@ def test_client_can_read_the_rejection_of_a_large_body():
     async def work():
         async with serving(refuse) as connect:
             reader, writer = await connect()
-            writer.write(head("PUT", "/", f"Content-Length: {20 << 20}"))
+            writer.write(request_head("PUT", "/", f"Content-Length: {20 << 20}"))
             for _ in range(20):
                 writer.write(b"x" * (1 << 20))
                 await writer.drain()
-            status, headers, body = await read_answer(reader)
+            status, headers, body = await read_response(reader)
             assert (status, body, headers["connection"]) == (413, b"too large", "close")
             assert await reader.read() == b""
 
@@ -387,7 +397,7 @@ def test_disconnect_during_body_raises_body_truncated():
 
         async with serving(handler) as connect:
             _, writer = await connect()
-            writer.write(head("PUT", "/", "Content-Length: 100") + b"half")
+            writer.write(request_head("PUT", "/", "Content-Length: 100") + b"half")
             await asyncio.sleep(0.02)
             writer.close()
             await asyncio.wait_for(truncated.wait(), 5)
@@ -407,7 +417,7 @@ def test_client_reset_cancels_the_handler():
 
         async with serving(handler) as connect:
             _, writer = await connect()
-            writer.write(head())
+            writer.write(request_head())
             await asyncio.sleep(0.02)
             # Use a reset, because after a half-close the client may still be waiting for the
             # response.
@@ -423,9 +433,9 @@ def test_half_close_is_answered_and_truncated_body_detected():
     async def work():
         async with serving(echo) as connect:
             reader, writer = await connect()
-            writer.write(head("PUT", "/", "Content-Length: 3") + b"abc")
+            writer.write(request_head("PUT", "/", "Content-Length: 3") + b"abc")
             writer.write_eof()
-            status, _, body = await read_answer(reader)
+            status, _, body = await read_response(reader)
             assert (status, body) == (200, b"PUT /? abc")
             assert await reader.read() == b""
 
@@ -437,9 +447,9 @@ def test_half_close_is_answered_and_truncated_body_detected():
 
         async with serving(careful) as connect:
             reader, writer = await connect()
-            writer.write(head("PUT", "/", "Content-Length: 9") + b"abc")
+            writer.write(request_head("PUT", "/", "Content-Length: 9") + b"abc")
             writer.write_eof()
-            assert (await read_answer(reader))[0] == 400
+            assert (await read_response(reader))[0] == 400
 
     run(work())
 
@@ -461,9 +471,9 @@ def test_failing_or_short_response_body_aborts_the_connection(caplog):
     async def work(handler):
         async with serving(handler) as connect:
             reader, writer = await connect()
-            writer.write(head())
+            writer.write(request_head())
             with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
-                await read_answer(reader)
+                await read_response(reader)
 
     for handler in (failing, short):
         run(work(handler))
@@ -477,7 +487,7 @@ def test_a_failing_handler_closes_the_connection(caplog):
     async def work():
         async with serving(handler) as connect:
             reader, writer = await connect()
-            writer.write(head())
+            writer.write(request_head())
             assert await reader.read() == b""
 
     run(work())
@@ -491,7 +501,7 @@ def test_a_line_break_in_a_response_header_is_never_sent():
 
         async with serving(handler) as connect:
             reader, writer = await connect()
-            writer.write(head())
+            writer.write(request_head())
             assert await reader.read() == b""
 
     for value in ("a\r\nX: y", "a\nb", "a\rb"):
@@ -512,7 +522,8 @@ def test_many_distinct_paths_do_not_leak_memory():
                 for offset in range(start, start + count, 500):
                     writer.write(
                         b"".join(
-                            head("GET", f"/v1/{i:x}?q={i}") for i in range(offset, offset + 500)
+                            request_head("GET", f"/v1/{i:x}?q={i}")
+                            for i in range(offset, offset + 500)
                         )
                     )
                     for _ in range(500):
@@ -533,21 +544,21 @@ def test_many_distinct_paths_do_not_leak_memory():
 
 def test_stop_lets_running_requests_finish():
     async def work():
-        gate = asyncio.Event()
+        release = asyncio.Event()
 
         async def handler(request: Request) -> Response:
-            await gate.wait()
+            await release.wait()
             return Response(200, [], b"done")
 
         server = new_server(handler)
         port = await server.listen("127.0.0.1", 0)
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        writer.write(head())
+        writer.write(request_head())
         await asyncio.sleep(0.02)
         stopping = asyncio.create_task(server.stop(5))
         await asyncio.sleep(0.02)
-        gate.set()
-        status, headers, _ = await read_answer(reader)
+        release.set()
+        status, headers, _ = await read_response(reader)
         assert (status, headers["connection"]) == (200, "close")
         await stopping
         writer.close()
@@ -563,26 +574,26 @@ def test_a_body_limit_is_enforced():
         except Exception as error:
             return Response(413, [], error.code.encode())
 
-    answers = run(
-        talk(
+    responses = run(
+        exchange(
             handler,
-            head("PUT", "/", "Content-Length: 10") + b"x" * 10,
-            head("PUT", "/", "Content-Length: 11") + b"x" * 11,
-            head("PUT", "/", "Transfer-Encoding: chunked")
+            request_head("PUT", "/", "Content-Length: 10") + b"x" * 10,
+            request_head("PUT", "/", "Content-Length: 11") + b"x" * 11,
+            request_head("PUT", "/", "Transfer-Encoding: chunked")
             + b"b\r\n"
             + b"x" * 11
             + b"\r\n0\r\n\r\n",
         )
     )
-    assert [a[0] for a in answers] == [200, 413, 413]
+    assert [a[0] for a in responses] == [200, 413, 413]
 
 
 def test_idle_connections_are_closed_and_busy_ones_kept():
     async def work():
-        gate = asyncio.Event()
+        release = asyncio.Event()
 
         async def handler(request: Request) -> Response:
-            await gate.wait()
+            await release.wait()
             return Response(200, [], b"done")
 
         async with serving(handler) as connect:
@@ -590,7 +601,7 @@ def test_idle_connections_are_closed_and_busy_ones_kept():
             half, half_writer = await connect()
             busy, busy_writer = await connect()
             half_writer.write(b"GET / HTTP/1.1\r\nHos")
-            busy_writer.write(head())
+            busy_writer.write(request_head())
             await asyncio.sleep(0.02)
             now = asyncio.get_running_loop().time()
             for connection in list(connect.server.connections):
@@ -600,8 +611,8 @@ def test_idle_connections_are_closed_and_busy_ones_kept():
                 connection.sweep(now + limits.HEADER_TIMEOUT_S + 1)
             assert await idle.read() == b""
             assert await half.read() == b""
-            gate.set()
-            assert (await read_answer(busy))[2] == b"done"
+            release.set()
+            assert (await read_response(busy))[2] == b"done"
             for connection in list(connect.server.connections):
                 connection.sweep(asyncio.get_running_loop().time() + limits.IDLE_TIMEOUT_S + 1)
             assert await busy.read() == b""
@@ -609,7 +620,11 @@ def test_idle_connections_are_closed_and_busy_ones_kept():
     run(work())
 
 
-OFFER = ("Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c", "HTTP2-Settings: AAEAAEAA")
+UPGRADE_HEADERS = (
+    "Connection: Upgrade, HTTP2-Settings",
+    "Upgrade: h2c",
+    "HTTP2-Settings: AAEAAEAA",
+)
 
 
 @pytest.mark.parametrize("cut", [1, 60, 1000])
@@ -619,12 +634,16 @@ def test_body_after_an_upgrade_offer_is_read_completely(cut, first):
 
     The offer affects neither the body, however it is split, nor any requests that may follow.
     """
-    sized = head("PUT", "/a", *OFFER, "Content-Length: 5") + b"hello"
+    sized = request_head("PUT", "/a", *UPGRADE_HEADERS, "Content-Length: 5") + b"hello"
     chunked = (
-        head("PUT", "/b", *OFFER, "Transfer-Encoding: chunked")
+        request_head("PUT", "/b", *UPGRADE_HEADERS, "Transfer-Encoding: chunked")
         + b"2\r\nhe\r\n3\r\nllo\r\n0\r\n\r\n"
     )
-    rest = head("GET", "/c", *OFFER) + head("POST", "/d", "Content-Length: 1") + b"x"
+    rest = (
+        request_head("GET", "/c", *UPGRADE_HEADERS)
+        + request_head("POST", "/d", "Content-Length: 1")
+        + b"x"
+    )
     messages = [sized, chunked, rest][first:]
     data = b"".join(messages if is_engine() or cut == 1000 else messages[:1])
 
@@ -634,10 +653,10 @@ def test_body_after_an_upgrade_offer_is_read_completely(cut, first):
             for at in range(0, len(data), cut):
                 writer.write(data[at : at + cut])
                 await asyncio.sleep(0)
-            answers = [await read_answer(reader)]
-            while len(answers) < 4 - first and answers[-1][1].get("connection") != "close":
-                answers.append(await read_answer(reader))
-            return [response[2] for response in answers]
+            responses = [await read_response(reader)]
+            while len(responses) < 4 - first and responses[-1][1].get("connection") != "close":
+                responses.append(await read_response(reader))
+            return [response[2] for response in responses]
 
     expected = [b"PUT /a? hello", b"PUT /b? hello", b"GET /c? ", b"POST /d? x"][first:]
     assert run(work()) == (expected if is_engine() else expected[:1])
@@ -656,7 +675,7 @@ def test_truncated_body_after_an_upgrade_offer_is_detected():
     async def work():
         async with serving(handler) as connect:
             reader, writer = await connect()
-            writer.write(head("PUT", "/a", *OFFER, "Content-Length: 5") + b"hell")
+            writer.write(request_head("PUT", "/a", *UPGRADE_HEADERS, "Content-Length: 5") + b"hell")
             writer.write_eof()
             await reader.read()
 
@@ -674,24 +693,26 @@ def test_late_malformed_chunk_is_rejected_immediately():
     async def work():
         async with serving(handler) as connect:
             reader, writer = await connect()
-            writer.write(head("PUT", "/", "Transfer-Encoding: chunked", "Expect: 100-continue"))
-            assert (await read_answer(reader))[0] == 100
+            writer.write(
+                request_head("PUT", "/", "Transfer-Encoding: chunked", "Expect: 100-continue")
+            )
+            assert (await read_response(reader))[0] == 100
             writer.write(b"nonsense\r\n")
-            assert (await read_answer(reader))[0] == 400
+            assert (await read_response(reader))[0] == 400
 
     run(work())
 
 
 def test_compressed_body_is_passed_through_unchanged(caplog):
     """The test also checks that malformed requests are not logged, as they may hold tokens."""
-    packed = head("PUT", "/", "Content-Encoding: gzip", "Content-Length: 3") + b"abc"
-    answers = run(talk(echo, packed, head("GET", "/", "X-Auth-Token : secret")))
-    assert [(answers[0][0], answers[0][2]), answers[1][0]] == [(200, b"PUT /? abc"), 400]
+    packed = request_head("PUT", "/", "Content-Encoding: gzip", "Content-Length: 3") + b"abc"
+    responses = run(exchange(echo, packed, request_head("GET", "/", "X-Auth-Token : secret")))
+    assert [(responses[0][0], responses[0][2]), responses[1][0]] == [(200, b"PUT /? abc"), 400]
     assert not caplog.text
 
 
 def test_connect_method_is_rejected():
-    [(status, headers, _)] = run(talk(echo, b"CONNECT other:443 HTTP/1.1\r\nHost: h\r\n\r\n"))
+    [(status, headers, _)] = run(exchange(echo, b"CONNECT other:443 HTTP/1.1\r\nHost: h\r\n\r\n"))
     assert (status, headers["connection"]) == (405, "close")
 
 
@@ -707,11 +728,11 @@ def test_trailers_do_not_leak_into_the_next_request():
     async def work():
         async with serving(handler) as connect:
             reader, writer = await connect()
-            writer.write(head("PUT", "/", "Transfer-Encoding: chunked"))
+            writer.write(request_head("PUT", "/", "Transfer-Encoding: chunked"))
             writer.write(b"1\r\na\r\n0\r\nX-Forwarded-For: 192.0.2.1\r\n\r\n")
-            if (await read_answer(reader))[1].get("connection") != "close":
-                writer.write(head())
-                await read_answer(reader)
+            if (await read_response(reader))[1].get("connection") != "close":
+                writer.write(request_head())
+                await read_response(reader)
 
     run(work())
     assert set(header_names) == {b"host", b"transfer-encoding"}
@@ -721,8 +742,8 @@ def test_trailers_do_not_leak_into_the_next_request():
 @pytest.mark.parametrize(
     ("begun", "rest"),
     [
-        (head("PUT", "/b", "Content-Length: 7", "X: é"), "GET /é".encode()),
-        (head("PUT", "/b", "Content-Length: 7", "X: ")[:-4], "é\r\n\r\nGET /é".encode()),
+        (request_head("PUT", "/b", "Content-Length: 7", "X: é"), "GET /é".encode()),
+        (request_head("PUT", "/b", "Content-Length: 7", "X: ")[:-4], "é\r\n\r\nGET /é".encode()),
     ],
     ids=["body", "header"],
 )
@@ -742,9 +763,9 @@ def test_data_between_responses_is_not_parsed_as_a_target(begun, rest, turns):
         sending = []
         async with serving(handler) as connect:
             reader, writer = await connect()
-            writer.write(head("GET", "/a") + begun)
-            await read_answer(reader)
-            return (await read_answer(reader))[2]
+            writer.write(request_head("GET", "/a") + begun)
+            await read_response(reader)
+            return (await read_response(reader))[2]
 
     assert run(work()) == "éGET /é".encode()
 
@@ -755,14 +776,14 @@ def test_large_chunked_body_is_complete_before_a_pipelined_request():
     async def work():
         async with serving(echo) as connect:
             reader, writer = await connect()
-            writer.write(head())
-            await read_answer(reader)
+            writer.write(request_head())
+            await read_response(reader)
             # Deliver the data in one piece, which a socket cannot guarantee.
             (connection,) = connect.server.connections
             connection.data_received(
-                head("PUT", "/", "Transfer-Encoding: chunked") + chunks + head()
+                request_head("PUT", "/", "Transfer-Encoding: chunked") + chunks + request_head()
             )
-            return (await read_answer(reader))[2]
+            return (await read_response(reader))[2]
 
     assert run(work()) == b"PUT /? " + bytes(160_000)
 
@@ -771,7 +792,7 @@ def test_all_requests_before_a_half_close_are_answered():
     async def work():
         async with serving(echo) as connect:
             reader, writer = await connect()
-            writer.write(head() * 5)
+            writer.write(request_head() * 5)
             writer.write_eof()
             return await reader.read()
 
@@ -789,7 +810,7 @@ def test_unread_short_streams_do_not_accumulate():
         async with serving(handler) as connect:
             _, writer = await connect()
             writer.transport.pause_reading()
-            writer.write(head() * 500)
+            writer.write(request_head() * 500)
             for _ in range(5000):
                 await asyncio.sleep(0)
             (connection,) = connect.server.connections
@@ -806,8 +827,8 @@ def test_disconnect_after_a_rejection_leaks_no_task():
         async with serving(handler) as connect:
             before = asyncio.all_tasks()
             reader, writer = await connect()
-            writer.write(head("PUT", "/", "Content-Length: 5"))
-            await read_answer(reader)
+            writer.write(request_head("PUT", "/", "Content-Length: 5"))
+            await read_response(reader)
             writer.close()
             for _ in range(100):
                 await asyncio.sleep(0)
@@ -819,12 +840,12 @@ def test_disconnect_after_a_rejection_leaks_no_task():
 @pytest.mark.parametrize(
     ("message", "status"),
     [
-        (head("GET", "http://xn--a/x"), 200),
-        (head("CONNECT", "xn--a:1"), 405),
-        (head("PUT", "/", f"Content-Length: {1:05000}") + b"a", 400),
+        (request_head("GET", "http://xn--a/x"), 200),
+        (request_head("CONNECT", "xn--a:1"), 405),
+        (request_head("PUT", "/", f"Content-Length: {1:05000}") + b"a", 400),
     ],
     ids=["host", "tunnel", "length"],
 )
 def test_undecodable_request_is_answered_and_not_logged(message, status, caplog):
-    assert run(talk(echo, message))[0][0] == status
+    assert run(exchange(echo, message))[0][0] == status
     assert not caplog.records

@@ -19,10 +19,10 @@ from core.http.server import Request, Response
 from core.http.server_certificate import ServerCertificate
 from core.http.tls_transport import EMPTY_RECORDS_MAX, PIECE_BYTES, TlsTransport
 from tests.support.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
-from tests.unit.core.test_http import read_answer, run
+from tests.unit.core.test_http import read_response, run
 
 NOW = dt.datetime.now(dt.UTC)
-STRANGER = "127.0.0.2"  # A source address other than the server's 127.0.0.1.
+REMOTE_ADDRESS = "127.0.0.2"  # A source address other than the server's 127.0.0.1.
 
 
 def create_certificate(directory, *names, now=NOW):
@@ -36,7 +36,7 @@ def files(tmp_path):
     return create_certificate(tmp_path, "cloud.example.org", "127.0.0.1")
 
 
-async def tell(request):
+async def describe_request(request):
     """Respond with the request's site, peer address and body size."""
     size = 0
     while piece := await request.body.read():
@@ -45,7 +45,7 @@ async def tell(request):
 
 
 @contextlib.asynccontextmanager
-async def serving(files, *, proxies=(), handler=tell):
+async def serving(files, *, proxies=(), handler=describe_request):
     server = new_server(
         handler, tls=ServerCertificate(*files).context, proxies=TrustedProxies(proxies)
     )
@@ -53,7 +53,7 @@ async def serving(files, *, proxies=(), handler=tell):
     await server.stop(0.05)
 
 
-def believing(files):
+def trusting_context(files):
     return ssl.create_default_context(cafile=str(files[0]))
 
 
@@ -64,12 +64,12 @@ async def send_request(port, message, *, tls=None, name=None, source=None):
     )
     try:
         writer.write(message)
-        return await read_answer(reader)
+        return await read_response(reader)
     finally:
         writer.close()
 
 
-def get(*lines, host="cloud.example.org", target="/a?b=c"):
+def get_request(*lines, host="cloud.example.org", target="/a?b=c"):
     return "\r\n".join([f"GET {target} HTTP/1.1", f"Host: {host}", *lines, "", ""]).encode()
 
 
@@ -77,9 +77,13 @@ def test_one_port_serves_http_and_https(files):
     async def work():
         async with serving(files) as port:
             for name in ("cloud.example.org", "127.0.0.1"):
-                _, _, body = await send_request(port, get(), tls=believing(files), name=name)
+                _, _, body = await send_request(
+                    port, get_request(), tls=trusting_context(files), name=name
+                )
                 assert body == b"https://cloud.example.org 127.0.0.1 0"
-            assert (await send_request(port, get()))[2] == b"http://cloud.example.org 127.0.0.1 0"
+            assert (await send_request(port, get_request()))[
+                2
+            ] == b"http://cloud.example.org 127.0.0.1 0"
 
     run(work())
 
@@ -94,7 +98,7 @@ def test_large_bodies_in_both_directions(files):
         sent = os.urandom(size)
         async with serving(files, handler=echo) as port:
             reader, writer = await asyncio.open_connection(
-                "127.0.0.1", port, ssl=believing(files), server_hostname="127.0.0.1"
+                "127.0.0.1", port, ssl=trusting_context(files), server_hostname="127.0.0.1"
             )
             for _ in range(2):  # Both requests use one connection.
                 head = (
@@ -102,9 +106,9 @@ def test_large_bodies_in_both_directions(files):
                     f"{size}\r\n\r\n"
                 )
                 writer.write(head.encode())
-                assert (await read_answer(reader))[0] == 100
+                assert (await read_response(reader))[0] == 100
                 writer.write(sent)
-                assert (await read_answer(reader))[2] == sent
+                assert (await read_response(reader))[2] == sent
             writer.close()
 
     run(work())
@@ -115,15 +119,18 @@ def test_certificate_is_reloaded_while_serving(files, tmp_path):
 
     async def work():
         async with serving(files) as port:
-            old, new = believing(files), believing(create_certificate(other, "cloud.example.org"))
+            old, new = (
+                trusting_context(files),
+                trusting_context(create_certificate(other, "cloud.example.org")),
+            )
             name = "cloud.example.org"
             # With only one of the two files replaced, the old certificate stays in use.
             (other / "own.crt").replace(files[0])
-            assert (await send_request(port, get(), tls=old, name=name))[0] == 200
+            assert (await send_request(port, get_request(), tls=old, name=name))[0] == 200
             (other / "own.key").replace(files[1])
-            assert (await send_request(port, get(), tls=new, name=name))[0] == 200
+            assert (await send_request(port, get_request(), tls=new, name=name))[0] == 200
             with pytest.raises(ssl.SSLCertVerificationError):
-                await send_request(port, get(), tls=old, name=name)
+                await send_request(port, get_request(), tls=old, name=name)
 
     run(work())
 
@@ -134,13 +141,13 @@ def test_a_request_has_the_tls_version_of_its_client(files):
 
     async def work():
         async with serving(files, handler=version, proxies=("127.0.0.1",)) as port:
-            client = believing(files)
+            client = trusting_context(files)
             secure = {"tls": client, "name": "127.0.0.1"}
-            assert (await send_request(port, get(), **secure))[2] == b"1.3"
+            assert (await send_request(port, get_request(), **secure))[2] == b"1.3"
             client.maximum_version = ssl.TLSVersion.TLSv1_2
-            assert (await send_request(port, get(), **secure))[2] == b"1.2"
-            assert (await send_request(port, get()))[2] == b""
-            forwarded = get().replace(b"\r\n", b"\r\nX-Forwarded-Proto: https\r\n", 1)
+            assert (await send_request(port, get_request(), **secure))[2] == b"1.2"
+            assert (await send_request(port, get_request()))[2] == b""
+            forwarded = get_request().replace(b"\r\n", b"\r\nX-Forwarded-Proto: https\r\n", 1)
             assert (await send_request(port, forwarded, **secure))[2] == b""
 
     run(work())
@@ -149,10 +156,12 @@ def test_a_request_has_the_tls_version_of_its_client(files):
 def test_remote_clients_are_redirected_to_https(files):
     async def work():
         async with serving(files) as port:
-            status, headers, _ = await send_request(port, get(), source=STRANGER)
+            status, headers, _ = await send_request(port, get_request(), source=REMOTE_ADDRESS)
             assert (status, headers["location"]) == (308, "https://cloud.example.org/a?b=c")
-            encrypted = {"tls": believing(files), "name": "127.0.0.1"}
-            assert (await send_request(port, get(), source=STRANGER, **encrypted))[0] == 200
+            encrypted = {"tls": trusting_context(files), "name": "127.0.0.1"}
+            assert (await send_request(port, get_request(), source=REMOTE_ADDRESS, **encrypted))[
+                0
+            ] == 200
 
     run(work())
 
@@ -175,7 +184,9 @@ FORWARDED = [
 def test_forwarded_headers_of_a_trusted_proxy_are_used(files, lines, seen):
     async def work():
         async with serving(files, proxies=["127.0.0.2/32"]) as port:
-            response = await send_request(port, get(*lines, host="inside"), source=STRANGER)
+            response = await send_request(
+                port, get_request(*lines, host="inside"), source=REMOTE_ADDRESS
+            )
             assert response[2].decode() == seen
 
     run(work())
@@ -186,10 +197,10 @@ def test_dual_stack_listener_reports_ipv4_peers_as_ipv4(files):
     """A policy that denies an IPv4 network would not match IPv4-mapped addresses."""
 
     async def work():
-        server = new_server(tell, tls=ServerCertificate(*files).context)
+        server = new_server(describe_request, tls=ServerCertificate(*files).context)
         port = await server.listen(listener=listener_at("::", 0))
-        assert (await send_request(port, get(host="a")))[2] == b"http://a 127.0.0.1 0"
-        assert (await send_request(port, get(), source=STRANGER))[0] == 308
+        assert (await send_request(port, get_request(host="a")))[2] == b"http://a 127.0.0.1 0"
+        assert (await send_request(port, get_request(), source=REMOTE_ADDRESS))[0] == 308
         await server.stop(0.05)
 
     run(work())
@@ -199,7 +210,7 @@ def test_forwarded_headers_of_untrusted_peers_are_ignored(files):
     async def work():
         async with serving(files) as port:
             lines = [line for lines, _ in FORWARDED for line in lines]
-            response = await send_request(port, get(*lines, host="inside"))
+            response = await send_request(port, get_request(*lines, host="inside"))
             assert response[2] == b"http://inside 127.0.0.1 0"
 
     run(work())
@@ -214,7 +225,7 @@ def test_invalid_tls_handshake_is_disconnected(files, noise):
             writer.write_eof()
             assert b"HTTP" not in await reader.read()
             writer.close()
-            assert (await send_request(port, get()))[0] == 200
+            assert (await send_request(port, get_request()))[0] == 200
 
     run(work())
 
@@ -225,7 +236,7 @@ class TlsClient:
     def __init__(self, files, port):
         self._port = port
         self._coming, self._leaving = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self.tls = believing(files).wrap_bio(
+        self.tls = trusting_context(files).wrap_bio(
             self._coming, self._leaving, server_hostname="127.0.0.1"
         )
 
@@ -252,7 +263,7 @@ class TlsClient:
         return self.tls.read(1 << 16)
 
 
-class Taken(asyncio.Transport):
+class RecordingTransport(asyncio.Transport):
     """A transport that records the data written to it."""
 
     def __init__(self):
@@ -271,21 +282,21 @@ def test_large_responses_are_encrypted_in_pieces(files):
 
     It used to hold 4 MiB for each client that had read an object.
     """
-    below = Taken()
-    server = TlsTransport(below, ServerCertificate(*files).context)
-    coming, leaving = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = believing(files).wrap_bio(coming, leaving, server_hostname="127.0.0.1")
+    transport = RecordingTransport()
+    server = TlsTransport(transport, ServerCertificate(*files).context)
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = trusting_context(files).wrap_bio(incoming, outgoing, server_hostname="127.0.0.1")
     for _ in range(2):
         with contextlib.suppress(ssl.SSLWantReadError):
             client.do_handshake()
-        server.receive(leaving.read())
-        coming.write(b"".join(below.pieces))
-        below.pieces.clear()
+        server.receive(outgoing.read())
+        incoming.write(b"".join(transport.pieces))
+        transport.pieces.clear()
     sent = os.urandom(1_000_001)
     server.write(sent)
-    assert max(map(len, below.pieces)) < 2 * PIECE_BYTES
-    coming.write(b"".join(below.pieces))
-    assert b"".join(iter(lambda: client.read(1 << 14) if coming.pending else b"", b"")) == sent
+    assert max(map(len, transport.pieces)) < 2 * PIECE_BYTES
+    incoming.write(b"".join(transport.pieces))
+    assert b"".join(iter(lambda: client.read(1 << 14) if incoming.pending else b"", b"")) == sent
 
 
 def test_tls_is_accepted_only_at_the_start_of_a_connection(files):
@@ -305,7 +316,7 @@ def test_tls_is_accepted_only_at_the_start_of_a_connection(files):
 
         async with serving(files, handler=handler) as port:
             client = TlsClient(files, port)
-            await client.connect(get(target="/planted"))
+            await client.connect(get_request(target="/planted"))
             await planted.wait()
             asyncio.get_running_loop().call_later(0.1, release.set)
             with pytest.raises(ssl.SSLError, match="WRONG_VERSION"):
@@ -315,10 +326,10 @@ def test_tls_is_accepted_only_at_the_start_of_a_connection(files):
 
 
 def client_hello(context):
-    coming, leaving = ssl.MemoryBIO(), ssl.MemoryBIO()
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     with contextlib.suppress(ssl.SSLWantReadError):
-        context.wrap_bio(coming, leaving, server_hostname="a").do_handshake()
-    return leaving.read()
+        context.wrap_bio(incoming, outgoing, server_hostname="a").do_handshake()
+    return outgoing.read()
 
 
 @pytest.mark.parametrize("protocols", [1, 60])
@@ -329,15 +340,17 @@ def test_tls_records_without_data_are_limited(files, protocols):
     """
 
     async def work():
-        context = believing(files)
+        context = trusting_context(files)
         context.set_alpn_protocols(["http/1.1", *(f"{n:020}" for n in range(protocols))])
         greeting = client_hello(context)
-        crumbs = [greeting[:3] + b"\0\1" + greeting[at : at + 1] for at in range(5, len(greeting))]
+        tiny_records = [
+            greeting[:3] + b"\0\1" + greeting[at : at + 1] for at in range(5, len(greeting))
+        ]
         async with serving(files) as port:
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
-            writer.write(b"".join(crumbs))
+            writer.write(b"".join(tiny_records))
             first_byte = await reader.read(1)
-            assert first_byte == (b"\x16" if len(crumbs) < EMPTY_RECORDS_MAX else b"")
+            assert first_byte == (b"\x16" if len(tiny_records) < EMPTY_RECORDS_MAX else b"")
             writer.close()
 
     run(work())
@@ -351,7 +364,7 @@ def test_request_followed_by_close_notify_is_answered(files):
             client = TlsClient(files, port)
             await client.connect()
             await client.shake_hands()
-            client.tls.write(get())
+            client.tls.write(get_request())
             with contextlib.suppress(ssl.SSLError):
                 client.tls.unwrap()
             client.send()
@@ -362,7 +375,7 @@ def test_request_followed_by_close_notify_is_answered(files):
 
 def test_tls_handshake_is_rejected_without_a_certificate():
     async def work():
-        server = new_server(tell)
+        server = new_server(describe_request)
         port = await server.listen("127.0.0.1", 0)
         assert (await send_request(port, b"\x16\x03\x01\r\n\r\n"))[0] == (
             405 if is_engine() else 400

@@ -64,9 +64,9 @@ def test_error_names_the_damaged_file(made: Installation, text: bytes) -> None:
 
 def test_no_two_installations_share_a_secret() -> None:
     """No secret has a default value."""
-    first, two = new_secrets(), new_secrets()
+    first, second = new_secrets(), new_secrets()
     for field in ("cluster_key", "token_key", "access_key", "secret_key", "key"):
-        assert getattr(first, field) != getattr(two, field)
+        assert getattr(first, field) != getattr(second, field)
     assert first.secret_key not in repr(msgspec.structs.replace(first, secret_key=""))
 
 

@@ -24,7 +24,7 @@ from tests.support.databases import FakeClockDatabase, open_database
 from tests.support.identity_harness import FakeClockEnv
 
 METADATA = sa.MetaData()
-THINGS = sa.Table("things", METADATA, id_column(), text_column("state"))
+RESOURCES = sa.Table("things", METADATA, id_column(), text_column("state"))
 QUEUE = JobQueue(job_table("work", METADATA))
 
 
@@ -83,11 +83,11 @@ class Cloud:
         self.failures.append(reason)
 
     async def set(self, db: Connection, subject_id: str, state: str) -> None:
-        await rows.update(db, THINGS, subject_id, {"state": state})
+        await rows.update(db, RESOURCES, subject_id, {"state": state})
 
     async def state(self) -> str:
         async with self.database.read() as db:
-            row = await rows.by_id(db, THINGS, "thing")
+            row = await rows.by_id(db, RESOURCES, "thing")
         assert row is not None
         return str(row["state"])
 
@@ -95,7 +95,7 @@ class Cloud:
         """Create the tables, one subject row and a job for it."""
         async with self.database.write() as db:
             await db.run_sync(METADATA.create_all)
-            await rows.insert(db, THINGS, {"id": "thing", "state": "new"})
+            await rows.insert(db, RESOURCES, {"id": "thing", "state": "new"})
             job = Job("job", "make", "thing", Requester("p", "u"), self.env.wall_us())
             await QUEUE.add(db, job)
 
@@ -160,9 +160,9 @@ def test_downtime_does_not_count_against_a_jobs_deadline(tmp_path: Path) -> None
         first.cancel()
         await asyncio.gather(first, return_exceptions=True)
         cloud.env.advance(3600)
-        again = cloud.worker("node1")
-        await again.release_stale()
-        await again.run_until_idle()
+        restarted = cloud.worker("node1")
+        await restarted.release_stale()
+        await restarted.run_until_idle()
         assert await cloud.state() == "made by 2"
         assert cloud.failures == []
 
@@ -211,10 +211,10 @@ def test_worker_survives_a_database_outage(tmp_path: Path) -> None:
     """Neither polling nor the running job may end the worker during a database restart."""
 
     async def work(cloud: Cloud) -> None:
-        away, refused = False, asyncio.Semaphore(0)
+        database_down, refused = False, asyncio.Semaphore(0)
 
         async def connect(url: str) -> aiosqlite.Connection:
-            if away:
+            if database_down:
                 refused.release()
                 raise ConnectionRefusedError
             return await sqlite.connect(url)
@@ -223,22 +223,22 @@ def test_worker_survives_a_database_outage(tmp_path: Path) -> None:
         cloud.database = FakeClockDatabase(cloud.database.url, connect)
         host = Host(cloud.env, cloud.database, "node1", asyncio.Event())
         worker = Worker(host, QUEUE, {"make": JobHandler(cloud.make, cloud.on_failure)})
-        working = asyncio.create_task(worker.run_forever())
+        worker_task = asyncio.create_task(worker.run_forever())
         await cloud.until_begun()
-        away = True
+        database_down = True
         await cloud.database.engine.dispose()
         cloud.go.set()
         for _ in range(5):
             await refused.acquire()
             host.wake()
-        away = False
+        database_down = False
         cloud.env.advance(40)
         host.wake()
         await cloud.until_begun(2)
         while await cloud.state() != "made by 2":
             await asyncio.sleep(0.001)
-        working.cancel()
-        await asyncio.gather(working, return_exceptions=True)
+        worker_task.cancel()
+        await asyncio.gather(worker_task, return_exceptions=True)
 
     on_cloud(tmp_path, work)
 

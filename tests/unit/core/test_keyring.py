@@ -103,8 +103,10 @@ def test_revocation_and_expiry_apply_to_cached_tokens(ring: Keyring) -> None:
         verifier.verify(token)
     assert caught.value.code == "RevokedToken"
     assert ring.primary is not None
-    over = encrypt_identity(ring.primary, ENV.random_bytes(12), Identity(user_id="u", expires_us=1))
+    expired_token = encrypt_identity(
+        ring.primary, ENV.random_bytes(12), Identity(user_id="u", expires_us=1)
+    )
     for _ in range(2):
         with pytest.raises(Refused) as caught:
-            verifier.verify(over)
+            verifier.verify(expired_token)
         assert caught.value.code == "ExpiredToken"

@@ -58,8 +58,8 @@ def test_pipelined_calls_each_get_their_own_answer() -> None:
         await serve(world, backwards)
         client = Link(world.env(), ADDRESS, KEY)
         assert await client.wait_up(5)
-        answers = await asyncio.gather(*(client.request(1, 0, b"%d" % n) for n in range(50)))
-        return [reply.head for reply in answers]
+        replies = await asyncio.gather(*(client.request(1, 0, b"%d" % n) for n in range(50)))
+        return [reply.head for reply in replies]
 
     assert run(work) == [b"%d" % n for n in range(50)]
 
@@ -86,12 +86,12 @@ def test_all_waiters_are_woken_when_the_link_connects() -> None:
     """They wake immediately instead of at their timeouts."""
 
     async def work(world: World) -> float:
-        client, began = Link(world.env(), ADDRESS, KEY), world.loop.now
+        client, start_s = Link(world.env(), ADDRESS, KEY), world.loop.now
         waiting = [asyncio.ensure_future(client.wait_up(60)) for _ in range(3)]
         await asyncio.sleep(1)
         await serve(world)
         assert all(await asyncio.gather(*waiting))
-        return world.loop.now - began
+        return world.loop.now - start_s
 
     assert run(work) < 5
 
@@ -101,9 +101,9 @@ def test_a_dead_peer_is_reported_without_waiting() -> None:
 
     async def work(world: World) -> float:
         client = Link(world.env(), ADDRESS, KEY)
-        began = world.loop.now
+        start_s = world.loop.now
         assert (await client.request(1, 0, b"")).status == LOST
-        assert world.loop.now == began
+        assert world.loop.now == start_s
         await asyncio.sleep(30)
         await serve(world)
         assert await client.wait_up(2)
@@ -205,11 +205,11 @@ def test_congested_link_fails_calls_instead_of_queueing() -> None:
         client = Link(world.env(), ADDRESS, KEY)
         assert await client.wait_up(5)
         world.net.block("harness", "harness")
-        answers: list[int] = []
+        replies: list[int] = []
         for _ in range(100):
-            client.call(1, 0, b"", bytes(limits.MIB), lambda frame: answers.append(frame.status))
-        assert set(answers) == {LOST}
-        return 100 - len(answers)
+            client.call(1, 0, b"", bytes(limits.MIB), lambda frame: replies.append(frame.status))
+        assert set(replies) == {LOST}
+        return 100 - len(replies)
 
     assert run(work) <= frame_protocol.CLOGGED_BYTES // limits.MIB + 1
 
@@ -249,12 +249,12 @@ def test_one_way_calls_are_sent_with_the_next_call_or_after_a_delay() -> None:
         client.notify(1, 0, b"too", b"y")
         await client.request(1, 0, b"asked")
         assert [head for head, _ in received] == [b"told", b"too", b"asked"]
-        began = loop.time()
+        start_s = loop.time()
         client.notify(1, 0, b"alone", b"")
         await asyncio.sleep(1)
         head, at = received[-1]
         assert head == b"alone"
-        assert at - began >= frame_protocol.DEFERRED_SEND_S
+        assert at - start_s >= frame_protocol.DEFERRED_SEND_S
         client.close()
 
     run(work)

@@ -12,7 +12,7 @@ from core.observability.log import FLUSH_S, AccessLog, JsonFormatter
 from tests.support.virtual_time import World, run
 
 
-def formatted(message: str, *arguments: object, error: bool = False) -> dict:
+def format_record(message: str, *arguments: object, error: bool = False) -> dict:
     info = None
     if error:
         try:
@@ -27,11 +27,11 @@ def formatted(message: str, *arguments: object, error: bool = False) -> dict:
 
 def test_a_record_is_one_line_of_json() -> None:
     """Newlines and quotes in a message cannot start another line."""
-    line = formatted('a "quoted"\nmessage of %s', "ü\x00")
+    line = format_record('a "quoted"\nmessage of %s', "ü\x00")
     assert line["message"] == 'a "quoted"\nmessage of ü\x00'
     assert (line["level"], line["logger"]) == ("warning", "ringstack.x")
     assert "error" not in line
-    assert "what went wrong" in formatted("x", error=True)["error"]
+    assert "what went wrong" in format_record("x", error=True)["error"]
 
 
 def test_access_log_lines_are_batched_and_flushed_soon(capfdbinary: pytest.CaptureFixture) -> None:

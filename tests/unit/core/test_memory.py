@@ -24,11 +24,11 @@ def test_free_memory_below_a_live_block_is_released() -> None:
         last = blocks.pop()
         blocks.clear()
         before = resident_bytes()
-        giving = world.loop.create_task(trim_heap_when_idle())
+        trim_task = world.loop.create_task(trim_heap_when_idle())
         await asyncio.sleep(3 * POLL_PERIOD_S)
-        giving.cancel()
+        trim_task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
-            await giving
+            await trim_task
         assert last
         return before - resident_bytes()
 

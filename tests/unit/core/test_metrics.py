@@ -17,7 +17,7 @@ def scrape(metrics: Metrics, path: str = "/metrics"):
     return asyncio.run(metrics.handle(request))
 
 
-def families(metrics: Metrics) -> dict:
+def scrape_families(metrics: Metrics) -> dict:
     response = scrape(metrics)
     assert response.status == 200
     assert ("Content-Type", CONTENT_TYPE) in response.headers
@@ -41,7 +41,7 @@ def test_requests_are_counted_in_their_buckets(made) -> None:
     metrics = Metrics()
     for api, method, status, seconds in made:
         metrics.request(api, method, status, seconds)
-    family = families(metrics).get("ringstack_request_seconds")
+    family = scrape_families(metrics).get("ringstack_request_seconds")
     samples = family.samples if family else []
     for api, method, status, _ in made:
         labels = {"api": api, "method": method, "status": f"{status // 100}xx"}
@@ -66,9 +66,9 @@ def test_counters_and_gauges_are_exported_by_name() -> None:
     metrics = Metrics(lambda: {"device_0_free_bytes": value[0]})
     metrics.count("reads")
     metrics.count("reads", 4)
-    assert families(metrics)["ringstack_reads"].samples[0].value == 5
+    assert scrape_families(metrics)["ringstack_reads"].samples[0].value == 5
     value[0] = 2.0
-    assert families(metrics)["ringstack_device_0_free_bytes"].samples[0].value == 2.0
+    assert scrape_families(metrics)["ringstack_device_0_free_bytes"].samples[0].value == 2.0
 
 
 def test_only_the_metrics_path_is_served() -> None:

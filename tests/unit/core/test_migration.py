@@ -66,7 +66,7 @@ def test_migrations_produce_the_tables_defined_in_code(
     assert asyncio.run(compare()) == []
 
 
-async def _filled(database: Database, schema: Schema, revision: str) -> dict[str, int]:
+async def _migrate_and_fill(database: Database, schema: Schema, revision: str) -> dict[str, int]:
     """Migrate to a revision, insert one linked row per table and return the row counts."""
 
     def fill(connection: sa.Connection) -> None:
@@ -75,14 +75,16 @@ async def _filled(database: Database, schema: Schema, revision: str) -> dict[str
         reflected.reflect(connection)
         for table in reflected.sorted_tables:
             if table.name != schema.version_table:
-                connection.execute(sa.insert(table).values({c.name: _any(c) for c in table.c}))
+                connection.execute(
+                    sa.insert(table).values({c.name: _sample_value(c) for c in table.c})
+                )
 
     async with database.write() as connection:
         await connection.run_sync(fill)
-    return await _counts(database)
+    return await _row_counts(database)
 
 
-def _any(column: sa.Column[Any]) -> object:
+def _sample_value(column: sa.Column[Any]) -> object:
     """Return the same value for all columns of a type, so that foreign keys match."""
     if isinstance(column.type, sa.JSON):
         return {}
@@ -94,7 +96,7 @@ def _any(column: sa.Column[Any]) -> object:
     return "one" if kind is str else 1
 
 
-async def _counts(database: Database) -> dict[str, int]:
+async def _row_counts(database: Database) -> dict[str, int]:
     def count(connection: sa.Connection) -> dict[str, int]:
         names = sa.inspect(connection).get_table_names()
         select = sa.select(sa.func.count())
@@ -117,12 +119,12 @@ def test_an_upgrade_loses_no_row(schema: Schema, tmp_path: Path) -> None:
 
     async def upgraded(revision: str) -> tuple[dict[str, int], dict[str, int]]:
         database = Database(f"sqlite+aiosqlite:///{tmp_path}/{revision}.db")
-        before = await _filled(database, schema, revision)
+        before = await _migrate_and_fill(database, schema, revision)
         await migrate(database, schema)
-        after = await _counts(database)
+        after = await _row_counts(database)
         async with database.read() as connection:
-            acted_on = await connection.exec_driver_sql("PRAGMA foreign_keys")
-            assert acted_on.scalar_one() == 1
+            foreign_keys_pragma = await connection.exec_driver_sql("PRAGMA foreign_keys")
+            assert foreign_keys_pragma.scalar_one() == 1
         await database.close()
         surviving = before.keys() & schema.metadata.tables.keys()
         return {name: before[name] for name in surviving}, {name: after[name] for name in surviving}

@@ -8,7 +8,7 @@ from pathlib import Path
 from core.auth.identity import Identity
 from core.auth.policy import Policy, Rule
 
-SOMEBODY = Identity(
+ADMIN = Identity(
     user_id="u" * 32,
     user_name="somebody",
     user_domain_id="default",
@@ -31,21 +31,21 @@ def test_http_policy_rule_always_denies(tmp_path: Path) -> None:
     overrides = tmp_path / "policy.yaml"
     overrides.write_text("asked: http://127.0.0.1:9/%(name)s\nplain: role:admin\n")
     policy = Policy([Rule("asked", "role:admin"), Rule("plain", "!")], overrides)
-    assert policy.allows("plain", SOMEBODY, {"name": "x"})
-    assert not policy.allows("asked", SOMEBODY, {"name": "x"})
+    assert policy.allows("plain", ADMIN, {"name": "x"})
+    assert not policy.allows("asked", ADMIN, {"name": "x"})
 
 
 def test_changed_policy_file_applies_immediately(tmp_path: Path) -> None:
     """This includes a file with an older mtime, as from a backup, and a deleted file."""
     overrides = tmp_path / "policy.yaml"
     policy = Policy([Rule("plain", "role:admin")], overrides)
-    assert policy.allows("plain", SOMEBODY, {})
+    assert policy.allows("plain", ADMIN, {})
     overrides.write_text("plain: '!'\n")
-    assert not policy.allows("plain", SOMEBODY, {})
+    assert not policy.allows("plain", ADMIN, {})
     overrides.write_text("plain: '@'\n")
     os.utime(overrides, (1, 1))
-    assert policy.allows("plain", SOMEBODY, {})
+    assert policy.allows("plain", ADMIN, {})
     overrides.write_text("plain: '!'\n")
-    assert not policy.allows("plain", SOMEBODY, {})
+    assert not policy.allows("plain", ADMIN, {})
     overrides.unlink()
-    assert policy.allows("plain", SOMEBODY, {})
+    assert policy.allows("plain", ADMIN, {})

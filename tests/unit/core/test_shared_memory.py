@@ -29,9 +29,9 @@ def test_written_data_is_visible_through_the_handle() -> None:
     assert bytes(view[:5]) == b"again"
     with pytest.raises(TypeError):
         view[0] = 1
-    number = int(memory.handle.split("/")[1])
+    fd = int(memory.handle.split("/")[1])
     with pytest.raises(PermissionError):
-        os.ftruncate(number, 0)
+        os.ftruncate(fd, 0)
     memory.close(unused=False)
     assert bytes(view[:5]) == b"again"
 
@@ -42,21 +42,21 @@ def test_unused_memory_is_freed_immediately() -> None:
     memory.put(bytes(range(1, 256)) * 4000)
     view = open_memory(memory.handle)
     assert view is not None
-    other = os.dup(int(memory.handle.split("/")[1]))
-    assert os.fstat(other).st_blocks > 0
+    duplicate_fd = os.dup(int(memory.handle.split("/")[1]))
+    assert os.fstat(duplicate_fd).st_blocks > 0
     memory.close(unused=True)
-    assert os.fstat(other).st_blocks == 0
-    os.close(other)
+    assert os.fstat(duplicate_fd).st_blocks == 0
+    os.close(duplicate_fd)
     assert bytes(view) == bytes(SIZE)
 
 
 def test_only_the_matching_memory_file_is_opened(tmp_path: Path) -> None:
     """A reused descriptor number, a wrong token and an ordinary file are all rejected."""
     memory = RealSharedMemory(SIZE, "0123abcd")
-    process, number, token = memory.handle.split("/")
+    process, fd, token = memory.handle.split("/")
     with (tmp_path / "secret").open("wb+") as file:
         assert open_memory(f"{process}/{file.fileno()}/{token}") is None
-    assert open_memory(f"{process}/{number}/{token[::-1]}x") is None
+    assert open_memory(f"{process}/{fd}/{token[::-1]}x") is None
     memory.close(unused=True)
     assert open_memory(memory.handle) is None
 

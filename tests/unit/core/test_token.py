@@ -19,7 +19,7 @@ from core.auth.token import (
 )
 from core.errors import Refused
 
-KEY, OTHER = key_of(b"k" * 32), key_of(b"o" * 32)
+KEY, OTHER_KEY = key_of(b"k" * 32), key_of(b"o" * 32)
 KEYS = {KEY.fingerprint: KEY}
 NONCE = b"n" * 12
 HEX = st.binary(min_size=16, max_size=16).map(bytes.hex)
@@ -93,7 +93,7 @@ def test_token_types_and_keys_are_not_interchangeable():
     for bad in (
         receipt,
         PREFIX + receipt[len(RECEIPT_PREFIX) :],
-        encrypt_identity(OTHER, NONCE, identity),
+        encrypt_identity(OTHER_KEY, NONCE, identity),
     ):
         with pytest.raises(Refused):
             decrypt_identity(KEYS, bad)

@@ -20,24 +20,24 @@ from tests.support.virtual_time import World, run
 
 KEY = b"the key of this installation...."
 ADDRESS = "tcp:disk:7000"
-SILENT = 9
+UNANSWERED_OPERATION = 9
 
 
-def answer_later(connection: ServerConnection, call: Frame) -> None:
-    """Reply after `operation` times SLOW_S seconds, or never for `SILENT`."""
-    if call.operation != SILENT:
+def reply_later(connection: ServerConnection, call: Frame) -> None:
+    """Reply after `operation` times SLOW_S seconds, or never for `UNANSWERED_OPERATION`."""
+    if call.operation != UNANSWERED_OPERATION:
         loop = asyncio.get_running_loop()
         loop.call_later(call.operation * SLOW_S, connection.reply, call, 0)
 
 
-async def disk(world: World) -> Link:
-    await FrameServer(world.env(), KEY, answer_later).listen(ADDRESS)
+async def connect_to_disk(world: World) -> Link:
+    await FrameServer(world.env(), KEY, reply_later).listen(ADDRESS)
     link = Link(world.env(), ADDRESS, KEY)
     assert await link.wait_up(5)
     return link
 
 
-def lines_of(work: Any, capfdbinary: pytest.CaptureFixture[bytes]) -> list[Any]:
+def capture_log_lines(work: Any, capfdbinary: pytest.CaptureFixture[bytes]) -> list[Any]:
     """Return the lines that are logged while `work(recorder, world)` runs."""
 
     async def main(world: World) -> None:
@@ -64,7 +64,7 @@ def test_slow_request_logs_the_calls_it_waited_for(
     """
 
     async def work(recorder: RequestRecorder, world: World) -> None:
-        link = await disk(world)
+        link = await connect_to_disk(world)
 
         async def inner(_: Request) -> Response:
             await link.request(2, 4, b"")
@@ -72,21 +72,21 @@ def test_slow_request_logs_the_calls_it_waited_for(
 
         async def outer(_: Request) -> Response:
             asyncio.get_running_loop().call_later(1, link.close)
-            link.call(SILENT, 5, b"", b"", lambda _: None)
+            link.call(UNANSWERED_OPERATION, 5, b"", b"", lambda _: None)
             return await recorder.handle("volume", inner, request("/inner"))
 
         await recorder.handle("compute", outer, request("/outer"))
         assert TRACE.get() is None
 
-    access, outer, trace = lines_of(work, capfdbinary)
+    access, outer, trace = capture_log_lines(work, capfdbinary)
     assert (access[1], outer[1], trace["trace"]) == ("req-/inner", "req-/outer", "req-/outer")
     assert [entry[:3] for entry in trace["calls"]] == [
         ["9", "tcp:disk:7000", 5],
         ["GET /inner", "volume", -1],
         ["2", "tcp:disk:7000", 4],
     ]
-    silent, service_us, disk_us = (entry[4] for entry in trace["calls"])
-    assert silent == -1
+    unanswered_us, service_us, disk_us = (entry[4] for entry in trace["calls"])
+    assert unanswered_us == -1
     assert service_us >= disk_us >= 2 * SLOW_S * 1e6
 
 
@@ -94,7 +94,7 @@ def test_long_poll_is_not_counted_as_slow(capfdbinary: pytest.CaptureFixture[byt
     """Only a long poll's working time counts, and a fast request logs one line."""
 
     async def work(recorder: RequestRecorder, world: World) -> None:
-        link = await disk(world)
+        link = await connect_to_disk(world)
 
         async def poll(_: Request) -> Response:
             await link.request(0, 1, b"")
@@ -103,6 +103,6 @@ def test_long_poll_is_not_counted_as_slow(capfdbinary: pytest.CaptureFixture[byt
 
         await recorder.handle("compute", poll, request("/poll"))
 
-    [access] = lines_of(work, capfdbinary)
+    [access] = capture_log_lines(work, capfdbinary)
     assert access[1] == "req-/poll"
     assert access[5] < SLOW_S * 1e6

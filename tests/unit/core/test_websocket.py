@@ -72,14 +72,14 @@ def test_handler_ends_when_the_client_disconnects() -> None:
             ended.set()
 
     async def work(at: str) -> None:
-        for leave in (
+        for disconnect in (
             lambda connection: connection.close(),
             lambda connection: connection.transport.abort(),
         ):
             ended.clear()
             client = await connect(f"ws://{at}/")
             await client.send(b"x")
-            if (closing := leave(client)) is not None:
+            if (closing := disconnect(client)) is not None:
                 await closing
             await ended.wait()
 

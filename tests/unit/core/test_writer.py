@@ -28,9 +28,9 @@ def test_idle_fast_disk_is_written_from_the_event_loop(monkeypatch: pytest.Monke
         assert not writer.run_now(work)
 
     asyncio.run(both())
-    here, worker_thread = threads
-    assert here == threading.get_ident()
-    assert worker_thread != here
+    loop_thread, worker_thread = threads
+    assert loop_thread == threading.get_ident()
+    assert worker_thread != loop_thread
 
 
 def test_a_failure_reaches_the_caller() -> None:

@@ -9,11 +9,11 @@ import pytest
 
 from tests.support.databases import DEFAULT_BACKENDS
 from tests.support.iam_harness import IamHarness
-from tests.unit.authd.conftest import address
+from tests.unit.authd.conftest import database_url
 
 
 @pytest.fixture(params=DEFAULT_BACKENDS)
 def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[IamHarness]:
-    running = IamHarness(tmp_path, address(request))
+    running = IamHarness(tmp_path, database_url(request))
     yield running
     running.close()

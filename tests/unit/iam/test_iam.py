@@ -11,15 +11,15 @@ import pytest
 from authd.credential.access_keys import get_key_holder, get_signer
 from tests.support.iam_harness import IamHarness, Key, document_of
 
-READ = document_of(Action="s3:GetObject")
+READ_POLICY = document_of(Action="s3:GetObject")
 
 
-def code(response: dict[str, Any]) -> str:
+def error_code(response: dict[str, Any]) -> str:
     """Return the error code of a response, or "" on success."""
     return str(response.get("Error", {}).get("Code", ""))
 
 
-def rights(site: IamHarness, key: Key) -> Any:
+def policies_of(site: IamHarness, key: Key) -> Any:
     """Return the policy documents that apply to a key, or None if the key is invalid."""
     key_holder = site.run(get_key_holder(site.authority, key.access, key.token or ""))
     return None if key_holder is None else key_holder.policies
@@ -28,7 +28,7 @@ def rights(site: IamHarness, key: Key) -> Any:
 def test_user_has_inline_attached_and_group_policies(site: IamHarness) -> None:
     """Attached policies apply in their default version. Each policy applies until it is removed."""
     key = site.user("ann", Action="s3:ListBucket")
-    policy = site.aws("CreatePolicy", PolicyName="read", PolicyDocument=READ)["Policy"]
+    policy = site.aws("CreatePolicy", PolicyName="read", PolicyDocument=READ_POLICY)["Policy"]
     site.aws("AttachUserPolicy", UserName="ann", PolicyArn=policy["Arn"])
     site.aws("CreateGroup", GroupName="staff")
     site.aws(
@@ -38,7 +38,7 @@ def test_user_has_inline_attached_and_group_policies(site: IamHarness) -> None:
         PolicyDocument=document_of(Action="s3:PutObject"),
     )
     site.aws("AddUserToGroup", GroupName="staff", UserName="ann")
-    (documents,) = rights(site, key)
+    (documents,) = policies_of(site, key)
     assert {json.loads(document)["Statement"][0]["Action"] for document in documents} == {
         "s3:ListBucket",
         "s3:GetObject",
@@ -48,7 +48,7 @@ def test_user_has_inline_attached_and_group_policies(site: IamHarness) -> None:
     site.aws("CreatePolicyVersion", PolicyArn=policy["Arn"], PolicyDocument=new, SetAsDefault=True)
     site.aws("RemoveUserFromGroup", GroupName="staff", UserName="ann")
     site.aws("DeleteUserPolicy", UserName="ann", PolicyName="p")
-    assert rights(site, key) == ((new,),)
+    assert policies_of(site, key) == ((new,),)
 
 
 def test_iam_users_have_no_rights_in_other_services(site: IamHarness) -> None:
@@ -65,7 +65,7 @@ def test_iam_users_have_no_rights_in_other_services(site: IamHarness) -> None:
             {"UserName": "eve", "PolicyArn": "arn:aws:iam::aws:policy/AdministratorAccess"},
         ),
     ):
-        assert code(site.aws(action, key, **parameters)) == "AccessDenied"
+        assert error_code(site.aws(action, key, **parameters)) == "AccessDenied"
 
 
 def test_project_members_cannot_create_users(site: IamHarness) -> None:
@@ -80,7 +80,7 @@ def test_project_members_cannot_create_users(site: IamHarness) -> None:
     created = site.demo("POST", f"/v3/users/{user}/credentials/OS-EC2", {"tenant_id": project}).body
     key = Key(created["credential"]["access"], created["credential"]["secret"])
     assert site.aws("GetCallerIdentity", key)["Arn"].endswith(":user/demo")
-    assert code(site.aws("CreateUser", key, UserName="x")) == "AccessDenied"
+    assert error_code(site.aws("CreateUser", key, UserName="x")) == "AccessDenied"
     assert site.aws("ListUsers", key)["Users"] == []
 
 
@@ -89,16 +89,16 @@ def test_access_key_can_be_deactivated_and_deleted(site: IamHarness) -> None:
     key = site.user("kim", Action="*")
     change = {"UserName": "kim", "AccessKeyId": key.access}
     site.aws("UpdateAccessKey", Status="Inactive", **change)
-    assert rights(site, key) is None
+    assert policies_of(site, key) is None
     assert (
         site.aws("ListAccessKeys", UserName="kim")["AccessKeyMetadata"][0]["Status"] == "Inactive"
     )
     site.aws("UpdateAccessKey", Status="Active", **change)
-    assert rights(site, key)
+    assert policies_of(site, key)
     site.aws("CreateAccessKey", UserName="kim")
-    assert code(site.aws("CreateAccessKey", UserName="kim")) == "LimitExceeded"
+    assert error_code(site.aws("CreateAccessKey", UserName="kim")) == "LimitExceeded"
     site.aws("DeleteAccessKey", **change)
-    assert rights(site, key) is None
+    assert policies_of(site, key) is None
 
 
 @pytest.mark.parametrize(
@@ -145,7 +145,7 @@ def test_error_codes_match_aws(
     They also cover unimplemented features.
     """
     site.user("ann")
-    assert code(site.aws(action, **given)) == expected
+    assert error_code(site.aws(action, **given)) == expected
 
 
 def test_policies_too_expensive_in_combination_are_rejected(site: IamHarness) -> None:
@@ -156,7 +156,7 @@ def test_policies_too_expensive_in_combination_are_rejected(site: IamHarness) ->
             Action="s3:*", Resource=[f"arn:aws:s3:::{name}{n}?" for n in range(count)]
         )
         parameters = {"UserName": "ann", "PolicyName": name, "PolicyDocument": document}
-        assert code(site.aws("PutUserPolicy", **parameters)) == expected
+        assert error_code(site.aws("PutUserPolicy", **parameters)) == expected
     assert site.aws("ListUserPolicies", UserName="ann")["PolicyNames"] == ["a", "c"]
 
 
@@ -165,13 +165,13 @@ def test_lists_are_paginated(site: IamHarness) -> None:
     names = [f"u{number}" for number in range(5)]
     for name in names:
         site.aws("CreateUser", UserName=name, Path="/few/" if name > "u2" else "/")
-    listed, more = [], {}
+    listed, page_args = [], {}
     while True:
-        response = site.aws("ListUsers", MaxItems=2, **more)
+        response = site.aws("ListUsers", MaxItems=2, **page_args)
         listed += [user["UserName"] for user in response["Users"]]
         if not response["IsTruncated"]:
             break
-        more = {"Marker": response["Marker"]}
+        page_args = {"Marker": response["Marker"]}
     assert listed == names
     assert len(site.aws("ListUsers", PathPrefix="/few/")["Users"]) == 2
 
@@ -185,22 +185,24 @@ def test_key_actions_without_a_user_name_point_to_ec2_credentials(site: IamHarne
 def test_trust_policy_with_an_unknown_principal_is_rejected(site: IamHarness) -> None:
     trust = document_of(Principal={"AWS": "arn:aws:iam::1:user/samm"}, Action="sts:AssumeRole")
     response = site.aws("CreateRole", RoleName="nobody", AssumeRolePolicyDocument=trust)
-    assert code(response) == "MalformedPolicyDocument"
+    assert error_code(response) == "MalformedPolicyDocument"
 
 
 def test_accounts_are_isolated(site: IamHarness) -> None:
     """A manager sees nothing of another project and may reuse its names."""
     site.user("ann")
-    policy = site.aws("CreatePolicy", PolicyName="read", PolicyDocument=READ)["Policy"]["Arn"]
-    other = manager(site, "other")
+    policy = site.aws("CreatePolicy", PolicyName="read", PolicyDocument=READ_POLICY)["Policy"][
+        "Arn"
+    ]
+    other = create_manager(site, "other")
     assert site.aws("ListUsers", other)["Users"] == []
-    assert code(site.aws("GetUser", other, UserName="ann")) == "NoSuchEntity"
+    assert error_code(site.aws("GetUser", other, UserName="ann")) == "NoSuchEntity"
     site.user("ann", key=other)
     parameters = {"UserName": "ann", "PolicyArn": policy}
-    assert code(site.aws("AttachUserPolicy", other, **parameters)) == "NoSuchEntity"
+    assert error_code(site.aws("AttachUserPolicy", other, **parameters)) == "NoSuchEntity"
 
 
-def manager(site: IamHarness, name: str) -> Key:
+def create_manager(site: IamHarness, name: str) -> Key:
     """Create a project with a manager and return the manager's key."""
     project, user = site.make("project", name=name)["id"], site.make("user", name=name)["id"]
     roles = {role["name"]: role["id"] for role in site.admin("GET", "/v3/roles").body["roles"]}
@@ -212,12 +214,12 @@ def manager(site: IamHarness, name: str) -> Key:
 
 def test_deleting_a_project_deletes_its_users(site: IamHarness) -> None:
     """The users' keys also stop working."""
-    other = manager(site, "gone")
+    other = create_manager(site, "gone")
     key = site.user("ann", key=other, Action="*")
     project = site.run(get_key_holder(site.authority, other.access)).identity.project_id
     assert site.admin("DELETE", f"/v3/projects/{project}").status == 204
-    assert rights(site, key) is None
-    assert code(site.aws("GetCallerIdentity", key)) == "InvalidClientTokenId"
+    assert policies_of(site, key) is None
+    assert error_code(site.aws("GetCallerIdentity", key)) == "InvalidClientTokenId"
 
 
 def test_terraform_provider_requests_succeed(site: IamHarness) -> None:
@@ -226,16 +228,16 @@ def test_terraform_provider_requests_succeed(site: IamHarness) -> None:
     site.aws("TagUser", UserName="ci", Tags=[{"Key": "more", "Value": "b"}])
     site.aws("UntagUser", UserName="ci", TagKeys=["team"])
     assert site.aws("GetUser", UserName="ci")["User"]["Tags"] == [{"Key": "more", "Value": "b"}]
-    arn = site.aws("CreatePolicy", PolicyName="p", PolicyDocument=READ)["Policy"]["Arn"]
+    arn = site.aws("CreatePolicy", PolicyName="p", PolicyDocument=READ_POLICY)["Policy"]["Arn"]
     version = site.aws("GetPolicy", PolicyArn=arn)["Policy"]["DefaultVersionId"]
     policy_version = site.aws("GetPolicyVersion", PolicyArn=arn, VersionId=version)["PolicyVersion"]
-    assert unquote(policy_version["Document"]) == READ
+    assert unquote(policy_version["Document"]) == READ_POLICY
     site.aws("AttachUserPolicy", UserName="ci", PolicyArn=arn)
     attached = site.aws("ListAttachedUserPolicies", UserName="ci")["AttachedPolicies"]
     assert attached == [{"PolicyName": "p", "PolicyArn": arn}]
-    holders = site.aws("ListEntitiesForPolicy", PolicyArn=arn)
-    assert [user["UserName"] for user in holders["PolicyUsers"]] == ["ci"]
-    assert code(site.aws("DeletePolicy", PolicyArn=arn)) == "DeleteConflict"
+    entities = site.aws("ListEntitiesForPolicy", PolicyArn=arn)
+    assert [user["UserName"] for user in entities["PolicyUsers"]] == ["ci"]
+    assert error_code(site.aws("DeletePolicy", PolicyArn=arn)) == "DeleteConflict"
     site.aws("CreateGroup", GroupName="g")
     site.aws("AddUserToGroup", GroupName="g", UserName="ci")
     assert [user["UserName"] for user in site.aws("GetGroup", GroupName="g")["Users"]] == ["ci"]
@@ -255,4 +257,4 @@ def test_terraform_provider_requests_succeed(site: IamHarness) -> None:
         ("DeletePolicy", {"PolicyArn": arn}),
         ("DeleteUser", {"UserName": "ci"}),
     ):
-        assert code(site.aws(action, **parameters)) == "", action
+        assert error_code(site.aws(action, **parameters)) == "", action

@@ -22,7 +22,7 @@ SCOPE = (
 )
 
 
-def posted(path: str = "/", body: bytes = BODY, **headers: bytes) -> Request:
+def post_request(path: str = "/", body: bytes = BODY, **headers: bytes) -> Request:
     """Return a POST request with a complete body."""
     extra_headers = {name.replace("_", "-").encode(): value for name, value in headers.items()}
     request = Request("POST", path, "", {b"host": b"store.test", **extra_headers})
@@ -33,7 +33,7 @@ def posted(path: str = "/", body: bytes = BODY, **headers: bytes) -> Request:
     return request
 
 
-class Line:
+class FakeLink:
     """Fake link from the object store to STS, which can be down.
 
     It records the headers that it forwards.
@@ -55,21 +55,23 @@ class Line:
 
 def test_object_store_relays_requests_signed_for_iam(site: IamHarness) -> None:
     """The relay passes the client's host and address. No other requests are relayed."""
-    line, signed = Line(site), AWSRequest("POST", "http://store.test/", {}, BODY)
+    link, signed = FakeLink(site), AWSRequest("POST", "http://store.test/", {}, BODY)
     SigV4Auth(Credentials(*site.root), "sts", "us-east-1").add_auth(signed)
     headers = {name.lower(): str(value).encode() for name, value in signed.headers.items()}
-    request = posted("/", BODY, **headers, x_ringstack_origin=b"https 10.0.0.1 evil /")
+    request = post_request("/", BODY, **headers, x_ringstack_origin=b"https 10.0.0.1 evil /")
     assert service_of(request) == "sts"
-    response = site.run(IamRelay(line).handle(request))
+    response = site.run(IamRelay(link).handle(request))
     assert (response.status, b"<GetCallerIdentityResult>" in response.body) == (200, True)
-    assert Origin.decoded(line.headers[ORIGIN]) == ("http", "192.0.2.7", "store.test", "/")
-    assert service_of(posted(authorization=SCOPE % b"s3")) == ""
-    assert service_of(posted("/bucket", authorization=SCOPE % b"iam")) == ""
+    assert Origin.decoded(link.headers[ORIGIN]) == ("http", "192.0.2.7", "store.test", "/")
+    assert service_of(post_request(authorization=SCOPE % b"s3")) == ""
+    assert service_of(post_request("/bucket", authorization=SCOPE % b"iam")) == ""
 
 
 def test_relay_returns_an_aws_error_when_the_api_is_down(site: IamHarness) -> None:
     """The error is one that clients retry."""
-    response = site.run(IamRelay(Line(site, up=False)).handle(posted(authorization=SCOPE % b"iam")))
+    response = site.run(
+        IamRelay(FakeLink(site, up=False)).handle(post_request(authorization=SCOPE % b"iam"))
+    )
     assert response.status == 503
     assert b"<Code>ServiceUnavailable</Code>" in response.body
 
@@ -88,7 +90,7 @@ def test_only_internal_callers_may_set_the_origin_header(site: IamHarness) -> No
     headers = {**sent[0].headers, b"host": b"other.test"}
     headers[ORIGIN.encode()] = Origin("http", "", HOST, "/sts/").encoded.encode()
     for caller, status in ((None, 403), (daemon_of(""), 200)):
-        request = posted("/sts/")
+        request = post_request("/sts/")
         request.headers = headers
         request.context[CALLER] = caller
         assert site.run(handle(request)).status == status

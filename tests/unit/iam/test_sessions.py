@@ -10,7 +10,7 @@ from authd.accounts import sessions
 from authd.credential.access_keys import get_key_holder
 from proxy.access.condition import KEYS
 from tests.support.iam_harness import IamHarness, Key, document_of
-from tests.unit.iam.test_iam import code, manager
+from tests.unit.iam.test_iam import create_manager, error_code
 
 
 def key_of(response: dict[str, Any]) -> Key:
@@ -21,11 +21,11 @@ def key_of(response: dict[str, Any]) -> Key:
     )
 
 
-def holder(site: IamHarness, key: Key) -> Any:
+def look_up_key(site: IamHarness, key: Key) -> Any:
     return site.run(get_key_holder(site.authority, key.access, key.token or ""))
 
 
-def role(site: IamHarness, trusted: str, key: Key | None = None, **more: Any) -> str:
+def create_role(site: IamHarness, trusted: str, key: Key | None = None, **more: Any) -> str:
     """Create a role with read access and return its ARN."""
     trust = document_of(Principal={"AWS": trusted}, Action="sts:AssumeRole")
     response = site.aws("CreateRole", key, RoleName="r", AssumeRolePolicyDocument=trust, **more)
@@ -41,24 +41,24 @@ def test_session_ends_with_its_parent_key(site: IamHarness) -> None:
     first, second = (
         key_of(site.aws("GetSessionToken", parent, DurationSeconds=900)) for _ in range(2)
     )
-    assert holder(site, first).policies == holder(site, parent).policies
+    assert look_up_key(site, first).policies == look_up_key(site, parent).policies
     site.env.advance(901)
-    assert code(site.aws("GetCallerIdentity", first)) == "ExpiredToken"
+    assert error_code(site.aws("GetCallerIdentity", first)) == "ExpiredToken"
     site.env.advance(-21)
     assert site.aws("GetCallerIdentity", first)["Arn"].endswith(":user/ann")
     site.aws("DeleteAccessKey", UserName="ann", AccessKeyId=parent.access)
-    assert holder(site, second) is None
+    assert look_up_key(site, second) is None
 
 
 def test_session_cannot_create_anything_that_outlives_it(site: IamHarness) -> None:
     """Regardless of its owner, it can create neither an equivalent session nor a user."""
     session = key_of(site.aws("GetSessionToken", DurationSeconds=900))
-    assert code(site.aws("GetSessionToken", session)) == "AccessDenied"
-    assert code(site.aws("CreateUser", session, UserName="x")) == "AccessDenied"
-    ends_us = holder(site, session).expires_us
-    arn = role(site, site.aws("GetCallerIdentity")["Account"])
-    lent = key_of(site.aws("AssumeRole", session, RoleArn=arn, RoleSessionName="one"))
-    assert holder(site, lent).expires_us == ends_us
+    assert error_code(site.aws("GetSessionToken", session)) == "AccessDenied"
+    assert error_code(site.aws("CreateUser", session, UserName="x")) == "AccessDenied"
+    expires_us = look_up_key(site, session).expires_us
+    arn = create_role(site, site.aws("GetCallerIdentity")["Account"])
+    role_session = key_of(site.aws("AssumeRole", session, RoleArn=arn, RoleSessionName="one"))
+    assert look_up_key(site, role_session).expires_us == expires_us
 
 
 @pytest.mark.parametrize("part", ["access", "secret", "token"])
@@ -67,25 +67,25 @@ def test_session_token_works_only_with_its_own_key(site: IamHarness, part: str) 
     first, other = (key_of(site.aws("GetSessionToken")) for _ in range(2))
     mixed = first._replace(**{part: getattr(other, part)})
     expected = "SignatureDoesNotMatch" if part == "secret" else "InvalidClientTokenId"
-    assert code(site.aws("GetCallerIdentity", mixed)) == expected
+    assert error_code(site.aws("GetCallerIdentity", mixed)) == expected
     assert sessions.decrypt_session(site.authority.vault, first.access, "x" * 9000) is None
 
 
 def test_cross_account_role_needs_trust_and_permission(site: IamHarness) -> None:
     """The role must trust the account, and that account's policy must allow its user."""
-    other = manager(site, "other")
-    arn = role(site, site.aws("GetCallerIdentity", other)["Account"])
+    other = create_manager(site, "other")
+    arn = create_role(site, site.aws("GetCallerIdentity", other)["Account"])
     assume_args = {"RoleArn": arn, "RoleSessionName": "one"}
     ann = site.user("ann", key=other)
-    assert code(site.aws("AssumeRole", ann, **assume_args)) == "AccessDenied"
+    assert error_code(site.aws("AssumeRole", ann, **assume_args)) == "AccessDenied"
     site.allow("ann", key=other, Action="sts:AssumeRole", Resource=arn)
     response = site.aws("AssumeRole", ann, **assume_args)
     assert response["AssumedRoleUser"]["Arn"].endswith(":assumed-role/r/one")
-    lent = holder(site, key_of(response))
-    assert lent.identity.project_id == site.plan.admin_project_id
-    assert (lent.role, lent.identity.roles) == ("r", ())
+    role_session = look_up_key(site, key_of(response))
+    assert role_session.identity.project_id == site.plan.admin_project_id
+    assert (role_session.role, role_session.identity.roles) == ("r", ())
     bob = site.user("bob", Action="*")
-    assert code(site.aws("AssumeRole", bob, **assume_args)) == "AccessDenied"
+    assert error_code(site.aws("AssumeRole", bob, **assume_args)) == "AccessDenied"
 
 
 def test_role_trusts_a_user_and_not_the_user_name(site: IamHarness) -> None:
@@ -93,11 +93,11 @@ def test_role_trusts_a_user_and_not_the_user_name(site: IamHarness) -> None:
     account = site.aws("GetCallerIdentity")["Account"]
     assume_args = {"RoleSessionName": "one"}
     ann = site.user("ann")
-    assume_args["RoleArn"] = role(site, f"arn:aws:iam::{account}:user/ann")
-    assert code(site.aws("AssumeRole", ann, **assume_args)) == ""
+    assume_args["RoleArn"] = create_role(site, f"arn:aws:iam::{account}:user/ann")
+    assert error_code(site.aws("AssumeRole", ann, **assume_args)) == ""
     site.aws("DeleteAccessKey", UserName="ann", AccessKeyId=ann.access)
     site.aws("DeleteUser", UserName="ann")
-    assert code(site.aws("AssumeRole", site.user("ann"), **assume_args)) == "AccessDenied"
+    assert error_code(site.aws("AssumeRole", site.user("ann"), **assume_args)) == "AccessDenied"
 
 
 def test_trust_policy_can_require_an_external_id(site: IamHarness) -> None:
@@ -107,10 +107,13 @@ def test_trust_policy_can_require_an_external_id(site: IamHarness) -> None:
     trust = document_of(Principal={"AWS": account}, Action="sts:AssumeRole", Condition=condition)
     arn = site.aws("CreateRole", RoleName="r", AssumeRolePolicyDocument=trust)["Role"]["Arn"]
     assume_args = {"RoleArn": arn, "RoleSessionName": "one"}
-    assert code(site.aws("AssumeRole", **assume_args)) == "AccessDenied"
-    assert code(site.aws("AssumeRole", ExternalId="other", **assume_args)) == "AccessDenied"
-    assert code(site.aws("AssumeRole", ExternalId="agreed", **assume_args)) == ""
-    assert code(site.aws("AssumeRole", **{**assume_args, "RoleArn": arn + "x"})) == "AccessDenied"
+    assert error_code(site.aws("AssumeRole", **assume_args)) == "AccessDenied"
+    assert error_code(site.aws("AssumeRole", ExternalId="other", **assume_args)) == "AccessDenied"
+    assert error_code(site.aws("AssumeRole", ExternalId="agreed", **assume_args)) == ""
+    assert (
+        error_code(site.aws("AssumeRole", **{**assume_args, "RoleArn": arn + "x"}))
+        == "AccessDenied"
+    )
 
 
 def test_session_policy_restricts_role_chaining(site: IamHarness) -> None:
@@ -118,7 +121,7 @@ def test_session_policy_restricts_role_chaining(site: IamHarness) -> None:
 
     This holds even if the other role trusts it.
     """
-    first = role(site, site.aws("GetCallerIdentity")["Account"])
+    first = create_role(site, site.aws("GetCallerIdentity")["Account"])
     trust = document_of(Principal={"AWS": first}, Action="sts:AssumeRole")
     created = site.aws("CreateRole", RoleName="more", AssumeRolePolicyDocument=trust)
     assume_args = {"RoleArn": created["Role"]["Arn"], "RoleSessionName": "two"}
@@ -127,14 +130,16 @@ def test_session_policy_restricts_role_chaining(site: IamHarness) -> None:
         ({"Policy": document_of(Action="s3:GetObject")}, "AccessDenied"),
     ):
         session = site.aws("AssumeRole", RoleArn=first, RoleSessionName="one", **policy)
-        assert code(site.aws("AssumeRole", key_of(session), **assume_args)) == expected, policy
+        assert error_code(site.aws("AssumeRole", key_of(session), **assume_args)) == expected, (
+            policy
+        )
 
 
 def test_signature_for_another_service_is_rejected(site: IamHarness) -> None:
     body = b"Action=GetCallerIdentity&Version=2011-06-15"
     for service in ("s3", "iam", "cloudformation"):
         response = site.read("GetCallerIdentity", site.send("sts", body, site.root, service))
-        assert code(response) == "SignatureDoesNotMatch"
+        assert error_code(response) == "SignatureDoesNotMatch"
 
 
 def test_every_condition_key_of_a_trust_policy_has_a_value(site: IamHarness) -> None:
@@ -146,7 +151,7 @@ def test_every_condition_key_of_a_trust_policy_has_a_value(site: IamHarness) -> 
         )
         created = site.aws("CreateRole", RoleName=f"r{number}", AssumeRolePolicyDocument=trust)
         if key.startswith("s3:"):
-            assert code(created) == "MalformedPolicyDocument", key
+            assert error_code(created) == "MalformedPolicyDocument", key
             continue
         request = {"RoleArn": created["Role"]["Arn"], "RoleSessionName": "job", "ExternalId": "id"}
-        assert code(site.aws("AssumeRole", **request)) == "", key
+        assert error_code(site.aws("AssumeRole", **request)) == "", key

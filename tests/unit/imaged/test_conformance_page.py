@@ -10,7 +10,7 @@ from tests.support.image_harness import ImageHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-image.md"
 ROW = re.compile(r"^\| `(?P<method>[A-Z]+) (?P<path>[^`]+)` \| (?P<rule>[^|]+) \|$", re.MULTILINE)
-GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
+RULE_LABELS = {PUBLIC: "none (public)", OWN: "any valid token"}
 
 
 def test_page_lists_exactly_the_served_operations(tmp_path: Path) -> None:
@@ -19,11 +19,11 @@ def test_page_lists_exactly_the_served_operations(tmp_path: Path) -> None:
     page = PAGE.read_text()
     listed = [(row["method"], row["path"], row["rule"]) for row in ROW.finditer(page)]
     served = [
-        (route.method, route.path, GUARDS.get(route.rule, f"`{route.rule}`"))
+        (route.method, route.path, RULE_LABELS.get(route.rule, f"`{route.rule}`"))
         for route in site.app.table.routes
     ]
     rule_names = site.library.policy.names
     site.close()
     assert sorted(listed) == sorted(served)
     assert f"{len(served)} operations" in page
-    assert {rule.strip("`") for _, _, rule in listed} - {*GUARDS.values()} <= rule_names
+    assert {rule.strip("`") for _, _, rule in listed} - {*RULE_LABELS.values()} <= rule_names

@@ -15,7 +15,7 @@ from imaged.job_queue import JOBS
 from tests.support.image_harness import MIB, OCTETS, ImageHarness
 
 
-def patterned(size: int, seed: int = 7) -> bytes:
+def patterned_data(size: int, seed: int = 7) -> bytes:
     """Return test data that differs between blocks and includes runs of zeros."""
     blocks = [
         bytes(4096) if number % 5 == 3 else bytes([(number * seed) % 251 + 1]) * 4096
@@ -29,23 +29,23 @@ def test_uploaded_data_is_downloaded_unchanged(site: ImageHarness) -> None:
 
     The volume is a snapshot with a name that the service chose.
     """
-    data = patterned(9 * MIB + 123)
+    data = patterned_data(9 * MIB + 123)
     image = site.image(data)
     assert image["status"] == "active"
     assert image["size"] == image["virtual_size"] == len(data)
     assert image["checksum"] == hashlib.md5(data).hexdigest()
     assert image["os_hash_algo"] == "sha512"
     assert image["os_hash_value"] == hashlib.sha512(data).hexdigest()
-    got = site.call("GET", f"/v2/images/{image['id']}/file")
-    assert got.status == 200
-    assert got.raw == data
-    assert got.headers["content-md5"] == image["checksum"]
-    assert got.headers["content-type"] == OCTETS["content-type"]
+    download = site.call("GET", f"/v2/images/{image['id']}/file")
+    assert download.status == 200
+    assert download.raw == data
+    assert download.headers["content-md5"] == image["checksum"]
+    assert download.headers["content-type"] == OCTETS["content-type"]
     volume = site.volume_of(image["id"])
     assert image["id"] not in volume
     info = site.run(site.volumes.describe(volume))
     assert info.size == -(-len(data) // 4096) * 4096
-    assert [pin.id for pin in info.snapshots] == [volume]
+    assert [snapshot.id for snapshot in info.snapshots] == [volume]
     disk = site.run(site.volumes.view(volume))
     extents = site.run(disk.extents(0, 20 * 4096))
     assert [extent.data for extent in extents][:4] == [True, False, True, False]
@@ -54,7 +54,7 @@ def test_uploaded_data_is_downloaded_unchanged(site: ImageHarness) -> None:
 @pytest.mark.parametrize("size", [0, 1, 4096, 4 * MIB, 4 * MIB + 1])
 def test_upload_of_any_size_round_trips(site: ImageHarness, size: int) -> None:
     """The sizes include zero."""
-    data = patterned(size)
+    data = patterned_data(size)
     image = site.image(data)
     assert image["size"] == size
     assert site.call("GET", f"/v2/images/{image['id']}/file").raw == data
@@ -141,8 +141,8 @@ def test_upload_requires_permission_and_formats(site: ImageHarness) -> None:
     image = site.image(visibility="community")["id"]
     assert site.upload(image, b"x", who="member@other").status == 403
     assert site.upload(image, b"x", who="reader").status == 403
-    vague = site.call("POST", "/v2/images", {"name": "vague"}).body["id"]
-    assert site.upload(vague, b"x").status == 400
+    without_formats = site.call("POST", "/v2/images", {"name": "vague"}).body["id"]
+    assert site.upload(without_formats, b"x").status == 400
     assert site.upload(image, b"x").status == 204
 
 
@@ -158,10 +158,10 @@ def test_oversized_image_is_rejected(tmp_path: Any) -> None:
 def test_interrupted_upload_leaves_the_image_queued(site: ImageHarness) -> None:
     """A client disconnect leaves no data behind, and another upload succeeds."""
     image = site.image()["id"]
-    sent = {b"x-auth-token": b"member", b"content-type": b"application/octet-stream"}
-    request = Request("PUT", f"/image/v2/images/{image}/file", "", sent)
+    headers = {b"x-auth-token": b"member", b"content-type": b"application/octet-stream"}
+    request = Request("PUT", f"/image/v2/images/{image}/file", "", headers)
     request.body = Body(None, None)
-    request.body.feed(patterned(5 * MIB))
+    request.body.feed(patterned_data(5 * MIB))
     request.body.fail("the client closed the connection")
     with pytest.raises(BodyTruncated):
         site.run(site.app.handle(request))
@@ -173,8 +173,8 @@ def test_interrupted_upload_leaves_the_image_queued(site: ImageHarness) -> None:
 def test_deleting_an_image_aborts_its_upload(site: ImageHarness) -> None:
     """The upload gets 410, and nothing remains of the image."""
     image = site.image()["id"]
-    sent = {b"x-auth-token": b"member", b"content-type": b"application/octet-stream"}
-    request = Request("PUT", f"/image/v2/images/{image}/file", "", sent)
+    headers = {b"x-auth-token": b"member", b"content-type": b"application/octet-stream"}
+    request = Request("PUT", f"/image/v2/images/{image}/file", "", headers)
     request.body = Body(None, None)
 
     async def both() -> tuple[int, int]:
@@ -189,11 +189,11 @@ def test_deleting_an_image_aborts_its_upload(site: ImageHarness) -> None:
 
     assert site.run(both()) == (410, 204)
     site.run_until_idle()
-    assert row_of(site, image) is None
-    assert volumes_of(site) == set()
+    assert fetch_image_row(site, image) is None
+    assert volume_ids(site) == set()
 
 
-def row_of(site: ImageHarness, image_id: str) -> Any:
+def fetch_image_row(site: ImageHarness, image_id: str) -> Any:
     async def fetch_row() -> Any:
         async with site.database.read() as db:
             return await images.rows.by_id(db, images.TABLE, image_id)
@@ -201,13 +201,13 @@ def row_of(site: ImageHarness, image_id: str) -> Any:
     return site.run(fetch_row())
 
 
-def volumes_of(site: ImageHarness) -> set[str]:
+def volume_ids(site: ImageHarness) -> set[str]:
     return set(site.volumes._volumes)  # type: ignore[attr-defined]
 
 
 def test_staged_data_is_imported(site: ImageHarness) -> None:
     """The image becomes active, and its task reports success."""
-    data = patterned(3 * MIB)
+    data = patterned_data(3 * MIB)
     image = site.image()["id"]
     path = f"/v2/images/{image}/import"
     direct = {"method": {"name": "glance-direct"}}
@@ -258,7 +258,7 @@ def test_volume_snapshot_becomes_an_image_without_a_copy(site: ImageHarness) -> 
 
     The source volume can be deleted afterwards.
     """
-    data = patterned(MIB) + bytes(MIB)
+    data = patterned_data(MIB) + bytes(MIB)
 
     async def freeze() -> None:
         await site.volumes.create("vol", 2 * MIB)
@@ -308,7 +308,7 @@ def test_location_with_a_hash_is_active_only_after_verification(site: ImageHarne
 
     On a mismatch it returns to queued, and its task gives the reason.
     """
-    data = patterned(MIB)
+    data = patterned_data(MIB)
 
     async def freeze() -> None:
         await site.volumes.create("vol", MIB)
@@ -318,11 +318,14 @@ def test_location_with_a_hash_is_active_only_after_verification(site: ImageHarne
         await site.volumes.snapshot("vol", "snap")
 
     site.run(freeze())
-    right = hashlib.sha512(data).hexdigest()
-    for value, end, result in ((right, "active", "success"), ("0" * 128, "queued", "failure")):
+    correct_hash = hashlib.sha512(data).hexdigest()
+    for value, end, result in (
+        (correct_hash, "active", "success"),
+        ("0" * 128, "queued", "failure"),
+    ):
         image = site.image()["id"]
-        proof = {"os_hash_algo": "sha512", "os_hash_value": value}
-        body = {"url": "ringstack://vol/snap", "validation_data": proof}
+        validation_data = {"os_hash_algo": "sha512", "os_hash_value": value}
+        body = {"url": "ringstack://vol/snap", "validation_data": validation_data}
         path = f"/v2/images/{image}"
         assert site.call("POST", f"{path}/locations", body, who="service").status == 202
         assert site.show(image)["status"] == "importing"
@@ -337,13 +340,13 @@ def test_location_with_a_hash_is_active_only_after_verification(site: ImageHarne
 
 def test_clones_outlive_the_image(site: ImageHarness) -> None:
     """A cloned volume stays readable after the image is deleted. The image ID is never reused."""
-    data = patterned(MIB)
+    data = patterned_data(MIB)
     image = site.image(data)["id"]
     volume = site.volume_of(image)
     site.run(site.volumes.clone("server-disk", volume, volume, size=4 * MIB))
     assert site.call("DELETE", f"/v2/images/{image}").status == 204
     site.run_until_idle()
-    assert row_of(site, image) is None
+    assert fetch_image_row(site, image) is None
     disk = site.run(site.volumes.view("server-disk"))
     assert site.run(disk.read(0, MIB)) == data
     assert site.call("POST", "/v2/images", {"id": image}).status == 409
@@ -357,7 +360,7 @@ def test_upload_is_rolled_back_after_a_process_crash(site: ImageHarness, where: 
     site.start()
     site.run_until_idle()
     assert site.show(image)["status"] == "queued"
-    assert volumes_of(site) == set()
+    assert volume_ids(site) == set()
     assert site.upload(image, b"again").status == 204
 
 
@@ -394,10 +397,10 @@ def test_superseded_upload_does_not_affect_the_image(site: ImageHarness, ends: s
     site.run_until_idle()
     assert site.show(image)["status"] == "active"
     assert site.call("GET", f"/v2/images/{image}/file").raw == b"second"
-    assert volumes_of(site) == {site.volume_of(image)}
+    assert volume_ids(site) == {site.volume_of(image)}
 
 
-def die_at_work(site: ImageHarness) -> None:
+def crash_with_claimed_jobs(site: ImageHarness) -> None:
     """Claim all jobs for a process that dies, then restart on the same machine."""
 
     async def claim() -> None:
@@ -414,7 +417,7 @@ def test_crashed_import_fails_and_can_be_repeated(site: ImageHarness) -> None:
     site.stage(image, b"staged")
     path, direct = f"/v2/images/{image}/import", {"method": {"name": "glance-direct"}}
     assert site.call("POST", path, direct).status == 202
-    die_at_work(site)
+    crash_with_claimed_jobs(site)
     site.run_until_idle()
     image_view = site.show(image)
     assert (image_view["status"], image_view["os_glance_failed_import"]) == (
@@ -432,11 +435,11 @@ def test_a_deletion_is_finished_after_a_restart(site: ImageHarness) -> None:
     """The row remains, invisible to clients, until the volumes are deleted."""
     image = site.image(b"x")["id"]
     site.call("DELETE", f"/v2/images/{image}")
-    die_at_work(site)
-    assert row_of(site, image) is not None
+    crash_with_claimed_jobs(site)
+    assert fetch_image_row(site, image) is not None
     site.run_until_idle()
-    assert row_of(site, image) is None
-    assert volumes_of(site) == set()
+    assert fetch_image_row(site, image) is None
+    assert volume_ids(site) == set()
 
 
 def test_disk_format_of_an_active_image_cannot_be_changed(site: ImageHarness) -> None:

@@ -8,80 +8,94 @@ import pytest
 
 from imaged.formats.detect import boot_source_format, detect, rejection_reason
 from imaged.formats.finding import Finding, run
-from tests.support import disk_images as made
+from tests.support import disk_images
 
-MIB = made.MIB
-HOSTILE = {
-    "qcow2 with a backing file": ("qcow2", made.qcow2(backing=b"/etc/passwd"), "backing file"),
+MIB = disk_images.MIB
+MALICIOUS_IMAGES = {
+    "qcow2 with a backing file": (
+        "qcow2",
+        disk_images.qcow2(backing=b"/etc/passwd"),
+        "backing file",
+    ),
     "qcow2 with a json backing file": (
         "qcow2",
-        made.qcow2(backing=b'json:{"driver":"file","filename":"/etc/passwd"}'),
+        disk_images.qcow2(backing=b'json:{"driver":"file","filename":"/etc/passwd"}'),
         "backing file",
     ),
     "old qcow2 with a backing file": (
         "qcow2",
-        made.qcow2(version=2, backing=b"/x"),
+        disk_images.qcow2(version=2, backing=b"/x"),
         "backing file",
     ),
-    "qcow2 with external data": ("qcow2", made.qcow2(features=4), "external data file"),
+    "qcow2 with external data": ("qcow2", disk_images.qcow2(features=4), "external data file"),
     "qcow2 that names external data": (
         "qcow2",
-        made.qcow2(extension=(0x44415441, b"/etc/passwd")),
+        disk_images.qcow2(extension=(0x44415441, b"/etc/passwd")),
         "external data file",
     ),
-    "qcow2 of the future": ("qcow2", made.qcow2(features=1 << 40), "unknown features"),
-    "qcow2 of absurd size": ("qcow2", made.qcow2(virtual_size=1 << 62), "out of range"),
-    "qcow 1": ("qcow2", made.qcow2(version=1), "version 1"),
+    "qcow2 of the future": ("qcow2", disk_images.qcow2(features=1 << 40), "unknown features"),
+    "qcow2 of absurd size": ("qcow2", disk_images.qcow2(virtual_size=1 << 62), "out of range"),
+    "qcow 1": ("qcow2", disk_images.qcow2(version=1), "version 1"),
     "flat VMDK": (
         "vmdk",
-        made.vmdk(
-            made.DESCRIPTOR.replace("monolithicSparse", "monolithicFlat").replace("SPARSE", "FLAT")
+        disk_images.vmdk(
+            disk_images.DESCRIPTOR.replace("monolithicSparse", "monolithicFlat").replace(
+                "SPARSE", "FLAT"
+            )
         ),
         "not allowed",
     ),
     "VMDK whose extent is a path": (
         "vmdk",
-        made.vmdk(made.DESCRIPTOR.replace("disk.vmdk", "/etc/passwd")),
+        disk_images.vmdk(disk_images.DESCRIPTOR.replace("disk.vmdk", "/etc/passwd")),
         "extents",
     ),
     "VMDK with a flat extent": (
         "vmdk",
-        made.vmdk(made.DESCRIPTOR + 'RW 2048 FLAT "/etc/passwd" 0\n'),
+        disk_images.vmdk(disk_images.DESCRIPTOR + 'RW 2048 FLAT "/etc/passwd" 0\n'),
         "extents",
     ),
     "VMDK with a parent": (
         "vmdk",
-        made.vmdk(made.DESCRIPTOR.replace("ffffffff", "00000001")),
+        disk_images.vmdk(disk_images.DESCRIPTOR.replace("ffffffff", "00000001")),
         "parent",
     ),
-    "VMDK without a disk in its header": ("vmdk", made.vmdk(made.DESCRIPTOR, sectors=0), "no disk"),
+    "VMDK without a disk in its header": (
+        "vmdk",
+        disk_images.vmdk(disk_images.DESCRIPTOR, sectors=0),
+        "no disk",
+    ),
     "VMDK whose footer is another's": (
         "vmdk",
-        made.vmdk(made.DESCRIPTOR, gd_offset=(1 << 64) - 1),
+        disk_images.vmdk(disk_images.DESCRIPTOR, gd_offset=(1 << 64) - 1),
         "footer",
     ),
     "bare descriptor": (
         "vmdk",
-        made.DESCRIPTOR.replace("SPARSE", "FLAT").encode().ljust(4096),
+        disk_images.DESCRIPTOR.replace("SPARSE", "FLAT").encode().ljust(4096),
         "other files",
     ),
     "differencing VHD": (
         "vhd",
-        made.vhd_footer(4) + bytes(MIB) + made.vhd_footer(4),
+        disk_images.vhd_footer(4) + bytes(MIB) + disk_images.vhd_footer(4),
         "differencing",
     ),
     "VHD with a parent locator": (
         "vhd",
-        made.vhd_footer(3, offset=512)
+        disk_images.vhd_footer(3, offset=512)
         + b"cxsparse".ljust(576, b"\0")
         + b"W2ku".ljust(448, b"\0")
-        + made.vhd_footer(3, offset=512),
+        + disk_images.vhd_footer(3, offset=512),
         "parent",
     ),
     "VHDX without tables": ("vhdx", b"vhdxfile".ljust(512 << 10, b"\0"), "missing"),
     "VDI of another machine": ("vdi", bytes(64) + b"\x7f\x10\xda\xbe" + bytes(1024), "version"),
     "QED": ("raw", b"QED\0".ljust(4096, b"\0"), "QED"),
-    "two formats at once": ("qcow2", made.qcow2()[:-512] + made.vhd_footer(2), "several formats"),
+    "two formats at once": (
+        "qcow2",
+        disk_images.qcow2()[:-512] + disk_images.vhd_footer(2),
+        "several formats",
+    ),
 }
 
 
@@ -89,10 +103,10 @@ def detect_bytes(data: bytes) -> Finding:
     return run(detect(len(data)), data)
 
 
-@pytest.mark.parametrize("disk_format", sorted(made.QEMU_FORMATS))
+@pytest.mark.parametrize("disk_format", sorted(disk_images.QEMU_FORMATS))
 def test_real_files_are_detected(disk_format: str, tmp_path: Path) -> None:
     """Files from qemu-img are accepted, and their virtual size is reported."""
-    data = made.converted_image(tmp_path, disk_format)
+    data = disk_images.converted_image(tmp_path, disk_format)
     finding = detect_bytes(data)
     assert (finding.format, finding.problems) == (disk_format, ())
     assert finding.virtual_size is not None
@@ -105,20 +119,20 @@ def test_real_files_are_detected(disk_format: str, tmp_path: Path) -> None:
 @pytest.mark.parametrize("option", ["subformat=streamOptimized", "subformat=monolithicSparse"])
 def test_self_contained_vmdk_files_are_allowed(option: str, tmp_path: Path) -> None:
     """The test covers both self-contained subformats."""
-    finding = detect_bytes(made.converted_image(tmp_path, "vmdk", None, option))
+    finding = detect_bytes(disk_images.converted_image(tmp_path, "vmdk", None, option))
     assert finding == Finding("vmdk", 8 * MIB)
 
 
 def test_fixed_vhd_is_detected_by_its_footer(tmp_path: Path) -> None:
     """The file starts with the disk's own data."""
-    data = made.converted_image(tmp_path, "vhd", None, "subformat=fixed")
+    data = disk_images.converted_image(tmp_path, "vhd", None, "subformat=fixed")
     assert detect_bytes(data).format == "vhd"
 
 
-@pytest.mark.parametrize("name", sorted(HOSTILE))
+@pytest.mark.parametrize("name", sorted(MALICIOUS_IMAGES))
 def test_malicious_headers_are_rejected(name: str) -> None:
     """The reason names the specific problem."""
-    declared, data, reason = HOSTILE[name]
+    declared, data, reason = MALICIOUS_IMAGES[name]
     refused = rejection_reason(declared, "bare", detect_bytes(data))
     assert refused is not None
     assert reason in refused
@@ -130,12 +144,15 @@ def test_malicious_headers_are_rejected(name: str) -> None:
         (b"", "raw"),
         (b"x", "raw"),
         (bytes(MIB), "raw"),
-        (made.partitioned(), "gpt"),
-        (made.iso(), "iso"),
-        (made.iso()[:446] + made.partitioned()[446:512] + made.iso()[512:], "iso"),
+        (disk_images.partitioned(), "gpt"),
+        (disk_images.iso(), "iso"),
+        (
+            disk_images.iso()[:446] + disk_images.partitioned()[446:512] + disk_images.iso()[512:],
+            "iso",
+        ),
         (b"LUKS\xba\xbe\0\2".ljust(MIB, b"\0"), "luks"),
-        (made.tar("machine.ovf"), "ova"),
-        (made.tar("etc/passwd"), "tar"),
+        (disk_images.tar("machine.ovf"), "ova"),
+        (disk_images.tar("etc/passwd"), "tar"),
         (b"WithoutFreeSpace".ljust(4096, b"\0"), "ploop"),
     ],
 )
@@ -147,18 +164,18 @@ def test_formats_that_need_no_tool_are_detected(data: bytes, known: str) -> None
 @pytest.mark.parametrize(
     ("declared", "container", "data", "fits"),
     [
-        ("raw", "bare", made.partitioned(), True),
-        ("raw", "bare", made.iso(), False),
-        ("iso", "bare", made.iso(), True),
+        ("raw", "bare", disk_images.partitioned(), True),
+        ("raw", "bare", disk_images.iso(), False),
+        ("iso", "bare", disk_images.iso(), True),
         ("iso", "bare", bytes(MIB), False),
         ("qcow2", "bare", bytes(MIB), False),
         ("aki", "aki", b"\x1f\x8bkernel", True),
-        ("ami", "ami", made.qcow2(backing=b"/etc/passwd"), False),
-        ("ami", "ami", made.qcow2(), False),
-        ("vmdk", "ova", made.tar("machine.ovf"), True),
-        ("vmdk", "ova", made.tar("../../etc/passwd"), False),
-        ("raw", "docker", made.tar("layer"), True),
-        ("raw", "bare", made.qcow2(), False),
+        ("ami", "ami", disk_images.qcow2(backing=b"/etc/passwd"), False),
+        ("ami", "ami", disk_images.qcow2(), False),
+        ("vmdk", "ova", disk_images.tar("machine.ovf"), True),
+        ("vmdk", "ova", disk_images.tar("../../etc/passwd"), False),
+        ("raw", "docker", disk_images.tar("layer"), True),
+        ("raw", "bare", disk_images.qcow2(), False),
     ],
 )
 def test_content_must_match_the_declared_format(
@@ -171,8 +188,8 @@ def test_content_must_match_the_declared_format(
 def test_formats_that_volumes_can_be_created_from() -> None:
     """Raw and ISO are used directly, and five other formats after conversion."""
     assert boot_source_format("raw", "bare") == boot_source_format("iso", "bare") == "raw"
-    assert {boot_source_format(kind, "bare") for kind in made.QEMU_FORMATS} == set(
-        made.QEMU_FORMATS
+    assert {boot_source_format(kind, "bare") for kind in disk_images.QEMU_FORMATS} == set(
+        disk_images.QEMU_FORMATS
     )
     assert boot_source_format("vmdk", "ova") is None
     assert boot_source_format("luks", "bare") is None

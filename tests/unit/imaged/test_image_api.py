@@ -18,14 +18,14 @@ from imaged.job_queue import JOBS
 from imaged.worker import CONCURRENT_JOBS
 from tests.support.image_harness import MIB, PROJECTS, ImageHarness
 
-RAW = {"name": "made", "disk_format": "raw", "container_format": "bare"}
+RAW_IMAGE = {"name": "made", "disk_format": "raw", "container_format": "bare"}
 
 
 class Aborted(Exception):
     """Simulated failure in the rest of the caller's transaction."""
 
 
-def writing(
+def in_transaction(
     site: ImageHarness,
     work: Callable[[ImageAPI, Connection], Awaitable[Any]],
     *,
@@ -43,7 +43,7 @@ def writing(
     return site.run(run())
 
 
-def frozen(site: ImageHarness, data: bytes) -> Location:
+def create_snapshot(site: ImageHarness, data: bytes) -> Location:
     """Create a volume with `data` and return the location of its snapshot."""
 
     async def work() -> None:
@@ -66,7 +66,7 @@ def test_image_lookup_respects_visibility(site: ImageHarness) -> None:
     site.image(name="twice"), site.image(name="twice")
 
     def look_up(caller: str, image: str) -> Any:
-        return writing(site, lambda api, db: api.image(db, site.context(caller), image))
+        return in_transaction(site, lambda api, db: api.image(db, site.context(caller), image))
 
     details = look_up("member", image_id)
     assert (details.id, details.status, details.size, details.disk_format) == (
@@ -90,20 +90,20 @@ def test_image_lookup_respects_visibility(site: ImageHarness) -> None:
 
 def test_image_creation_is_part_of_the_callers_transaction(site: ImageHarness) -> None:
     """A rollback leaves nothing behind. After a commit, a job fills the image from the snapshot."""
-    source = frozen(site, b"contents")
+    source = create_snapshot(site, b"contents")
 
     async def make(api: ImageAPI, db: Connection) -> str:
-        image = await api.create(db, site.context("member"), RAW)
+        image = await api.create(db, site.context("member"), RAW_IMAGE)
         await api.fill(db, image.id, source)
         return image.id
 
     with pytest.raises(Aborted):
-        writing(site, make, fails=True)
+        in_transaction(site, make, fails=True)
     assert site.call("GET", "/v2/images").body["images"] == []
-    image = writing(site, make)
+    image = in_transaction(site, make)
     assert site.show(image)["status"] == "importing"
     with pytest.raises(Conflict):
-        writing(site, lambda api, db: api.fill(db, image, source))
+        in_transaction(site, lambda api, db: api.fill(db, image, source))
     site.run_until_idle()
     image_view = site.show(image)
     assert (image_view["status"], image_view["size"], image_view["name"]) == ("active", MIB, "made")
@@ -115,7 +115,7 @@ def test_image_creation_is_part_of_the_callers_transaction(site: ImageHarness) -
 def test_missing_source_snapshot_kills_the_image(site: ImageHarness) -> None:
     """The image never stays in an intermediate state, and no volume leaks."""
     image = site.image()["id"]
-    writing(site, lambda api, db: api.fill(db, image, Location("vol", "gone")))
+    in_transaction(site, lambda api, db: api.fill(db, image, Location("vol", "gone")))
     site.run_until_idle()
     assert site.show(image)["status"] == "killed"
     (task,) = site.call("GET", f"/v2/images/{image}/tasks").body["tasks"]
@@ -127,13 +127,13 @@ def test_missing_source_snapshot_kills_the_image(site: ImageHarness) -> None:
 
 def test_fill_is_completed_after_a_process_crash(site: ImageHarness) -> None:
     """The next worker uses a new volume and deletes the crashed worker's partial one."""
-    source = frozen(site, b"contents")
+    source = create_snapshot(site, b"contents")
     image = site.image()["id"]
-    writing(site, lambda api, db: api.fill(db, image, source))
+    in_transaction(site, lambda api, db: api.fill(db, image, source))
     site.run(site.volumes.clone("image-half", "vol", "snap"))
-    writing(site, lambda _, db: JOBS.claim(db, "node-1/dead", site.env.wall_us(), 10))
-    left = {"volume_id": "image-half"}
-    writing(site, lambda _, db: rows.update(db, images.TABLE, image, left))
+    in_transaction(site, lambda _, db: JOBS.claim(db, "node-1/dead", site.env.wall_us(), 10))
+    partial_volume = {"volume_id": "image-half"}
+    in_transaction(site, lambda _, db: rows.update(db, images.TABLE, image, partial_volume))
     site.start()
     site.run_until_idle()
     assert site.show(image)["status"] == "active"
@@ -148,20 +148,20 @@ def test_empty_image_is_described_by_its_properties(site: ImageHarness) -> None:
     """
 
     async def make(api: ImageAPI, db: Connection) -> str:
-        image = await api.create(db, site.context("member"), RAW)
+        image = await api.create(db, site.context("member"), RAW_IMAGE)
         service_context = site.context("member").elevated(site.library.policy)
         await api.update(db, service_context, image.id, {"bdm_v2": "True"})
         await api.fill_empty(db, image.id)
         return image.id
 
-    image = writing(site, make)
+    image = in_transaction(site, make)
     image_view = site.show(image)
     assert (image_view["status"], image_view["size"], image_view["bdm_v2"]) == ("active", 0, "True")
     assert site.call("GET", f"/v2/images/{image}/file").raw == b""
     with pytest.raises(Conflict):
-        writing(site, lambda api, db: api.fill_empty(db, image))
-    writing(site, lambda api, db: api.delete(db, image))
-    writing(site, lambda api, db: api.delete(db, image))
+        in_transaction(site, lambda api, db: api.fill_empty(db, image))
+    in_transaction(site, lambda api, db: api.delete(db, image))
+    in_transaction(site, lambda api, db: api.delete(db, image))
     site.run_until_idle()
     assert site.call("GET", f"/v2/images/{image}").status == 404
 
@@ -172,13 +172,14 @@ def test_quota_applies_to_projects_but_not_to_the_service(site: ImageHarness) ->
     site.image()
     for _ in range(2):
         with pytest.raises(Refused) as refused:
-            writing(site, lambda api, db: api.create(db, site.context("member"), RAW))
+            in_transaction(site, lambda api, db: api.create(db, site.context("member"), RAW_IMAGE))
         assert refused.value.code == "OverQuota"
     service_context = site.context("member").elevated(site.library.policy)
     assert service_context.identity is SERVICE
     for _ in range(2):
         assert (
-            writing(site, lambda api, db: api.create(db, service_context, RAW)).status == "queued"
+            in_transaction(site, lambda api, db: api.create(db, service_context, RAW_IMAGE)).status
+            == "queued"
         )
 
 
@@ -188,15 +189,15 @@ def test_concurrent_volume_images_share_the_size_quota(site: ImageHarness) -> No
     The one that exceeds the quota when filled is killed, and its task gives the reason.
     """
     site.limit(image_size_total=1)
-    source, both = frozen(site, b"contents"), [site.image()["id"] for _ in range(2)]
+    source, image_ids = create_snapshot(site, b"contents"), [site.image()["id"] for _ in range(2)]
 
     async def fill(api: ImageAPI, db: Connection) -> None:
-        for image in both:
+        for image in image_ids:
             await api.fill(db, image, source)
 
-    writing(site, fill)
+    in_transaction(site, fill)
     site.run_until_idle()
-    by_status = {site.show(image)["status"]: image for image in both}
+    by_status = {site.show(image)["status"]: image for image in image_ids}
     assert set(by_status) == {"active", "killed"}
     (task,) = site.call("GET", f"/v2/images/{by_status['killed']}/tasks").body["tasks"]
     assert "image_size_total" in task["message"]
@@ -205,7 +206,7 @@ def test_concurrent_volume_images_share_the_size_quota(site: ImageHarness) -> No
 
 def test_fill_jobs_do_not_wait_for_hash_jobs(site: ImageHarness) -> None:
     """Each hash job takes minutes, and one project may have many."""
-    source, image = frozen(site, b"contents"), site.image()["id"]
+    source, image = create_snapshot(site, b"contents"), site.image()["id"]
     owner = PROJECTS["demo"]
 
     async def begin(api: ImageAPI, db: Connection) -> list[str]:
@@ -216,4 +217,4 @@ def test_fill_jobs_do_not_wait_for_hash_jobs(site: ImageHarness) -> None:
         claimed = await job_queue.JOBS.claim(db, "node/me", site.library.now_us(), CONCURRENT_JOBS)
         return [row["kind"] for row in claimed]
 
-    assert job_queue.CLONE in writing(site, begin)
+    assert job_queue.CLONE in in_transaction(site, begin)

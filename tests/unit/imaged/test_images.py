@@ -8,10 +8,10 @@ import pytest
 
 from tests.support.image_harness import OCTETS, PROJECTS, ImageHarness
 
-BAD = "00000000-0000-4000-8000-000000000000"
+UNKNOWN_ID = "00000000-0000-4000-8000-000000000000"
 
 
-def ids(site: ImageHarness, query: str = "", who: str = "member") -> list[str]:
+def list_image_ids(site: ImageHarness, query: str = "", who: str = "member") -> list[str]:
     reply = site.call("GET", f"/v2/images{query}", who=who)
     assert reply.status == 200, reply
     return [image["id"] for image in reply.body["images"]]
@@ -94,10 +94,10 @@ def test_visibility_controls_access_to_an_image(site: ImageHarness) -> None:
     community = site.image(visibility="community")["id"]
     private = site.image(visibility="private")["id"]
     other = "member@other"
-    assert ids(site, who=other) == [public]
-    assert set(ids(site)) == {private, community, public}
-    assert ids(site, "?visibility=community", who=other) == [community]
-    assert set(ids(site, "?visibility=all", who=other)) == {public, community}
+    assert list_image_ids(site, who=other) == [public]
+    assert set(list_image_ids(site)) == {private, community, public}
+    assert list_image_ids(site, "?visibility=community", who=other) == [community]
+    assert set(list_image_ids(site, "?visibility=all", who=other)) == {public, community}
     assert site.call("GET", f"/v2/images/{community}", who=other).status == 200
     assert site.call("GET", f"/v2/images/{private}", who=other).status == 404
     assert (
@@ -113,7 +113,7 @@ def test_visibility_controls_access_to_an_image(site: ImageHarness) -> None:
     assert site.patch(public, {"op": "replace", "path": "/name", "value": "x"}).status == 403
     assert site.call("DELETE", f"/v2/images/{public}").status == 403
     assert site.call("DELETE", f"/v2/images/{private}", who=other).status == 404
-    assert private in ids(site, who="admin")
+    assert private in list_image_ids(site, who="admin")
 
 
 def test_both_patch_media_types_update_an_image(site: ImageHarness) -> None:
@@ -122,18 +122,18 @@ def test_both_patch_media_types_update_an_image(site: ImageHarness) -> None:
     Operations apply in order and atomically.
     """
     image = site.image(name="a", old="1")["id"]
-    done = site.patch(
+    patched = site.patch(
         image,
         {"op": "replace", "path": "/name", "value": "b"},
         {"op": "add", "path": "/with~1slash", "value": "2"},
         {"op": "remove", "path": "/old"},
         {"op": "replace", "path": "/tags", "value": ["t", "t", "u"]},
     )
-    assert done.status == 200
-    assert done.body["name"] == "b"
-    assert done.body["with/slash"] == "2"
-    assert done.body["tags"] == ["t", "u"]
-    assert "old" not in done.body
+    assert patched.status == 200
+    assert patched.body["name"] == "b"
+    assert patched.body["with/slash"] == "2"
+    assert patched.body["tags"] == ["t", "u"]
+    assert "old" not in patched.body
     failed = site.patch(
         image,
         {"op": "replace", "path": "/name", "value": "c"},
@@ -165,7 +165,7 @@ def test_both_patch_media_types_update_an_image(site: ImageHarness) -> None:
         ({"op": "replace", "path": "/min_ram", "value": "x"}, 400),
         ({"op": "remove", "path": "/name"}, 403),
         ({"op": "replace", "path": "/status", "value": "active"}, 403),
-        ({"op": "replace", "path": "/id", "value": BAD}, 403),
+        ({"op": "replace", "path": "/id", "value": UNKNOWN_ID}, 403),
         ({"op": "add", "path": "/os_glance_x", "value": "1"}, 403),
         ({"op": "replace", "path": "/owner", "value": "x"}, 403),
         ({"op": "replace", "path": "/visibility", "value": "public"}, 403),
@@ -244,8 +244,8 @@ def test_invalid_list_parameters_are_rejected(site: ImageHarness, query: str) ->
 def test_hidden_images_are_listed_on_request_only(site: ImageHarness) -> None:
     """`os_hidden` removes an image from lists, but it can still be fetched by ID."""
     image = site.image(os_hidden=True)["id"]
-    assert ids(site) == []
-    assert ids(site, "?os_hidden=true") == [image]
+    assert list_image_ids(site) == []
+    assert list_image_ids(site, "?os_hidden=true") == [image]
     assert site.show(image)["os_hidden"] is True
 
 
@@ -266,8 +266,10 @@ def test_sharing_requires_the_member_to_accept(site: ImageHarness) -> None:
     assert site.call("GET", f"/v2/images/{image}", who="member@other").status == 404
     assert site.call("POST", path, {"member": other}).body["status"] == "pending"
     assert site.call("POST", path, {"member": other}).status == 409
-    assert ids(site, who="member@other") == []
-    assert ids(site, "?visibility=shared&member_status=pending", who="member@other") == [image]
+    assert list_image_ids(site, who="member@other") == []
+    assert list_image_ids(site, "?visibility=shared&member_status=pending", who="member@other") == [
+        image
+    ]
     assert site.call("GET", f"/v2/images/{image}", who="member@other").status == 200
     assert site.call("PUT", f"{path}/{other}", {"status": "accepted"}).status == 403
     assert (
@@ -277,7 +279,7 @@ def test_sharing_requires_the_member_to_accept(site: ImageHarness) -> None:
         site.call("PUT", f"{path}/{other}", {"status": "accepted"}, who="member@other").status
         == 200
     )
-    assert ids(site, who="member@other") == [image]
+    assert list_image_ids(site, who="member@other") == [image]
     assert site.call("GET", f"/v2/images/{image}/file", who="member@other").raw == b"x"
     assert [row["member_id"] for row in site.call("GET", path).body["members"]] == [other]
     third = site.call("POST", path, {"member": PROJECTS["service"]})
@@ -311,20 +313,20 @@ def test_tags_are_added_and_removed_individually(site: ImageHarness) -> None:
     assert site.show(image)["tags"] == ["a", "a b"]
     assert site.call("DELETE", f"{path}/a%20b").status == 204
     assert site.call("DELETE", f"{path}/a%20b").status == 404
-    assert site.call("PUT", f"/v2/images/{BAD}/tags/x").status == 404
+    assert site.call("PUT", f"/v2/images/{UNKNOWN_ID}/tags/x").status == 404
     assert site.call("PUT", f"{path}/{'x' * 256}").status == 400
 
 
 def test_image_can_be_deactivated_and_reactivated(site: ImageHarness) -> None:
     """Only administrators can download a deactivated image."""
     image = site.image(b"bytes")["id"]
-    file, act = f"/v2/images/{image}/file", f"/v2/images/{image}/actions"
-    assert site.call("POST", f"{act}/deactivate").status == 204
+    file, actions_path = f"/v2/images/{image}/file", f"/v2/images/{image}/actions"
+    assert site.call("POST", f"{actions_path}/deactivate").status == 204
     assert site.show(image)["status"] == "deactivated"
     assert site.call("GET", file).status == 403
     assert site.call("GET", file, who="admin").raw == b"bytes"
-    assert site.call("POST", f"{act}/reactivate").status == 204
-    assert site.call("POST", f"{act}/reactivate").status == 204
+    assert site.call("POST", f"{actions_path}/reactivate").status == 204
+    assert site.call("POST", f"{actions_path}/reactivate").status == 204
     assert site.call("GET", file).raw == b"bytes"
     queued = site.image()["id"]
     assert site.call("POST", f"/v2/images/{queued}/actions/deactivate").status == 400
@@ -364,10 +366,10 @@ def test_cross_origin_upload_from_a_browser(site: ImageHarness) -> None:
     """The browser sends a preflight without a token, then uploads with the user's token."""
     image = site.image()["id"]
     origin = {"Origin": "https://dashboard.test"}
-    asks = {**origin, "Access-Control-Request-Method": "PUT"}
-    asks["Access-Control-Request-Headers"] = "x-auth-token,content-type"
+    preflight_headers = {**origin, "Access-Control-Request-Method": "PUT"}
+    preflight_headers["Access-Control-Request-Headers"] = "x-auth-token,content-type"
     path = f"/v2/images/{image}/file"
-    allowed = site.call("OPTIONS", path, who=None, headers=asks)
+    allowed = site.call("OPTIONS", path, who=None, headers=preflight_headers)
     assert allowed.status == 204
     assert allowed.headers["access-control-allow-headers"] == "x-auth-token,content-type"
     sent = site.call("PUT", path, raw=b"x", headers={**origin, **OCTETS})

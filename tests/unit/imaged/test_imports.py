@@ -12,7 +12,7 @@ from core.http.download import Download
 from core.sql.rows import Row
 from imaged.db import images
 from imaged.ingest.importer import with_progress
-from tests.support import disk_images as made
+from tests.support import disk_images
 from tests.support.image_harness import MIB, OCTETS, PROJECTS, ImageHarness
 from tests.support.web_server import WebServer
 
@@ -101,16 +101,16 @@ def test_unresolvable_host_fails_the_import(site: ImageHarness) -> None:
 
 def test_upload_wins_over_a_pending_import(site: ImageHarness) -> None:
     """The import fails and does not remain the image's active task."""
-    name = site.image()["id"]
+    image_id = site.image()["id"]
     method = {"name": "web-download", "uri": "http://127.0.0.1:1/image"}
-    assert site.call("POST", f"/v2/images/{name}/import", {"method": method}).status == 202
-    assert site.upload(name, b"mine").status == 204
+    assert site.call("POST", f"/v2/images/{image_id}/import", {"method": method}).status == 202
+    assert site.upload(image_id, b"mine").status == 204
     site.run_until_idle()
-    assert site.show(name)["status"] == "active"
+    assert site.show(image_id)["status"] == "active"
 
     async def row() -> Row | None:
         async with site.database.read() as db:
-            return await images.get(db, name)
+            return await images.get(db, image_id)
 
     image_row = site.run(row())
     assert image_row is not None
@@ -121,16 +121,16 @@ def test_staged_data_survives_a_failed_web_import(site: ImageHarness, web: WebSe
     """The owner can still import the data that was staged in the meantime."""
     web.files["/short"] = bytes(MIB)
     web.short.add("/short")
-    name = site.image()["id"]
-    path = f"/v2/images/{name}"
+    image_id = site.image()["id"]
+    path = f"/v2/images/{image_id}"
     method = {"name": "web-download", "uri": f"{web.url}/short"}
     assert site.call("POST", f"{path}/import", {"method": method}).status == 202
-    assert site.stage(name, b"mine").status == 204
+    assert site.stage(image_id, b"mine").status == 204
     site.run_until_idle()
     staged = {"method": {"name": "glance-direct"}}
     assert site.call("POST", f"{path}/import", staged).status == 202
     site.run_until_idle()
-    assert site.show(name)["status"] == "active"
+    assert site.show(image_id)["status"] == "active"
     assert site.call("GET", f"{path}/file").raw == b"mine"
     assert len(site.volumes._volumes) == 1  # type: ignore[attr-defined]
 
@@ -200,7 +200,7 @@ def test_download_checks_the_quota_again_at_the_end(site: ImageHarness, web: Web
 
 def test_import_task_creates_an_image(site: ImageHarness, web: WebServer) -> None:
     """The legacy task API is for administrators, and the image belongs to their project."""
-    web.files["/disk"] = made.qcow2()
+    web.files["/disk"] = disk_images.qcow2()
     task_input = {
         "import_from": f"{web.url}/disk",
         "import_from_format": "qcow2",
@@ -208,10 +208,10 @@ def test_import_task_creates_an_image(site: ImageHarness, web: WebServer) -> Non
     }
     body = {"type": "import", "input": task_input}
     assert site.call("POST", "/v2/tasks", body).status == 403
-    made_task = site.call("POST", "/v2/tasks", body, who="admin")
-    assert (made_task.status, made_task.body["status"]) == (201, "pending")
+    created_task = site.call("POST", "/v2/tasks", body, who="admin")
+    assert (created_task.status, created_task.body["status"]) == (201, "pending")
     site.run_until_idle()
-    task = site.call("GET", f"/v2/tasks/{made_task.body['id']}", who="admin").body
+    task = site.call("GET", f"/v2/tasks/{created_task.body['id']}", who="admin").body
     assert task["status"] == "success", task
     image = site.show(task["result"]["image_id"], who="admin")
     assert (image["name"], image["disk_format"], image["status"]) == ("made", "qcow2", "active")
@@ -252,7 +252,7 @@ def test_invalid_task_is_rejected(site: ImageHarness, body: object) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("disk_format", sorted(made.QEMU_FORMATS))
+@pytest.mark.parametrize("disk_format", sorted(disk_images.QEMU_FORMATS))
 def test_imported_disk_is_converted_to_the_boot_format(
     site: ImageHarness, web: WebServer, tmp_path: Path, disk_format: str
 ) -> None:
@@ -260,8 +260,8 @@ def test_imported_disk_is_converted_to_the_boot_format(
 
     Downloads still return the original data.
     """
-    disk = made.content()
-    web.files["/disk"] = made.converted_image(tmp_path, disk_format)
+    disk = disk_images.content()
+    web.files["/disk"] = disk_images.converted_image(tmp_path, disk_format)
     image = site.fetch(f"{web.url}/disk", disk_format=disk_format)
     assert image["status"] == "active"
     path = f"/v2/images/{image['id']}"
@@ -282,7 +282,7 @@ def test_imported_disk_is_converted_to_the_boot_format(
 @pytest.mark.slow
 def test_uploaded_disk_is_converted_on_demand(site: ImageHarness, tmp_path: Path) -> None:
     """The first request starts the conversion, and a later request finds the result."""
-    image = site.image(made.converted_image(tmp_path, "qcow2"), disk_format="qcow2")
+    image = site.image(disk_images.converted_image(tmp_path, "qcow2"), disk_format="qcow2")
     assert image["virtual_size"] == 8 * MIB
     path = f"/v2/images/{image['id']}"
     first_reply = site.call("POST", f"{path}/actions/boot-form", who="service")
@@ -299,7 +299,7 @@ def test_unconvertible_disk_is_reported_as_impossible(site: ImageHarness) -> Non
 
     No volume can be created from it.
     """
-    image = site.image(made.qcow2(), disk_format="qcow2")["id"]
+    image = site.image(disk_images.qcow2(), disk_format="qcow2")["id"]
     path = f"/v2/images/{image}"
     site.call("POST", f"{path}/actions/boot-form", who="service")
     site.run_until_idle()

@@ -8,19 +8,19 @@ from imaged.metadefs.defaults import NAMESPACES, load
 from imaged.metadefs.schemas import CHECK_NAMESPACE
 from tests.support.image_harness import ImageHarness
 
-TOP = "/v2/metadefs/namespaces"
+NAMESPACES_PATH = "/v2/metadefs/namespaces"
 CPU = {"title": "CPU", "type": "integer", "minimum": 1}
 
 
-def namespace(site: ImageHarness, name: str = "lab", **more: object) -> str:
+def create_namespace(site: ImageHarness, name: str = "lab", **more: object) -> str:
     body = {"namespace": name, "visibility": "public", **more}
-    assert site.call("POST", TOP, body, who="admin").status == 201
-    return f"{TOP}/{name}"
+    assert site.call("POST", NAMESPACES_PATH, body, who="admin").status == 201
+    return f"{NAMESPACES_PATH}/{name}"
 
 
 def test_namespace_with_all_definition_types(site: ImageHarness) -> None:
     """It is created and returned whole, with a resource type's prefix if requested."""
-    path = namespace(
+    path = create_namespace(
         site,
         display_name="Lab",
         resource_type_associations=[{"name": "OS::Nova::Flavor", "prefix": "hw:"}],
@@ -47,16 +47,16 @@ def test_namespace_with_all_definition_types(site: ImageHarness) -> None:
 
 def test_private_namespace_is_visible_only_to_its_project(site: ImageHarness) -> None:
     """Other projects get 404, and only administrators can change namespaces."""
-    path = namespace(site, "inner", visibility="private", owner="d" * 32)
-    public = namespace(site, "open")
+    path = create_namespace(site, "inner", visibility="private", owner="d" * 32)
+    public = create_namespace(site, "open")
     assert site.call("GET", path).status == 200
     assert site.call("GET", path, who="member@other").status == 404
     assert site.call("GET", f"{path}/objects", who="member@other").status == 404
-    listed = site.call("GET", TOP, who="member@other").body["namespaces"]
+    listed = site.call("GET", NAMESPACES_PATH, who="member@other").body["namespaces"]
     assert [row["namespace"] for row in listed] == ["open"]
-    assert len(site.call("GET", TOP).body["namespaces"]) == 2
+    assert len(site.call("GET", NAMESPACES_PATH).body["namespaces"]) == 2
     for caller in ("member", "reader"):
-        assert site.call("POST", TOP, {"namespace": "x"}, who=caller).status == 403
+        assert site.call("POST", NAMESPACES_PATH, {"namespace": "x"}, who=caller).status == 403
         assert site.call("PUT", public, {"namespace": "open"}, who=caller).status == 403
         assert site.call("DELETE", public, who=caller).status == 403
         assert site.call("POST", f"{public}/objects", {"name": "x"}, who=caller).status == 403
@@ -65,16 +65,16 @@ def test_private_namespace_is_visible_only_to_its_project(site: ImageHarness) ->
 
 def test_namespace_can_be_renamed_and_protected(site: ImageHarness) -> None:
     """The test covers renaming, a name conflict and protection against deletion."""
-    path = namespace(site)
-    namespace(site, "taken")
+    path = create_namespace(site)
+    create_namespace(site, "taken")
     body = {"namespace": "taken"}
     assert site.call("PUT", path, body, who="admin").status == 409
     body = {"namespace": "renamed", "protected": True, "visibility": "public"}
     assert site.call("PUT", path, body, who="admin").body["namespace"] == "renamed"
-    renamed = f"{TOP}/renamed"
+    renamed = f"{NAMESPACES_PATH}/renamed"
     assert site.call("DELETE", renamed, who="admin").status == 403
     assert site.call("DELETE", f"{renamed}/objects", who="admin").status == 403
-    assert site.call("POST", TOP, {"namespace": "taken"}, who="admin").status == 409
+    assert site.call("POST", NAMESPACES_PATH, {"namespace": "taken"}, who="admin").status == 409
 
 
 @pytest.mark.parametrize(
@@ -87,12 +87,12 @@ def test_namespace_can_be_renamed_and_protected(site: ImageHarness) -> None:
 def test_definitions_are_created_updated_and_deleted(
     site: ImageHarness, kind: str, body: dict[str, object], changed: dict[str, object]
 ) -> None:
-    path = f"{namespace(site)}/{kind}"
+    path = f"{create_namespace(site)}/{kind}"
     assert site.call("POST", path, body, who="admin").status == 201
     assert site.call("POST", path, body, who="admin").status == 409
     assert site.call("GET", f"{path}/one").body["name"] == "one"
-    done = site.call("PUT", f"{path}/one", changed, who="admin")
-    assert (done.status, done.body["name"]) == (200, "two")
+    updated = site.call("PUT", f"{path}/one", changed, who="admin")
+    assert (updated.status, updated.body["name"]) == (200, "two")
     assert site.call("GET", f"{path}/one").status == 404
     assert len(site.call("GET", path).body[kind]) == 1
     assert site.call("DELETE", f"{path}/two", who="admin").status == 204
@@ -104,7 +104,7 @@ def test_definitions_are_created_updated_and_deleted(
 
 def test_tags_are_replaced_or_appended(site: ImageHarness) -> None:
     """Tags can be set in bulk, added individually and renamed."""
-    path = f"{namespace(site)}/tags"
+    path = f"{create_namespace(site)}/tags"
 
     def names() -> set[str]:
         return {tag["name"] for tag in site.call("GET", path).body["tags"]}
@@ -127,7 +127,7 @@ def test_tags_are_replaced_or_appended(site: ImageHarness) -> None:
 
 def test_resource_types(site: ImageHarness) -> None:
     """Standard types exist from the start, and others are created on first association."""
-    path = f"{namespace(site)}/resource_types"
+    path = f"{create_namespace(site)}/resource_types"
     types = "/v2/metadefs/resource_types"
     assert "OS::Glance::Image" in [
         row["name"] for row in site.call("GET", types).body["resource_types"]
@@ -136,7 +136,7 @@ def test_resource_types(site: ImageHarness) -> None:
     assert site.call("POST", path, body, who="admin").status == 201
     assert site.call("POST", path, body, who="admin").status == 409
     assert "Lab::Bench" in [row["name"] for row in site.call("GET", types).body["resource_types"]]
-    listed = site.call("GET", f"{TOP}?resource_types=Lab::Bench").body["namespaces"]
+    listed = site.call("GET", f"{NAMESPACES_PATH}?resource_types=Lab::Bench").body["namespaces"]
     assert [row["namespace"] for row in listed] == ["lab"]
     assert site.call("DELETE", f"{path}/Lab::Bench", who="admin").status == 204
     assert site.call("DELETE", f"{path}/Lab::Bench", who="admin").status == 404
@@ -161,21 +161,21 @@ def test_invalid_namespace_is_rejected(
     site: ImageHarness, body: dict[str, object], status: int
 ) -> None:
     """Nothing of a rejected namespace is stored."""
-    assert site.call("POST", TOP, body, who="admin").status == status
-    assert site.call("GET", f"{TOP}/x", who="admin").status == 404
+    assert site.call("POST", NAMESPACES_PATH, body, who="admin").status == status
+    assert site.call("GET", f"{NAMESPACES_PATH}/x", who="admin").status == 404
 
 
 def test_namespaces_are_paged(site: ImageHarness) -> None:
     """The links page through the namespaces in the requested order."""
     for number in range(5):
-        namespace(site, f"n{number}")
-    path, listed = f"{TOP}?limit=2&sort_key=namespace&sort_dir=asc", []
+        create_namespace(site, f"n{number}")
+    path, listed = f"{NAMESPACES_PATH}?limit=2&sort_key=namespace&sort_dir=asc", []
     while path:
         page = site.call("GET", path).body
         listed += [row["namespace"] for row in page["namespaces"]]
         path = page.get("next", "")
     assert listed == [f"n{number}" for number in range(5)]
-    assert site.call("GET", f"{TOP}?marker=nowhere").status == 404
+    assert site.call("GET", f"{NAMESPACES_PATH}?marker=nowhere").status == 404
 
 
 def test_every_schema_is_served(site: ImageHarness) -> None:
@@ -201,20 +201,22 @@ def test_new_cloud_has_definitions_for_every_resource_type(site: ImageHarness) -
         "Glance::Image",
         "Cinder::Volume",
     ):
-        namespaces = site.call("GET", f"{TOP}?resource_types=OS::{kind}").body["namespaces"]
+        namespaces = site.call("GET", f"{NAMESPACES_PATH}?resource_types=OS::{kind}").body[
+            "namespaces"
+        ]
         assert namespaces, kind
         for entry in namespaces:
             namespace_view = site.call(
-                "GET", f"{TOP}/{entry['namespace']}?resource_type=OS::{kind}"
+                "GET", f"{NAMESPACES_PATH}/{entry['namespace']}?resource_type=OS::{kind}"
             ).body
             assert namespace_view["properties"]
             assert all(property_["title"] for property_ in namespace_view["properties"].values())
     for body in NAMESPACES:
         CHECK_NAMESPACE(body, "")
-    for entry in site.call("GET", TOP).body["namespaces"][1:]:
-        path = f"{TOP}/{entry['namespace']}"
-        freed = {"namespace": entry["namespace"], "visibility": "public", "protected": False}
-        assert site.call("PUT", path, freed, who="admin").status == 200
+    for entry in site.call("GET", NAMESPACES_PATH).body["namespaces"][1:]:
+        path = f"{NAMESPACES_PATH}/{entry['namespace']}"
+        unprotected = {"namespace": entry["namespace"], "visibility": "public", "protected": False}
+        assert site.call("PUT", path, unprotected, who="admin").status == 200
         assert site.call("DELETE", path, who="admin").status == 204
     site.run(load(site.library))
-    assert len(site.call("GET", TOP).body["namespaces"]) == 1
+    assert len(site.call("GET", NAMESPACES_PATH).body["namespaces"]) == 1

@@ -10,11 +10,11 @@ from imaged import states
 
 def test_every_state_can_be_left_except_deleted() -> None:
     """An image can be deleted from any other state."""
-    for status, followers in states.TRANSITIONS.items():
-        assert (states.DELETED in followers) is (status != states.DELETED)
-        for to in states.TRANSITIONS:
-            if to in followers:
-                states.check_transition(status, to)
+    for status, next_states in states.TRANSITIONS.items():
+        assert (states.DELETED in next_states) is (status != states.DELETED)
+        for target in states.TRANSITIONS:
+            if target in next_states:
+                states.check_transition(status, target)
             else:
                 with pytest.raises(Fault):
-                    states.check_transition(status, to)
+                    states.check_transition(status, target)

@@ -28,9 +28,9 @@ SECOND = 10**9
 HOUR = 3600 * SECOND
 
 
-def same(first: Any, other: Any) -> bool:
+def equal_with_nan(first: Any, other: Any) -> bool:
     if isinstance(first, list):
-        return len(first) == len(other) and all(map(same, first, other))
+        return len(first) == len(other) and all(map(equal_with_nan, first, other))
     return first == other or (math.isnan(first) and math.isnan(other))
 
 
@@ -44,7 +44,7 @@ def test_buckets_match_gnocchi(
     step: Any, method: str, times: Any, values: Any, result: Any
 ) -> None:
     buckets = aggregate_series(Series(np.array(times), np.array(values, np.float64)), step, method)
-    assert same([buckets.timestamps.tolist(), buckets.values.tolist()], result)
+    assert equal_with_nan([buckets.timestamps.tolist(), buckets.values.tolist()], result)
 
 
 @pytest.mark.parametrize(("tree", "times", "values", "result"), RESULTS["operations"])
@@ -52,7 +52,7 @@ def test_operations_match_gnocchi(tree: Any, times: Any, values: Any, result: An
     grid = Grid(60 * SECOND, np.array(times), np.array(values, np.float64))
     evaluated = evaluate(tree, grid, KEYS)
     numbers = np.asarray(evaluated.values, np.float64).tolist()
-    assert same([evaluated.times.tolist(), numbers, evaluated.joined], result)
+    assert equal_with_nan([evaluated.times.tolist(), numbers, evaluated.joined], result)
 
 
 def test_every_operation_that_the_api_accepts_is_implemented() -> None:
@@ -68,20 +68,20 @@ def test_reading_in_chunks_gives_the_same_result(method: str) -> None:
     times = sorted(chance.sample(range(40 * 86_400), 3000))
     values = [chance.random() for _ in times]
     points = MemoryPoints()
-    stamps = [time * SECOND for time in times]
-    asyncio.run(points.write({"m": Incoming(stamps, values, 1 << 40)}))
+    timestamps = [time * SECOND for time in times]
+    asyncio.run(points.write({"m": Incoming(timestamps, values, 1 << 40)}))
     (chunked,) = asyncio.run(
         aggregate_metrics(points, [ReadRequest("m", method, None)], HOUR, Window())
     )
-    expected = aggregate_series(series(*zip(stamps, values, strict=True)), HOUR, method)
+    expected = aggregate_series(series(*zip(timestamps, values, strict=True)), HOUR, method)
     assert chunked.timestamps.tolist() == expected.timestamps.tolist()
     assert chunked.values.tolist() == expected.values.tolist()
 
 
 def test_only_the_timespan_before_the_newest_point_is_returned() -> None:
     points = MemoryPoints()
-    stamps = [hour * HOUR for hour in range(10)]
-    asyncio.run(points.write({"m": Incoming(stamps, [1.0] * 10, 1 << 40)}))
+    timestamps = [hour * HOUR for hour in range(10)]
+    asyncio.run(points.write({"m": Incoming(timestamps, [1.0] * 10, 1 << 40)}))
     (buckets,) = asyncio.run(
         aggregate_metrics(points, [ReadRequest("m", "mean", 3 * HOUR)], HOUR, Window())
     )
@@ -90,8 +90,8 @@ def test_only_the_timespan_before_the_newest_point_is_returned() -> None:
 
 def test_window_starts_on_a_step_and_excludes_its_end() -> None:
     points = MemoryPoints()
-    stamps = [HOUR // 2 * half for half in range(10)]
-    asyncio.run(points.write({"m": Incoming(stamps, [1.0] * 10, 1 << 40)}))
+    timestamps = [HOUR // 2 * half for half in range(10)]
+    asyncio.run(points.write({"m": Incoming(timestamps, [1.0] * 10, 1 << 40)}))
     window = Window(HOUR + 5, 3 * HOUR)
     (buckets,) = asyncio.run(
         aggregate_metrics(points, [ReadRequest("m", "count", None)], HOUR, window)
@@ -102,8 +102,8 @@ def test_window_starts_on_a_step_and_excludes_its_end() -> None:
 
 def test_too_many_values_are_rejected_before_allocation() -> None:
     points, count = MemoryPoints(), VALUES_MAX + 1
-    stamps = list(range(0, count * SECOND, SECOND))
-    asyncio.run(points.write({"m": Incoming(stamps, [1.0] * count, 1 << 40)}))
+    timestamps = list(range(0, count * SECOND, SECOND))
+    asyncio.run(points.write({"m": Incoming(timestamps, [1.0] * count, 1 << 40)}))
     with pytest.raises(Refused, match="shorter time"):
         asyncio.run(aggregate_metrics(points, [ReadRequest("m", "mean", None)], SECOND, Window()))
 
@@ -136,6 +136,6 @@ def test_gaps_are_filled_as_requested(fill: Any, second: Any) -> None:
 def test_evaluation_can_be_interrupted_before_each_operation() -> None:
     grid = Grid(1, np.arange(9), np.ones((9, 1)))
     tree = ["abs", ["rolling", "median", 2, ["rolling", "median", 2, ["metric", *KEYS[0]]]]]
-    turns: list[None] = []
-    evaluate(tree, grid, KEYS[:1], lambda: turns.append(None))
-    assert len(turns) == 3
+    checkpoints: list[None] = []
+    evaluate(tree, grid, KEYS[:1], lambda: checkpoints.append(None))
+    assert len(checkpoints) == 3

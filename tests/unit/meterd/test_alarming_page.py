@@ -11,14 +11,14 @@ from tests.support.telemetry_harness import TelemetryHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-alarming.md"
 ROW = re.compile(r"^\| `([A-Z]+ /[^`]*)` \| ([^|]+) \|$", re.MULTILINE)
-WORDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
+RULE_LABELS = {PUBLIC: "none (public)", OWN: "any valid token"}
 
 
 def test_the_page_lists_every_operation(site: TelemetryHarness) -> None:
     """The page is compared with the routing table."""
     page, routes = PAGE.read_text(), routes_of(site.meterd)
     expected = sorted(
-        (f"{route.method} {route.path}", WORDS.get(route.rule, f"`{route.rule}`"))
+        (f"{route.method} {route.path}", RULE_LABELS.get(route.rule, f"`{route.rule}`"))
         for route in routes
     )
     assert sorted(ROW.findall(page)) == expected

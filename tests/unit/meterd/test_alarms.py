@@ -14,10 +14,10 @@ from tests.support.alarm_definitions import METRIC, event_alarm, metric_alarm, t
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import TelemetryHarness
 
-SECRET = "http://169.254.169.254/signal/one/rsw1.abc"
+SIGNAL_URL = "http://169.254.169.254/signal/one/rsw1.abc"
 
 
-def refused(
+def create_alarm_error(
     site: TelemetryHarness, definition: dict[str, Any], caller: str = "demo"
 ) -> tuple[int, str]:
     """Try to create an alarm and return the error's status and message."""
@@ -73,7 +73,7 @@ def test_alarms_of_other_projects_are_hidden(site: TelemetryHarness) -> None:
     alarm = site.create_alarm(event_alarm(project_id=PROJECTS["other"], user_id="u"), who="admin")
     assert site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}").status == 404
     assert site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}", who="other").status == 200
-    status, message = refused(site, event_alarm(project_id=PROJECTS["other"]))
+    status, message = create_alarm_error(site, event_alarm(project_id=PROJECTS["other"]))
     assert (status, message) == (401, f"Not Authorized to access project {PROJECTS['other']}")
 
 
@@ -83,9 +83,9 @@ def test_lists_are_filtered_sorted_and_paged(site: TelemetryHarness) -> None:
     assert names == ["a", "a", "b", "c"]
     path = "/v2/alarms?sort=name:desc&sort=alarm_id&limit=2"
     first = site.alarming("GET", path).body
-    then = site.alarming("GET", f"{path}&marker={first[-1]['alarm_id']}").body
-    assert [alarm["name"] for alarm in first + then] == ["c", "b", "a", "a"]
-    assert then[0]["alarm_id"] < then[1]["alarm_id"]
+    second_page = site.alarming("GET", f"{path}&marker={first[-1]['alarm_id']}").body
+    assert [alarm["name"] for alarm in first + second_page] == ["c", "b", "a", "a"]
+    assert second_page[0]["alarm_id"] < second_page[1]["alarm_id"]
     matches = site.alarming("GET", "/v2/alarms?q.field=name&q.op=eq&q.value=b").body
     assert matches == [alarms[0]]
 
@@ -157,7 +157,7 @@ def test_admins_can_list_alarms_of_all_projects(site: TelemetryHarness) -> None:
 def test_invalid_definition_is_rejected(
     site: TelemetryHarness, given: dict[str, Any], told: str
 ) -> None:
-    status, message = refused(site, given)
+    status, message = create_alarm_error(site, given)
     assert status == 400
     assert told in message
 
@@ -173,14 +173,17 @@ def test_invalid_definition_is_rejected(
 def test_unimplemented_action_is_rejected_with_a_reason(
     site: TelemetryHarness, given: dict[str, Any], what: str
 ) -> None:
-    status, message = refused(site, given)
+    status, message = create_alarm_error(site, given)
     assert status == 501
     assert what in message
 
 
 def test_only_admins_may_use_log_and_test_actions(site: TelemetryHarness) -> None:
     definition = event_alarm(alarm_actions=["test://", "log://"])
-    assert refused(site, definition) == (401, "You are not authorized to create action: test://")
+    assert create_alarm_error(site, definition) == (
+        401,
+        "You are not authorized to create action: test://",
+    )
     assert site.create_alarm(definition, who="admin")["alarm_actions"] == ["test:", "log:"]
 
 
@@ -190,7 +193,7 @@ def test_duplicate_actions_are_merged(site: TelemetryHarness) -> None:
 
 
 def test_signal_urls_are_hidden_from_readers(site: TelemetryHarness) -> None:
-    path = f"/v2/alarms/{site.create_alarm(event_alarm(ok_actions=[SECRET]))['alarm_id']}"
+    path = f"/v2/alarms/{site.create_alarm(event_alarm(ok_actions=[SIGNAL_URL]))['alarm_id']}"
     for more in ("", "/history"):
         assert "rsw1." in site.alarming("GET", path + more).raw.decode()
         assert "rsw1." not in site.alarming("GET", path + more, who="demo:reader").raw.decode()
@@ -203,7 +206,7 @@ def test_alarm_quota_is_enforced(site: TelemetryHarness) -> None:
     assert site.alarming("POST", "/v2/quotas", quota_body, who="admin").body == quota_body
     assert site.alarming("GET", "/v2/quotas").body == quota_body
     site.create_alarm(event_alarm())
-    status, message = refused(site, event_alarm())
+    status, message = create_alarm_error(site, event_alarm())
     assert (status, message[:20]) == (403, "Alarm quota exceeded")
     path = f"/v2/quotas/{PROJECTS['demo']}"
     assert site.alarming("DELETE", path, who="admin").status == 204
@@ -258,12 +261,12 @@ def test_versions_and_capabilities_are_served(site: TelemetryHarness) -> None:
 
 def test_alarm_and_history_sizes_are_limited(site: TelemetryHarness) -> None:
     """The oldest history entries are dropped, and the newest are kept."""
-    many = [f"http://no.where/{'a' * 1000}{number}" for number in range(10)]
-    assert refused(site, event_alarm(description="a" * 40_000))[0] == 413
-    alarm = site.create_alarm(event_alarm(ok_actions=many, alarm_actions=many))
+    long_urls = [f"http://no.where/{'a' * 1000}{number}" for number in range(10)]
+    assert create_alarm_error(site, event_alarm(description="a" * 40_000))[0] == 413
+    alarm = site.create_alarm(event_alarm(ok_actions=long_urls, alarm_actions=long_urls))
     path = f"/v2/alarms/{alarm['alarm_id']}"
     for number in range(20):
-        urls = [f"{url}/{number}" for url in many]
+        urls = [f"{url}/{number}" for url in long_urls]
         definition = alarm | {"ok_actions": urls, "alarm_actions": urls, "name": str(number)}
         assert site.alarming("PUT", path, definition).status == 200
     history = site.alarming("GET", f"{path}/history").body
@@ -273,15 +276,19 @@ def test_alarm_and_history_sizes_are_limited(site: TelemetryHarness) -> None:
 
 def test_restricted_credentials_cannot_create_or_update_alarms(site: TelemetryHarness) -> None:
     """An alarm later acts with member rights, which such credentials do not have."""
-    usual = on_behalf(PROJECTS["demo"], "someone")
-    ruled = msgspec.structs.replace(usual, access_limited=True)
-    trusted = msgspec.structs.replace(usual, trust_id="t")
+    unrestricted = on_behalf(PROJECTS["demo"], "someone")
+    with_access_rules = msgspec.structs.replace(unrestricted, access_limited=True)
+    trusted = msgspec.structs.replace(unrestricted, trust_id="t")
     alarm = site.create_alarm(event_alarm())
     for method, path in (("PUT", f"/{alarm['alarm_id']}"), ("POST", "")):
-        for identity, refused_ in ((ruled, True), (trusted, True), (usual, False)):
+        for identity, is_rejected in (
+            (with_access_rules, True),
+            (trusted, True),
+            (unrestricted, False),
+        ):
             context = RequestContext(site.meterd.alarm_policy, identity)
             call_args = (context, method, f"/alarming/v2/alarms{path}", event_alarm())
-            assert (site.run(site.service.apps.request(*call_args))[0] == 403) is refused_
+            assert (site.run(site.service.apps.request(*call_args))[0] == 403) is is_rejected
 
 
 @pytest.mark.parametrize(

@@ -13,10 +13,10 @@ from tests.support.alarm_definitions import threshold
 from tests.support.telemetry_harness import TelemetryHarness
 
 RESOURCE = "662e46f3-8c06-430c-8a9c-adcaedd1272c"
-OTHER = "662e46f3-8c06-430c-8a9c-adcaedd1272d"
-OF_ONE = "gnocchi_resources_threshold"
-OF_SOME = "gnocchi_aggregation_by_resources_threshold"
-BY_ID = "gnocchi_aggregation_by_metrics_threshold"
+OTHER_RESOURCE = "662e46f3-8c06-430c-8a9c-adcaedd1272d"
+SINGLE_RESOURCE = "gnocchi_resources_threshold"
+BY_RESOURCES = "gnocchi_aggregation_by_resources_threshold"
+BY_METRICS = "gnocchi_aggregation_by_metrics_threshold"
 
 
 @pytest.fixture
@@ -28,40 +28,40 @@ def metric(site: TelemetryHarness) -> str:
     }
     policy["definition"] = [{"granularity": 60, "points": 60}]  # type: ignore[assignment]
     assert site.metric("POST", "/v1/archive_policy", policy, who="admin").status in {201, 409}
-    return measured(site, RESOURCE, (10, 60, 70))
+    return create_measured_resource(site, RESOURCE, (10, 60, 70))
 
 
-def measured(site: TelemetryHarness, resource: str, values: Sequence[float]) -> str:
+def create_measured_resource(site: TelemetryHarness, resource: str, values: Sequence[float]) -> str:
     """Create a resource with one value per minute until now, and return its metric ID."""
     site.metric("DELETE", f"/v1/resource/generic/{resource}")
     resource_body = {"id": resource, "metrics": {"load": {"archive_policy_name": "load"}}}
     reply = site.metric("POST", "/v1/resource/generic", resource_body)
     assert reply.status == 201, reply
-    name = str(reply.body["metrics"]["load"])
+    metric_id = str(reply.body["metrics"]["load"])
     now = dt.datetime.fromtimestamp(site.env.wall_us() / 1e6, dt.UTC)
     measures = [
         {"timestamp": (now - dt.timedelta(minutes=ago)).isoformat(), "value": value}
         for ago, value in enumerate(reversed(values))
     ]
-    assert site.metric("POST", f"/v1/metric/{name}/measures", measures).status == 202
-    return name
+    assert site.metric("POST", f"/v1/metric/{metric_id}/measures", measures).status == 202
+    return metric_id
 
 
-def rule_of(kind: str, name: str, **more: Any) -> dict[str, Any]:
+def rule_of(kind: str, metric_id: str, **more: Any) -> dict[str, Any]:
     """Return an alarm rule of the given type for the same metric."""
     targets: dict[str, dict[str, Any]] = {
-        OF_ONE: {"metric": "load", "resource_id": RESOURCE, "resource_type": "generic"},
-        OF_SOME: {
+        SINGLE_RESOURCE: {"metric": "load", "resource_id": RESOURCE, "resource_type": "generic"},
+        BY_RESOURCES: {
             "metric": "load",
             "resource_type": "generic",
             "query": json.dumps({"=": {"id": RESOURCE}}),
         },
-        BY_ID: {"metrics": [name]},
+        BY_METRICS: {"metrics": [metric_id]},
     }
     return threshold(**targets[kind]) | more
 
 
-def look(site: TelemetryHarness, kind: str, rule: dict[str, Any]) -> dict[str, Any]:
+def create_and_evaluate(site: TelemetryHarness, kind: str, rule: dict[str, Any]) -> dict[str, Any]:
     """Create an alarm with this rule, evaluate it and return it."""
     alarm = site.create_alarm({"name": "a", "type": kind, f"{kind}_rule": rule})
     site.env.advance(-61)
@@ -69,76 +69,90 @@ def look(site: TelemetryHarness, kind: str, rule: dict[str, Any]) -> dict[str, A
     return site.show_alarm(alarm)
 
 
-@pytest.mark.parametrize("kind", [OF_ONE, OF_SOME, BY_ID])
+@pytest.mark.parametrize("kind", [SINGLE_RESOURCE, BY_RESOURCES, BY_METRICS])
 def test_all_alarm_types_evaluate_the_metric(
     site: TelemetryHarness, metric: str, kind: str
 ) -> None:
-    alarm = look(site, kind, rule_of(kind, metric))
+    alarm = create_and_evaluate(site, kind, rule_of(kind, metric))
     assert (alarm["state"], alarm["state_reason"][-4:]) == ("alarm", "70.0")
 
 
 def test_rate_aggregation_is_evaluated(site: TelemetryHarness, metric: str) -> None:
-    rule = rule_of(OF_SOME, metric, aggregation_method="rate:mean", threshold=5)
-    alarm = look(site, OF_SOME, rule)
+    rule = rule_of(BY_RESOURCES, metric, aggregation_method="rate:mean", threshold=5)
+    alarm = create_and_evaluate(site, BY_RESOURCES, rule)
     assert (alarm["state"], alarm["state_reason"][-4:]) == ("alarm", "10.0")
 
 
-@pytest.mark.parametrize("kind", [OF_SOME, BY_ID])
+@pytest.mark.parametrize("kind", [BY_RESOURCES, BY_METRICS])
 @pytest.mark.parametrize(("method", "last"), [("mean", 37.5), ("rate:mean", 10.0)])
 def test_new_group_member_does_not_lower_the_rate(
     site: TelemetryHarness, metric: str, kind: str, method: str, last: float
 ) -> None:
     """A counter's increase is computed per member, because a new member starts at 0."""
-    members = {"query": json.dumps({"in": {"id": [RESOURCE, OTHER]}})}
-    if kind == BY_ID:
-        members = {"metrics": [metric, measured(site, OTHER, (5,))]}  # type: ignore[dict-item]
+    members = {"query": json.dumps({"in": {"id": [RESOURCE, OTHER_RESOURCE]}})}
+    if kind == BY_METRICS:
+        members = {"metrics": [metric, create_measured_resource(site, OTHER_RESOURCE, (5,))]}  # type: ignore[dict-item]
     else:
-        measured(site, OTHER, (5,))
-    alarm = look(site, kind, rule_of(kind, metric, aggregation_method=method, **members))
+        create_measured_resource(site, OTHER_RESOURCE, (5,))
+    alarm = create_and_evaluate(
+        site, kind, rule_of(kind, metric, aggregation_method=method, **members)
+    )
     assert alarm["state_reason"].endswith(f"most recent: {last}")
 
 
-@pytest.mark.parametrize("kind", [OF_SOME, BY_ID])
+@pytest.mark.parametrize("kind", [BY_RESOURCES, BY_METRICS])
 @pytest.mark.parametrize(
     ("method", "last"), [("last", 40.0), ("first", 40.0), ("95pct", 40.0), ("rate:last", 7.0)]
 )
 def test_per_metric_aggregations_are_averaged_across_metrics(
     site: TelemetryHarness, metric: str, kind: str, method: str, last: float
 ) -> None:
-    members: dict[str, Any] = {"metrics": [metric, measured(site, OTHER, (2, 6, 10))]}
-    if kind == OF_SOME:
-        members = {"query": json.dumps({"in": {"id": [RESOURCE, OTHER]}})}
-    alarm = look(site, kind, rule_of(kind, metric, aggregation_method=method, **members))
+    members: dict[str, Any] = {
+        "metrics": [metric, create_measured_resource(site, OTHER_RESOURCE, (2, 6, 10))]
+    }
+    if kind == BY_RESOURCES:
+        members = {"query": json.dumps({"in": {"id": [RESOURCE, OTHER_RESOURCE]}})}
+    alarm = create_and_evaluate(
+        site, kind, rule_of(kind, metric, aggregation_method=method, **members)
+    )
     assert alarm["state_reason"].endswith(f"most recent: {last}")
 
 
 def test_rule_without_metrics_is_rejected(site: TelemetryHarness) -> None:
-    definition = {"name": "a", "type": BY_ID, f"{BY_ID}_rule": threshold(metrics=[])}
+    definition = {"name": "a", "type": BY_METRICS, f"{BY_METRICS}_rule": threshold(metrics=[])}
     assert site.alarming("POST", "/v2/alarms", definition).status == 400
 
 
 @pytest.mark.parametrize(
     ("kind", "more", "reason"),
     [
-        (OF_ONE, {"resource_id": "nobody"}, "resource nobody does not exists"),
-        (OF_ONE, {"metric": "none"}, f"metric none for resource {RESOURCE} does not exists"),
-        (OF_ONE, {"aggregation_method": "max"}, "aggregation max does not exist for metric load"),
-        (OF_ONE, {"granularity": 7}, "7"),
-        (OF_SOME, {"metric": "none"}, "metric none does not exists"),
-        (BY_ID, {"metrics": [RESOURCE]}, "At least of metrics in"),
+        (SINGLE_RESOURCE, {"resource_id": "nobody"}, "resource nobody does not exists"),
+        (
+            SINGLE_RESOURCE,
+            {"metric": "none"},
+            f"metric none for resource {RESOURCE} does not exists",
+        ),
+        (
+            SINGLE_RESOURCE,
+            {"aggregation_method": "max"},
+            "aggregation max does not exist for metric load",
+        ),
+        (SINGLE_RESOURCE, {"granularity": 7}, "7"),
+        (BY_RESOURCES, {"metric": "none"}, "metric none does not exists"),
+        (BY_METRICS, {"metrics": [RESOURCE]}, "At least of metrics in"),
     ],
 )
 def test_state_reason_names_the_missing_data(
     site: TelemetryHarness, metric: str, kind: str, more: dict[str, Any], reason: str
 ) -> None:
-    alarm = look(site, kind, rule_of(kind, metric, **more))
+    alarm = create_and_evaluate(site, kind, rule_of(kind, metric, **more))
     assert alarm["state"] == "insufficient data"
     assert reason in alarm["state_reason"]
 
 
 def test_invalid_query_is_rejected_on_creation(site: TelemetryHarness, metric: str) -> None:
-    rule = rule_of(OF_SOME, metric, query='{"=": {"shape": 1}}')
-    definition = {"name": "a", "type": OF_SOME, f"{OF_SOME}_rule": rule}
+    rule = rule_of(BY_RESOURCES, metric, query='{"=": {"shape": 1}}')
+    definition = {"name": "a", "type": BY_RESOURCES, f"{BY_RESOURCES}_rule": rule}
     reply = site.alarming("POST", "/v2/alarms", definition)
     assert reply.status == 400
     assert "shape" in reply.body["error_message"]["faultstring"]
@@ -157,5 +171,5 @@ def test_prometheus_alarms_evaluate_promql(
     site: TelemetryHarness, query: str, state: str, reason: str
 ) -> None:
     rule = {"query": query, "threshold": 50, "comparison_operator": "gt"}
-    alarm = look(site, "prometheus", rule)
+    alarm = create_and_evaluate(site, "prometheus", rule)
     assert (alarm["state"], reason in alarm["state_reason"]) == (state, True), alarm

@@ -100,12 +100,12 @@ def test_deleted_metric_stays_deleted_while_old_blocks_have_it() -> None:
 
 def test_number_of_runs_stays_small() -> None:
     async def work(site: Site) -> None:
-        most = 0
+        max_runs = 0
         for number in range(100):
             await site.write(A, range(20 * number, 20 * number + 20))
             await site.seal()
-            most = max(most, len((await site.manifest()).runs))
-        assert most <= 5
+            max_runs = max(max_runs, len((await site.manifest()).runs))
+        assert max_runs <= 5
         assert await site.seconds() == list(range(2000))
 
     run(work)
@@ -158,16 +158,16 @@ def test_idle_process_finds_blocks_merged_by_another() -> None:
         await site.write(A, range(50_000))
         await site.seal()
         await site.write(A, range(50_000, 80_000))
-        sleepers = [site.open() for _ in range(3)]
-        for sleeper in sleepers:
-            await sleeper.read([B])
+        idle_processes = [site.open() for _ in range(3)]
+        for idle_process in idle_processes:
+            await idle_process.read([B])
         await site.seal()
         site.env.advance(7200)
         await site.points.compactor.clean_up()
         assert len(await site.names("block/")) == 1
-        assert len((await sleepers[0].read([A]))[A].timestamps) == 80_000
-        assert (await sleepers[1].newest([A]))[A] == 79_999 * SECOND_NS
-        assert await sleepers[2].metric_ids() == [A]
+        assert len((await idle_processes[0].read([A]))[A].timestamps) == 80_000
+        assert (await idle_processes[1].newest([A]))[A] == 79_999 * SECOND_NS
+        assert await idle_processes[2].metric_ids() == [A]
 
     run(work)
 
@@ -176,8 +176,8 @@ def test_concurrent_seals_do_not_duplicate_points() -> None:
     async def work(site: Site) -> None:
         await site.write(A, range(10))
         other = site.open()
-        done = await asyncio.gather(site.points.compactor.seal(), other.compactor.seal())
-        assert sorted(done) == [False, True]
+        sealed = await asyncio.gather(site.points.compactor.seal(), other.compactor.seal())
+        assert sorted(sealed) == [False, True]
         assert (
             sum(block.points for run in (await site.manifest()).runs for block in run.blocks) == 10
         )

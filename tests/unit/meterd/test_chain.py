@@ -20,12 +20,12 @@ from tests.support.telemetry_harness import KEY
 
 DAY_S = 86_400
 OTHER_KEY = Ed25519PrivateKey.from_private_bytes(b"o" * 32)
-Kept = list[tuple[Label, bytes]]
+StoredBatches = list[tuple[Label, bytes]]
 
 
-def signed(count: int, first: int = 100) -> Kept:
+def signed_chain(count: int, first: int = 100) -> StoredBatches:
     """Return a chain of signed batches, one per minute, as the archive stores them."""
-    chain: Kept = []
+    chain: StoredBatches = []
     previous = b""
     for number in range(first, first + count):
         reading = Reading("s", "server", "", {"cpu": float(number)})
@@ -36,7 +36,7 @@ def signed(count: int, first: int = 100) -> Kept:
     return chain
 
 
-def findings(batches: Kept) -> list[tuple[int, str]]:
+def findings(batches: StoredBatches) -> list[tuple[int, str]]:
     """Return the batch number and the first word of each verification finding."""
     chain = Chain("h")
     problems = [problem for label, raw in batches for problem in chain.add(*label, raw)]
@@ -44,20 +44,20 @@ def findings(batches: Kept) -> list[tuple[int, str]]:
 
 
 def test_intact_chain_has_no_findings() -> None:
-    assert findings(signed(5)) == []
-    assert findings(signed(5)[2:]) == []  # Older batches may have been deleted.
+    assert findings(signed_chain(5)) == []
+    assert findings(signed_chain(5)[2:]) == []  # Older batches may have been deleted.
 
 
 @pytest.mark.parametrize("at", range(0, 250, 11))
 def test_flipped_byte_is_reported_for_its_batch(at: int) -> None:
-    batches = signed(5)
+    batches = signed_chain(5)
     label, raw = batches[2]
     at %= len(raw)
     batches[2] = label, raw[:at] + bytes([raw[at] ^ 255]) + raw[at + 1 :]
     assert findings(batches) == [(102, "altered:".strip(":"))]
 
 
-def resigned(batches: Kept) -> Kept:
+def sign_with_other_key(batches: StoredBatches) -> StoredBatches:
     """Return the chain with one batch signed again by another key."""
     batch, _ = metering.read(batches[2][1])
     return [*batches[:2], (batches[2][0], metering.sign(batch, OTHER_KEY)), *batches[3:]]
@@ -72,19 +72,22 @@ def resigned(batches: Kept) -> Kept:
             lambda batches: [*batches[:2], (batches[2][0], batches[1][1]), *batches[3:]],
             [(102, "altered")],
         ),
-        (resigned, [(102, "altered"), (102, "signed"), (103, "signed"), (103, "altered")]),
+        (
+            sign_with_other_key,
+            [(102, "altered"), (102, "signed"), (103, "signed"), (103, "altered")],
+        ),
     ],
 )
 def test_tampering_with_a_chain_is_reported(
-    change: Callable[[Kept], Kept], told: list[tuple[int, str]]
+    change: Callable[[StoredBatches], StoredBatches], told: list[tuple[int, str]]
 ) -> None:
-    reported = findings(change(signed(5)))
+    reported = findings(change(signed_chain(5)))
     assert reported[: len(told)] == told
 
 
 def test_missing_tail_is_detected_from_the_nodes_last_number() -> None:
     chain = Chain("h")
-    for label, raw in signed(3):
+    for label, raw in signed_chain(3):
         assert list(chain.add(*label, raw)) == []
     assert list(chain.end(102)) == []
     assert [finding.problem for finding in chain.end(104)] == ["lost: 2 after it"]
@@ -94,7 +97,7 @@ def test_batches_stay_in_order_when_joined() -> None:
     async def run() -> None:
         env = FakeClockEnv()
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
-        expected = signed(JOINED_MIN + 10)
+        expected = signed_chain(JOINED_MIN + 10)
         for label, raw in expected:
             for _ in range(2):  # Storing a batch twice is harmless.
                 batch = SignedBatch("h/1", label.number, label.taken_us, raw, DAY_S)
@@ -117,7 +120,7 @@ def test_expired_batches_are_deleted() -> None:
     async def run() -> None:
         env = FakeClockEnv()
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
-        expected = signed(2 * JOINED_MIN)
+        expected = signed_chain(2 * JOINED_MIN)
         for label, raw in expected:
             await batches.store(SignedBatch("h", label.number, label.taken_us, raw, DAY_S))
             if label.number % JOINED_MIN == expected[-1][0].number % JOINED_MIN:
@@ -134,7 +137,7 @@ def test_flipped_bit_in_a_joined_object_hides_no_later_batches(
     async def run() -> None:
         env = FakeClockEnv()
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
-        expected = signed(6)
+        expected = signed_chain(6)
         for label, raw in expected:
             await batches.store(SignedBatch("h", label.number, label.taken_us, raw, DAY_S))
             if label.number == 103:
@@ -165,7 +168,7 @@ def test_batches_joined_during_a_read_are_returned_once(
     async def run() -> None:
         env = FakeClockEnv()
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
-        expected = signed(12)
+        expected = signed_chain(12)
         for label, raw in expected:
             await batches.store(SignedBatch("h", label.number, label.taken_us, raw, DAY_S))
             if label.number == 103:

@@ -33,7 +33,7 @@ def host_of(site: TelemetryHarness, server_id: str) -> str:
     return str(site.show(server_id)["OS-EXT-SRV-ATTR:host"])
 
 
-def resource(
+def get_resource(
     site: TelemetryHarness, kind: str, name: str, caller: str = "demo"
 ) -> dict[str, object]:
     """Return a resource as its owner sees it."""
@@ -45,7 +45,7 @@ def resource(
 def test_server_resource_has_the_servers_attributes(site: TelemetryHarness, server: str) -> None:
     host = host_of(site, server)
     site.measure(host)
-    instance = resource(site, "instance", server)
+    instance = get_resource(site, "instance", server)
     assert instance["project_id"] == PROJECTS["demo"]
     names = ("display_name", "flavor_name", "host", "server_group", "ended_at")
     assert [instance[name] for name in names] == ["web", "f1", host, "blue", None]
@@ -110,7 +110,7 @@ def test_late_and_repeated_batches_are_applied_once(site: TelemetryHarness, serv
     assert site.measures(f"instance/{server}/metric/cpu") == stored
 
 
-def tell(site: TelemetryHarness, host: str, batch: Batch) -> int:
+def send_batch(site: TelemetryHarness, host: str, batch: Batch) -> int:
     """Send a signed batch as a host and return the response status."""
     link = site.meters_of(host)._api._link  # type: ignore[attr-defined]
     reply = site.run(link.call("POST", f"/metric/host/{host}", batches.sign(batch, KEY)))
@@ -122,10 +122,10 @@ def test_host_can_report_only_its_own_servers(site: TelemetryHarness, server: st
     other = next(name for name in site.fakes if name != host)
     site.measure(host)
     stored = site.measures(f"instance/{server}/metric/cpu")
-    lie = (Reading(server, "server", "", {"cpu": 1e15}),)
+    forged = (Reading(server, "server", "", {"cpu": 1e15}),)
     now_us = site.env.wall_us()
-    assert tell(site, other, Batch(other, 1, now_us, b"", lie)) == 200
-    assert tell(site, other, Batch(host, 1, now_us, b"", lie)) == 403
+    assert send_batch(site, other, Batch(other, 1, now_us, b"", forged)) == 200
+    assert send_batch(site, other, Batch(host, 1, now_us, b"", forged)) == 403
     assert site.measures(f"instance/{server}/metric/cpu") == stored
 
 
@@ -136,8 +136,8 @@ def test_only_hosts_may_report(site: TelemetryHarness, server: str) -> None:
 
 @pytest.mark.parametrize("value", [float("nan"), float("inf")])
 def test_non_finite_values_are_rejected(site: TelemetryHarness, value: float) -> None:
-    lie = (Reading("x", "server", "", {"cpu": value}),)
-    assert tell(site, "host1", Batch("host1", 1, 1, b"", lie)) == 400
+    forged = (Reading("x", "server", "", {"cpu": value}),)
+    assert send_batch(site, "host1", Batch("host1", 1, 1, b"", forged)) == 400
 
 
 def test_batch_from_a_fast_clock_is_accepted_once_its_time_arrives(
@@ -158,7 +158,7 @@ def test_batch_from_a_fast_clock_is_accepted_once_its_time_arrives(
 
 
 def test_batch_far_in_the_future_is_rejected(site: TelemetryHarness) -> None:
-    assert tell(site, "host1", Batch("host1", 1, site.env.wall_us() + 10**10, b"")) == 400
+    assert send_batch(site, "host1", Batch("host1", 1, site.env.wall_us() + 10**10, b"")) == 400
 
 
 def test_deleted_servers_resources_end_at_its_deletion_time(site: TelemetryHarness) -> None:
@@ -172,7 +172,7 @@ def test_deleted_servers_resources_end_at_its_deletion_time(site: TelemetryHarne
     site.call("DELETE", f"/servers/{server}")
     site.run_until_idle()
     site.run(Pollsters(site.meterd).poll())
-    ended = resource(site, "instance", server)["ended_at"]
+    ended = get_resource(site, "instance", server)["ended_at"]
     assert ended is not None
     site.run(meters.send())
     cpu = site.metric("GET", f"/v1/resource/instance/{server}/metric/cpu/measures").body
@@ -188,11 +188,11 @@ def test_long_deleted_resources_are_purged_with_their_points(tmp_path: Path) -> 
         site.measure(host_of(site, server))
         site.call("DELETE", f"/servers/{server}")
         site.run_until_idle()
-        levels = Pollsters(site.meterd)
-        site.run(levels.poll())
+        pollsters = Pollsters(site.meterd)
+        site.run(pollsters.poll())
         assert len(site.run(site.points.metric_ids())) > 10
         site.env.advance(400 * 86_400)
-        site.run(levels.poll())
+        site.run(pollsters.poll())
         # Only the image size metric remains.
         assert len(site.run(site.points.metric_ids())) == 1
 
@@ -241,13 +241,13 @@ def test_pollsters_retry_after_a_daemon_outage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with contextlib.closing(TelemetryHarness(tmp_path)) as site:
-        keep, tries = site.meterd.measures.write, list[object]()
+        original_write, attempts = site.meterd.measures.write, list[object]()
 
         async def write(batch: Any) -> None:
-            tries.append(batch)
-            if len(tries) < 3:
+            attempts.append(batch)
+            if len(attempts) < 3:
                 raise Unavailable("NoAnswer", "the meter daemon cannot be reached")
-            await keep(batch)
+            await original_write(batch)
 
         async def work() -> None:
             task = asyncio.create_task(Pollsters(site.meterd).run_forever())
@@ -266,13 +266,13 @@ def test_pollsters_read_levels_from_the_database(site: TelemetryHarness) -> None
     created = site.call("POST", "/volumes", body, prefix=f"/volume/v3/{PROJECTS['demo']}")
     assert created.status == 202, created
     site.run_until_idle()
-    levels = Pollsters(site.meterd)
-    site.run(levels.poll())
+    pollsters = Pollsters(site.meterd)
+    site.run(pollsters.poll())
     name = created.body["volume"]["id"]
     path = f"/v1/resource/volume/{name}/metric/volume.size/measures?granularity=300"
     assert [value for _, _, value in site.metric("GET", path).body] == [3]
     before = site.steps.count
-    site.run(levels.poll())
+    site.run(pollsters.poll())
     assert site.steps.count == before
 
 
@@ -282,14 +282,14 @@ def test_resource_squatted_by_another_project_is_replaced(site: TelemetryHarness
     squatted = {"id": server.upper(), "metrics": {"load": {"archive_policy_name": "low"}}}
     created = site.metric("POST", "/v1/resource/generic", squatted, who="other")
     assert created.status == 201
-    lie = [{"timestamp": "now", "value": 1}]
-    fed = f"/v1/metric/{created.body['metrics']['load']}/measures"
-    assert site.metric("POST", fed, lie, who="other").status == 202
+    forged = [{"timestamp": "now", "value": 1}]
+    measures_path = f"/v1/metric/{created.body['metrics']['load']}/measures"
+    assert site.metric("POST", measures_path, forged, who="other").status == 202
     site.measure(host_of(site, server))
-    instance = resource(site, "instance", server)
+    instance = get_resource(site, "instance", server)
     assert instance["original_resource_id"] == server
     assert "cpu" in instance["metrics"]
     assert "load" not in instance["metrics"]
-    assert site.metric("POST", fed, lie, who="other").status == 404
+    assert site.metric("POST", measures_path, forged, who="other").status == 404
     history = site.metric("GET", f"/v1/resource/instance/{server}/history").body
     assert PROJECTS["other"] not in {revision["created_by_project_id"] for revision in history}

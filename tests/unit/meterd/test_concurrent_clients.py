@@ -30,7 +30,7 @@ class SingleThreadEnv(FakeClockEnv):
         return function()
 
 
-class ShakyStore:
+class FlakyStore:
     """Store wrapper that reorders replies and fails some calls before or after effect."""
 
     def __init__(self, store: MemoryStore, random: Random) -> None:
@@ -58,40 +58,42 @@ class ShakyStore:
         return call
 
 
-async def patiently(verb: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
+async def retry_until_available(operation: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
     while True:
         try:
-            return await verb(*arguments)
+            return await operation(*arguments)
         except Unavailable:
             await asyncio.sleep(0)
 
 
-async def use(random: Random, processes: list[RingPoints], number: int) -> None:
+async def run_client(random: Random, processes: list[RingPoints], number: int) -> None:
     """Run one client that writes, deletes and checks its own metric."""
     metric = f"{number:08x}-0000-4000-8000-000000000000"
     expected: dict[int, float] = {}
     for value in range(ROUNDS):
         if random.random() < 0.1:
-            await patiently(random.choice(processes).delete, [metric])
+            await retry_until_available(random.choice(processes).delete, [metric])
             expected.clear()
         times = [random.randrange(40) for _ in range(3)]
         written = {metric: Incoming(times, [float(value)] * 3, 1000)}
-        await patiently(random.choice(processes).write, written)
+        await retry_until_available(random.choice(processes).write, written)
         expected |= dict.fromkeys(times, float(value))
-        series = (await patiently(random.choice(processes).read, [metric]))[metric]
+        series = (await retry_until_available(random.choice(processes).read, [metric]))[metric]
         actual = dict(zip(series.timestamps.tolist(), series.values.tolist(), strict=True))
         assert actual == expected
 
 
-async def run_upkeep(
-    random: Random, env: FakeClockEnv, points: RingPoints, over: asyncio.Event
+async def run_compaction(
+    random: Random, env: FakeClockEnv, points: RingPoints, stop: asyncio.Event
 ) -> None:
     """Run the daemon's compaction steps at random, much more often than usual."""
-    while not over.is_set():
-        upkeep = points.compactor
+    while not stop.is_set():
+        compactor = points.compactor
         env.advance(random.randrange(300))
         try:
-            await random.choice([upkeep.seal, upkeep.seal, upkeep.merge, upkeep.clean_up])()
+            await random.choice(
+                [compactor.seal, compactor.seal, compactor.merge, compactor.clean_up]
+            )()
         except Corrupt:
             raise
         except RingstackError:
@@ -102,15 +104,17 @@ async def run_upkeep(
 def test_every_process_sees_all_acknowledged_writes(seed: int) -> None:
     async def work() -> None:
         env, random = SingleThreadEnv(), Random(seed)
-        store: Any = ShakyStore(MemoryStore(env.wall_us, POLICIES), random)
+        store: Any = FlakyStore(MemoryStore(env.wall_us, POLICIES), random)
         processes = [RingPoints(env, store) for _ in range(3)]
-        over = asyncio.Event()
+        stop = asyncio.Event()
         async with asyncio.timeout(60), asyncio.TaskGroup() as group:
             for points in processes:
-                group.create_task(run_upkeep(random, env, points, over))
+                group.create_task(run_compaction(random, env, points, stop))
             try:
-                await asyncio.gather(*(use(random, processes, client) for client in range(CLIENTS)))
+                await asyncio.gather(
+                    *(run_client(random, processes, client) for client in range(CLIENTS))
+                )
             finally:
-                over.set()
+                stop.set()
 
     asyncio.run(work())

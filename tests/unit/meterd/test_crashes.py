@@ -25,7 +25,7 @@ from tests.support.local_cluster import POLICIES
 METRICS = [f"{number}0000000-0000-4000-8000-000000000000" for number in range(6)]
 
 
-class Died(BaseException):
+class SimulatedCrash(BaseException):
     """Simulated process death, which production code must not catch."""
 
 
@@ -52,42 +52,46 @@ class FaultyStore:
 
         async def call(*arguments: Any, **options: Any) -> Any:
             self._calls += 1
-            now = self._calls == self._number
-            if (now and not self._after) or (self.ended and self._end is Died):
+            is_failing_call = self._calls == self._number
+            if (is_failing_call and not self._after) or (
+                self.ended and self._end is SimulatedCrash
+            ):
                 self.ended = True
                 raise self._end("Trouble")
             try:
                 return await inner(*arguments, **options)
             finally:
-                if now:
+                if is_failing_call:
                     self.ended = True
                     raise self._end("Trouble")
 
         return call
 
 
-def at(second: int, value: float = 0.0) -> Incoming:
+def point_at(second: int, value: float = 0.0) -> Incoming:
     return Incoming([second * 10**9], [value], 10**6)
 
 
-async def live(points: RingPoints, env: FakeClockEnv, done: Callable[..., Any]) -> None:
+async def run_workload(points: RingPoints, env: FakeClockEnv, perform: Callable[..., Any]) -> None:
     """Run a short workload that covers all operations of the daemon."""
     for second in range(6):
-        await done(points.write, {METRICS[second % 3]: at(second), METRICS[3]: at(second, 1.0)})
+        await perform(
+            points.write, {METRICS[second % 3]: point_at(second), METRICS[3]: point_at(second, 1.0)}
+        )
         if second % 2:
-            await done(points.compactor.seal)
-            await done(points.compactor.merge)
+            await perform(points.compactor.seal)
+            await perform(points.compactor.merge)
         if second == 3:
-            await done(points.delete, [METRICS[0]])
+            await perform(points.delete, [METRICS[0]])
             env.advance(7200)
-            await done(points.compactor.clean_up)
-    await done(points.compactor.seal)
-    await done(points.compactor.merge)
+            await perform(points.compactor.clean_up)
+    await perform(points.compactor.seal)
+    await perform(points.compactor.merge)
     env.advance(7200)
-    await done(points.compactor.clean_up)
+    await perform(points.compactor.clean_up)
 
 
-async def all_of(points: Points) -> dict[str, Any]:
+async def read_all(points: Points) -> dict[str, Any]:
     series = await points.read(METRICS)
     return {
         metric_id: (series[metric_id].timestamps.tolist(), series[metric_id].values.tolist())
@@ -95,7 +99,7 @@ async def all_of(points: Points) -> dict[str, Any]:
     }
 
 
-async def ends_at(number: int, end: type[BaseException], *, after: bool) -> bool:
+async def check_failure_at(number: int, end: type[BaseException], *, after: bool) -> bool:
     """Fail call `number` of the workload, restart, and check the stored points.
 
     Return False if the workload has fewer calls.
@@ -103,37 +107,37 @@ async def ends_at(number: int, end: type[BaseException], *, after: bool) -> bool
     env, model = FakeClockEnv(), MemoryPoints()
     memory = MemoryStore(env.wall_us, POLICIES)
     store = FaultyStore(memory, number, end, after=after)
-    doubtful: list[tuple[str, Any]] = []
+    in_doubt: list[tuple[str, Any]] = []
 
     async def done(verb: Any, *arguments: Any) -> None:
         """Run an operation, retrying once if it raises Unavailable."""
-        doubtful[:] = [(verb.__name__, arguments)] if arguments else []
+        in_doubt[:] = [(verb.__name__, arguments)] if arguments else []
         try:
             await verb(*arguments)
         except Unavailable:
             await verb(*arguments)
-        doubtful.clear()
+        in_doubt.clear()
         if arguments:
             await getattr(model, verb.__name__)(*arguments)
 
-    with contextlib.suppress(Died, BaseExceptionGroup):
-        await live(RingPoints(env, store), env, done)
+    with contextlib.suppress(SimulatedCrash, BaseExceptionGroup):
+        await run_workload(RingPoints(env, store), env, done)
     points = RingPoints(env, memory)
-    assert doubtful or await all_of(points) == await all_of(model)
-    for verb, pending_arguments in doubtful:
+    assert in_doubt or await read_all(points) == await read_all(model)
+    for verb, pending_arguments in in_doubt:
         await getattr(points, verb)(*pending_arguments)
         await getattr(model, verb)(*pending_arguments)
-    assert await all_of(points) == await all_of(model)
+    assert await read_all(points) == await read_all(model)
     await points.compactor.seal()
     await points.compactor.merge()
     env.advance(7200)
     await points.compactor.clean_up()
-    assert await all_of(RingPoints(env, memory)) == await all_of(model)
-    await nothing_is_left(points, memory)
+    assert await read_all(RingPoints(env, memory)) == await read_all(model)
+    await check_no_leaked_objects(points, memory)
     return store.ended
 
 
-async def nothing_is_left(points: RingPoints, memory: MemoryStore) -> None:
+async def check_no_leaked_objects(points: RingPoints, memory: MemoryStore) -> None:
     """Assert that only the referenced blocks, the log's end and the manifest remain."""
     page = await memory.list_objects(ACCOUNT, "points", ListQuery())
     names = {row.name for row in page.rows}
@@ -145,20 +149,20 @@ async def nothing_is_left(points: RingPoints, memory: MemoryStore) -> None:
 
 
 @pytest.mark.parametrize("after", [False, True])
-@pytest.mark.parametrize("end", [Died, UnknownOutcome])
+@pytest.mark.parametrize("end", [SimulatedCrash, UnknownOutcome])
 def test_no_acknowledged_point_is_lost_at_any_failure_point(
     end: type[BaseException], *, after: bool
 ) -> None:
     async def work() -> int:
         number = 1
-        while await ends_at(number, end, after=after):
+        while await check_failure_at(number, end, after=after):
             number += 1
         return number
 
     assert asyncio.run(work()) > 60
 
 
-class SleepyStore:
+class PausingStore:
     """Store wrapper that pauses before the next call of one method until it is woken."""
 
     def __init__(self, store: MemoryStore, verb: str) -> None:
@@ -184,21 +188,21 @@ def test_paused_writer_rewrites_its_entry_after_the_log_was_trimmed() -> None:
         env = FakeClockEnv()
         memory = MemoryStore(env.wall_us, POLICIES)
         other, reader = RingPoints(env, memory), RingPoints(env, memory)
-        await other.write({METRICS[0]: at(1)})
+        await other.write({METRICS[0]: point_at(1)})
         await reader.read(METRICS)
-        store = SleepyStore(memory, "put_bytes")
-        sleeper = RingPoints(env, store)
-        writing = asyncio.create_task(sleeper.write({METRICS[1]: at(2)}))
+        store = PausingStore(memory, "put_bytes")
+        paused_process = RingPoints(env, store)
+        writing = asyncio.create_task(paused_process.write({METRICS[1]: point_at(2)}))
         await store.asleep.wait()
         for second in range(3, 6):
-            await other.write({METRICS[0]: at(second)})
+            await other.write({METRICS[0]: point_at(second)})
         await other.compactor.seal()
         env.advance(7200)
         await other.compactor.clean_up()
         store.woken.set()
         await writing
-        for points in (reader, other, sleeper, RingPoints(env, memory)):
-            stored = await all_of(points)
+        for points in (reader, other, paused_process, RingPoints(env, memory)):
+            stored = await read_all(points)
             assert [len(times) for times, _ in stored.values()] == [4, 1]
 
     asyncio.run(work())
@@ -209,15 +213,15 @@ def test_paused_sealer_does_not_reference_deleted_blocks() -> None:
         env = FakeClockEnv()
         memory = MemoryStore(env.wall_us, POLICIES)
         other = RingPoints(env, memory)
-        await other.write({METRICS[0]: at(1)})
-        store = SleepyStore(memory, "put_object")
-        sleeper = RingPoints(env, store)
-        sealing = asyncio.create_task(sleeper.compactor.seal())
+        await other.write({METRICS[0]: point_at(1)})
+        store = PausingStore(memory, "put_object")
+        paused_process = RingPoints(env, store)
+        sealing = asyncio.create_task(paused_process.compactor.seal())
         await store.asleep.wait()
         env.advance(7200)
         await other.compactor.clean_up()
         store.woken.set()
         assert not await sealing
-        assert list(await all_of(RingPoints(env, memory))) == METRICS[:1]
+        assert list(await read_all(RingPoints(env, memory))) == METRICS[:1]
 
     asyncio.run(work())

@@ -17,7 +17,7 @@ from meterd.points import MemoryPoints
 from tests.support.gnocchi_harness import GnocchiHarness
 from tests.support.identity_harness import Reply
 
-HOURS = [{"timestamp": f"2020-01-01T0{hour}:00:00", "value": 2} for hour in range(4)]
+HOURLY_MEASURES = [{"timestamp": f"2020-01-01T0{hour}:00:00", "value": 2} for hour in range(4)]
 POLICY = {"name": "hour", "definition": [{"granularity": "1 hour", "points": 100}]}
 MEAN = "(aggregate mean (metric cpu mean))"
 
@@ -31,7 +31,7 @@ def servers(metric: GnocchiHarness) -> GnocchiHarness:
         body = {"id": name, "display_name": name, "flavor_name": flavor, "flavor_id": "1"}
         assert metric.call_api("POST", "/resource/instance", {**body, "metrics": cpu}).status == 201
         path = f"/resource/instance/{name}/metric/cpu/measures"
-        assert metric.call_api("POST", path, HOURS).status == 202
+        assert metric.call_api("POST", path, HOURLY_MEASURES).status == 202
     return metric
 
 
@@ -70,15 +70,15 @@ def test_invisible_metrics_cannot_be_aggregated(servers: GnocchiHarness) -> None
 
 
 def test_history_assigns_measures_to_the_group_at_that_time(servers: GnocchiHarness) -> None:
-    begun = servers.call_api("GET", "/resource/instance/a").body["revision_start"][:13]
+    start_hour = servers.call_api("GET", "/resource/instance/a").body["revision_start"][:13]
     servers.env.advance(2 * 3600)
     servers.call_api("PATCH", "/resource/instance/a", {"flavor_name": "large"})
-    later = [{"timestamp": f"{begun}:00:00", "value": 8}]
+    later = [{"timestamp": f"{start_hour}:00:00", "value": 8}]
     servers.call_api("POST", "/resource/instance/a/metric/cpu/measures", later)
     only_a = {"=": {"display_name": "a"}}
     (group,) = aggregate(servers, "?groupby=flavor_name&use_history=true", search=only_a).body
     assert group["group"] == {"flavor_name": "small"}
-    assert [each[2] for each in group["measures"]["measures"]["aggregated"]] == [8]
+    assert [measure[2] for measure in group["measures"]["measures"]["aggregated"]] == [8]
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ def search(metric: GnocchiHarness, query: Any, *more: str) -> Reply:
 )
 def test_search_treats_all_operands_as_floats(servers: GnocchiHarness, query: Any) -> None:
     (matches,) = search(servers, query).body.values()
-    assert len(matches) == len(HOURS)
+    assert len(matches) == len(HOURLY_MEASURES)
 
 
 def test_search_of_an_unknown_metric_returns_404(servers: GnocchiHarness) -> None:

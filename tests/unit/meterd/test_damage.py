@@ -20,7 +20,7 @@ A, B = "a0000000-0000-4000-8000-000000000000", "b0000000-0000-4000-8000-00000000
 TIMES = [1, 5, 7]
 
 
-async def written(env: FakeClockEnv, *, sealed: bool) -> MemoryStore:
+async def store_with_points(env: FakeClockEnv, *, sealed: bool) -> MemoryStore:
     store = MemoryStore(env.wall_us, POLICIES)
     points = RingPoints(env, store)
     await points.write({metric_id: Incoming(TIMES, [1.5, 2.5, 3.5], 100) for metric_id in (A, B)})
@@ -33,15 +33,15 @@ async def written(env: FakeClockEnv, *, sealed: bool) -> MemoryStore:
 def test_corrupt_object_raises_an_error_that_names_it(kind: str) -> None:
     async def work() -> None:
         env = FakeClockEnv()
-        store = await written(env, sealed=True)
-        where, entry = next(
+        store = await store_with_points(env, sealed=True)
+        object_name, entry = next(
             item for item in store._objects.items() if item[0].name.startswith(kind)
         )
         for at in range(len(entry.body)):
             body = bytearray(entry.body)
             body[at] ^= 4
-            store._objects[where] = entry._replace(body=bytes(body))
-            with pytest.raises(Corrupt, match=where.name):
+            store._objects[object_name] = entry._replace(body=bytes(body))
+            with pytest.raises(Corrupt, match=object_name.name):
                 await RingPoints(env, store).read([A, B])
 
     asyncio.run(work())
@@ -52,11 +52,11 @@ def test_corrupt_log_entry_is_logged_and_does_not_block_the_log(
 ) -> None:
     async def work() -> None:
         env = FakeClockEnv()
-        store = await written(env, sealed=False)
-        where, entry = next(
+        store = await store_with_points(env, sealed=False)
+        object_name, entry = next(
             item for item in store._objects.items() if item[0].name.startswith("log/")
         )
-        store._objects[where] = entry._replace(body=entry.body[:-9] + b"?" + entry.body[-8:])
+        store._objects[object_name] = entry._replace(body=entry.body[:-9] + b"?" + entry.body[-8:])
         points = RingPoints(env, store)
         await points.write({A: Incoming([9], [1.0], 100)})
         assert (await points.read([A, B]))[A].timestamps.tolist() == [9]
@@ -71,18 +71,18 @@ def test_entry_from_a_newer_release_blocks_reads_and_sealing() -> None:
 
     async def work() -> None:
         env = FakeClockEnv()
-        store = await written(env, sealed=False)
-        where, entry = next(
+        store = await store_with_points(env, sealed=False)
+        object_name, entry = next(
             item for item in store._objects.items() if item[0].name.startswith("log/")
         )
         body = b"RSMF" + entry.body[4:-8]
         newer = body + CHECKSUM.pack(xxhash.xxh3_64_intdigest(body))
-        store._objects[where] = entry._replace(body=newer)
+        store._objects[object_name] = entry._replace(body=newer)
         points = RingPoints(env, store)
-        for refused in (points.read([A]), points.compactor.seal()):
+        for operation in (points.read([A]), points.compactor.seal()):
             with pytest.raises(Unavailable, match="newer release"):
-                await refused
-        store._objects[where] = entry
+                await operation
+        store._objects[object_name] = entry
         assert (await RingPoints(env, store).read([A]))[A].timestamps.tolist() == TIMES
 
     asyncio.run(work())

@@ -12,7 +12,7 @@ from tests.support.alarm_definitions import threshold
 UNKNOWN = "insufficient data"
 
 
-def decided(
+def decide_threshold(
     values: tuple[float, ...], state: str = UNKNOWN, *, repeat: bool = False, missing: str = ""
 ) -> Decision | None:
     """Return the decision for an alarm with a threshold of 50 over two periods."""
@@ -20,7 +20,7 @@ def decided(
     return decide(alarm, [Statistics(values, missing)])
 
 
-def together(
+def decide_composite(
     rule: dict[str, Any], *value_lists: tuple[float, ...], state: str = UNKNOWN
 ) -> Decision:
     """Return the decision for a composite alarm."""
@@ -31,7 +31,7 @@ def together(
 
 
 def test_values_beyond_the_threshold_raise_an_alarm() -> None:
-    decision = decided((60.0, 70.0), "ok")
+    decision = decide_threshold((60.0, 70.0), "ok")
     assert decision is not None
     assert decision.state == "alarm"
     expected = "Transition to alarm due to 2 samples outside threshold, most recent: 70.0"
@@ -45,53 +45,55 @@ def test_values_beyond_the_threshold_raise_an_alarm() -> None:
 
 
 def test_mixed_values_decide_only_from_the_unknown_state() -> None:
-    assert decided((60.0, 40.0), "alarm") is None
-    decision = decided((60.0, 40.0))
+    assert decide_threshold((60.0, 40.0), "alarm") is None
+    decision = decide_threshold((60.0, 40.0))
     assert decision is not None
     expected = "Transition to ok due to 1 samples inside threshold, most recent: 40.0"
     assert decision.reason == expected
 
 
 def test_unchanged_state_is_reported_only_with_repeat_actions() -> None:
-    assert decided((60.0, 70.0), "alarm") is None
-    decision = decided((60.0, 70.0), "alarm", repeat=True)
+    assert decide_threshold((60.0, 70.0), "alarm") is None
+    decision = decide_threshold((60.0, 70.0), "alarm", repeat=True)
     assert decision is not None
     assert decision.reason.startswith("Remaining as alarm due to 2 samples")
 
 
 def test_too_few_values_give_insufficient_data() -> None:
-    decision = decided((60.0,), "alarm")
+    decision = decide_threshold((60.0,), "alarm")
     assert decision is not None
     assert (decision.state, decision.reason) == (UNKNOWN, "2 datapoints are unknown")
     assert decision.data["disposition"] == "unknown"
-    decision = decided((), "alarm", missing="resource a does not exists")
+    decision = decide_threshold((), "alarm", missing="resource a does not exists")
     assert decision is not None
     assert decision.reason == "resource a does not exists"
 
 
-PART = threshold(type="gnocchi_resources_threshold")
-HIGH, LOW, BOTH = (60.0, 70.0), (10.0, 20.0), (10.0, 60.0)
+SUB_RULE = threshold(type="gnocchi_resources_threshold")
+HIGH, LOW, MIXED = (60.0, 70.0), (10.0, 20.0), (10.0, 60.0)
 
 
 @pytest.mark.parametrize(
     ("rule", "values", "state"),
     [
-        ({"and": [PART, PART]}, (HIGH, HIGH), "alarm"),
-        ({"and": [PART, PART]}, (HIGH, LOW), "ok"),
-        ({"and": [PART, PART]}, (HIGH, ()), UNKNOWN),
-        ({"and": [PART, PART]}, (LOW, ()), "ok"),
-        ({"or": [PART, PART]}, (HIGH, ()), "alarm"),
-        ({"or": [PART, PART]}, (LOW, ()), UNKNOWN),
-        ({"or": [PART, {"and": [PART, PART]}]}, (LOW, HIGH, HIGH), "alarm"),
-        ({"and": [PART, PART]}, (HIGH, BOTH), "alarm"),
+        ({"and": [SUB_RULE, SUB_RULE]}, (HIGH, HIGH), "alarm"),
+        ({"and": [SUB_RULE, SUB_RULE]}, (HIGH, LOW), "ok"),
+        ({"and": [SUB_RULE, SUB_RULE]}, (HIGH, ()), UNKNOWN),
+        ({"and": [SUB_RULE, SUB_RULE]}, (LOW, ()), "ok"),
+        ({"or": [SUB_RULE, SUB_RULE]}, (HIGH, ()), "alarm"),
+        ({"or": [SUB_RULE, SUB_RULE]}, (LOW, ()), UNKNOWN),
+        ({"or": [SUB_RULE, {"and": [SUB_RULE, SUB_RULE]}]}, (LOW, HIGH, HIGH), "alarm"),
+        ({"and": [SUB_RULE, SUB_RULE]}, (HIGH, MIXED), "alarm"),
     ],
 )
 def test_rules_are_combined(rule: dict[str, Any], values: Any, state: str) -> None:
-    assert together(rule, *values).state == state
+    assert decide_composite(rule, *values).state == state
 
 
 def test_a_composite_alarm_names_the_rules_that_caused_it() -> None:
-    decision = together({"or": [PART, {"and": [PART, PART]}]}, HIGH, LOW, HIGH, state="ok")
+    decision = decide_composite(
+        {"or": [SUB_RULE, {"and": [SUB_RULE, SUB_RULE]}]}, HIGH, LOW, HIGH, state="ok"
+    )
     assert decision.data["composition_form"] == "(rule1 or (rule2 and rule3))"
     assert sorted(decision.data["causative_rules"]) == ["rule1", "rule3"]
     assert decision.reason == (
@@ -102,4 +104,4 @@ def test_a_composite_alarm_names_the_rules_that_caused_it() -> None:
 
 def test_rule_with_mixed_values_keeps_the_previous_state() -> None:
     """A value that has only just crossed the threshold does not change a known state."""
-    assert together({"and": [PART, PART]}, HIGH, BOTH, state="ok").state == "ok"
+    assert decide_composite({"and": [SUB_RULE, SUB_RULE]}, HIGH, MIXED, state="ok").state == "ok"

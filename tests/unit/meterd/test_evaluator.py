@@ -20,7 +20,7 @@ from tests.support.watched_metrics import WatchedMetrics
 DAY_S = 86_400
 
 
-def look(site: TelemetryHarness, alarm: dict[str, Any]) -> dict[str, Any]:
+def evaluate_and_show(site: TelemetryHarness, alarm: dict[str, Any]) -> dict[str, Any]:
     """Advance a minute, evaluate the alarms and return this one."""
     site.evaluate_alarms()
     return site.show_alarm(alarm)
@@ -29,11 +29,11 @@ def look(site: TelemetryHarness, alarm: dict[str, Any]) -> dict[str, Any]:
 def test_alarm_state_follows_its_metrics(site: TelemetryHarness, metrics: WatchedMetrics) -> None:
     alarm = site.create_alarm(metric_alarm())
     metrics.values = (10, 60, 70)
-    assert look(site, alarm)["state"] == "alarm"
+    assert evaluate_and_show(site, alarm)["state"] == "alarm"
     metrics.values = (60, 70, 10)
-    assert look(site, alarm)["state"] == "alarm"
+    assert evaluate_and_show(site, alarm)["state"] == "alarm"
     metrics.values = (70, 10, 20)
-    assert look(site, alarm)["state"] == "ok"
+    assert evaluate_and_show(site, alarm)["state"] == "ok"
     history = site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}/history").body
     assert [change["type"] for change in history] == ["state transition"] * 2 + ["creation"]
     expected = "Transition to ok due to 2 samples inside threshold, most recent: 20.0"
@@ -61,7 +61,7 @@ def test_resource_id_is_escaped_in_the_metric_query(
     rule = threshold(metric="cpu", resource_id="a#b?c", resource_type="instance")
     alarm = site.create_alarm({"name": "a", "type": kind, f"{kind}_rule": rule})
     metrics.values = (1, 2)
-    assert look(site, alarm)["state"] == "ok"
+    assert evaluate_and_show(site, alarm)["state"] == "ok"
     assert metrics.asked[-1][0] == "/metric/v1/resource/generic/a%23b%3Fc/metric/cpu/measures"
 
 
@@ -77,14 +77,17 @@ def test_query_failure_becomes_the_insufficient_data_reason(
 ) -> None:
     alarm = site.create_alarm(metric_alarm({"metrics": [name]}, state="ok"))
     metrics.values, metrics.failure = (10, 20), Unavailable("Away", "The disk rests.")
-    evaluated = look(site, alarm)
+    evaluated = evaluate_and_show(site, alarm)
     assert evaluated["state"] == "insufficient data"
     assert reason in evaluated["state_reason"]
 
 
 def test_alarm_without_metrics_gets_a_state_reason(site: TelemetryHarness) -> None:
     """The reason is set even if the alarm has never changed state."""
-    assert look(site, site.create_alarm(metric_alarm()))["state_reason"] != "Not evaluated yet"
+    assert (
+        evaluate_and_show(site, site.create_alarm(metric_alarm()))["state_reason"]
+        != "Not evaluated yet"
+    )
 
 
 def test_composite_alarm_queries_each_of_its_rules(
@@ -104,7 +107,7 @@ def test_composite_alarm_queries_each_of_its_rules(
     metrics.values = (10, 20)
     alarm = site.create_alarm({"name": "a", "type": "composite", "composite_rule": rule})
     metrics.asked.clear()
-    assert look(site, alarm)["state"] == "alarm"
+    assert evaluate_and_show(site, alarm)["state"] == "alarm"
     (_, _, body, _), (path, query, _, _) = metrics.asked
     assert body["search"] == {"=": {"server_group": "one"}}
     assert (path, query["query"]) == ("/prometheus/api/v1/query", "vector(20)")
@@ -142,28 +145,28 @@ def test_alarms_recover_after_the_clock_was_ahead(
     alarm, day_s = site.create_alarm(metric_alarm()), 86_400
     metrics.values = (10, 20)
     site.env.advance(day_s)
-    assert look(site, alarm)["state"] == "ok"
+    assert evaluate_and_show(site, alarm)["state"] == "ok"
     site.env.advance(-day_s)
     metrics.values = (60, 70)
-    assert look(site, alarm)["state"] == "ok"
+    assert evaluate_and_show(site, alarm)["state"] == "ok"
     site.run(Evaluator(site.meterd).repair_schedule())
-    assert look(site, alarm)["state"] == "alarm"
+    assert evaluate_and_show(site, alarm)["state"] == "alarm"
 
 
 def test_evaluator_survives_an_unexpected_error(
     site: TelemetryHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    looked = asyncio.Event()
+    evaluated_once = asyncio.Event()
 
     async def fail(_: Evaluator) -> int:
-        looked.set()
+        evaluated_once.set()
         raise ValueError
 
     async def run() -> None:
         task = asyncio.create_task(Evaluator(site.meterd).run_forever())
         for _ in range(2):
-            await looked.wait()
-            looked.clear()
+            await evaluated_once.wait()
+            evaluated_once.clear()
         assert not task.done()
         task.cancel()
 
@@ -203,9 +206,9 @@ def test_alarm_is_evaluated_by_only_one_process(
             await alarms.set_state(db, site.meterd, row, "ok", alarms.Actor("", ""))
 
     metrics.meanwhile = meanwhile
-    assert look(site, alarm)["state_reason"] == "Manually set via API"
+    assert evaluate_and_show(site, alarm)["state_reason"] == "Manually set via API"
     assert evaluated_counts == [0]
-    assert look(site, alarm)["state"] == "alarm"
+    assert evaluate_and_show(site, alarm)["state"] == "alarm"
 
 
 def test_slow_alarms_delay_only_their_own_project(

@@ -67,14 +67,14 @@ def test_server_state_change_raises_an_event_alarm(site: TelemetryHarness) -> No
     query = [condition("traits.instance_id", server["id"]), condition("traits.state", "stopped")]
     rule = {"event_type": "compute.instance.up*", "query": query}
     same_project = site.create_alarm(event_alarm(event_rule=rule))
-    others = site.create_alarm(event_alarm(event_rule=rule), who="other")
+    other_project = site.create_alarm(event_alarm(event_rule=rule), who="other")
     site.call("POST", f"/servers/{server['id']}/action", {"os-stop": None})
     site.run_until_idle()
     site.run(site.notices.run_until_idle())
     alarm = site.show_alarm(same_project)
     assert alarm["state"] == "alarm"
     assert "event_type=compute.instance.update> hits the query" in alarm["state_reason"]
-    assert site.show_alarm(others)["state"] == "insufficient data"
+    assert site.show_alarm(other_project)["state"] == "insufficient data"
 
 
 def test_event_alarms_are_evaluated_after_the_servers_transaction(site: TelemetryHarness) -> None:
@@ -118,7 +118,7 @@ def was_raised(site: TelemetryHarness, alarm: dict[str, Any]) -> bool:
     return is_raised
 
 
-def waiting(site: TelemetryHarness, *types: str) -> dict[str, dict[str, Any]]:
+def create_alarms(site: TelemetryHarness, *types: str) -> dict[str, dict[str, Any]]:
     """Create one alarm for each event type."""
     return {
         event_type: site.create_alarm(event_alarm(event_rule={"event_type": event_type}))
@@ -126,7 +126,9 @@ def waiting(site: TelemetryHarness, *types: str) -> dict[str, dict[str, Any]]:
     }
 
 
-def raised(site: TelemetryHarness, alarms_by_type: dict[str, dict[str, Any]]) -> list[str]:
+def raised_event_types(
+    site: TelemetryHarness, alarms_by_type: dict[str, dict[str, Any]]
+) -> list[str]:
     """Return the event types whose alarms were raised since the last call."""
     return [name for name, alarm in alarms_by_type.items() if was_raised(site, alarm)]
 
@@ -134,22 +136,22 @@ def raised(site: TelemetryHarness, alarms_by_type: dict[str, dict[str, Any]]) ->
 def test_each_server_action_emits_its_event(site: TelemetryHarness) -> None:
     actions = {"os-stop": "power_off", "os-start": "power_on", "pause": "pause"}
     names = ("create", *actions.values(), "delete")
-    alarms_by_type = waiting(site, *(f"compute.instance.{name}.end" for name in names))
+    alarms_by_type = create_alarms(site, *(f"compute.instance.{name}.end" for name in names))
     path = f"/servers/{site.boot()['id']}"
-    assert raised(site, alarms_by_type) == ["compute.instance.create.end"]
+    assert raised_event_types(site, alarms_by_type) == ["compute.instance.create.end"]
     for action, name in actions.items():
         site.call("POST", f"{path}/action", {action: None})
-        assert raised(site, alarms_by_type) == [f"compute.instance.{name}.end"]
+        assert raised_event_types(site, alarms_by_type) == [f"compute.instance.{name}.end"]
     site.call("DELETE", path)
-    assert raised(site, alarms_by_type) == ["compute.instance.delete.end"]
+    assert raised_event_types(site, alarms_by_type) == ["compute.instance.delete.end"]
 
 
 def test_volumes_and_snapshots_emit_events_including_deletion(site: TelemetryHarness) -> None:
-    alarms_by_type = waiting(
+    alarms_by_type = create_alarms(
         site, "volume.create.end", "volume.resize.*", "snapshot.c*", "*.delete.end"
     )
     query = [condition("traits.size", "2", kind="integer"), condition("traits.display_name", "v")]
-    gone = site.create_alarm(
+    delete_alarm = site.create_alarm(
         event_alarm(event_rule={"event_type": "volume.delete.*", "query": query})
     )
 
@@ -159,15 +161,18 @@ def test_volumes_and_snapshots_emit_events_including_deletion(site: TelemetryHar
         return reply.body
 
     name = request("POST", "/volumes", {"volume": {"size": 1, "name": "v"}})["volume"]["id"]
-    assert raised(site, alarms_by_type) == ["volume.create.end"]
+    assert raised_event_types(site, alarms_by_type) == ["volume.create.end"]
     request("POST", f"/volumes/{name}/action", {"os-extend": {"new_size": 2}})
-    assert raised(site, alarms_by_type) == ["volume.resize.*"]
+    assert raised_event_types(site, alarms_by_type) == ["volume.resize.*"]
     snapshot = request("POST", "/snapshots", {"snapshot": {"volume_id": name}})["snapshot"]["id"]
-    assert raised(site, alarms_by_type) == ["snapshot.c*"]
+    assert raised_event_types(site, alarms_by_type) == ["snapshot.c*"]
     request("DELETE", f"/snapshots/{snapshot}")
-    assert (raised(site, alarms_by_type), was_raised(site, gone)) == (["*.delete.end"], False)
+    assert (raised_event_types(site, alarms_by_type), was_raised(site, delete_alarm)) == (
+        ["*.delete.end"],
+        False,
+    )
     request("DELETE", f"/volumes/{name}")
-    assert was_raised(site, gone)
+    assert was_raised(site, delete_alarm)
 
 
 def test_every_trait_maps_to_a_column_of_its_resource() -> None:
@@ -178,7 +183,7 @@ def test_every_trait_maps_to_a_column_of_its_resource() -> None:
 
 def test_rolled_back_event_is_not_emitted(site: TelemetryHarness) -> None:
     """The event is dropped even though the enclosing transaction commits."""
-    (alarm,) = waiting(site, "floatingip.*").values()
+    (alarm,) = create_alarms(site, "floatingip.*").values()
     row = {"id": "one", "project_id": alarm["project_id"]}
 
     async def work(*, fails: bool) -> None:
@@ -247,7 +252,7 @@ def test_load_balancer_alarm_reports_that_the_pool_is_missing(site: TelemetryHar
     assert evaluated["state_reason"].endswith("no load balancers, so pool p does not exist")
 
 
-SERVER = "compute.instance."
+SERVER_EVENT_PREFIX = "compute.instance."
 
 
 class Listener:
@@ -295,7 +300,7 @@ def listener(tmp_path: Path) -> Iterator[Listener]:
 def test_every_server_action_emits_an_end_event(listener: Listener) -> None:
     site = listener.site
     name = site.boot()["id"]
-    assert listener.types(SERVER) == ["create.end"]
+    assert listener.types(SERVER_EVENT_PREFIX) == ["create.end"]
     steps: list[tuple[str, Any, str]] = [
         ("reboot", {"type": "HARD"}, "reboot"),
         *((verb, None, verb) for verb in ("pause", "unpause", "suspend", "resume")),
@@ -312,7 +317,7 @@ def test_every_server_action_emits_an_end_event(listener: Listener) -> None:
     ]
     for action, body, event_name in steps:
         assert site.act(name, action, body, who="demo:admin").status < 300, action
-        assert listener.types(SERVER) == [f"{event_name}.end"], action
+        assert listener.types(SERVER_EVENT_PREFIX) == [f"{event_name}.end"], action
 
 
 def test_volume_attach_and_detach_emit_events(listener: Listener) -> None:
@@ -320,16 +325,19 @@ def test_volume_attach_and_detach_emit_events(listener: Listener) -> None:
     name = listener.request("POST", "/volume/v3/volumes", {"volume": {"size": 1}})["volume"]["id"]
     listener.events()
     listener.request("POST", path, {"volumeAttachment": {"volumeId": name}})
-    assert listener.types(SERVER) == ["volume.attach"]
+    assert listener.types(SERVER_EVENT_PREFIX) == ["volume.attach"]
     listener.request("DELETE", f"{path}/{name}")
-    assert listener.types(SERVER) == ["volume.detach"]
+    assert listener.types(SERVER_EVENT_PREFIX) == ["volume.detach"]
 
 
 def test_server_without_a_host_emits_error_events(listener: Listener) -> None:
     listener.site.env.advance(600)  # Let the heartbeats of all hosts expire.
     listener.site.begin()
     states = {name: traits["state"] for name, traits in listener.events()}
-    assert states == {f"{SERVER}update": "error", f"{SERVER}create.error": "error"}
+    assert states == {
+        f"{SERVER_EVENT_PREFIX}update": "error",
+        f"{SERVER_EVENT_PREFIX}create.error": "error",
+    }
 
 
 @pytest.mark.parametrize(
@@ -356,7 +364,7 @@ def test_failed_action_emits_the_matching_error_event(
     listener.request("POST", path, {action: body}, who="demo:admin", version="2.90")
     too_late = {"attempts": 1, "deadline_us": 0}
     site.volumes.do(lambda db: rows.update_where(db, JOBS.table, too_late, sa.true()))
-    assert listener.types(SERVER) == [f"{told}.error"]
+    assert listener.types(SERVER_EVENT_PREFIX) == [f"{told}.error"]
 
 
 def test_image_emits_one_activate_event_for_any_data_source(listener: Listener) -> None:
@@ -389,18 +397,18 @@ def test_restore_manage_and_unmanage_emit_create_and_delete_events(
     listener.events()
     backup = post("/backups", {"backup": {"volume_id": name}})["id"]
     listener.events()
-    pin = post("/snapshots", {"snapshot": {"volume_id": name}})["id"]
+    snapshot_id = post("/snapshots", {"snapshot": {"volume_id": name}})["id"]
     listener.events()
     post(f"/backups/{backup}/restore", {"restore": {}})
     assert listener.types() == ["volume.create.end"]
     post(f"/backups/{backup}/restore", {"restore": {"volume_id": name}})
     assert listener.types() == []
-    post(f"/snapshots/{pin}/action", {"os-unmanage": {}})
+    post(f"/snapshots/{snapshot_id}/action", {"os-unmanage": {}})
     assert listener.types() == ["snapshot.delete.end"]
-    snapshot_body = {"volume_id": name, "ref": {"source-name": f"snapshot-{pin}"}}
-    pin = post("/os-snapshot-manage", {"snapshot": snapshot_body})["id"]
+    snapshot_body = {"volume_id": name, "ref": {"source-name": f"snapshot-{snapshot_id}"}}
+    snapshot_id = post("/os-snapshot-manage", {"snapshot": snapshot_body})["id"]
     assert listener.types() == ["snapshot.create.end"]
-    listener.request("DELETE", f"/volume/v3/snapshots/{pin}")
+    listener.request("DELETE", f"/volume/v3/snapshots/{snapshot_id}")
     listener.events()
     post(f"/volumes/{name}/action", {"os-unmanage": {}})
     assert listener.types() == ["volume.delete.end"]
@@ -409,10 +417,10 @@ def test_restore_manage_and_unmanage_emit_create_and_delete_events(
 
 
 def test_floating_ips_emit_events(listener: Listener) -> None:
-    outside = {"network": {"name": "outside", "router:external": True}}
-    network = listener.request("POST", "/network/v2.0/networks", outside, who="admin")["network"][
-        "id"
-    ]
+    external_network = {"network": {"name": "outside", "router:external": True}}
+    network = listener.request("POST", "/network/v2.0/networks", external_network, who="admin")[
+        "network"
+    ]["id"]
     subnet = {"network_id": network, "ip_version": 4, "cidr": "203.0.113.0/24"}
     listener.request("POST", "/network/v2.0/subnets", {"subnet": subnet}, who="admin")
     path = "/network/v2.0/floatingips"
@@ -422,7 +430,7 @@ def test_floating_ips_emit_events(listener: Listener) -> None:
     assert listener.types() == ["floatingip.delete.end"]
 
 
-def losses(listener: Listener) -> list[str]:
+def failed_actions(listener: Listener) -> list[str]:
     """Return the action URLs that the alarm's history records as failed."""
     history = listener.request("GET", f"/alarming/v2/alarms/{listener.alarm['alarm_id']}/history")
     failed = (change for change in history if change["type"] == "action failed")
@@ -433,7 +441,7 @@ def test_repeating_alarm_notifies_for_every_event(listener: Listener) -> None:
     """This includes events that arrive during another notification."""
     names = [listener.request("POST", "/image/v2/images", {})["id"] for _ in range(5)]
     assert sorted(traits["resource_id"] for _, traits in listener.events()) == sorted(names)
-    assert losses(listener) == []
+    assert failed_actions(listener) == []
 
 
 def test_event_storm_is_bounded_and_the_loss_is_recorded(
@@ -454,4 +462,4 @@ def test_event_storm_is_bounded_and_the_loss_is_recorded(
         site.env.advance(61 - site.meterd.now_us() / 1e6 % 60)
         site.run(storm())
         assert len(listener.events()) == notifier.PENDING_MAX
-        assert losses(listener) == [listener.webhook.url] * count
+        assert failed_actions(listener) == [listener.webhook.url] * count

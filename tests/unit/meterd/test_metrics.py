@@ -9,14 +9,16 @@ import pytest
 from meterd.metrics.app import sweep
 from tests.support.gnocchi_harness import GnocchiHarness
 
-MINUTE = {"name": "minute", "definition": [{"granularity": "1 minute", "points": 3}]}
-FOUR = [{"timestamp": f"2020-01-01T00:0{number}:30", "value": number} for number in range(4)]
+MINUTE_POLICY = {"name": "minute", "definition": [{"granularity": "1 minute", "points": 3}]}
+FOUR_MEASURES = [
+    {"timestamp": f"2020-01-01T00:0{number}:30", "value": number} for number in range(4)
+]
 
 
 @pytest.fixture(autouse=True)
 def policy(metric: GnocchiHarness) -> None:
     """Create the archive policy that all metrics in this module use."""
-    assert metric.call_api("POST", "/archive_policy", MINUTE, who="root").status == 201
+    assert metric.call_api("POST", "/archive_policy", MINUTE_POLICY, who="root").status == 201
 
 
 def create_metric(metric: GnocchiHarness, who: str = "ann", **more: Any) -> str:
@@ -25,45 +27,51 @@ def create_metric(metric: GnocchiHarness, who: str = "ann", **more: Any) -> str:
     return str(reply.body["id"])
 
 
-def measure(metric: GnocchiHarness, name: str, measures: Any = FOUR, who: str = "ann") -> int:
-    return metric.call_api("POST", f"/metric/{name}/measures", measures, who=who).status
+def post_measures(
+    metric: GnocchiHarness, metric_id: str, measures: Any = FOUR_MEASURES, who: str = "ann"
+) -> int:
+    return metric.call_api("POST", f"/metric/{metric_id}/measures", measures, who=who).status
 
 
-def values(metric: GnocchiHarness, name: str, query: str = "") -> list[float]:
-    return [point[2] for point in metric.call_api("GET", f"/metric/{name}/measures{query}").body]
+def read_values(metric: GnocchiHarness, metric_id: str, query: str = "") -> list[float]:
+    return [
+        point[2] for point in metric.call_api("GET", f"/metric/{metric_id}/measures{query}").body
+    ]
 
 
 def test_measures_are_readable_immediately_after_writing(metric: GnocchiHarness) -> None:
-    name = create_metric(metric)
-    assert measure(metric, name) == 202
-    points = metric.call_api("GET", f"/metric/{name}/measures").body
+    metric_id = create_metric(metric)
+    assert post_measures(metric, metric_id) == 202
+    points = metric.call_api("GET", f"/metric/{metric_id}/measures").body
     assert points[0] == ["2020-01-01T00:01:00+00:00", 60.0, 1.0]
     assert [point[2] for point in points] == [1, 2, 3]
 
 
 def test_extending_a_policy_reveals_older_points(metric: GnocchiHarness) -> None:
-    name = create_metric(metric)
-    measure(metric, name)
+    metric_id = create_metric(metric)
+    post_measures(metric, metric_id)
     longer = {"definition": [{"granularity": 60, "points": 9}]}
     assert metric.call_api("PATCH", "/archive_policy/minute", longer, who="root").status == 200
-    assert values(metric, name) == [0, 1, 2, 3]
+    assert read_values(metric, metric_id) == [0, 1, 2, 3]
 
 
 def test_resending_measures_is_idempotent(metric: GnocchiHarness) -> None:
-    name = create_metric(metric)
-    measure(metric, name)
-    measure(metric, name)
-    assert values(metric, name, "?aggregation=count") == [1, 1, 1]
+    metric_id = create_metric(metric)
+    post_measures(metric, metric_id)
+    post_measures(metric, metric_id)
+    assert read_values(metric, metric_id, "?aggregation=count") == [1, 1, 1]
 
 
 def test_other_projects_cannot_read_write_or_list_a_metric(metric: GnocchiHarness) -> None:
-    name = create_metric(metric)
-    assert measure(metric, name, who="eve") == 403
-    assert metric.call_api("GET", f"/metric/{name}/measures", who="eve").status == 403
-    assert metric.call_api("DELETE", f"/metric/{name}", who="eve").status == 403
+    metric_id = create_metric(metric)
+    assert post_measures(metric, metric_id, who="eve") == 403
+    assert metric.call_api("GET", f"/metric/{metric_id}/measures", who="eve").status == 403
+    assert metric.call_api("DELETE", f"/metric/{metric_id}", who="eve").status == 403
     assert metric.call_api("GET", "/metric", who="eve").body == []
-    batch = metric.call_api("POST", "/batch/metrics/measures", {name: FOUR}, who="eve")
-    tree = {"operations": ["metric", name, "mean"]}
+    batch = metric.call_api(
+        "POST", "/batch/metrics/measures", {metric_id: FOUR_MEASURES}, who="eve"
+    )
+    tree = {"operations": ["metric", metric_id, "mean"]}
     assert (batch.status, metric.call_api("POST", "/aggregates", tree, who="eve").status) == (
         403,
         403,
@@ -73,23 +81,25 @@ def test_other_projects_cannot_read_write_or_list_a_metric(metric: GnocchiHarnes
 def test_resource_owner_can_read_its_metrics(metric: GnocchiHarness) -> None:
     resource = {"id": "x", "project_id": "of-bob", "metrics": {"cpu": {}}}
     resource = metric.call_api("POST", "/resource/generic", resource, who="root").body
-    name = resource["metrics"]["cpu"]
-    assert [listed["id"] for listed in metric.call_api("GET", "/metric", who="bob").body] == [name]
-    assert metric.call_api("GET", f"/metric/{name}/measures", who="bob").status == 200
-    assert measure(metric, name, who="bob") == 403
+    metric_id = resource["metrics"]["cpu"]
+    assert [listed["id"] for listed in metric.call_api("GET", "/metric", who="bob").body] == [
+        metric_id
+    ]
+    assert metric.call_api("GET", f"/metric/{metric_id}/measures", who="bob").status == 200
+    assert post_measures(metric, metric_id, who="bob") == 403
 
 
 def test_deleting_a_metric_deletes_its_points(metric: GnocchiHarness) -> None:
-    name = create_metric(metric)
-    measure(metric, name)
-    assert metric.call_api("DELETE", f"/metric/{name}").status == 204
+    metric_id = create_metric(metric)
+    post_measures(metric, metric_id)
+    assert metric.call_api("DELETE", f"/metric/{metric_id}").status == 204
     assert metric.run(metric.points.metric_ids()) == []
 
 
 def test_points_orphaned_by_a_crash_are_swept(metric: GnocchiHarness) -> None:
     live, lost = create_metric(metric), create_metric(metric)
-    for name in (live, lost):
-        measure(metric, name)
+    for metric_id in (live, lost):
+        post_measures(metric, metric_id)
     table = metric.points._series
     metric.call_api("DELETE", f"/metric/{lost}")
     table[lost] = table[live]  # Simulate a crash after the metric's row was deleted.
@@ -99,7 +109,7 @@ def test_points_orphaned_by_a_crash_are_swept(metric: GnocchiHarness) -> None:
 
 def test_batch_creates_missing_metrics_on_request(metric: GnocchiHarness) -> None:
     metric.call_api("POST", "/resource/generic", {"id": "x"})
-    body = {"x": {"cpu": {"archive_policy_name": "minute", "measures": FOUR}}}
+    body = {"x": {"cpu": {"archive_policy_name": "minute", "measures": FOUR_MEASURES}}}
     path = "/batch/resources/metrics/measures"
     assert metric.call_api("POST", path, body).status == 400
     assert metric.call_api("POST", f"{path}?create_metrics=true", body).status == 202
@@ -109,7 +119,10 @@ def test_batch_creates_missing_metrics_on_request(metric: GnocchiHarness) -> Non
 def test_metrics_cannot_be_added_to_another_projects_resource(metric: GnocchiHarness) -> None:
     resource_id = metric.call_api("POST", "/resource/generic", {"id": "x"}).body["id"]
     path = "/batch/resources/metrics/measures?create_metrics=true"
-    assert metric.call_api("POST", path, {resource_id: {"cpu": FOUR}}, who="eve").status == 403
+    assert (
+        metric.call_api("POST", path, {resource_id: {"cpu": FOUR_MEASURES}}, who="eve").status
+        == 403
+    )
     assert (
         metric.call_api(
             "POST", f"/resource/generic/{resource_id}/metric", {"a": {}}, who="eve"
@@ -139,13 +152,13 @@ def test_another_projects_metric_cannot_be_attached_to_a_resource(metric: Gnocch
     ],
 )
 def test_invalid_measures_are_rejected(metric: GnocchiHarness, measures: Any) -> None:
-    assert measure(metric, create_metric(metric), measures) == 400
+    assert post_measures(metric, create_metric(metric), measures) == 400
 
 
 def test_archive_policy_in_use_cannot_be_deleted(metric: GnocchiHarness) -> None:
-    name = create_metric(metric)
+    metric_id = create_metric(metric)
     assert metric.call_api("DELETE", "/archive_policy/minute", who="root").status == 400
-    metric.call_api("DELETE", f"/metric/{name}")
+    metric.call_api("DELETE", f"/metric/{metric_id}")
     assert metric.call_api("DELETE", "/archive_policy/minute", who="root").status == 204
 
 
@@ -161,8 +174,8 @@ def test_errors_are_html_for_clients_that_accept_html(metric: GnocchiHarness) ->
 
 def test_batch_with_two_spellings_of_a_metric_id_is_rejected(metric: GnocchiHarness) -> None:
     """Two spellings of one ID would give two lists, and one of them would be lost."""
-    name = create_metric(metric)
-    body = {name: FOUR, name.upper(): FOUR}
+    metric_id = create_metric(metric)
+    body = {metric_id: FOUR_MEASURES, metric_id.upper(): FOUR_MEASURES}
     assert metric.call_api("POST", "/batch/metrics/measures", body).status == 400
 
 

@@ -31,7 +31,7 @@ def webhook(site: TelemetryHarness) -> Iterator[Webhook]:
     server.close()
 
 
-def failures(site: TelemetryHarness, alarm: dict[str, Any]) -> list[Any]:
+def failed_actions(site: TelemetryHarness, alarm: dict[str, Any]) -> list[Any]:
     """Return the failed actions recorded in an alarm's history."""
     history = site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}/history").body
     return [json.loads(change["detail"]) for change in history if change["type"] == "action failed"]
@@ -98,7 +98,7 @@ def test_undeliverable_notification_is_eventually_abandoned(
     for _ in range(10):
         site.evaluate_alarms()
     assert webhook.told[-1][1]["previous"] == "alarm"
-    assert [failure["action"] for failure in failures(site, alarm)] == [webhook.url]
+    assert [failure["action"] for failure in failed_actions(site, alarm)] == [webhook.url]
 
 
 def test_notifications_are_delivered_in_order(
@@ -124,7 +124,7 @@ def test_webhook_redirects_are_not_followed(
     site.evaluate_alarms()
     site.evaluate_alarms()
     assert len(webhook.told) == 1
-    assert failures(site, alarm) == [
+    assert failed_actions(site, alarm) == [
         {"action": webhook.url, "reason": "the target returned HTTP 302"}
     ]
 
@@ -147,7 +147,7 @@ def test_host_name_resolving_to_a_private_address_is_blocked(
     with caplog.at_level(logging.WARNING):
         site.evaluate_alarms()
     assert "10.0.0.1 is not public" in caplog.text
-    assert failures(site, alarm) == [{"action": "http://no.where/", "reason": NOT_ALLOWED}]
+    assert failed_actions(site, alarm) == [{"action": "http://no.where/", "reason": NOT_ALLOWED}]
 
 
 def test_webhook_allow_list_changes_apply_without_a_restart(
@@ -161,11 +161,11 @@ def test_webhook_allow_list_changes_apply_without_a_restart(
     alarm = site.create_alarm(definition)
     metrics.values = HIGH
     site.evaluate_alarms()
-    assert (len(webhook.told), failures(site, alarm)) == (1, [])
+    assert (len(webhook.told), failed_actions(site, alarm)) == (1, [])
     site.choose("webhooks: {allow: [10.0.0.0/8]}")
     for _ in range(3):
         site.evaluate_alarms()
-    assert (len(webhook.told), len(failures(site, alarm))) == (1, 1)
+    assert (len(webhook.told), len(failed_actions(site, alarm))) == (1, 1)
 
 
 def test_alarm_notifies_on_losing_and_regaining_its_data(
@@ -208,7 +208,7 @@ def test_log_action_writes_a_log_line(
 GROUP = "group"
 
 
-def group(**alarms: Any) -> dict[str, Any]:
+def group_template(**alarms: Any) -> dict[str, Any]:
     """Return a template with an autoscaling group and two scaling policies."""
     server = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
     sizes = {"min_size": 1, "max_size": 3, "resource": resource("OS::Nova::Server", **server)}
@@ -223,7 +223,7 @@ def group(**alarms: Any) -> dict[str, Any]:
     )
 
 
-def by_right(site: TelemetryHarness, name: str) -> str:
+def trust_signal_url(site: TelemetryHarness, name: str) -> str:
     """Return the authenticated `trust+http` signal URL of a scaling policy."""
     path = f"/orchestration/v1/{PROJECTS['demo']}{site.path()}/resources/{name}/signal"
     return f"trust+http://cloud.test:5000{path}"
@@ -233,8 +233,8 @@ def test_scaling_policy_is_signalled_as_the_alarms_owner(
     site: TelemetryHarness, metrics: WatchedMetrics, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Signals are rejected once the owner has left the project."""
-    site.make(group())
-    alarm = site.create_alarm(metric_alarm(alarm_actions=[by_right(site, "up")]))
+    site.make(group_template())
+    alarm = site.create_alarm(metric_alarm(alarm_actions=[trust_signal_url(site, "up")]))
     metrics.values = HIGH
     site.evaluate_alarms()
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
@@ -247,7 +247,7 @@ def test_scaling_policy_is_signalled_as_the_alarms_owner(
     assert site.told() == {"size": 2}
 
 
-def alarm_of(policy: str, comparison: str) -> dict[str, Any]:
+def alarm_resource(policy: str, comparison: str) -> dict[str, Any]:
     """Return an alarm resource on the stack's server load that signals a policy."""
     query = {"str_replace": {"template": '{"=": {"server_group": "id"}}', "params": {}}}
     query["str_replace"]["params"] = {"id": {"get_param": "OS::stack_id"}}
@@ -262,7 +262,7 @@ def test_stack_scales_up_and_down_with_its_load(
     site: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     """One template runs real servers on fake hosts. Deleting the stack deletes the alarms."""
-    site.make(group(high=alarm_of("up", "gt"), low=alarm_of("down", "lt")))
+    site.make(group_template(high=alarm_resource("up", "gt"), low=alarm_resource("down", "lt")))
     assert site.told() == {"size": 1}
     metrics.add_server("web", site.row()["id"])
     for values, size in ((HIGH, 2), (HIGH, 3), (HIGH, 3), (LOW, 2), (LOW, 1)):

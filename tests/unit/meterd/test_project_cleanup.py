@@ -15,8 +15,12 @@ from meterd.alarms.evaluator import Evaluator
 from tests.support.alarm_definitions import event_alarm, metric_alarm
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import TelemetryHarness
-from tests.unit.meterd.test_alarms_on_metrics import OTHER, RESOURCE, measured
-from tests.unit.meterd.test_series import send
+from tests.unit.meterd.test_alarms_on_metrics import (
+    OTHER_RESOURCE,
+    RESOURCE,
+    create_measured_resource,
+)
+from tests.unit.meterd.test_series import remote_write_samples
 
 DEMO = PROJECTS["demo"]
 
@@ -30,7 +34,7 @@ def own(tmp_path: Path) -> Iterator[TelemetryHarness]:
         yield harness
 
 
-def delete(site: TelemetryHarness, *, with_domain: bool = False) -> None:
+def delete_project(site: TelemetryHarness, *, with_domain: bool = False) -> None:
     """Delete the demo project as the Identity API does."""
 
     async def work() -> None:
@@ -43,7 +47,7 @@ def delete(site: TelemetryHarness, *, with_domain: bool = False) -> None:
     site.run(work())
 
 
-def counts(site: TelemetryHarness) -> dict[str, int]:
+def stored_counts(site: TelemetryHarness) -> dict[str, int]:
     """Return the row count of each table and the number of metrics with points."""
 
     async def work() -> dict[str, int]:
@@ -63,7 +67,7 @@ def test_alarms_are_disabled_when_their_project_is_deleted(
     """This happens before any cleanup, and other projects' alarms are unaffected."""
     own.create_alarm(metric_alarm())
     own.create_alarm(metric_alarm(), who="other")
-    delete(own, with_domain=with_domain)
+    delete_project(own, with_domain=with_domain)
     assert own.run(Evaluator(own.meterd).evaluate_due()) == 1
 
 
@@ -73,18 +77,18 @@ def test_cleanup_deletes_only_data_created_by_the_project(own: TelemetryHarness)
     for host in own.agents:
         own.measure(host, after_s=1)
     own.create_alarm(event_alarm(), who="other")
-    assert send(own, {"__name__": "load"}, 1, who="other").status < 300
-    resource_body = {"id": OTHER, "metrics": {"load": {"archive_policy_name": "load"}}}
+    assert remote_write_samples(own, {"__name__": "load"}, 1, who="other").status < 300
+    resource_body = {"id": OTHER_RESOURCE, "metrics": {"load": {"archive_policy_name": "load"}}}
     assert own.metric("POST", "/v1/resource/generic", resource_body, who="other").status == 201
-    before = counts(own)
+    before = stored_counts(own)
     assert min(before["meter_usage"], before["points"] - 1) > 0
     for number in range(12):
         own.create_alarm(metric_alarm(name=str(number)))
     quota = {"project_id": DEMO, "quotas": [{"resource": "alarms", "limit": 20}]}
     assert own.alarming("POST", "/v2/quotas", quota, who="admin").status == 201
-    measured(own, RESOURCE, (1, 2))
+    create_measured_resource(own, RESOURCE, (1, 2))
     assert own.metric("POST", "/v1/metric", {"archive_policy_name": "load"}).status == 201
-    assert send(own, {"__name__": "load"}, 1).status < 300
-    delete(own)
+    assert remote_write_samples(own, {"__name__": "load"}, 1).status < 300
+    delete_project(own)
     own.run(own.notices.run_until_idle())
-    assert counts(own) == before
+    assert stored_counts(own) == before

@@ -14,10 +14,10 @@ from meterd.promql.errors import QueryError
 from meterd.promql.results import evaluate
 
 SAMPLES = 5000
-ONE = ("a0000000-0000-4000-8000-000000000000", {"__name__": "x"})
+SERIES_X = ("a0000000-0000-4000-8000-000000000000", {"__name__": "x"})
 
 
-class Dense(MemoryPoints):
+class DensePoints(MemoryPoints):
     """Point store in which every series has one value per second."""
 
     async def read(self, metric_ids: Any, start_ns: int = 0, stop_ns: int = 0) -> dict[str, Series]:
@@ -33,7 +33,7 @@ def query_request(query: str, *, series: int = 1, steps: int = 1) -> dict[str, A
         "start_ms": end_ms,
         "end_ms": end_ms + steps - 1,
         "step_ms": int(steps > 1),
-        "series": [[ONE]] * series,
+        "series": [[SERIES_X]] * series,
     }
 
 
@@ -76,15 +76,15 @@ def test_too_many_subquery_steps_are_rejected_before_allocation() -> None:
 
 def test_repeated_selector_counts_against_the_value_limit() -> None:
     query = " or ".join(f"x * {number}" for number in range(90))
-    many_series = [(ONE[0], ONE[1] | {"number": str(number)}) for number in range(100)]
+    many_series = [(SERIES_X[0], SERIES_X[1] | {"number": str(number)}) for number in range(100)]
     request = query_request(query, steps=10_000) | {"series": [many_series]}
     with pytest.raises(QueryError, match="too many series and steps"):
-        asyncio.run(evaluate(Dense(), request))
+        asyncio.run(evaluate(DensePoints(), request))
 
 
 def test_count_values_counts_at_each_step() -> None:
     query = 'count_values("v", x or label_replace(vector(NaN), "a", "b", "", ""))'
-    response = asyncio.run(evaluate(Dense(), query_request(query)))
+    response = asyncio.run(evaluate(DensePoints(), query_request(query)))
     counts = {sample["metric"]["v"]: sample["value"][1] for sample in response["result"]}
     assert counts == {"6.5": "1", "NaN": "1"}
 
@@ -92,12 +92,12 @@ def test_count_values_counts_at_each_step() -> None:
 @pytest.mark.parametrize("query", ["quantile_over_time(0.5, x[2h])", "stddev_over_time(x[2h])"])
 def test_long_query_yields_to_other_tasks(query: str) -> None:
     async def turns() -> int:
-        working = asyncio.create_task(evaluate(Dense(), query_request(query, steps=9000)))
+        query_task = asyncio.create_task(evaluate(DensePoints(), query_request(query, steps=9000)))
         count = 0
-        while not working.done():
+        while not query_task.done():
             await asyncio.sleep(0.01)
             count += 1
-        await working
+        await query_task
         return count
 
     assert asyncio.run(turns()) > 5
@@ -108,18 +108,21 @@ def test_cancelled_query_stops_running() -> None:
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.1):
                 await evaluate(
-                    Dense(), query_request("deriv(x[2h])", steps=9000) | {"series": [[ONE] * 50]}
+                    DensePoints(),
+                    query_request("deriv(x[2h])", steps=9000) | {"series": [[SERIES_X] * 50]},
                 )
         async with asyncio.timeout(10):
             for _ in range(2):  # Run one query for each evaluation slot.
-                await evaluate(Dense(), query_request("x"))
+                await evaluate(DensePoints(), query_request("x"))
 
     asyncio.run(left())
 
 
 def test_holt_winters_limits_its_samples() -> None:
     with pytest.raises(QueryError, match="samples"):
-        asyncio.run(evaluate(Dense(), query_request("holt_winters(x[2h], 0.5, 0.5)", steps=9000)))
+        asyncio.run(
+            evaluate(DensePoints(), query_request("holt_winters(x[2h], 0.5, 0.5)", steps=9000))
+        )
 
 
 @pytest.mark.parametrize("name", sorted(range_functions.PER_WINDOW_FUNCTIONS))

@@ -92,7 +92,7 @@ def test_each_host_polls_once_per_interval_at_its_own_offset() -> None:
     assert next_poll_us("other", 60, 10**15) != first
 
 
-def signed(outbox: Outbox) -> bytes:
+def next_signed_batch(outbox: Outbox) -> bytes:
     """Return the next signed batch for an outbox."""
     return batches.sign(Batch("h", outbox.number + 1, 1, outbox.digest), KEY)
 
@@ -100,21 +100,21 @@ def signed(outbox: Outbox) -> bytes:
 def test_outbox_survives_a_restart(tmp_path: Path) -> None:
     outbox = Outbox(tmp_path, 1)
     for _ in range(3):
-        outbox.add(signed(outbox))
+        outbox.add(next_signed_batch(outbox))
     outbox.remove(1)
-    again = Outbox(tmp_path, 1)
-    assert (again.number, again.digest) == (3, outbox.digest)
-    assert again.oldest() == outbox.oldest() != None  # noqa: E711
+    reopened = Outbox(tmp_path, 1)
+    assert (reopened.number, reopened.digest) == (3, outbox.digest)
+    assert reopened.oldest() == outbox.oldest() != None  # noqa: E711
 
 
 def test_chain_continues_after_the_outbox_is_emptied(tmp_path: Path) -> None:
     outbox = Outbox(tmp_path, 1)
     for number in (1, 2):
-        outbox.add(signed(outbox))
+        outbox.add(next_signed_batch(outbox))
         outbox.remove(number)
-    again = Outbox(tmp_path, 1)
-    assert (again.number, again.digest, again.oldest()) == (2, outbox.digest, None)
-    again.add(signed(again))
+    reopened = Outbox(tmp_path, 1)
+    assert (reopened.number, reopened.digest, reopened.oldest()) == (2, outbox.digest, None)
+    reopened.add(next_signed_batch(reopened))
     assert [path.name for path in tmp_path.iterdir()] == ["000000000003"]
 
 
@@ -122,7 +122,7 @@ def test_full_outbox_drops_its_oldest_batch(tmp_path: Path) -> None:
     outbox = Outbox(tmp_path, 1)
     outbox.number = 7
     outbox._sizes = dict.fromkeys(range(8 - BATCHES_MAX, 8), 1)
-    outbox.add(signed(outbox))
+    outbox.add(next_signed_batch(outbox))
     assert len(outbox._sizes) == BATCHES_MAX
     assert 8 - BATCHES_MAX not in outbox._sizes
 
@@ -139,25 +139,25 @@ def test_lost_batch_file_does_not_block_the_outbox(tmp_path: Path) -> None:
     last.parent.joinpath("nowhere").mkdir()
     # A directory: stat succeeds, but reading fails.
     last.parent.joinpath("nowhere", "x").mkdir()
-    again = Outbox(tmp_path, 1)
-    assert (again.number, again.digest) == (3, b"")
+    reopened = Outbox(tmp_path, 1)
+    assert (reopened.number, reopened.digest) == (3, b"")
 
 
 def test_metering_failure_does_not_stop_the_agent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """For example, a new release may start metering on a full disk."""
-    begun = asyncio.Event()
+    attempted = asyncio.Event()
 
     def opened() -> Meters:
-        begun.set()
+        attempted.set()
         raise OSError(errno.ENOSPC, "No space left on device")
 
     async def run() -> None:
         task = asyncio.create_task(measure_forever(opened))
         for _ in range(3):
-            await begun.wait()
-            begun.clear()
+            await attempted.wait()
+            attempted.clear()
         assert not task.done()
         task.cancel()
 

@@ -22,7 +22,7 @@ def create_volume_resource(
     return reply.body
 
 
-def names(reply: Any) -> list[str]:
+def resource_names(reply: Any) -> list[str]:
     return sorted(resource["original_resource_id"] for resource in reply.body)
 
 
@@ -44,13 +44,13 @@ def test_update_keeps_the_previous_revision(metric: GnocchiHarness) -> None:
 def test_resource_is_visible_only_to_its_project(metric: GnocchiHarness) -> None:
     create_volume_resource(metric, "for-bob", who="root", project_id="of-bob")
     create_volume_resource(metric, "for-nobody")
-    assert names(metric.call_api("GET", "/resource/volume", who="bob")) == ["for-bob"]
-    assert names(metric.call_api("GET", "/resource/volume", who="root")) == [
+    assert resource_names(metric.call_api("GET", "/resource/volume", who="bob")) == ["for-bob"]
+    assert resource_names(metric.call_api("GET", "/resource/volume", who="root")) == [
         "for-bob",
         "for-nobody",
     ]
     search_reply = metric.call_api("POST", "/search/resource/generic", {}, who="bob")
-    assert names(search_reply) == ["for-bob"]
+    assert resource_names(search_reply) == ["for-bob"]
 
 
 def test_owning_project_may_read_but_not_modify(metric: GnocchiHarness) -> None:
@@ -69,7 +69,7 @@ def test_bulk_delete_removes_only_the_callers_resources(metric: GnocchiHarness) 
     query = {"like": {"display_name": "di%"}}
     assert metric.call_api("DELETE", "/resource/volume", query, who="bob").body == {"deleted": 0}
     assert metric.call_api("DELETE", "/resource/volume", query).body == {"deleted": 1}
-    assert names(metric.call_api("GET", "/resource/volume")) == ["measured"]
+    assert resource_names(metric.call_api("GET", "/resource/volume")) == ["measured"]
 
 
 def test_resource_cannot_be_assigned_to_another_project(metric: GnocchiHarness) -> None:
@@ -108,7 +108,7 @@ def test_attributes_are_searched_according_to_their_type(metric: GnocchiHarness)
         metric.call_api("POST", "/resource/box", {"id": name, **more})
 
     def search(query: Any) -> list[str]:
-        return names(metric.call_api("POST", "/search/resource/box", query))
+        return resource_names(metric.call_api("POST", "/search/resource/box", query))
 
     assert search({">": {"size": 9}}) == ["b"]
     assert search({"=": {"on": False}}) == ["a"]
@@ -158,10 +158,10 @@ def test_resource_rows_per_project_are_limited(metric: GnocchiHarness) -> None:
 
 def test_api_process_does_not_import_numpy() -> None:
     script = "import sys, meterd.metrics.app; print('numpy' in sys.modules)"
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", script], capture_output=True, check=True, text=True
     )
-    assert done.stdout == "False\n"
+    assert result.stdout == "False\n"
 
 
 def test_booleans_cannot_be_compared_by_order(metric: GnocchiHarness) -> None:

@@ -29,7 +29,7 @@ PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-telemetry.md"
 def own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
     """A harness with volumes whose size grows every minute."""
     with contextlib.closing(TelemetryHarness(tmp_path_factory.mktemp("samples"))) as site:
-        register = ResourceRegistry(site.meterd, SettingsFile(None))
+        registry = ResourceRegistry(site.meterd, SettingsFile(None))
         for name, (project, sizes) in SIZES.items():
             volume = MeteredResource(
                 "volume", name, PROJECTS[project], project, START_US, {"display_name": name * 2}
@@ -38,7 +38,7 @@ def own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
                 sample = ResourceSample(
                     volume, START_US + number * MINUTE_US, {"volume.size": size}
                 )
-                site.run(register.write([sample]))
+                site.run(registry.write([sample]))
         yield site
 
 

@@ -27,7 +27,7 @@ UP = {"__name__": "up", "job": "web"}
 FORM = "application/x-www-form-urlencoded"
 
 
-def send(
+def remote_write_samples(
     site: TelemetryHarness, labels: dict[str, str], *values: float, who: str = "demo"
 ) -> Reply:
     """Write one sample per minute, with the last value at the current time."""
@@ -50,21 +50,21 @@ def get_prometheus(site: TelemetryHarness, path: str, who: str = "demo", **param
 
 
 def test_project_sees_only_its_own_series(site: TelemetryHarness) -> None:
-    assert send(site, UP, 1).status == 204
+    assert remote_write_samples(site, UP, 1).status == 204
     assert get_prometheus(site, "query", query="up")["result"][0]["metric"] == UP
     for query in ("up", '{__name__=~".+"}', 'up or {job="web"}', "absent(up) == 0"):
         assert get_prometheus(site, "query", who="other", query=query)["result"] == []
     assert get_prometheus(site, "labels", who="other") == []
     assert get_prometheus(site, "label/job/values", who="other") == []
     assert get_prometheus(site, "series", who="other", **{"match[]": "up"}) == []
-    assert send(site, UP, 7, 8, who="admin").status == 204
+    assert remote_write_samples(site, UP, 7, 8, who="admin").status == 204
     for query in ("up", "max_over_time(up[5m])"):
         (result,) = get_prometheus(site, "query", who="admin", query=query)["result"]
         assert result["value"][1] == "8"
 
 
 def test_readers_cannot_write_series(site: TelemetryHarness) -> None:
-    assert send(site, {"__name__": "unsent"}, 1, who="demo:reader").status == 403
+    assert remote_write_samples(site, {"__name__": "unsent"}, 1, who="demo:reader").status == 403
     assert get_prometheus(site, "query", who="demo:reader", query="unsent")["result"] == []
 
 
@@ -91,7 +91,7 @@ def test_resent_samples_are_stored_once(site: TelemetryHarness) -> None:
     ],
 )
 def test_invalid_labels_are_rejected(site: TelemetryHarness, labels: dict[str, str]) -> None:
-    assert send(site, labels, 1).status == 400
+    assert remote_write_samples(site, labels, 1).status == 400
 
 
 @pytest.mark.parametrize(
@@ -119,7 +119,7 @@ def test_invalid_series_does_not_block_others_in_the_request(
 def test_project_at_its_series_limit_can_write_existing_series(
     site: TelemetryHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert send(site, {"__name__": "first"}, 1).status == 204
+    assert remote_write_samples(site, {"__name__": "first"}, 1).status == 204
     monkeypatch.setattr(series, "SERIES_MAX", 1)
     site.env.advance(60)
     now_ms = site.meterd.now_us() // 1000
@@ -134,18 +134,18 @@ def test_inactive_series_are_purged(tmp_path: Path) -> None:
     """Short-lived programs would otherwise use up the project's series limit."""
     site = TelemetryHarness(tmp_path)
     for name in ("gone", "stays"):
-        assert send(site, {"__name__": name}, 1).status == 204
+        assert remote_write_samples(site, {"__name__": name}, 1).status == 204
     for _ in range(32):
         assert site.run(series.purge_expired(site.meterd)) == 0
         site.env.advance(86_400)
-        assert send(site, {"__name__": "stays"}, 1).status == 204
+        assert remote_write_samples(site, {"__name__": "stays"}, 1).status == 204
     site.env.advance(60)
     assert site.run(series.purge_expired(site.meterd)) == 1
     assert len(site.run(site.points.metric_ids())) == 1
     assert get_prometheus(site, "series", **{"match[]": '{__name__=~".+"}'}) == [
         {"__name__": "stays"}
     ]
-    assert send(site, {"__name__": "gone"}, 3).status == 204
+    assert remote_write_samples(site, {"__name__": "gone"}, 3).status == 204
     assert get_prometheus(site, "query", query="gone")["result"][0]["value"][1] == "3"
     site.close()
 
@@ -274,8 +274,8 @@ def test_query_for_one_resource_reads_no_other_rows(
 
     sa.event.listen(sa.Engine, "before_cursor_execute", note)
     try:
-        sight = TenantScope(PROJECTS["admin"], all_projects=True)
-        matches = site.run(series.find_matching(site.database, sight, [(label, "=", server)]))
+        scope = TenantScope(PROJECTS["admin"], all_projects=True)
+        matches = site.run(series.find_matching(site.database, scope, [(label, "=", server)]))
     finally:
         sa.event.remove(sa.Engine, "before_cursor_execute", note)
     names = (server, disk) if label == "instance" else (server,)
@@ -311,9 +311,9 @@ def test_equality_matcher_finds_the_same_series_as_a_regex(
 
     def search(project: str, *matcher: str) -> list[series.Series]:
         label, operator, value = matcher
-        sight = TenantScope(PROJECTS[project], all_projects=project == "admin")
+        scope = TenantScope(PROJECTS[project], all_projects=project == "admin")
         return list(
-            site.run(series.find_matching(site.database, sight, [(label, operator, value)]))
+            site.run(series.find_matching(site.database, scope, [(label, operator, value)]))
         )
 
     for label, value in itertools.product(series.RESOURCE_LABELS, ("twin", "True", "1", "")):
@@ -329,7 +329,7 @@ def test_alarm_can_evaluate_remote_write_series(site: TelemetryHarness) -> None:
     alarm = site.create_alarm({"name": "down", "type": "prometheus", "prometheus_rule": rule})
     for value, state in ((1, "ok"), (0, "alarm")):
         site.env.advance(61)
-        send(site, UP, value)
+        remote_write_samples(site, UP, value)
         site.evaluate_alarms()
         assert site.show_alarm(alarm)["state"] == state
 
@@ -367,16 +367,16 @@ def test_series_lookup_yields_to_other_tasks(site: TelemetryHarness) -> None:
         async with site.database.write() as db:
             await rows.insert_all(db, series.SERIES, [row(number) for number in range(3000)])
         matchers = [("number", "=~", "1.*")]
-        looking = asyncio.create_task(
+        lookup_task = asyncio.create_task(
             series.find_matching(
                 site.database, TenantScope(PROJECTS["other"], all_projects=False), matchers
             )
         )
         turns = 0
-        while not looking.done():
+        while not lookup_task.done():
             await asyncio.sleep(0)
             turns += 1
-        return len(await looking), turns
+        return len(await lookup_task), turns
 
     match_count, turns = site.run(run_lookup())
     assert match_count == 1111
@@ -458,7 +458,7 @@ def test_series_and_labels_are_filtered_by_time_range(
 
 
 def test_unbounded_time_range_of_the_prometheus_client_is_accepted(site: TelemetryHarness) -> None:
-    assert send(site, {"__name__": "always"}, 1).status == 204
+    assert remote_write_samples(site, {"__name__": "always"}, 1).status == 204
     first, last = "-292273086-05-16T16:47:06Z", "292277025-08-18T07:12:54.999999999Z"
     for times in ({"start": first, "end": last}, {"end": "9999999999999"}):
         assert "always" in get_prometheus(site, "label/__name__/values", **times)

@@ -11,20 +11,20 @@ from tests.support.orchestration_harness import resource, template_of
 from tests.support.telemetry_harness import TelemetryHarness
 from tests.support.watched_metrics import WatchedMetrics
 
-METHOD = {"aggregation_method": "mean", "threshold": 5}
-OF_ONE = {"metric": "cpu", "resource_id": "a", "resource_type": "instance", **METHOD}
-PART = {**OF_ONE, "type": "gnocchi_resources_threshold"}
+THRESHOLD = {"aggregation_method": "mean", "threshold": 5}
+RESOURCE_RULE = {"metric": "cpu", "resource_id": "a", "resource_type": "instance", **THRESHOLD}
+SUB_RULE = {**RESOURCE_RULE, "type": "gnocchi_resources_threshold"}
 RULES: dict[str, dict[str, Any]] = {
-    "CompositeAlarm": {"composite_rule": {"operator": "or", "rules": [PART, PART]}},
+    "CompositeAlarm": {"composite_rule": {"operator": "or", "rules": [SUB_RULE, SUB_RULE]}},
     "EventAlarm": {"event_type": "compute.*", "query": [{"field": "traits.a", "value": "b"}]},
-    "GnocchiAggregationByMetricsAlarm": {"metrics": [METRIC], **METHOD},
+    "GnocchiAggregationByMetricsAlarm": {"metrics": [METRIC], **THRESHOLD},
     "GnocchiAggregationByResourcesAlarm": {
-        **METHOD,
+        **THRESHOLD,
         "metric": "cpu",
         "resource_type": "instance",
         "query": "{}",
     },
-    "GnocchiResourcesAlarm": OF_ONE,
+    "GnocchiResourcesAlarm": RESOURCE_RULE,
     "PrometheusAlarm": {"query": "up", "threshold": 5},
 }
 
@@ -84,7 +84,7 @@ def test_documented_autoscaling_group_grows_under_load(site: TelemetryHarness) -
     page = Path("docs/reference/conformance-alarming.md").read_text()
     template = page.partition("```yaml")[2].partition("```")[0]
     parameters = {"image": IMAGE, "flavor": "f1", "network": NETWORK}
-    others = sum(len(host.machines) for host in site.fakes.values())
+    existing_servers = sum(len(host.machines) for host in site.fakes.values())
     assert site.make(template, parameters=parameters)["stack_status"] == "CREATE_COMPLETE"
     for load, size in ((0.5, 1), (0.95, 2)):
         for host in site.fakes.values():
@@ -97,4 +97,4 @@ def test_documented_autoscaling_group_grows_under_load(site: TelemetryHarness) -
         site.env.advance(-61)
         site.evaluate_alarms()
         assert site.made()["stack_status"] in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
-        assert sum(len(host.machines) for host in site.fakes.values()) == others + size
+        assert sum(len(host.machines) for host in site.fakes.values()) == existing_servers + size

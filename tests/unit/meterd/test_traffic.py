@@ -101,10 +101,10 @@ def test_buckets_are_measured_until_they_are_deleted(own: TelemetryHarness) -> N
 
 def test_proxies_are_summed_and_resent_reports_count_once(own: TelemetryHarness) -> None:
     first, other = FakeProxy(own), FakeProxy(own)
-    for proxy, loses in ((first, True), (other, False), (first, True), (first, False)):
+    for proxy, loses_reply in ((first, True), (other, False), (first, True), (first, False)):
         proxy.answer("a", Response(200, body=b"123"))
         proxy.answer("b", Response(200, body=b"1"))
-        proxy.loses = loses
+        proxy.loses = loses_reply
         proxy.tell()
     assert (total(own, "a", BUCKET_OUT), total(own, "", OUT)) == (12, 16)
     assert total(own, "", "storage.api.request") == 8
@@ -160,14 +160,14 @@ def test_hostile_names_cannot_make_the_report_unsendable(own: TelemetryHarness) 
 
 def test_only_the_most_recently_deleted_buckets_are_kept(own: TelemetryHarness) -> None:
     """Other ended resources are not affected."""
-    levels = Pollsters(own.meterd)
+    pollsters = Pollsters(own.meterd)
     for name in "ab":
-        own.run(levels.poll())
+        own.run(pollsters.poll())
         own.run(own.objects.delete_container(ACCOUNT, name))
         own.env.advance(600)
-    own.run(levels.poll())
-    register = ResourceRegistry(own.meterd, SettingsFile(None))
-    assert [own.run(register.purge_excess(IS_BUCKET, 1)) for _ in range(2)] == [1, 0]
+    own.run(pollsters.poll())
+    registry = ResourceRegistry(own.meterd, SettingsFile(None))
+    assert [own.run(registry.purge_excess(IS_BUCKET, 1)) for _ in range(2)] == [1, 0]
     assert sorted(resources(own)) == ["", "b"]
 
 
@@ -179,7 +179,7 @@ def test_operators_choose_which_traffic_meters_are_stored(own: TelemetryHarness)
     assert [resource["metrics"].keys() for resource in resources(own).values()] == [{OUT}]  # type: ignore[attr-defined]
 
 
-def drawn(site: TelemetryHarness, query: str) -> dict[str, float]:
+def plotted_values(site: TelemetryHarness, query: str) -> dict[str, float]:
     """Return the current value of each meter, as the console would plot it."""
     results = get_prometheus(site, "query", query=query)["result"]
     return {result["metric"]["counter"]: float(result["value"][1]) for result in results}
@@ -188,7 +188,7 @@ def drawn(site: TelemetryHarness, query: str) -> dict[str, float]:
 def test_console_query_finds_the_size_of_a_bucket(own: TelemetryHarness) -> None:
     own.run(own.objects.put_bytes(ObjectName(ACCOUNT, "a", "x"), b"123", Draft("", {}, etag="e")))
     own.run(Pollsters(own.meterd).poll())
-    values = drawn(own, bucket_expression(f'resource="{DEMO}_a"', 60))
+    values = plotted_values(own, bucket_expression(f'resource="{DEMO}_a"', 60))
     assert values == {"storage.containers.objects": 1, "storage.containers.objects.size": 3}
 
 
@@ -204,10 +204,10 @@ def test_console_query_finds_a_volume_among_its_servers_disks(own: TelemetryHarn
         own.measure(own.show(server)["OS-EXT-SRV-ATTR:host"])
     own.run(Pollsters(own.meterd).poll())
     volume = own.call("GET", f"/volumes/{name}", prefix=prefix).body["volume"]
-    speeds = {"disk.device.read.bytes", "disk.device.write.bytes"}
-    assert drawn(own, volume_expression(volume, 60)).keys() == {"volume.size", *speeds}
+    io_meters = {"disk.device.read.bytes", "disk.device.write.bytes"}
+    assert plotted_values(own, volume_expression(volume, 60)).keys() == {"volume.size", *io_meters}
     volume["attachments"][0]["attached_at"] = "2100-01-01T00:00:00.000000"
-    assert drawn(own, volume_expression(volume, 60)) == {"volume.size": 2}
+    assert plotted_values(own, volume_expression(volume, 60)) == {"volume.size": 2}
 
 
 @pytest.mark.parametrize("minutes", [5, 10])

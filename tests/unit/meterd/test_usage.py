@@ -25,11 +25,11 @@ prices:
   - from: 2026-02-01
     server: 0.2
 """
-FIRST = parse_prices(PRICES).lists[0].start_us
-SECOND = parse_prices(PRICES).lists[1].start_us
+FIRST_PRICE_US = parse_prices(PRICES).lists[0].start_us
+SECOND_PRICE_US = parse_prices(PRICES).lists[1].start_us
 
 
-def had(product: str, start_us: int, end_us: int | None, kind: str = "server") -> Row:
+def usage_row(product: str, start_us: int, end_us: int | None, kind: str = "server") -> Row:
     """Build a usage row."""
     return {"kind": kind, "product": product, "quantity": 1, "start_us": start_us, "end_us": end_us}
 
@@ -41,22 +41,29 @@ def cost(row: Row, start_us: int, end_us: int) -> Fraction:
 
 
 def test_cost_is_exact_to_the_microsecond() -> None:
-    assert cost(had("f1", FIRST, FIRST + 1), 0, SECOND) == Fraction(1, 10 * HOUR_US)
+    assert cost(
+        usage_row("f1", FIRST_PRICE_US, FIRST_PRICE_US + 1), 0, SECOND_PRICE_US
+    ) == Fraction(1, 10 * HOUR_US)
 
 
 def test_price_applies_from_its_start_date() -> None:
-    row = had("f1", SECOND - HOUR_US, None)
-    assert cost(row, FIRST, SECOND + HOUR_US) == Fraction("0.1") + Fraction("0.2")
+    row = usage_row("f1", SECOND_PRICE_US - HOUR_US, None)
+    assert cost(row, FIRST_PRICE_US, SECOND_PRICE_US + HOUR_US) == Fraction("0.1") + Fraction("0.2")
 
 
 def test_no_charges_outside_the_usage_interval() -> None:
-    row = had("f1", FIRST, FIRST + HOUR_US)
-    assert charges(row, FIRST + HOUR_US, SECOND, parse_prices(PRICES)) == []
-    assert charges(row, 0, FIRST, parse_prices(PRICES)) == []
+    row = usage_row("f1", FIRST_PRICE_US, FIRST_PRICE_US + HOUR_US)
+    assert charges(row, FIRST_PRICE_US + HOUR_US, SECOND_PRICE_US, parse_prices(PRICES)) == []
+    assert charges(row, 0, FIRST_PRICE_US, parse_prices(PRICES)) == []
 
 
 def test_unpriced_usage_is_reported_at_zero_cost() -> None:
-    (charge,) = charges(had("", FIRST, None, "image"), FIRST, FIRST + 1, parse_prices(PRICES))
+    (charge,) = charges(
+        usage_row("", FIRST_PRICE_US, None, "image"),
+        FIRST_PRICE_US,
+        FIRST_PRICE_US + 1,
+        parse_prices(PRICES),
+    )
     assert charge.price is None
     assert charge.cost == 0
 
@@ -68,14 +75,14 @@ def test_invalid_price_is_rejected_with_line_number(price: str) -> None:
     assert refused.value.message.startswith("line 5: prices.0.volume: expected a price")
 
 
-def leap(site: TelemetryHarness, leaps: int = 1) -> None:
+def advance_clock(site: TelemetryHarness, leaps: int = 1) -> None:
     """Advance the clock by `leaps` times `LEAP_S` and let every host report."""
     site.env.advance(leaps * LEAP_S)
     for name in site.agents:
         site.report(name)
 
 
-def usage(
+def get_usage(
     site: TelemetryHarness, start_us: int, user: str = "demo", more: str = ""
 ) -> list[dict[str, Any]]:
     """Return the usage records that a user can read, sorted by start time."""
@@ -86,18 +93,18 @@ def usage(
 
 
 def test_resize_switches_flavor_without_gap_or_overlap(site: TelemetryHarness) -> None:
-    begun_us = site.meterd.now_us()
+    since_us = site.meterd.now_us()
     server = site.boot(name="grown")["id"]
-    leap(site)
+    advance_clock(site)
     site.call("POST", f"/servers/{server}/action", {"resize": {"flavorRef": "2"}})
     site.run_until_idle()
     site.call("POST", f"/servers/{server}/action", {"confirmResize": None})
     site.run_until_idle()
-    leap(site)
+    advance_clock(site)
     site.call("DELETE", f"/servers/{server}")
     site.run_until_idle()
-    leap(site)
-    small, large = (record for record in usage(site, begun_us) if record["name"] == "grown")
+    advance_clock(site)
+    small, large = (record for record in get_usage(site, since_us) if record["name"] == "grown")
     assert (small["product"], large["product"]) == ("f1", "f2")
     assert small["end"] == large["start"]
     assert float(small["seconds"]) == pytest.approx(LEAP_S, abs=10)
@@ -105,19 +112,19 @@ def test_resize_switches_flavor_without_gap_or_overlap(site: TelemetryHarness) -
 
 
 def test_extended_volume_has_one_record_per_size(site: TelemetryHarness) -> None:
-    begun_us, prefix = site.meterd.now_us(), f"/volume/v3/{PROJECTS['demo']}"
+    since_us, prefix = site.meterd.now_us(), f"/volume/v3/{PROJECTS['demo']}"
     body = {"volume": {"size": 1, "name": "data"}}
     name = site.call("POST", "/volumes", body, prefix=prefix).body["volume"]["id"]
     site.run_until_idle()
-    leap(site)
+    advance_clock(site)
     path = f"/volumes/{name}/action"
     site.call("POST", path, {"os-extend": {"new_size": 3}}, prefix=prefix)
     site.run_until_idle()
-    leap(site)
+    advance_clock(site)
     site.call("DELETE", f"/volumes/{name}", prefix=prefix)
     site.run_until_idle()
-    leap(site)
-    records = [record for record in usage(site, begun_us) if record["id"] == name]
+    advance_clock(site)
+    records = [record for record in get_usage(site, since_us) if record["id"] == name]
     assert [(record["quantity"], float(record["seconds"]) // LEAP_S) for record in records] == [
         (1, 1),
         (3, 1),
@@ -129,10 +136,10 @@ def test_usage_ends_for_resources_deleted_with_their_group(site: TelemetryHarnes
         reply = site.call(method, path, body, prefix="/volume/v3", version="volume latest")
         assert reply.status in {200, 202}, reply
         site.run_until_idle()
-        leap(site)
+        advance_clock(site)
         return reply.body
 
-    begun_us, kind = (
+    since_us, kind = (
         site.meterd.now_us(),
         call_and_advance("GET", "/types/default")["volume_type"]["id"],
     )
@@ -140,49 +147,53 @@ def test_usage_ends_for_resources_deleted_with_their_group(site: TelemetryHarnes
     group = call_and_advance("POST", "/groups", {"group": group_body})["group"]["id"]
     member = {"size": 1, "group_id": group, "volume_type": kind}
     volume = call_and_advance("POST", "/volumes", {"volume": member})["volume"]["id"]
-    cut = call_and_advance("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
-    (pin,) = site.volumes.snapshots
-    call_and_advance("DELETE", f"/group_snapshots/{cut['group_snapshot']['id']}")
+    group_snapshot = call_and_advance(
+        "POST", "/group_snapshots", {"group_snapshot": {"group_id": group}}
+    )
+    (snapshot_id,) = site.volumes.snapshots
+    call_and_advance("DELETE", f"/group_snapshots/{group_snapshot['group_snapshot']['id']}")
     call_and_advance("POST", f"/groups/{group}/action", {"delete": {"delete-volumes": True}})
     leaps_by_id = {
-        record["id"]: float(record["seconds"]) // LEAP_S for record in usage(site, begun_us)
+        record["id"]: float(record["seconds"]) // LEAP_S for record in get_usage(site, since_us)
     }
-    assert (leaps_by_id[pin], leaps_by_id[volume]) == (1, 3)
+    assert (leaps_by_id[snapshot_id], leaps_by_id[volume]) == (1, 3)
 
 
 def test_image_usage_starts_at_upload(site: TelemetryHarness) -> None:
-    begun_us, form = site.meterd.now_us(), {"disk_format": "raw", "container_format": "bare"}
-    image_id = site.call("POST", "/images", {"name": "late", **form}, prefix="/image/v2").body["id"]
-    leap(site)
+    since_us, formats = site.meterd.now_us(), {"disk_format": "raw", "container_format": "bare"}
+    image_id = site.call("POST", "/images", {"name": "late", **formats}, prefix="/image/v2").body[
+        "id"
+    ]
+    advance_clock(site)
     content: dict[str, Any] = {"raw": bytes(512), "content_type": "application/octet-stream"}
     put = site.call("PUT", f"/images/{image_id}/file", prefix="/image/v2", **content)
     assert put.status == 204, put
     site.run_until_idle()
-    leap(site)
-    (image_record,) = (record for record in usage(site, begun_us) if record["id"] == image_id)
+    advance_clock(site)
+    (image_record,) = (record for record in get_usage(site, since_us) if record["id"] == image_id)
     assert float(image_record["seconds"]) == pytest.approx(LEAP_S, abs=10)
 
 
 def test_clock_set_back_does_not_count_time_twice(site: TelemetryHarness) -> None:
-    begun_us, prefix = site.meterd.now_us(), f"/volume/v3/{PROJECTS['demo']}"
+    since_us, prefix = site.meterd.now_us(), f"/volume/v3/{PROJECTS['demo']}"
     name = site.call("POST", "/volumes", {"volume": {"size": 1}}, prefix=prefix).body["volume"][
         "id"
     ]
     site.run_until_idle()
     for ahead, size in ((50, 2), (-50, 3)):
-        leap(site, ahead)
+        advance_clock(site, ahead)
         body = {"os-extend": {"new_size": size}}
         assert site.call("POST", f"/volumes/{name}/action", body, prefix=prefix).status == 202
         site.run_until_idle()
-    leap(site, 100)
-    records = [record for record in usage(site, begun_us) if record["id"] == name]
+    advance_clock(site, 100)
+    records = [record for record in get_usage(site, since_us) if record["id"] == name]
     assert sum(float(record["seconds"]) for record in records) == pytest.approx(
         100 * LEAP_S, abs=10
     )
 
 
 def test_remanaged_snapshot_is_accounted_for(site: TelemetryHarness) -> None:
-    demo_prefix, all_ = (f"/volume/v3/{PROJECTS[user]}" for user in ("demo", "admin"))
+    demo_prefix, admin_prefix = (f"/volume/v3/{PROJECTS[user]}" for user in ("demo", "admin"))
     volume = site.call("POST", "/volumes", {"volume": {"size": 1}}, prefix=demo_prefix).body[
         "volume"
     ]["id"]
@@ -191,10 +202,12 @@ def test_remanaged_snapshot_is_accounted_for(site: TelemetryHarness) -> None:
     name = site.call("POST", "/snapshots", body, prefix=demo_prefix).body["snapshot"]["id"]
     site.run_until_idle()
     path = f"/snapshots/{name}/action"
-    assert site.call("POST", path, {"os-unmanage": {}}, prefix=all_, who="admin").status == 202
+    assert (
+        site.call("POST", path, {"os-unmanage": {}}, prefix=admin_prefix, who="admin").status == 202
+    )
     site.run(site.record.check())
     body["snapshot"]["ref"] = {"source-name": name}
-    reply = site.call("POST", "/os-snapshot-manage", body, prefix=all_, who="admin")
+    reply = site.call("POST", "/os-snapshot-manage", body, prefix=admin_prefix, who="admin")
     assert reply.status == 202, reply
     assert site.run(site.record.check()) == 0
 
@@ -204,9 +217,11 @@ def test_usage_includes_price_and_cost(site: TelemetryHarness) -> None:
     file.parent.mkdir(exist_ok=True)
     file.write_text("currency: EUR\nprices: [{from: 1971-01-01, server: 36}]")
     try:
-        begun_us, server = site.meterd.now_us(), site.boot(name="web")["id"]
-        leap(site)
-        (server_record,) = (record for record in usage(site, begun_us) if record["id"] == server)
+        since_us, server = site.meterd.now_us(), site.boot(name="web")["id"]
+        advance_clock(site)
+        (server_record,) = (
+            record for record in get_usage(site, since_us) if record["id"] == server
+        )
         assert server_record["price"] == "36"
         assert Fraction(server_record["cost"]) == Fraction(server_record["seconds"]) / 100
     finally:
@@ -214,10 +229,10 @@ def test_usage_includes_price_and_cost(site: TelemetryHarness) -> None:
 
 
 def test_projects_read_own_usage_and_admins_read_all(site: TelemetryHarness) -> None:
-    begun_us, server = site.meterd.now_us(), site.boot(name="web")["id"]
-    leap(site)
-    assert server in {record["id"] for record in usage(site, begun_us, "admin")}
-    assert server not in {record["id"] for record in usage(site, begun_us, "other")}
+    since_us, server = site.meterd.now_us(), site.boot(name="web")["id"]
+    advance_clock(site)
+    assert server in {record["id"] for record in get_usage(site, since_us, "admin")}
+    assert server not in {record["id"] for record in get_usage(site, since_us, "other")}
     path = f"/v1/usage?start=0&project_id={PROJECTS['demo']}"
     assert site.metric("GET", path, who="other").status == 403
     assert site.metric("GET", "/v1/usage?start=0&project_id=", who="other").status == 403

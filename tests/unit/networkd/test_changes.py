@@ -20,7 +20,7 @@ from tests.support.postgres import PostgresServer
 HOSTS = ("node1", "node2", "node3")
 
 
-def look(site: NetworkHarness, host: str) -> HostSnapshot:
+def host_snapshot(site: NetworkHarness, host: str) -> HostSnapshot:
     """Return a snapshot of the host's current desired state."""
 
     async def read_snapshot() -> HostSnapshot:
@@ -31,7 +31,7 @@ def look(site: NetworkHarness, host: str) -> HostSnapshot:
     return snapshot
 
 
-def concerned(site: NetworkHarness, before: HostSnapshot) -> bool:
+def needs_refresh(site: NetworkHarness, before: HostSnapshot) -> bool:
     """Return whether a host with this snapshot must reload its desired state."""
     return bool(site.run(site.service.changes.has_changed(before.number, before.resource_ids)))
 
@@ -214,17 +214,17 @@ def check_random_changes(site: NetworkHarness, seed: int, count: int) -> None:
     tenant = Tenant(site, seed)
     for act in (tenant.network, tenant.subnet, tenant.group, tenant.rule, tenant.port) * 4:
         act()
-    previous = [look(site, host) for host in HOSTS]
-    news = 0
+    previous = [host_snapshot(site, host) for host in HOSTS]
+    change_count = 0
     for _ in range(count):
         action = tenant.act()
-        now = [look(site, host) for host in HOSTS]
+        now = [host_snapshot(site, host) for host in HOSTS]
         for before, after in zip(previous, now, strict=True):
             if after.state != before.state:
-                news += 1
-                assert concerned(site, before), (action, before.state.host)
+                change_count += 1
+                assert needs_refresh(site, before), (action, before.state.host)
         previous = now
-    assert news > count / 5
+    assert change_count > count / 5
 
 
 def test_no_host_misses_a_change(site: NetworkHarness) -> None:
@@ -248,10 +248,10 @@ def test_port_turned_router_interface_leaves_groups_on_all_hosts(site: NetworkHa
         "port", who="admin", network_id=far["id"], **owner_fields, **{"binding:host_id": "node3"}
     )
     port, router = site.make("port", network_id=near["id"]), site.make("router")
-    before = look(site, "node3")
+    before = host_snapshot(site, "node3")
     site.admin("PUT", f"/routers/{router['id']}/add_router_interface", {"port_id": port["id"]})
-    assert look(site, "node3").state.members != before.state.members
-    assert concerned(site, before)
+    assert host_snapshot(site, "node3").state.members != before.state.members
+    assert needs_refresh(site, before)
 
 
 def test_only_affected_hosts_are_notified(site: NetworkHarness) -> None:
@@ -275,16 +275,16 @@ def test_only_affected_hosts_are_notified(site: NetworkHarness) -> None:
             device_owner="compute:nova",
             **{"binding:host_id": host},
         )
-    snapshots = [look(site, host) for host in HOSTS]
+    snapshots = [host_snapshot(site, host) for host in HOSTS]
 
     def notified_hosts() -> list[str]:
         """Return the hosts notified since the previous call."""
         notified = [
             host
             for host, snapshot in zip(HOSTS, snapshots, strict=True)
-            if concerned(site, snapshot)
+            if needs_refresh(site, snapshot)
         ]
-        snapshots[:] = [look(site, host) for host in HOSTS]
+        snapshots[:] = [host_snapshot(site, host) for host in HOSTS]
         return notified
 
     first, subnet = nets[0]
@@ -316,14 +316,14 @@ def test_host_behind_the_change_log_reads_its_state_again(
     """The change log keeps only a limited number of entries."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 3)
     site.host("node1")
-    snapshot = look(site, "node1")
-    assert not concerned(site, snapshot)
+    snapshot = host_snapshot(site, "node1")
+    assert not needs_refresh(site, snapshot)
     for _ in range(3):
         site.make("network", name="n")
-    assert not concerned(site, snapshot)
+    assert not needs_refresh(site, snapshot)
     for _ in range(4):
         site.make("network", name="n")
-    assert concerned(site, snapshot)
+    assert needs_refresh(site, snapshot)
 
 
 def test_changes_are_visible_to_every_process(postgres: PostgresServer, tmp_path: Path) -> None:
@@ -331,7 +331,7 @@ def test_changes_are_visible_to_every_process(postgres: PostgresServer, tmp_path
     site = NetworkHarness(tmp_path, postgres.new_database())
     other = Service(site.env, Database(site.database.url), site.service.policy)
     site.host("node1")
-    snapshot = look(site, "node1")
+    snapshot = host_snapshot(site, "node1")
 
     def is_notified() -> bool:
         return bool(site.run(other.changes.has_changed(snapshot.number, snapshot.resource_ids)))

@@ -11,13 +11,13 @@ from tests.support.network_harness import NetworkHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-network.md"
 ROW = re.compile(r"^\| `(?P<operation>[A-Z]+ /[^`]*)` \| (?P<rule>[^|]+) \|$", re.MULTILINE)
-GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
+RULE_LABELS = {PUBLIC: "none (public)", OWN: "any valid token"}
 
 
-def served(site: NetworkHarness) -> list[tuple[str, str]]:
+def served_operations(site: NetworkHarness) -> list[tuple[str, str]]:
     """Return every operation with its access rule."""
     return sorted(
-        (f"{route.method} {route.path}", GUARDS.get(route.rule, f"`{route.rule}`"))
+        (f"{route.method} {route.path}", RULE_LABELS.get(route.rule, f"`{route.rule}`"))
         for route in site.app.table.routes
     )
 
@@ -26,7 +26,7 @@ def test_the_page_lists_every_operation_and_no_other(strict: NetworkHarness) -> 
     """The page must match the routing table."""
     page = PAGE.read_text()
     listed = [(row["operation"], row["rule"]) for row in ROW.finditer(page)]
-    expected = served(strict)
+    expected = served_operations(strict)
     assert sorted(listed) == expected
     assert f"{len(expected)} operations" in page
 

@@ -23,10 +23,10 @@ from networkd.tables import metadata
 from tests.support.network_harness import Item, NetworkHarness
 from tests.support.network_ports import in_transaction
 
-GROUND = HostConfig("rs-00000000", tunnel_address="192.0.2.1")
+HOST_CONFIG = HostConfig("rs-00000000", tunnel_address="192.0.2.1")
 
 
-def copied(site: NetworkHarness) -> dict[str, list[Row]]:
+def back_up_database(site: NetworkHarness) -> dict[str, list[Row]]:
     """Return all rows of all tables, like a database backup."""
 
     async def read() -> dict[str, list[Row]]:
@@ -38,7 +38,7 @@ def copied(site: NetworkHarness) -> dict[str, list[Row]]:
     return backup
 
 
-def put_back(site: NetworkHarness, copy: dict[str, list[Row]]) -> None:
+def restore_database(site: NetworkHarness, copy: dict[str, list[Row]]) -> None:
     async def write() -> None:
         async with site.database.write() as db:
             for table in reversed(metadata.sorted_tables):
@@ -49,7 +49,7 @@ def put_back(site: NetworkHarness, copy: dict[str, list[Row]]) -> None:
     site.run(write())
 
 
-def guest(site: NetworkHarness, network: Item, host: str = "node1") -> str:
+def create_guest_port(site: NetworkHarness, network: Item, host: str = "node1") -> str:
     """Create a guest port bound to a host and return its ID."""
     bound = {"binding:host_id": host, "device_owner": "compute:nova", "device_id": "server"}
     return str(site.make("port", who="admin", network_id=network["id"], **bound)["id"])
@@ -64,20 +64,20 @@ class Agent:
         self._host = host
 
     def look(self) -> HostState:
-        memory = StateFile(self._path)
-        state = memory.merge_retained(self._site.state(self._host))
+        state_file = StateFile(self._path)
+        state = state_file.merge_retained(self._site.state(self._host))
         ports, routers = (
-            sorted(plan(state, GROUND).ports),
+            sorted(plan(state, HOST_CONFIG).ports),
             [router.id for router in state.routers],
         )
-        retained = msgspec.to_builtins(memory.retained)
-        done = {"version": state.version, "ports": ports, "routers": routers, "kept": retained}
-        self._site.report(self._host, **done)
+        retained = msgspec.to_builtins(state_file.retained)
+        report = {"version": state.version, "ports": ports, "routers": routers, "kept": retained}
+        self._site.report(self._host, **report)
         return state
 
     def has(self, *resource_ids: str) -> set[str]:
         """Return the given IDs that the agent's plan contains as taps or router namespaces."""
-        host_plan = plan(self.look(), GROUND)
+        host_plan = plan(self.look(), HOST_CONFIG)
         return set(resource_ids) & {*host_plan.ports, *host_plan.routers}
 
 
@@ -89,19 +89,19 @@ def test_database_restore_disconnects_no_guest(site: NetworkHarness, tmp_path: P
     agent = Agent(site, tmp_path)
     site.host("node1")
     old_network, _ = site.network("10.0.0.0/24")
-    old = guest(site, old_network)
+    old = create_guest_port(site, old_network)
     agent.look()
-    copy = copied(site)
-    beside = guest(site, old_network)
+    copy = back_up_database(site)
+    on_old_network = create_guest_port(site, old_network)
     network, subnet = site.network("10.1.0.0/24")
-    alone = guest(site, network)
+    on_new_network = create_guest_port(site, network)
     router = site.router(subnet)["id"]
-    all_ids = {old, beside, alone, router}
+    all_ids = {old, on_old_network, on_new_network, router}
     assert agent.has(*all_ids) == all_ids
-    before = plan(agent.look(), GROUND)
-    put_back(site, copy)
+    before = plan(agent.look(), HOST_CONFIG)
+    restore_database(site, copy)
     assert agent.has(*all_ids) == all_ids
-    after = plan(agent.look(), GROUND)
+    after = plan(agent.look(), HOST_CONFIG)
     for name in (network["id"], old_network["id"]):
         assert after.services[name].files["hosts"] == before.services[name].files["hosts"]
     assert after.spaces.keys() == before.spaces.keys()
@@ -117,19 +117,19 @@ def test_resources_of_retained_guest_are_not_reallocated(
     site.host("node1")
     site.host("node2")
     old_network, _ = site.network(enable_dhcp=False)
-    guest(site, old_network, "node2")
-    copy = copied(site)
-    port = guest(site, old_network)
+    create_guest_port(site, old_network, "node2")
+    copy = back_up_database(site)
+    port = create_guest_port(site, old_network)
     address = site.show("port", port)["fixed_ips"][0]["ip_address"]
-    younger, _ = site.network("10.1.0.0/24")
-    assert agent.has(port, guest(site, younger))
-    number = site.show("network", younger["id"])["provider:segmentation_id"]
-    put_back(site, copy)
+    new_network, _ = site.network("10.1.0.0/24")
+    assert agent.has(port, create_guest_port(site, new_network))
+    segmentation_id = site.show("network", new_network["id"])["provider:segmentation_id"]
+    restore_database(site, copy)
     agent.look()
     new_ports = [site.make("port", network_id=old_network["id"]) for _ in range(3)]
     assert address not in {new_port["fixed_ips"][0]["ip_address"] for new_port in new_ports}
     fresh = site.make("network", name="fresh")["id"]
-    assert site.show("network", fresh)["provider:segmentation_id"] != number
+    assert site.show("network", fresh)["provider:segmentation_id"] != segmentation_id
     assert site.state("node2").networks[0].peers == ("192.0.2.5",)
     in_transaction(site, lambda api, db, _: api.remove_retained(db, "node1", port))
     assert not agent.has(port)
@@ -140,7 +140,9 @@ def test_resources_of_retained_guest_are_not_reallocated(
 
 def sent_ids(site: NetworkHarness, host: str) -> set[str]:
     return {
-        row["resource_id"] for row in copied(site)[tables.sent_state.name] if row["host"] == host
+        row["resource_id"]
+        for row in back_up_database(site)[tables.sent_state.name]
+        if row["host"] == host
     }
 
 
@@ -149,15 +151,13 @@ def ids(resource_ids: Iterable[str] | None) -> list[str]:
     return list(resource_ids)
 
 
-def test_removal_order_repeats_until_host_has_applied_it(
-    site: NetworkHarness, tmp_path: Path
-) -> None:
+def test_removal_is_resent_until_host_has_applied_it(site: NetworkHarness, tmp_path: Path) -> None:
     """A host that was offline still receives the removals of deleted and moved ports."""
     agent, other = Agent(site, tmp_path), Agent(site, tmp_path, "node2")
     site.host("node1")
     site.host("node2")
     network, _ = site.network()
-    port, moved, stays = (guest(site, network) for _ in range(3))
+    port, moved, stays = (create_guest_port(site, network) for _ in range(3))
     assert agent.has(port, moved, stays) == {port, moved, stays}
     site.call("DELETE", f"/ports/{port}", who="admin")
     site.update("port", moved, who="admin", **{"binding:host_id": "node2"})
@@ -175,18 +175,18 @@ def test_report_during_state_delivery_drops_no_sent_record(
     """A report of the previous version must not mark pending resources as missing."""
     site.host("node1")
     network, _ = site.network()
-    guest(site, network)
+    create_guest_port(site, network)
     before = Agent(site, tmp_path).look().version
-    guest(site, network)
+    create_guest_port(site, network)
 
     async def report_during_delivery() -> frozenset[str] | None:
         # The state is computed, but its write waits for this lock.
         async with site.database.write():
-            hearing = asyncio.create_task(site.acall("GET", "//host/node1", who="cloud:service"))
+            poll_task = asyncio.create_task(site.acall("GET", "//host/node1", who="cloud:service"))
             while not site.database._writing._waiting:
                 await asyncio.sleep(0)
             last = site.service.sent_versions.last("node1", before)
-        await hearing
+        await poll_task
         return last
 
     assert site.run(report_during_delivery()) is None
@@ -200,13 +200,13 @@ def test_database_restore_moves_port_back_to_recorded_host(
     site.host("node1")
     site.host("node2")
     network, _ = site.network()
-    port = guest(site, network, "node2")
+    port = create_guest_port(site, network, "node2")
     assert other.has(port)
-    copy = copied(site)
+    copy = back_up_database(site)
     site.update("port", port, who="admin", **{"binding:host_id": "node1"})
     assert agent.has(port)
     assert not other.has(port)
-    put_back(site, copy)
+    restore_database(site, copy)
     agent.look()
     assert other.has(port)
     assert not agent.has(port)

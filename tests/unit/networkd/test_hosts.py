@@ -30,13 +30,13 @@ def test_bound_port_is_sent_to_host_and_becomes_active(either: NetworkHarness) -
     assert [network.id for network in state.networks] == [net["id"]]
     ports_by_id = {sent_port.id: sent_port for sent_port in state.networks[0].ports}
     assert ports_by_id[port["id"]].host == "node1"
-    serving = ports_by_id[state.networks[0].dhcp_port]
-    assert serving.owner == "network:dhcp"
+    dhcp_port = ports_by_id[state.networks[0].dhcp_port]
+    assert dhcp_port.owner == "network:dhcp"
     assert [group.id for group in state.groups] == port["security_groups"]
     assert state.members[port["security_groups"][0]] == ("10.0.0.2",)
     either.report("node1")
     assert either.show("port", port["id"])["status"] == "ACTIVE"
-    assert either.show("port", serving.id)["status"] == "ACTIVE"
+    assert either.show("port", dhcp_port.id)["status"] == "ACTIVE"
     either.report("node1", version="x")
     assert either.show("port", port["id"])["status"] == "DOWN"
     assert either.call("DELETE", f"/ports/{port['id']}").status == 204
@@ -52,7 +52,7 @@ def test_resource_with_host_fault_has_error_status(site: NetworkHarness) -> None
     router = site.router(subnet, outside=public)
     port = bind(site, site.make("port", network_id=net["id"]), "node1")
     inner = site.make("port", network_id=net["id"])
-    pointing = site.make("floatingip", floating_network_id=public["id"], port_id=port["id"])
+    associated = site.make("floatingip", floating_network_id=public["id"], port_id=port["id"])
     forwarding = site.make("floatingip", floating_network_id=public["id"])
     path = f"/floatingips/{forwarding['id']}/port_forwardings"
     forwarding_fields = {"protocol": "tcp", "internal_port_id": inner["id"]}
@@ -64,7 +64,7 @@ def test_resource_with_host_fault_has_error_status(site: NetworkHarness) -> None
         ("network", net, net),
         ("network", net, subnet),
         ("router", router, router),
-        ("floatingip", pointing, pointing),
+        ("floatingip", associated, associated),
         ("floatingip", forwarding, web),
     ):
         site.report("node1")
@@ -99,14 +99,14 @@ def test_failed_port_reports_binding_failed_with_reason(either: NetworkHarness) 
     either.host("node1")
     net, _ = either.network()
     port = bind(either, either.make("port", network_id=net["id"]), "node1")
-    for concerned in (port["id"], net["id"]):
-        either.report("node1", ports=(), faults={concerned: "no room"})
+    for faulty_id in (port["id"], net["id"]):
+        either.report("node1", ports=(), faults={faulty_id: "no room"})
         port_view = either.show("port", port["id"])
         assert (port_view["status"], port_view["binding:vif_type"]) == ("DOWN", "binding_failed")
         assert port_view["binding:vif_details"] == {"fault": "no room"}
         agents = either.admin("GET", "/agents").body["agents"]
         agent_faults = [agent["configurations"].get("faults") for agent in agents]
-        assert {concerned: "no room"} in agent_faults
+        assert {faulty_id: "no room"} in agent_faults
     either.report("node1")
     assert either.show("port", port["id"])["binding:vif_type"] == "tap"
 
@@ -174,9 +174,9 @@ def test_host_endpoints_require_service_token(site: NetworkHarness) -> None:
 
 def test_router_is_scheduled_on_a_live_host(site: NetworkHarness) -> None:
     """The router waits for a host, is up once reported, and moves if the host is silent."""
-    outside = site.outside()
+    external = site.outside()
     _, subnet = site.network()
-    router = site.router(subnet, outside=outside)
+    router = site.router(subnet, outside=external)
     assert site.show("router", router["id"])["availability_zones"] == []
     site.host("node1")
     state = site.state("node1")
@@ -185,8 +185,8 @@ def test_router_is_scheduled_on_a_live_host(site: NetworkHarness) -> None:
     assert state.routers[0].ports[0].addresses == (("10.0.0.1", 24),)
     assert {network.kind for network in state.networks} == {"vxlan", "flat"}
     site.report("node1")
-    legs = site.list("port", f"device_id={router['id']}", who="admin")
-    assert {leg["status"] for leg in legs} == {"ACTIVE"}
+    interfaces = site.list("port", f"device_id={router['id']}", who="admin")
+    assert {interface["status"] for interface in interfaces} == {"ACTIVE"}
     for _ in range(3):
         site.host("node-two")
         site.env.advance(8)
@@ -195,9 +195,9 @@ def test_router_is_scheduled_on_a_live_host(site: NetworkHarness) -> None:
     site.host("node-two")
     assert site.state("node1").routers == ()
     assert [sent_router.id for sent_router in site.state("node-two").routers] == [router["id"]]
-    legs = site.list("port", f"device_id={router['id']}", who="admin")
-    assert {leg["binding:host_id"] for leg in legs} == {"node-two"}
-    assert {leg["status"] for leg in legs} == {"DOWN"}
+    interfaces = site.list("port", f"device_id={router['id']}", who="admin")
+    assert {interface["binding:host_id"] for interface in interfaces} == {"node-two"}
+    assert {interface["status"] for interface in interfaces} == {"DOWN"}
     path = f"/routers/{router['id']}/remove_router_interface"
     assert site.call("PUT", path, {"subnet_id": subnet["id"]}).status == 200
     site.update("router", router["id"], external_gateway_info=None)
@@ -215,8 +215,10 @@ def test_report_applies_only_to_its_state_version(site: NetworkHarness) -> None:
     site.report("node1", version=old, ports=[], routers=[router["id"]])
 
     def up() -> dict[str, str]:
-        legs = site.list("port", f"device_id={router['id']}")
-        return {leg["fixed_ips"][0]["ip_address"]: leg["status"] for leg in legs}
+        interfaces = site.list("port", f"device_id={router['id']}")
+        return {
+            interface["fixed_ips"][0]["ip_address"]: interface["status"] for interface in interfaces
+        }
 
     assert up() == {"10.0.0.1": "ACTIVE", "10.1.0.1": "DOWN"}
     site.report("node1")
@@ -252,12 +254,12 @@ def test_hosts_of_a_network_receive_peer_tunnel_addresses(site: NetworkHarness) 
 def test_router_state_includes_translations(site: NetworkHarness) -> None:
     """The state includes floating IPs, port forwardings and extra routes."""
     site.host("node1")
-    outside = site.outside()
+    external = site.outside()
     net, subnet = site.network()
-    router = site.router(subnet, outside=outside)
+    router = site.router(subnet, outside=external)
     port = site.make("port", network_id=net["id"])
-    fip = site.make("floatingip", floating_network_id=outside["id"], port_id=port["id"])
-    other = site.make("floatingip", floating_network_id=outside["id"])
+    fip = site.make("floatingip", floating_network_id=external["id"], port_id=port["id"])
+    other = site.make("floatingip", floating_network_id=external["id"])
     forwarding = {
         "protocol": "udp",
         "external_port_range": "5000:5009",
@@ -308,8 +310,8 @@ def test_rules_are_sent_with_resolved_addresses(site: NetworkHarness) -> None:
         if rule.direction == "ingress"
     }
     assert rules["IPv4", ""].remote_cidrs == ("192.0.2.0/24",)
-    nobody = rules["IPv6", ""].remote_group
-    assert state.members[nobody] == ()
+    empty_set = rules["IPv6", ""].remote_group
+    assert state.members[empty_set] == ()
     assert state.members[rules["IPv4", "tcp"].remote_group] == ("10.0.0.2", "10.0.0.64/26")
 
 
@@ -319,11 +321,11 @@ def test_agents_can_be_listed_disabled_and_deleted(site: NetworkHarness) -> None
     assert site.call("GET", "/agents").body["agents"] == []
     agents = site.call("GET", "/agents", who="admin").body["agents"]
     assert len(agents) == 4
-    routing = next(candidate for candidate in agents if candidate["agent_type"] == "L3 agent")
-    path = f"/agents/{routing['id']}"
+    l3_agent = next(candidate for candidate in agents if candidate["agent_type"] == "L3 agent")
+    path = f"/agents/{l3_agent['id']}"
     assert site.call("GET", path).status == 404
-    closed = site.admin("PUT", path, {"agent": {"admin_state_up": False, "description": "x"}})
-    assert not closed.body["agent"]["admin_state_up"]
+    disabled = site.admin("PUT", path, {"agent": {"admin_state_up": False, "description": "x"}})
+    assert not disabled.body["agent"]["admin_state_up"]
     _, subnet = site.network()
     router = site.router(subnet)
     agent_path = f"/routers/{router['id']}/l3-agents"
@@ -331,7 +333,7 @@ def test_agents_can_be_listed_disabled_and_deleted(site: NetworkHarness) -> None
     site.admin("PUT", path, {"agent": {"admin_state_up": True}})
     body = {"router_id": router["id"]}
     assert site.admin("POST", f"{path}/l3-routers", body).status == 201
-    assert site.admin("GET", agent_path).body["agents"][0]["id"] == routing["id"]
+    assert site.admin("GET", agent_path).body["agents"][0]["id"] == l3_agent["id"]
     assert len(site.admin("GET", f"{path}/l3-routers").body["routers"]) == 1
     assert site.admin("DELETE", f"{path}/l3-routers/{router['id']}").status == 204
     assert site.admin("DELETE", path).status == 204
@@ -366,11 +368,11 @@ def test_dhcp_port_follows_subnet_settings(site: NetworkHarness) -> None:
     net, subnet = site.network()
     bind(site, site.make("port", network_id=net["id"]), "node1")
     second = site.make("subnet", network_id=net["id"], cidr="10.1.0.0/24", ip_version=4)
-    server = site.list("port", "device_owner=network:dhcp")[0]
-    assert len(server["fixed_ips"]) == 2
+    dhcp_port = site.list("port", "device_owner=network:dhcp")[0]
+    assert len(dhcp_port["fixed_ips"]) == 2
     site.update("subnet", second["id"], enable_dhcp=False)
-    server = site.list("port", "device_owner=network:dhcp")[0]
-    assert [fixed_ip["subnet_id"] for fixed_ip in server["fixed_ips"]] == [subnet["id"]]
+    dhcp_port = site.list("port", "device_owner=network:dhcp")[0]
+    assert [fixed_ip["subnet_id"] for fixed_ip in dhcp_port["fixed_ips"]] == [subnet["id"]]
     site.update("subnet", subnet["id"], enable_dhcp=False)
     assert site.list("port", "device_owner=network:dhcp") == []
 

@@ -26,10 +26,10 @@ from tests.support.network_ports import PortAction, in_transaction
 HOSTS, PORTS = 100, 10_000
 BASE = ipaddress.IPv4Address("10.9.0.2")
 # Statements for two free-address searches: one for the port and one for the DHCP server.
-SEARCH = 32
+SEARCH_STATEMENTS = 32
 
 
-def fill(site: NetworkHarness, subnet: Item, hosts: int, count: int) -> None:
+def insert_ports(site: NetworkHarness, subnet: Item, hosts: int, count: int) -> None:
     """Insert guest ports and one DHCP port per host directly, as the API takes minutes."""
     port_rows, addresses = [], []
     for at in range(count + hosts):
@@ -89,20 +89,20 @@ def test_a_port_of_a_large_network_changes_quickly(site: NetworkHarness) -> None
         costs = {}
         for name, change in changes.items():
             statements.clear()
-            begun = time.process_time()
+            start_s = time.process_time()
             change()
-            costs[name] = time.process_time() - begun, len(statements)
+            costs[name] = time.process_time() - start_s, len(statements)
         return costs
 
-    small, inner = site.network("10.9.0.0/16")
-    fill(site, inner, 3, 3)
+    small, subnet = site.network("10.9.0.0/16")
+    insert_ports(site, subnet, 3, 3)
     life(small)  # Warm up, so that one-time setup is not measured.
     before = life(small)
-    large, inner = site.network("10.9.0.0/16")
-    fill(site, inner, HOSTS, PORTS)
+    large, subnet = site.network("10.9.0.0/16")
+    insert_ports(site, subnet, HOSTS, PORTS)
     for name, (seconds, count) in life(large).items():
         assert seconds < 5 * before[name][0], (name, seconds, before)
-        assert count <= before[name][1] + SEARCH, (name, count, before)
+        assert count <= before[name][1] + SEARCH_STATEMENTS, (name, count, before)
 
 
 @pytest.mark.parametrize("cidr", ["10.9.0.0/22", "fd00:9::/64"])

@@ -7,7 +7,7 @@ import pytest
 from tests.support.network_harness import NetworkHarness
 
 TYPE, PHYSICAL = "provider:network_type", "provider:physical_network"
-NUMBER = "provider:segmentation_id"
+SEGMENTATION_ID = "provider:segmentation_id"
 
 
 def test_a_network_has_the_documented_defaults(site: NetworkHarness) -> None:
@@ -19,12 +19,16 @@ def test_a_network_has_the_documented_defaults(site: NetworkHarness) -> None:
     assert not network["shared"]
     assert TYPE not in network
     admin_view = site.show("network", network["id"])
-    assert (admin_view[TYPE], admin_view[NUMBER], admin_view[PHYSICAL]) == ("vxlan", 1001, None)
+    assert (admin_view[TYPE], admin_view[SEGMENTATION_ID], admin_view[PHYSICAL]) == (
+        "vxlan",
+        1001,
+        None,
+    )
 
 
 @pytest.mark.parametrize(
     "attributes",
-    [{"shared": True}, {"router:external": True}, {TYPE: "local"}, {NUMBER: 5}],
+    [{"shared": True}, {"router:external": True}, {TYPE: "local"}, {SEGMENTATION_ID: 5}],
 )
 def test_attributes_affecting_other_projects_require_admin(
     strict: NetworkHarness, attributes: dict[str, object]
@@ -38,21 +42,21 @@ def test_attributes_affecting_other_projects_require_admin(
 def test_tunnel_ids_are_unique_and_reused_when_free(site: NetworkHarness) -> None:
     """The lowest free ID is allocated, and an ID in use is rejected."""
     first, second = site.make("network"), site.make("network")
-    reply = site.admin("POST", "/networks", {"network": {TYPE: "vxlan", NUMBER: 1002}})
+    reply = site.admin("POST", "/networks", {"network": {TYPE: "vxlan", SEGMENTATION_ID: 1002}})
     assert (reply.status, reply.body["NeutronError"]["type"]) == (409, "TunnelIdInUse")
     assert site.call("DELETE", f"/networks/{first['id']}").status == 204
-    assert site.show("network", site.make("network")["id"])[NUMBER] == 1001
-    assert site.show("network", second["id"])[NUMBER] == 1002
+    assert site.show("network", site.make("network")["id"])[SEGMENTATION_ID] == 1001
+    assert site.show("network", second["id"])[SEGMENTATION_ID] == 1002
 
 
 @pytest.mark.parametrize(
     "attributes",
     [
         {TYPE: "flat"},
-        {TYPE: "flat", PHYSICAL: "a", NUMBER: 3},
+        {TYPE: "flat", PHYSICAL: "a", SEGMENTATION_ID: 3},
         {TYPE: "vxlan", PHYSICAL: "a"},
-        {TYPE: "local", NUMBER: 3},
-        {TYPE: "vlan", PHYSICAL: "a", NUMBER: 3},
+        {TYPE: "local", SEGMENTATION_ID: 3},
+        {TYPE: "vlan", PHYSICAL: "a", SEGMENTATION_ID: 3},
         {PHYSICAL: "a"},
         {TYPE: "flat", PHYSICAL: "a\nb"},
         {"mtu": 9000},
@@ -89,12 +93,12 @@ def test_other_projects_see_only_shared_and_external_networks(site: NetworkHarne
     """Changes by other projects get 403 for visible networks and 404 for the rest."""
     private = site.make("network")
     shared = site.make("network", who="admin", shared=True)
-    outside = site.outside()
+    external = site.outside()
     visible_ids = {network["id"] for network in site.list("network", who="other")}
-    assert visible_ids == {shared["id"], outside["id"]}
+    assert visible_ids == {shared["id"], external["id"]}
     assert site.update("network", private["id"], who="other", name="x").status == 404
     assert site.update("network", shared["id"], who="other", name="x").status == 403
-    assert site.call("DELETE", f"/networks/{outside['id']}", who="other").status == 403
+    assert site.call("DELETE", f"/networks/{external['id']}", who="other").status == 403
     assert site.call("GET", f"/networks/{private['id']}", who="other").status == 404
 
 
@@ -139,19 +143,19 @@ def test_revision_number_guards_changes(site: NetworkHarness) -> None:
     """A mismatched If-Match gives 412, and every change increases the revision."""
     net = site.make("network")
     path, body = f"/networks/{net['id']}", {"network": {"name": "x"}}
-    old = {"If-Match": f"revision_number={net['revision_number'] + 7}"}
-    assert site.call("PUT", path, body, headers=old).status == 412
-    right = {"If-Match": f"revision_number={net['revision_number']}"}
-    changed = site.call("PUT", path, body, headers=right)
+    mismatched = {"If-Match": f"revision_number={net['revision_number'] + 7}"}
+    assert site.call("PUT", path, body, headers=mismatched).status == 412
+    matching = {"If-Match": f"revision_number={net['revision_number']}"}
+    changed = site.call("PUT", path, body, headers=matching)
     assert changed.body["network"]["revision_number"] > net["revision_number"]
-    assert site.call("DELETE", path, headers=right).status == 412
+    assert site.call("DELETE", path, headers=matching).status == 412
 
 
 def test_deleting_external_network_deletes_unused_floating_ips(site: NetworkHarness) -> None:
     """Only associated floating IPs block the deletion."""
-    outside = site.outside()
-    site.make("floatingip", floating_network_id=outside["id"])
-    assert site.admin("DELETE", f"/networks/{outside['id']}").status == 204
+    external = site.outside()
+    site.make("floatingip", floating_network_id=external["id"])
+    assert site.admin("DELETE", f"/networks/{external['id']}").status == 204
     assert site.list("floatingip", who="admin") == []
 
 
@@ -161,5 +165,5 @@ def test_project_id_and_tenant_id_are_aliases(site: NetworkHarness) -> None:
     assert site.call("POST", "/networks", other).status == 400
     network = site.admin("POST", "/networks", other).body["network"]
     assert network["tenant_id"] == network["project_id"] == "e" * 32
-    twice = {"network": {"project_id": "e" * 32, "tenant_id": "d" * 32}}
-    assert site.admin("POST", "/networks", twice).status == 400
+    conflicting = {"network": {"project_id": "e" * 32, "tenant_id": "d" * 32}}
+    assert site.admin("POST", "/networks", conflicting).status == 400

@@ -19,8 +19,8 @@ from tests.support.network_harness import PROJECTS, NetworkHarness
 from tests.support.network_ports import ON_NODE1, create_port, in_transaction
 
 ON_NODE2 = Binding("server-1", "compute:nova", "node2")
-ANOTHER = Binding("server-2", "compute:nova", "node1")
-NOWHERE = Binding("server-1", "compute:nova", "")
+OTHER_SERVER = Binding("server-2", "compute:nova", "node1")
+UNBOUND = Binding("server-1", "compute:nova", "")
 
 
 def test_networks_lists_those_usable_for_servers(site: NetworkHarness) -> None:
@@ -32,18 +32,18 @@ def test_networks_lists_those_usable_for_servers(site: NetworkHarness) -> None:
     shared, _ = site.network(who="admin", cidr="10.5.0.0/24")
     site.update("network", shared["id"], who="admin", shared=True)
     foreign, _ = site.network(who="other", cidr="10.6.0.0/24")
-    outside = site.outside()
+    external = site.outside()
     site.make("network", name="bare")
     usable = in_transaction(site, lambda api, db, me: api.networks(db, me))
     assert [network.id for network in usable] == [private["id"], shared["id"]]
     assert usable[0].subnet_ids == (subnet["id"],)
     assert usable[0].mtu == private["mtu"]
     assert usable[0].port_security
-    ids = [private["id"], foreign["id"], outside["id"]]
+    ids = [private["id"], foreign["id"], external["id"]]
     requested = in_transaction(site, lambda api, db, me: api.networks(db, me, ids))
     assert {network.id: network.external for network in requested} == {
         private["id"]: False,
-        outside["id"]: True,
+        external["id"]: True,
     }
     assert in_transaction(site, lambda api, db, _: api.network(db, foreign["id"])).name == "net"
     with pytest.raises(NotFound):
@@ -53,12 +53,12 @@ def test_networks_lists_those_usable_for_servers(site: NetworkHarness) -> None:
 def test_groups_are_found_by_id_or_name(site: NetworkHarness) -> None:
     """The lookup covers the caller's project, and an ambiguous name is rejected."""
     first, second = (site.make("security_group", name="web") for _ in range(2))
-    alone = site.make("security_group", name="db")
+    uniquely_named = site.make("security_group", name="db")
     foreign = site.make("security_group", who="other", name="theirs")
     group_ids = in_transaction(
         site, lambda api, db, me: api.group_ids(db, me, ["db", first["id"], "default"])
     )
-    assert group_ids[:2] == [alone["id"], first["id"]]
+    assert group_ids[:2] == [uniquely_named["id"], first["id"]]
     assert len(group_ids) == 3
     with pytest.raises(Conflict, match="Multiple security groups"):
         in_transaction(site, lambda api, db, me: api.group_ids(db, me, ["web"]))
@@ -110,9 +110,9 @@ def test_port_is_created_with_caller_permissions(site: NetworkHarness) -> None:
     assert full.value.code == "IpAddressGenerationFailure"
     assert not isinstance(full.value, Conflict)
     site.admin("PUT", f"/quotas/{PROJECTS['demo']}", {"quota": {"port": 1}})
-    with pytest.raises(Refused) as over:
+    with pytest.raises(Refused) as over_quota:
         create_port(site, private)
-    assert over.value.code == "OverQuota"
+    assert over_quota.value.code == "OverQuota"
     assert (
         create_port(site, private, project_id=PROJECTS["other"], who="admin").project_id == "e" * 32
     )
@@ -127,7 +127,7 @@ def test_port_belongs_to_one_device(either: NetworkHarness) -> None:
     assert port.device_id == "server-1"
     either.report("node1")
     with pytest.raises(Conflict) as refused:
-        in_transaction(either, lambda api, db, me: api.bind_port(db, me, port_id, ANOTHER))
+        in_transaction(either, lambda api, db, me: api.bind_port(db, me, port_id, OTHER_SERVER))
     assert refused.value.code == "PortInUse"
     in_transaction(either, lambda api, db, _: api.release_port(db, port_id, "server-2"))
     in_transaction(either, lambda api, db, _: api.delete_port(db, port_id, "server-2"))
@@ -135,15 +135,15 @@ def test_port_belongs_to_one_device(either: NetworkHarness) -> None:
     moved = in_transaction(either, lambda api, db, me: api.bind_port(db, me, port_id, ON_NODE2))
     assert moved == in_transaction(either, lambda api, db, me: api.port(db, me, port_id))
     assert moved.status == "DOWN"
-    in_transaction(either, lambda api, db, me: api.bind_port(db, me, port_id, NOWHERE))
+    in_transaction(either, lambda api, db, me: api.bind_port(db, me, port_id, UNBOUND))
     in_transaction(either, lambda api, db, _: api.release_port(db, port_id, "server-1"))
     free = either.show("port", port_id)
     assert (free["device_id"], free["device_owner"], free["binding:host_id"]) == ("", "", "")
-    in_transaction(either, lambda api, db, me: api.bind_port(db, me, port_id, ANOTHER))
+    in_transaction(either, lambda api, db, me: api.bind_port(db, me, port_id, OTHER_SERVER))
     in_transaction(either, lambda api, db, _: api.delete_port(db, port_id, "server-2"))
     in_transaction(either, lambda api, db, _: api.delete_port(db, port_id, "server-2"))
     with pytest.raises(NotFound):
-        in_transaction(either, lambda api, db, me: api.bind_port(db, me, port_id, ANOTHER))
+        in_transaction(either, lambda api, db, me: api.bind_port(db, me, port_id, OTHER_SERVER))
 
 
 def test_port_of_other_project_cannot_be_bound(site: NetworkHarness) -> None:
@@ -203,8 +203,8 @@ def test_subscribers_are_notified_of_port_changes(site: NetworkHarness) -> None:
         return drained
 
     network, subnet = site.network()
-    outside = site.outside()
-    site.router(subnet, outside=outside)
+    external = site.outside()
+    site.router(subnet, outside=external)
     port = create_port(site, network).id
     changed = [(Event.AFTER_UPDATE, [port])]
     assert drain_events() == []
@@ -214,7 +214,7 @@ def test_subscribers_are_notified_of_port_changes(site: NetworkHarness) -> None:
     assert drain_events() == changed
     site.update("port", port, security_groups=[])
     assert drain_events() == changed
-    floating = site.make("floatingip", floating_network_id=outside["id"], port_id=port)["id"]
+    floating = site.make("floatingip", floating_network_id=external["id"], port_id=port)["id"]
     assert drain_events() == changed
     site.update("floatingip", floating, port_id=None)
     assert drain_events() == changed
@@ -222,9 +222,11 @@ def test_subscribers_are_notified_of_port_changes(site: NetworkHarness) -> None:
     site.call("DELETE", f"/floatingips/{floating}")
     assert drain_events() == [*changed, *changed]
     slaac_fields = {"ip_version": 6, "ipv6_ra_mode": "slaac", "ipv6_address_mode": "slaac"}
-    six = site.make("subnet", network_id=network["id"], cidr="fd00::/64", **slaac_fields)["id"]
+    ipv6_subnet = site.make("subnet", network_id=network["id"], cidr="fd00::/64", **slaac_fields)[
+        "id"
+    ]
     assert port in drain_events()[0][1]
-    assert site.call("DELETE", f"/subnets/{six}").status == 204
+    assert site.call("DELETE", f"/subnets/{ipv6_subnet}").status == 204
     assert port in drain_events()[0][1]
     site.update("port", port, device_id="")
     assert drain_events() == changed

@@ -10,7 +10,7 @@ import pytest
 from tests.support.network_harness import NetworkHarness
 
 
-def kind_of(reply: Any) -> str:
+def error_of(reply: Any) -> str:
     """Return the status and type of an error response."""
     return f"{reply.status} {reply.body['NeutronError']['type']}"
 
@@ -41,7 +41,7 @@ def test_fixed_ips_can_be_chosen_by_subnet_or_address(either: NetworkHarness) ->
 
     def refused(*fixed: dict[str, str]) -> str:
         body = {"port": {"network_id": net["id"], "fixed_ips": list(fixed)}}
-        return kind_of(either.call("POST", "/ports", body))
+        return error_of(either.call("POST", "/ports", body))
 
     assert refused({"ip_address": "10.0.0.4"}) == "409 IpAddressInUse"
     assert refused({"ip_address": "10.9.0.4"}) == "400 InvalidIpForNetwork"
@@ -59,7 +59,7 @@ def test_fixed_ips_can_be_chosen_by_subnet_or_address(either: NetworkHarness) ->
     assert addresses(either.make("port", network_id=net["id"], fixed_ips=[])) == []
     either.make("port", network_id=net["id"], fixed_ips=[{"subnet_id": subnet["id"]}] * 2)
     body = {"port": {"network_id": net["id"]}}
-    assert kind_of(either.call("POST", "/ports", body)) == "409 IpAddressGenerationFailure"
+    assert error_of(either.call("POST", "/ports", body)) == "409 IpAddressGenerationFailure"
 
 
 def test_concurrent_creates_get_distinct_addresses(either: NetworkHarness) -> None:
@@ -75,7 +75,7 @@ def test_concurrent_creates_get_distinct_addresses(either: NetworkHarness) -> No
     created_ports = [reply.body["port"] for reply in replies if reply.status == 201]
     assert len(created_ports) == 12
     assert len({addresses(port)[0] for port in created_ports}) == 12
-    assert {kind_of(reply) for reply in replies if reply.status != 201} == {"409 OverQuota"}
+    assert {error_of(reply) for reply in replies if reply.status != 201} == {"409 OverQuota"}
 
 
 def test_port_keeps_its_address_when_another_is_added(site: NetworkHarness) -> None:
@@ -95,13 +95,13 @@ def test_mac_address_is_unique_per_network(site: NetworkHarness) -> None:
     port = site.make("port", network_id=net["id"], mac_address="52-54-00-00-00-01")
     assert port["mac_address"] == mac
     body = {"port": {"network_id": net["id"], "mac_address": mac}}
-    assert kind_of(site.call("POST", "/ports", body)) == "409 MacAddressInUse"
+    assert error_of(site.call("POST", "/ports", body)) == "409 MacAddressInUse"
     for wrong in ("01:00:5e:00:00:01", "00:00:00:00:00:00", "x", 3):
         body["port"]["mac_address"] = wrong
         assert site.call("POST", "/ports", body).status == 400
     site.update("port", port["id"], who="admin", **{"binding:host_id": "node1"})
     bound = site.update("port", port["id"], who="admin", mac_address="52:54:00:00:00:09")
-    assert kind_of(bound) == "409 PortBound"
+    assert error_of(bound) == "409 PortBound"
 
 
 def test_slaac_address_follows_mac_change(site: NetworkHarness) -> None:
@@ -143,7 +143,7 @@ def test_dhcp_options_unsupported_by_hosts_are_rejected(
     net, _ = strict.network()
     body = {"port": {"network_id": net["id"], "extra_dhcp_opts": [option]}}
     reply = strict.call("POST", "/ports", body)
-    assert kind_of(reply) == "400 InvalidInput"
+    assert error_of(reply) == "400 InvalidInput"
 
 
 def test_dhcp_options_are_updated_individually(site: NetworkHarness) -> None:
@@ -181,32 +181,32 @@ def test_address_pairs_and_groups_require_port_security(site: NetworkHarness) ->
     net, _ = site.network()
     group = site.make("security_group", name="g")
     pair = {"ip_address": "10.0.0.0/24"}
-    off = {"network_id": net["id"], "port_security_enabled": False}
+    without_security = {"network_id": net["id"], "port_security_enabled": False}
 
     def refused(**attributes: Any) -> str:
-        return kind_of(site.call("POST", "/ports", {"port": {**off, **attributes}}))
+        return error_of(site.call("POST", "/ports", {"port": {**without_security, **attributes}}))
 
     assert refused(security_groups=[group["id"]]) == "409 PortSecurityPortHasSecurityGroup"
     assert refused(allowed_address_pairs=[pair]) == "409 AddressPairAndPortSecurityRequired"
     port = site.make("port", network_id=net["id"], allowed_address_pairs=[pair])
     assert port["allowed_address_pairs"][0]["mac_address"] == port["mac_address"]
     reply = site.update("port", port["id"], port_security_enabled=False)
-    assert kind_of(reply).startswith("409")
-    done = site.update(
+    assert error_of(reply).startswith("409")
+    updated = site.update(
         "port",
         port["id"],
         port_security_enabled=False,
         security_groups=[],
         allowed_address_pairs=[],
     )
-    assert done.status == 200
+    assert updated.status == 200
 
 
 def test_other_projects_security_group_is_not_found(site: NetworkHarness) -> None:
     net, _ = site.network()
     foreign = site.make("security_group", who="other", name="g")
     body = {"port": {"network_id": net["id"], "security_groups": [foreign["id"]]}}
-    assert kind_of(site.call("POST", "/ports", body)) == "404 SecurityGroupNotFound"
+    assert error_of(site.call("POST", "/ports", body)) == "404 SecurityGroupNotFound"
 
 
 def test_non_owner_cannot_choose_address_on_shared_network(site: NetworkHarness) -> None:
@@ -225,7 +225,7 @@ def test_non_owner_cannot_choose_address_on_shared_network(site: NetworkHarness)
         {"port_security_enabled": False},
     ):
         body = {"port": {"network_id": net["id"], **attributes}}
-        assert kind_of(site.call("POST", "/ports", body)) == "403 PolicyNotAuthorized", attributes
+        assert error_of(site.call("POST", "/ports", body)) == "403 PolicyNotAuthorized", attributes
     site.make("port", network_id=net["id"], fixed_ips=[{"subnet_id": subnet["id"]}])
 
 
@@ -238,10 +238,10 @@ def test_clients_cannot_create_router_or_dhcp_ports(strict: NetworkHarness, owne
     assert strict.call("POST", "/ports", body).status == 409
     port = strict.make("port", network_id=net["id"])
     assert strict.update("port", port["id"], device_owner=owner).status == 409
-    leg = strict.list("port", f"device_id={router['id']}")[0]
-    assert strict.update("port", leg["id"], device_owner="").status == 409
-    gone = strict.call("DELETE", f"/ports/{leg['id']}")
-    assert kind_of(gone) == "409 ServicePortInUse"
+    interface = strict.list("port", f"device_id={router['id']}")[0]
+    assert strict.update("port", interface["id"], device_owner="").status == 409
+    delete_reply = strict.call("DELETE", f"/ports/{interface['id']}")
+    assert error_of(delete_reply) == "409 ServicePortInUse"
 
 
 def test_invalid_binding_host_id_is_rejected(site: NetworkHarness) -> None:

@@ -29,10 +29,10 @@ def test_address_is_quarantined_until_host_confirms_release(either: NetworkHarne
     either.report("node1")
     old = either.state("node1")
     assert either.call("DELETE", f"/ports/{port.id}").status == 204
-    same = {"network_id": network["id"], "fixed_ips": [{"ip_address": "10.0.0.2"}]}
+    same_address = {"network_id": network["id"], "fixed_ips": [{"ip_address": "10.0.0.2"}]}
 
     def refused() -> bool:
-        return either.call("POST", "/ports", {"port": same}).status == 409
+        return either.call("POST", "/ports", {"port": same_address}).status == 409
 
     assert refused()
     assert address_of(either.make("port", network_id=network["id"])) != "10.0.0.2"
@@ -98,11 +98,11 @@ def test_address_is_free_immediately_if_no_host_can_use_it(site: NetworkHarness)
 def test_floating_ip_is_quarantined_until_router_releases_it(site: NetworkHarness) -> None:
     """Otherwise, two routers on two hosts would respond for the address."""
     site.host("node1")
-    outside = site.outside()
+    external = site.outside()
     network, subnet = site.network()
-    site.router(subnet, outside=outside)
+    site.router(subnet, outside=external)
     port = site.make("port", network_id=network["id"])["id"]
-    floating_ip_body = {"floating_network_id": outside["id"]}
+    floating_ip_body = {"floating_network_id": external["id"]}
     first = site.make("floatingip", port_id=port, **floating_ip_body)
     site.report("node1")
     site.call("DELETE", f"/floatingips/{first['id']}")
@@ -123,21 +123,21 @@ def test_floating_ip_is_quarantined_until_router_releases_it(site: NetworkHarnes
 def test_gateway_address_is_quarantined_until_router_releases_it(site: NetworkHarness) -> None:
     """The next router may be on another host."""
     site.host("node1")
-    outside = site.outside()
+    external = site.outside()
     _, subnet = site.network()
-    first = site.router(subnet, outside=outside)
+    first = site.router(subnet, outside=external)
 
     def address(router: Item) -> str:
         info = site.show("router", router["id"])["external_gateway_info"]
         return str(info["external_fixed_ips"][0]["ip_address"])
 
-    had = address(first)
+    old_address = address(first)
     site.report("node1")
     assert site.update("router", first["id"], external_gateway_info=None).status == 200
-    info = {"network_id": outside["id"]}
-    assert address(site.make("router", external_gateway_info=info)) != had
+    info = {"network_id": external["id"]}
+    assert address(site.make("router", external_gateway_info=info)) != old_address
     site.report("node1")
-    assert address(site.make("router", external_gateway_info=info)) == had
+    assert address(site.make("router", external_gateway_info=info)) == old_address
 
 
 def is_free(site: NetworkHarness, network: Item, address: str) -> bool:
@@ -172,12 +172,12 @@ def test_floating_ip_is_quarantined_however_it_left_its_host(
 ) -> None:
     """By the time of deletion, its row no longer names the host that serves it."""
     site.host("node1")
-    outside = site.outside()
+    external = site.outside()
     network, subnet = site.network()
-    router = site.router(subnet, outside=outside)
+    router = site.router(subnet, outside=external)
     port = site.make("port", network_id=network["id"])["id"]
     inner = None if how == "unforwarded" else port
-    floating_ip = site.make("floatingip", port_id=inner, floating_network_id=outside["id"])
+    floating_ip = site.make("floatingip", port_id=inner, floating_network_id=external["id"])
     path = f"/floatingips/{floating_ip['id']}"
     if how == "pointed nowhere":
         site.update("floatingip", floating_ip["id"], port_id=None)
@@ -196,9 +196,9 @@ def test_floating_ip_is_quarantined_however_it_left_its_host(
         site.admin("DELETE", f"/agents/{agent['id']}/l3-routers/{router['id']}")
     assert site.call("DELETE", path).status == 204
     site.report(site.host("node2"))
-    assert not is_free(site, outside, floating_ip["floating_ip_address"])
+    assert not is_free(site, external, floating_ip["floating_ip_address"])
     site.report("node1")
-    assert is_free(site, outside, floating_ip["floating_ip_address"])
+    assert is_free(site, external, floating_ip["floating_ip_address"])
 
 
 def test_router_interface_address_is_quarantined_except_gateway_ip(site: NetworkHarness) -> None:
@@ -206,10 +206,10 @@ def test_router_interface_address_is_quarantined_except_gateway_ip(site: Network
     site.host("node1")
     network, subnet = site.network()
     router, port = site.router(), site.make("port", network_id=network["id"])
-    for leg in ({"port_id": port["id"]}, *[{"subnet_id": subnet["id"]}] * 2):
+    for interface in ({"port_id": port["id"]}, *[{"subnet_id": subnet["id"]}] * 2):
         for verb in ("add", "remove"):
             path = f"/routers/{router['id']}/{verb}_router_interface"
-            assert site.call("PUT", path, leg).status == 200
+            assert site.call("PUT", path, interface).status == 200
     assert not is_free(site, network, address_of(port))
     site.report("node1")
     assert is_free(site, network, address_of(port))

@@ -7,12 +7,12 @@ import pytest
 from networkd.db.quotas import DEFAULTS
 from tests.support.network_harness import NetworkHarness
 
-OWN = "d" * 32
+PROJECT_ID = "d" * 32
 
 
 def test_limits_are_defaults_until_changed(site: NetworkHarness) -> None:
     """Deleting the quota restores the defaults."""
-    path = f"/quotas/{OWN}"
+    path = f"/quotas/{PROJECT_ID}"
     assert site.admin("GET", path).body["quota"] == DEFAULTS
     changed = site.admin("PUT", path, {"quota": {"network": 1}}).body["quota"]
     assert changed == {**DEFAULTS, "network": 1}
@@ -20,7 +20,7 @@ def test_limits_are_defaults_until_changed(site: NetworkHarness) -> None:
     reply = site.call("POST", "/networks", {"network": {}})
     assert reply.body["NeutronError"]["type"] == "OverQuota"
     assert reply.status == 409
-    assert site.admin("GET", "/quotas").body["quotas"][0]["project_id"] == OWN
+    assert site.admin("GET", "/quotas").body["quotas"][0]["project_id"] == PROJECT_ID
     assert site.admin("DELETE", path).status == 204
     assert site.admin("DELETE", path).status == 404
     assert site.admin("GET", path).body["quota"] == DEFAULTS
@@ -29,26 +29,26 @@ def test_limits_are_defaults_until_changed(site: NetworkHarness) -> None:
 def test_usage_reflects_existing_resources(site: NetworkHarness) -> None:
     """Usage is counted on demand and never stored."""
     site.network()
-    details = site.admin("GET", f"/quotas/{OWN}/details").body["quota"]
+    details = site.admin("GET", f"/quotas/{PROJECT_ID}/details").body["quota"]
     assert details["subnet"] == {"limit": 100, "used": 1, "reserved": 0}
     low = {"quota": {"subnet": 0, "check_limit": True}}
-    assert site.admin("PUT", f"/quotas/{OWN}", low).status == 400
+    assert site.admin("PUT", f"/quotas/{PROJECT_ID}", low).status == 400
 
 
 @pytest.mark.parametrize(
     "quota", [{"network": "x"}, {"network": -2}, {"magic": 1}, {"network": True}, 7]
 )
 def test_invalid_limits_return_400(strict: NetworkHarness, quota: object) -> None:
-    assert strict.admin("PUT", f"/quotas/{OWN}", {"quota": quota}).status == 400
+    assert strict.admin("PUT", f"/quotas/{PROJECT_ID}", {"quota": quota}).status == 400
 
 
 def test_members_can_read_their_own_project_limits(strict: NetworkHarness) -> None:
     """Ordinary users need this for `openstack quota show`."""
     for path in ("", "/default", "/details"):
-        assert strict.call("GET", f"/quotas/{OWN}{path}").status == 200
-        assert strict.call("GET", f"/quotas/{OWN}{path}", who="other").status == 403
+        assert strict.call("GET", f"/quotas/{PROJECT_ID}{path}").status == 200
+        assert strict.call("GET", f"/quotas/{PROJECT_ID}{path}", who="other").status == 403
 
 
 def test_members_cannot_change_quotas_or_read_other_projects(strict: NetworkHarness) -> None:
-    assert strict.call("PUT", f"/quotas/{OWN}", {"quota": {}}).status == 403
+    assert strict.call("PUT", f"/quotas/{PROJECT_ID}", {"quota": {}}).status == 403
     assert strict.call("GET", f"/quotas/{'e' * 32}").status == 403

@@ -9,40 +9,42 @@ import pytest
 from tests.support.network_harness import Item, NetworkHarness
 
 
-def kind_of(reply: Any) -> str:
+def error_of(reply: Any) -> str:
     """Return the status and type of an error response."""
     return f"{reply.status} {reply.body['NeutronError']['type']}"
 
 
-def leave(site: NetworkHarness, router: Item, subnet: Item) -> Any:
+def remove_interface(site: NetworkHarness, router: Item, subnet: Item) -> Any:
     """Remove a router's interface on a subnet."""
     path = f"/routers/{router['id']}/remove_router_interface"
     return site.call("PUT", path, {"subnet_id": subnet["id"]})
 
 
-def inside(site: NetworkHarness) -> tuple[Item, Item, Item, Item]:
+def create_topology(site: NetworkHarness) -> tuple[Item, Item, Item, Item]:
     """Create an external network, a router on it, an internal subnet and a port."""
-    outside = site.outside()
+    external = site.outside()
     net, subnet = site.network()
-    router = site.router(subnet, outside=outside)
-    return outside, router, subnet, site.make("port", network_id=net["id"])
+    router = site.router(subnet, outside=external)
+    return external, router, subnet, site.make("port", network_id=net["id"])
 
 
 def test_router_interface_uses_the_gateway_ip(site: NetworkHarness) -> None:
     """The interface also prevents deleting the router, the subnet and the network."""
     net, subnet = site.network()
     router = site.router(subnet)
-    leg = site.list("port", f"device_id={router['id']}")[0]
-    assert leg["fixed_ips"][0]["ip_address"] == "10.0.0.1"
-    assert leg["device_owner"] == "network:router_interface"
-    assert leg["security_groups"] == []
-    assert kind_of(site.call("DELETE", f"/routers/{router['id']}")) == "409 RouterInUse"
-    assert kind_of(site.call("DELETE", f"/subnets/{subnet['id']}")) == "409 SubnetInUse"
-    assert kind_of(site.call("DELETE", f"/networks/{net['id']}")) == "409 NetworkInUse"
-    removed = leave(site, router, subnet).body
-    assert removed["port_id"] == leg["id"]
+    interface = site.list("port", f"device_id={router['id']}")[0]
+    assert interface["fixed_ips"][0]["ip_address"] == "10.0.0.1"
+    assert interface["device_owner"] == "network:router_interface"
+    assert interface["security_groups"] == []
+    assert error_of(site.call("DELETE", f"/routers/{router['id']}")) == "409 RouterInUse"
+    assert error_of(site.call("DELETE", f"/subnets/{subnet['id']}")) == "409 SubnetInUse"
+    assert error_of(site.call("DELETE", f"/networks/{net['id']}")) == "409 NetworkInUse"
+    removed = remove_interface(site, router, subnet).body
+    assert removed["port_id"] == interface["id"]
     assert removed["subnet_ids"] == [subnet["id"]]
-    assert kind_of(leave(site, router, subnet)) == "404 RouterInterfaceNotFoundForSubnet"
+    assert (
+        error_of(remove_interface(site, router, subnet)) == "404 RouterInterfaceNotFoundForSubnet"
+    )
     assert site.call("DELETE", f"/routers/{router['id']}").status == 204
 
 
@@ -51,8 +53,8 @@ def test_router_rejects_overlapping_subnets(site: NetworkHarness) -> None:
     _, first = site.network("10.0.0.0/24")
     _, second = site.network("10.0.0.128/25")
     router = site.router(first)
-    assert kind_of(site.leg(router, second)) == "400 BadRequest"
-    assert kind_of(site.leg(router, first)) == "400 BadRequest"
+    assert error_of(site.leg(router, second)) == "400 BadRequest"
+    assert error_of(site.leg(router, first)) == "400 BadRequest"
     assert len(site.list("port", f"device_id={router['id']}")) == 1
 
 
@@ -84,9 +86,9 @@ def test_existing_port_can_become_router_interface(site: NetworkHarness) -> None
     router = site.make("router")
     path = f"/routers/{router['id']}/add_router_interface"
     used = site.make("port", network_id=net["id"], device_id="server")
-    assert kind_of(site.call("PUT", path, {"port_id": used["id"]})) == "409 PortInUse"
+    assert error_of(site.call("PUT", path, {"port_id": used["id"]})) == "409 PortInUse"
     bare = site.make("port", network_id=net["id"], fixed_ips=[])
-    assert kind_of(site.call("PUT", path, {"port_id": bare["id"]})) == "400 BadRequest"
+    assert error_of(site.call("PUT", path, {"port_id": bare["id"]})) == "400 BadRequest"
     port = site.make("port", network_id=net["id"])
     assert site.call("PUT", path, {"port_id": port["id"]}).status == 200
     interface_port = site.show("port", port["id"])
@@ -99,17 +101,17 @@ def test_ipv6_subnets_of_a_network_share_one_interface(site: NetworkHarness) -> 
     net, first = site.network("fd00:0:0:1::/64")
     second = site.make("subnet", network_id=net["id"], cidr="fd00:0:0:2::/64", ip_version=6)
     router = site.router(first, second)
-    legs = site.list("port", f"device_id={router['id']}")
-    assert len(legs) == 1
-    assert len(legs[0]["fixed_ips"]) == 2
-    assert leave(site, router, first).status == 200
-    assert len(site.show("port", legs[0]["id"])["fixed_ips"]) == 1
+    interfaces = site.list("port", f"device_id={router['id']}")
+    assert len(interfaces) == 1
+    assert len(interfaces[0]["fixed_ips"]) == 2
+    assert remove_interface(site, router, first).status == 200
+    assert len(site.show("port", interfaces[0]["id"])["fixed_ips"]) == 1
 
 
 def test_external_gateway_can_be_set_changed_and_cleared(site: NetworkHarness) -> None:
     """The gateway's address is allocated from the external network and released."""
-    outside, net = site.outside(), site.make("network")
-    router = site.router(outside=outside)
+    external, net = site.outside(), site.make("network")
+    router = site.router(outside=external)
     info = site.show("router", router["id"])["external_gateway_info"]
     assert info["enable_snat"]
     assert info["external_fixed_ips"][0]["ip_address"] == "172.24.4.2"
@@ -143,11 +145,11 @@ def test_gateway_gets_address_when_external_subnet_is_added(site: NetworkHarness
 
 
 def test_snat_and_external_fixed_ips_require_admin(site: NetworkHarness) -> None:
-    outside = site.outside()
+    external = site.outside()
     for more in ({"enable_snat": False}, {"external_fixed_ips": [{"ip_address": "172.24.4.77"}]}):
-        info = {"network_id": outside["id"], **more}
+        info = {"network_id": external["id"], **more}
         body = {"router": {"external_gateway_info": info}}
-        assert kind_of(site.call("POST", "/routers", body)) == "403 PolicyNotAuthorized"
+        assert error_of(site.call("POST", "/routers", body)) == "403 PolicyNotAuthorized"
         assert site.admin("POST", "/routers", body).status == 201
 
 
@@ -160,11 +162,11 @@ def test_extra_route_next_hop_must_be_on_attached_subnet(site: NetworkHarness) -
         routes = [{"destination": destination, "nexthop": hop}]
         return site.update("router", router["id"], routes=routes)
 
-    assert kind_of(put("10.9.0.1")) == "400 InvalidRoutes"
-    assert kind_of(put("10.0.0.1")) == "400 InvalidRoutes"
-    assert kind_of(put("10.0.0.7", "fd00::/64")) == "400 InvalidRoutes"
+    assert error_of(put("10.9.0.1")) == "400 InvalidRoutes"
+    assert error_of(put("10.0.0.1")) == "400 InvalidRoutes"
+    assert error_of(put("10.0.0.7", "fd00::/64")) == "400 InvalidRoutes"
     assert put("10.0.0.7").status == 200
-    assert kind_of(leave(site, router, subnet)) == "409 RouterInterfaceInUseByRoute"
+    assert error_of(remove_interface(site, router, subnet)) == "409 RouterInterfaceInUseByRoute"
     path, more = f"/routers/{router['id']}", {"destination": "10.8.0.0/16", "nexthop": "10.0.0.8"}
     body = {"router": {"routes": [more]}}
     added = site.call("PUT", f"{path}/add_extraroutes", body).body["router"]
@@ -176,27 +178,33 @@ def test_extra_route_next_hop_must_be_on_attached_subnet(site: NetworkHarness) -
 
 def test_floating_ip_associates_with_port(either: NetworkHarness) -> None:
     """The router cannot lose its gateway or interface while the association exists."""
-    outside, router, subnet, port = inside(either)
-    floating_ip = either.make("floatingip", floating_network_id=outside["id"], port_id=port["id"])
+    external, router, subnet, port = create_topology(either)
+    floating_ip = either.make("floatingip", floating_network_id=external["id"], port_id=port["id"])
     assert floating_ip["floating_ip_address"] == "172.24.4.3"
     assert floating_ip["fixed_ip_address"] == "10.0.0.2"
     assert floating_ip["router_id"] == router["id"]
     assert floating_ip["port_details"]["network_id"] == port["network_id"]
-    again = {"floatingip": {"floating_network_id": outside["id"], "port_id": port["id"]}}
+    again = {"floatingip": {"floating_network_id": external["id"], "port_id": port["id"]}}
     reply = either.call("POST", "/floatingips", again)
-    assert kind_of(reply) == "409 FloatingIPPortAlreadyAssociated"
-    gone = either.update("router", router["id"], external_gateway_info={})
-    assert kind_of(gone) == "409 RouterExternalGatewayInUseByFloatingIp"
-    assert kind_of(leave(either, router, subnet)) == "409 RouterInterfaceInUseByFloatingIP"
-    free = either.update("floatingip", floating_ip["id"], port_id=None).body["floatingip"]
-    assert (free["port_id"], free["router_id"], free["status"]) == (None, None, "DOWN")
-    assert leave(either, router, subnet).status == 200
+    assert error_of(reply) == "409 FloatingIPPortAlreadyAssociated"
+    clear_reply = either.update("router", router["id"], external_gateway_info={})
+    assert error_of(clear_reply) == "409 RouterExternalGatewayInUseByFloatingIp"
+    assert (
+        error_of(remove_interface(either, router, subnet)) == "409 RouterInterfaceInUseByFloatingIP"
+    )
+    disassociated = either.update("floatingip", floating_ip["id"], port_id=None).body["floatingip"]
+    assert (disassociated["port_id"], disassociated["router_id"], disassociated["status"]) == (
+        None,
+        None,
+        "DOWN",
+    )
+    assert remove_interface(either, router, subnet).status == 200
 
 
 def test_deleting_port_disassociates_its_floating_ip(site: NetworkHarness) -> None:
     """The project keeps the floating IP."""
-    outside, _, _, port = inside(site)
-    floating_ip = site.make("floatingip", floating_network_id=outside["id"], port_id=port["id"])
+    external, _, _, port = create_topology(site)
+    floating_ip = site.make("floatingip", floating_network_id=external["id"], port_id=port["id"])
     site.call("DELETE", f"/ports/{port['id']}")
     refreshed = site.show("floatingip", floating_ip["id"])
     assert (refreshed["port_id"], refreshed["fixed_ip_address"]) == (None, None)
@@ -206,24 +214,24 @@ def test_deleting_port_disassociates_its_floating_ip(site: NetworkHarness) -> No
 
 def test_invalid_floating_ip_requests_are_rejected(site: NetworkHarness) -> None:
     """The cases include no route, a wrong address, an internal network and a foreign port."""
-    outside, _, _, port = inside(site)
-    name = outside["id"]
-    lonely_net, _ = site.network("10.5.0.0/24")
-    lonely = site.make("port", network_id=lonely_net["id"])
+    external, _, _, port = create_topology(site)
+    name = external["id"]
+    unrouted_net, _ = site.network("10.5.0.0/24")
+    unrouted_port = site.make("port", network_id=unrouted_net["id"])
     foreign_net, _ = site.network("10.6.0.0/24", who="other")
     foreign = site.make("port", who="other", network_id=foreign_net["id"])
     bare = site.make("port", network_id=port["network_id"], fixed_ips=[])
 
     def refused(**attributes: Any) -> str:
         body = {"floatingip": {"floating_network_id": name, **attributes}}
-        return kind_of(site.call("POST", "/floatingips", body))
+        return error_of(site.call("POST", "/floatingips", body))
 
-    assert refused(port_id=lonely["id"]) == "404 ExternalGatewayForFloatingIPNotFound"
+    assert refused(port_id=unrouted_port["id"]) == "404 ExternalGatewayForFloatingIPNotFound"
     assert refused(port_id=foreign["id"]) == "404 PortNotFound"
     assert refused(port_id=bare["id"]) == "400 BadRequest"
     assert refused(fixed_ip_address="10.0.0.2") == "400 BadRequest"
     assert refused(port_id=port["id"], fixed_ip_address="10.0.0.99") == "400 BadRequest"
-    assert refused(floating_network_id=lonely_net["id"]) == "400 BadRequest"
+    assert refused(floating_network_id=unrouted_net["id"]) == "400 BadRequest"
     assert refused(floating_ip_address="172.24.4.9") == "403 PolicyNotAuthorized"
     chosen = site.make(
         "floatingip", who="admin", floating_network_id=name, floating_ip_address="172.24.4.9"
@@ -234,8 +242,8 @@ def test_invalid_floating_ip_requests_are_rejected(site: NetworkHarness) -> None
 
 def test_port_forwarding_lifecycle(site: NetworkHarness) -> None:
     """A floating IP with port forwardings cannot also be associated with a port."""
-    outside, router, _, port = inside(site)
-    floating_ip = site.make("floatingip", floating_network_id=outside["id"])
+    external, router, _, port = create_topology(site)
+    floating_ip = site.make("floatingip", floating_network_id=external["id"])
     path = f"/floatingips/{floating_ip['id']}/port_forwardings"
     web = {
         "protocol": "tcp",
@@ -251,16 +259,16 @@ def test_port_forwarding_lifecycle(site: NetworkHarness) -> None:
     same = {**web, "external_port": 8081}
     assert site.call("POST", path, {"port_forwarding": same}).status == 400
     delete_reply = site.call("DELETE", f"/floatingips/{floating_ip['id']}")
-    assert kind_of(delete_reply) == "409 FipInUseByPortForwarding"
-    second = {"floatingip": {"floating_network_id": outside["id"], "port_id": port["id"]}}
-    assert kind_of(site.call("POST", "/floatingips", second)) == "400 PortHasPortForwarding"
+    assert error_of(delete_reply) == "409 FipInUseByPortForwarding"
+    second = {"floatingip": {"floating_network_id": external["id"], "port_id": port["id"]}}
+    assert error_of(site.call("POST", "/floatingips", second)) == "400 PortHasPortForwarding"
     udp = {**web, "protocol": "udp", "internal_port": 53}
     assert site.call("POST", path, {"port_forwarding": udp}).status == 201
     assert len(site.call("GET", path).body["port_forwardings"]) == 2
     assert site.call("GET", path, who="other").body["port_forwardings"] == []
     assert site.call("POST", path, {"port_forwarding": udp}, who="other").status == 404
-    pointed = site.update("floatingip", floating_ip["id"], port_id=port["id"])
-    assert kind_of(pointed) == "409 FipAssociated"
+    associated = site.update("floatingip", floating_ip["id"], port_id=port["id"])
+    assert error_of(associated) == "409 FipAssociated"
     change = {"port_forwarding": {"external_port": 9090}}
     changed = site.call("PUT", f"{path}/{forwarding['id']}", change).body["port_forwarding"]
     assert (changed["external_port"], changed["internal_port"]) == (9090, 80)
@@ -274,11 +282,11 @@ def test_port_forwarding_lifecycle(site: NetworkHarness) -> None:
 
 def test_port_forwardings_pin_the_floating_ip_to_its_router(site: NetworkHarness) -> None:
     """Neither a forwarding behind another router nor a no-op disassociation changes it."""
-    outside, router, _, port = inside(site)
+    external, router, _, port = create_topology(site)
     far_net, far_subnet = site.network("10.5.0.0/24")
-    site.router(far_subnet, outside=outside)
+    site.router(far_subnet, outside=external)
     far = site.make("port", network_id=far_net["id"])
-    floating_ip = site.make("floatingip", floating_network_id=outside["id"])
+    floating_ip = site.make("floatingip", floating_network_id=external["id"])
     path = f"/floatingips/{floating_ip['id']}/port_forwardings"
     for protocol, inner, status in (("tcp", port, 201), ("udp", far, 400)):
         forwarding_body = {"protocol": protocol, "external_port": 53, "internal_port": 53}
@@ -289,8 +297,8 @@ def test_port_forwardings_pin_the_floating_ip_to_its_router(site: NetworkHarness
 
 
 def test_invalid_port_forwardings_return_400(site: NetworkHarness) -> None:
-    outside, _, _, port = inside(site)
-    floating_ip = site.make("floatingip", floating_network_id=outside["id"])
+    external, _, _, port = create_topology(site)
+    floating_ip = site.make("floatingip", floating_network_id=external["id"])
     path = f"/floatingips/{floating_ip['id']}/port_forwardings"
     for change in (
         {"protocol": "icmp"},
@@ -318,8 +326,8 @@ def test_shifted_port_ranges_are_limited_in_size(site: NetworkHarness) -> None:
 
     Many-to-one and identity ranges have no such cost.
     """
-    outside, _, _, port = inside(site)
-    floating_ip = site.make("floatingip", floating_network_id=outside["id"])
+    external, _, _, port = create_topology(site)
+    floating_ip = site.make("floatingip", floating_network_id=external["id"])
     path = f"/floatingips/{floating_ip['id']}/port_forwardings"
     for outer, inner, status in (
         ("1:999", "2:1000", 201),
@@ -335,9 +343,9 @@ def test_shifted_port_ranges_are_limited_in_size(site: NetworkHarness) -> None:
 def test_auto_allocated_topology_is_created_and_deleted(site: NetworkHarness) -> None:
     """It requires an operator to set a default external network and subnet pool."""
     path = f"/auto-allocated-topology/{'d' * 32}"
-    assert kind_of(site.call("GET", path)) == "409 AutoAllocationFailure"
-    outside = site.outside()
-    site.update("network", outside["id"], who="admin", is_default=True)
+    assert error_of(site.call("GET", path)) == "409 AutoAllocationFailure"
+    external = site.outside()
+    site.update("network", external["id"], who="admin", is_default=True)
     site.make(
         "subnetpool",
         who="admin",
@@ -353,7 +361,9 @@ def test_auto_allocated_topology_is_created_and_deleted(site: NetworkHarness) ->
     assert site.call("GET", path).body["auto_allocated_topology"]["id"] == network_id
     assert site.show("network", network_id)["project_id"] == "d" * 32
     assert len(site.list("router")) == 1
-    leave(site, site.list("router")[0], site.list("subnet", f"network_id={network_id}")[0])
+    remove_interface(
+        site, site.list("router")[0], site.list("subnet", f"network_id={network_id}")[0]
+    )
     assert site.call("DELETE", f"/networks/{network_id}").status == 204
     again = site.call("GET", path).body["auto_allocated_topology"]["id"]
     assert site.show("network", again)["project_id"] == "d" * 32

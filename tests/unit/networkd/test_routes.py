@@ -9,15 +9,15 @@ from networkd.api.extensions import EXTENSIONS
 from networkd.rules import RULES
 from tests.support.network_harness import NetworkHarness
 
-OPEN = {("GET", "/")}  # Discovery needs no token.
+PUBLIC_ROUTES = {("GET", "/")}  # Discovery needs no token.
 
 
 def test_every_route_has_a_defined_policy_rule(strict: NetworkHarness) -> None:
-    """Public routes must be listed explicitly in `OPEN`."""
+    """Public routes must be listed explicitly in `PUBLIC_ROUTES`."""
     rule_names = {rule.name for rule in RULES}
     for route in strict.app.table.routes:
         if route.rule == PUBLIC:
-            assert (route.method, route.path) in OPEN, route
+            assert (route.method, route.path) in PUBLIC_ROUTES, route
         elif route.rule != OWN:
             assert route.rule in rule_names, route
 
@@ -118,5 +118,5 @@ def test_zones_providers_and_ip_availability_are_reported(site: NetworkHarness) 
     availability = site.admin("GET", f"{path}/{net['id']}").body["network_ip_availability"]
     assert (availability["total_ips"], availability["used_ips"]) == (5, 1)
     assert availability["subnet_ip_availability"][0]["subnet_id"] == subnet["id"]
-    six = site.admin("GET", f"{path}?ip_version=6").body["network_ip_availabilities"]
-    assert six[0]["total_ips"] == 0
+    ipv6_only = site.admin("GET", f"{path}?ip_version=6").body["network_ip_availabilities"]
+    assert ipv6_only[0]["total_ips"] == 0

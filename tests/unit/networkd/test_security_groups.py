@@ -9,7 +9,7 @@ import pytest
 from tests.support.network_harness import Item, NetworkHarness
 
 
-def kind_of(reply: Any) -> str:
+def error_of(reply: Any) -> str:
     """Return the status and type of an error response."""
     return f"{reply.status} {reply.body['NeutronError']['type']}"
 
@@ -38,12 +38,12 @@ def test_every_project_has_a_default_group(site: NetworkHarness) -> None:
 
 def test_default_group_cannot_be_deleted_renamed_or_duplicated(site: NetworkHarness) -> None:
     name = site.list("security_group")[0]["id"]
-    gone = site.call("DELETE", f"/security-groups/{name}")
-    assert kind_of(gone) == "409 SecurityGroupCannotRemoveDefault"
+    delete_reply = site.call("DELETE", f"/security-groups/{name}")
+    assert error_of(delete_reply) == "409 SecurityGroupCannotRemoveDefault"
     renamed = site.update("security_group", name, name="x")
-    assert kind_of(renamed) == "409 SecurityGroupCannotUpdateDefault"
-    again = site.call("POST", "/security-groups", {"security_group": {"name": "default"}})
-    assert kind_of(again) == "409 SecurityGroupDefaultAlreadyExists"
+    assert error_of(renamed) == "409 SecurityGroupCannotUpdateDefault"
+    duplicate = site.call("POST", "/security-groups", {"security_group": {"name": "default"}})
+    assert error_of(duplicate) == "409 SecurityGroupDefaultAlreadyExists"
     assert site.update("security_group", name, description="ours").status == 200
 
 
@@ -56,10 +56,10 @@ def test_group_in_use_cannot_be_deleted_or_made_stateless(site: NetworkHarness) 
     net, _ = site.network()
     group = site.make("security_group", name="web")
     site.make("port", network_id=net["id"], security_groups=[group["id"]])
-    gone = site.call("DELETE", f"/security-groups/{group['id']}")
-    assert kind_of(gone) == "409 SecurityGroupInUse"
+    delete_reply = site.call("DELETE", f"/security-groups/{group['id']}")
+    assert error_of(delete_reply) == "409 SecurityGroupInUse"
     changed = site.update("security_group", group["id"], stateful=False)
-    assert kind_of(changed) == "409 SecurityGroupInUse"
+    assert error_of(changed) == "409 SecurityGroupInUse"
 
 
 def test_duplicate_rule_is_rejected_and_rule_can_be_deleted(site: NetworkHarness) -> None:
@@ -78,7 +78,7 @@ def test_duplicate_rule_is_rejected_and_rule_can_be_deleted(site: NetworkHarness
     for same in ({}, {"protocol": "6"}, {"protocol": 6}, {"remote_ip_prefix": "10.0.0.0/8"}):
         body = {"security_group_rule": {**rule_body, **same}}
         reply = site.call("POST", "/security-group-rules", body)
-        assert kind_of(reply) == "409 SecurityGroupRuleExists", same
+        assert error_of(reply) == "409 SecurityGroupRuleExists", same
     path = f"/security-group-rules/{rule['id']}"
     assert site.call("DELETE", path, who="other").status == 404
     assert site.call("PUT", path, {"security_group_rule": {}}).status == 405
@@ -123,7 +123,7 @@ def test_rules_cannot_reference_other_projects_groups(site: NetworkHarness) -> N
 
     def refused(**attributes: Any) -> str:
         rule_body = {"security_group_id": group["id"], "direction": "ingress", **attributes}
-        return kind_of(
+        return error_of(
             site.call("POST", "/security-group-rules", {"security_group_rule": rule_body})
         )
 
@@ -139,7 +139,7 @@ def test_rule_quota_is_enforced(site: NetworkHarness) -> None:
     rule_body = {"security_group_id": group["id"], "direction": "ingress"}
     site.make("security_group_rule", **rule_body, protocol="tcp")
     body = {"security_group_rule": {**rule_body, "protocol": "udp"}}
-    assert kind_of(site.call("POST", "/security-group-rules", body)) == "409 OverQuota"
+    assert error_of(site.call("POST", "/security-group-rules", body)) == "409 OverQuota"
 
 
 def test_address_group_addresses_can_be_added_and_removed(site: NetworkHarness) -> None:
@@ -155,9 +155,9 @@ def test_address_group_addresses_can_be_added_and_removed(site: NetworkHarness) 
         return site.call("PUT", f"{path}/{verb}_addresses", body)
 
     assert len(change("add", "fd00::/64").body["address_group"]["addresses"]) == 3
-    assert kind_of(change("add", "fd00::/64")) == "400 AddressesAlreadyExist"
-    assert kind_of(change("remove", "192.0.2.9/32")) == "404 AddressesNotFound"
-    assert kind_of(change("remove", "192.0.2.9")) == "404 AddressesNotFound"
+    assert error_of(change("add", "fd00::/64")) == "400 AddressesAlreadyExist"
+    assert error_of(change("remove", "192.0.2.9/32")) == "404 AddressesNotFound"
+    assert error_of(change("remove", "192.0.2.9")) == "404 AddressesNotFound"
     assert change("remove", "10.0.0.0/8").status == 200
     assert change("remove", "10.0.0.0/33").status == 400
     group = site.make("security_group", name="web")
@@ -167,5 +167,5 @@ def test_address_group_addresses_can_be_added_and_removed(site: NetworkHarness) 
         direction="ingress",
         remote_address_group_id=address_group["id"],
     )
-    assert kind_of(site.call("DELETE", path)) == "409 AddressGroupInUse"
+    assert error_of(site.call("DELETE", path)) == "409 AddressGroupInUse"
     assert site.call("GET", path, who="other").status == 404

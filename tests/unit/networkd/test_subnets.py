@@ -9,7 +9,7 @@ import pytest
 from tests.support.network_harness import NetworkHarness
 
 
-def refused(site: NetworkHarness, **attributes: Any) -> str:
+def create_subnet_error(site: NetworkHarness, **attributes: Any) -> str:
     """Try to create a subnet, and return the status and type of the error."""
     reply = site.call("POST", "/subnets", {"subnet": {"ip_version": 4, **attributes}})
     assert reply.status in {400, 409}, reply
@@ -86,7 +86,7 @@ def test_invalid_subnets_are_rejected(
 ) -> None:
     """The error type is the name of Neutron's exception."""
     net, _ = strict.network()
-    assert refused(strict, network_id=net["id"], **attributes) == kind
+    assert create_subnet_error(strict, network_id=net["id"], **attributes) == kind
 
 
 @pytest.mark.parametrize(
@@ -103,7 +103,7 @@ def test_inconsistent_ipv6_modes_return_400(
 ) -> None:
     net, _ = strict.network()
     subnet_body = {"cidr": "fd00:0:0:2::/64", "ip_version": 6, **attributes}
-    assert refused(strict, network_id=net["id"], **subnet_body).startswith("400")
+    assert create_subnet_error(strict, network_id=net["id"], **subnet_body).startswith("400")
 
 
 def test_subnet_with_allocated_addresses_cannot_be_deleted(site: NetworkHarness) -> None:
@@ -119,7 +119,7 @@ def test_new_slaac_subnet_assigns_addresses_to_existing_ports(site: NetworkHarne
     """The ports lose those addresses when the subnet is deleted."""
     net, _ = site.network()
     port = site.make("port", network_id=net["id"], who="demo")
-    six = site.make(
+    ipv6_subnet = site.make(
         "subnet",
         network_id=net["id"],
         cidr="fd00::/64",
@@ -130,7 +130,7 @@ def test_new_slaac_subnet_assigns_addresses_to_existing_ports(site: NetworkHarne
     assert len(site.show("port", port["id"])["fixed_ips"]) == 2
     later = site.make("port", network_id=net["id"])
     assert later["fixed_ips"][1]["ip_address"].startswith("fd00::")
-    assert site.call("DELETE", f"/subnets/{six['id']}").status == 204
+    assert site.call("DELETE", f"/subnets/{ipv6_subnet['id']}").status == 204
     assert len(site.show("port", port["id"])["fixed_ips"]) == 1
 
 
@@ -167,8 +167,13 @@ def test_subnets_are_allocated_from_subnet_pools(site: NetworkHarness) -> None:
     assert site.make("subnet", **subnet_body)["cidr"] == "10.8.0.0/26"
     assert site.make("subnet", **subnet_body, prefixlen=24)["cidr"] == "10.8.1.0/24"
     assert site.make("subnet", **subnet_body)["cidr"] == "10.8.0.64/26"
-    assert refused(site, **subnet_body, cidr="10.8.1.0/25") == "409 SubnetAllocationError"
-    assert refused(site, **subnet_body, prefixlen=20) == "400 MinPrefixSubnetAllocationError"
+    assert (
+        create_subnet_error(site, **subnet_body, cidr="10.8.1.0/25") == "409 SubnetAllocationError"
+    )
+    assert (
+        create_subnet_error(site, **subnet_body, prefixlen=20)
+        == "400 MinPrefixSubnetAllocationError"
+    )
     reply = site.call("DELETE", f"/subnetpools/{pool['id']}")
     assert reply.body["NeutronError"]["type"] == "SubnetPoolInUse"
 
@@ -179,7 +184,7 @@ def test_subnet_pool_quota_and_prefix_updates(site: NetworkHarness) -> None:
     net = site.make("network")
     subnet_body = {"network_id": net["id"], "ip_version": 4, "subnetpool_id": pool["id"]}
     site.make("subnet", **subnet_body, prefixlen=24)
-    assert refused(site, **subnet_body, prefixlen=30) == "409 SubnetPoolQuotaExceeded"
+    assert create_subnet_error(site, **subnet_body, prefixlen=30) == "409 SubnetPoolQuotaExceeded"
     path = f"/subnetpools/{pool['id']}"
     added = site.call("PUT", f"{path}/add_prefixes", {"prefixes": ["10.9.0.0/16"]})
     assert added.body["prefixes"] == ["10.8.0.0/15"]

@@ -11,7 +11,7 @@ from networkd.plan.diff import EMPTY_NAMESPACE, ObservedNamespace, steps
 from networkd.plan.plan import MACHINE, VETH, Link, Path, Plan
 
 
-class Space:
+class ModelNamespace:
     """A model of one network namespace."""
 
     def __init__(self) -> None:
@@ -30,7 +30,7 @@ class ModelKernel:
     """
 
     def __init__(self) -> None:
-        self.spaces = {MACHINE: Space()}
+        self.spaces = {MACHINE: ModelNamespace()}
         self.pairs: list[tuple[tuple[str, str], tuple[str, str]]] = []
         self.done: list[steps_of.Step] = []
 
@@ -38,7 +38,7 @@ class ModelKernel:
         space = self.spaces.get(name)
         if space is None:
             return None
-        near = {
+        connected_routes = {
             Path(str(ip_interface(address).network), "", link)
             for link, link_addresses in space.addresses.items()
             for address in link_addresses
@@ -47,7 +47,7 @@ class ModelKernel:
         return ObservedNamespace(
             dict(space.links),
             {link: frozenset(link_addresses) for link, link_addresses in space.addresses.items()},
-            frozenset(space.paths | near),
+            frozenset(space.paths | connected_routes),
             {link: frozenset(peers) for link, peers in space.floods.items()},
             dict(space.settings),
             dict(space.tables),
@@ -55,15 +55,15 @@ class ModelKernel:
 
     def settle(self, plan: Plan) -> int:
         """Run one reconcile pass of the agent, and return the number of steps."""
-        making: list[steps_of.Step] = []
-        wiring: list[steps_of.Step] = []
+        all_creation_steps: list[steps_of.Step] = []
+        all_wiring_steps: list[steps_of.Step] = []
         for space in plan.spaces.values():
-            creation_steps, wired = steps(space, self.observe(space.name), plan.host_space)
-            making += creation_steps
-            wiring += wired
-        for step in (*making, *wiring):
+            creation_steps, wiring_steps = steps(space, self.observe(space.name), plan.host_space)
+            all_creation_steps += creation_steps
+            all_wiring_steps += wiring_steps
+        for step in (*all_creation_steps, *all_wiring_steps):
             self.perform(step)
-        return len(making) + len(wiring)
+        return len(all_creation_steps) + len(all_wiring_steps)
 
     def drop_spaces(self, plan: Plan) -> None:
         for name in self.spaces.keys() - plan.spaces.keys():
@@ -87,7 +87,7 @@ class ModelKernel:
         self.done.append(step)
         if isinstance(step, steps_of.AddNamespace):
             assert step.space not in self.spaces
-            self.spaces[step.space] = Space()
+            self.spaces[step.space] = ModelNamespace()
             return
         space = self.spaces[step.space]
         if isinstance(step, steps_of.RemoveLink):
@@ -131,7 +131,7 @@ class ModelKernel:
         self.spaces[space].links[link.name] = new_link
 
     @staticmethod
-    def change(space: Space, step: steps_of.SetLink) -> None:
+    def change(space: ModelNamespace, step: steps_of.SetLink) -> None:
         link = space.links[step.name]
         fields = {
             key: value

@@ -14,8 +14,8 @@ from networkd.plan.state import plan
 from networkd.plan.step import Rules, transaction
 from tests.support.network_states import states
 
-GROUND = HostConfig("rs-12345678", tunnel_address="192.0.2.1")
-NAMES = re.compile(r"(?:jump|goto) (\w+)|@(\w+)(?![\w,])")  # `@th,64,8` is not a name.
+HOST_CONFIG = HostConfig("rs-12345678", tunnel_address="192.0.2.1")
+REFERENCE_PATTERN = re.compile(r"(?:jump|goto) (\w+)|@(\w+)(?![\w,])")  # `@th,64,8` is not a name.
 
 
 class ModelTable:
@@ -36,7 +36,7 @@ class ModelTable:
     def named(self) -> set[str]:
         texts = [rule for rules in self.rules.values() for rule in rules]
         texts += [value for entries in self.elements.values() for value in entries.values()]
-        return {match[0] or match[1] for text in texts for match in NAMES.findall(text)}
+        return {match[0] or match[1] for text in texts for match in REFERENCE_PATTERN.findall(text)}
 
     def perform(self, command: str) -> None:
         verb, kind, _, _, name, *rest = command.split(" ", 5)
@@ -73,7 +73,7 @@ class ModelTable:
 def tables_of(state: HostState) -> dict[tuple[str, str, str], Table]:
     return {
         (space.name, table.family, table.name): table
-        for space in plan(state, GROUND).spaces.values()
+        for space in plan(state, HOST_CONFIG).spaces.values()
         for table in space.tables
     }
 

@@ -30,7 +30,7 @@ from tests.support.network_states import states
 from tests.unit.networkd_agent.model_kernel import ModelKernel
 
 HOST = "rs-12345678"
-GROUND = HostConfig(HOST, tunnel_address="192.0.2.1")
+HOST_CONFIG = HostConfig(HOST, tunnel_address="192.0.2.1")
 
 
 @settings(max_examples=40)
@@ -39,7 +39,7 @@ def test_any_state_converges_to_any_other(before: HostState, after: HostState) -
     """The real loop needs at most three passes, and an unchanged plan needs no steps."""
     kernel = ModelKernel()
     for state in (before, after):
-        desired = plan(state, GROUND)
+        desired = plan(state, HOST_CONFIG)
         assert not desired.faults
         for _ in range(2):
             kernel.settle(desired)
@@ -58,15 +58,15 @@ def test_any_state_converges_to_any_other(before: HostState, after: HostState) -
 def test_taps_come_up_only_after_their_rules_are_loaded(state: HostState) -> None:
     """Otherwise a guest could send unfiltered frames."""
     kernel = ModelKernel()
-    kernel.settle(plan(state, GROUND))
-    ruled = next(
+    kernel.settle(plan(state, HOST_CONFIG))
+    rules_step_index = next(
         number
         for number, step in enumerate(kernel.done)
         if isinstance(step, Rules) and step.space == HOST
     )
     for number, step in enumerate(kernel.done):
         if isinstance(step, SetLink) and step.name.startswith("tap") and step.up:
-            assert number > ruled
+            assert number > rules_step_index
 
 
 def test_foreign_interfaces_and_addresses_are_left_alone() -> None:
@@ -92,8 +92,8 @@ def test_tunnel_with_different_vni_is_recreated() -> None:
     observed = ObservedNamespace(
         links={"lo": EMPTY_NAMESPACE.links["lo"], "vx1": msgspec.structs.replace(link, number=8)}
     )
-    making, _ = steps(desired, observed, HOST)
-    assert [type(step) for step in making] == [RemoveLink, AddLink]
+    link_steps, _ = steps(desired, observed, HOST)
+    assert [type(step) for step in link_steps] == [RemoveLink, AddLink]
     assert can_update_in_place(link, msgspec.structs.replace(link, mtu=9, mac="x", up=False))
 
 
@@ -111,8 +111,8 @@ def test_changed_table_is_replaced_and_stale_tables_are_removed() -> None:
     stale = msgspec.structs.replace(
         observed, tables={("inet", "rs_groups"): "", ("ip", "rs_old"): "x"}
     )
-    making, _ = steps(desired, stale, HOST)
-    assert making == [Rules(HOST, (table,), (("ip", "rs_old"),))]
+    link_steps, _ = steps(desired, stale, HOST)
+    assert link_steps == [Rules(HOST, (table,), (("ip", "rs_old"),))]
 
 
 def test_replaced_route_is_not_removed_first() -> None:
@@ -128,7 +128,7 @@ def test_replaced_route_is_not_removed_first() -> None:
     assert wiring == [SetRoute(desired.name, (new,))]
 
 
-def routed(*paths: Path) -> tuple[Namespace, ObservedNamespace]:
+def router_states(*paths: Path) -> tuple[Namespace, ObservedNamespace]:
     """Return the desired and matching observed state of a router with one interface."""
     link = Link("port1", VETH, 1500, peer="leg1", peer_space=HOST)
     addresses = {"port1": frozenset({"10.0.0.1/24"})}
@@ -136,29 +136,31 @@ def routed(*paths: Path) -> tuple[Namespace, ObservedNamespace]:
         "rs-12345678-r-1", links={"port1": link}, addresses=addresses, paths=frozenset(paths)
     )
     links = {"lo": Link("lo", "", 1), "port1": link}
-    return desired, ObservedNamespace(links, addresses, frozenset({NEAR, *paths}))
+    return desired, ObservedNamespace(links, addresses, frozenset({CONNECTED_ROUTE, *paths}))
 
 
-NEAR = Path("10.0.0.0/24", "", "port1")
+CONNECTED_ROUTE = Path("10.0.0.0/24", "", "port1")
 
 
 def test_next_hops_to_a_destination_form_one_route() -> None:
     """The route is removed with its last next hop. Manually added routes are removed too."""
-    ways = [Path("192.0.2.0/24", f"10.0.0.{number}", "port1") for number in (8, 9)]
-    both, seen_both = routed(*ways)
-    single, seen_one = routed(ways[0])
-    none, seen_none = routed()
-    assert steps(both, seen_both, HOST) == ([], [])
-    assert steps(both, seen_one, HOST)[1] == [SetRoute(both.name, tuple(ways))]
-    assert steps(single, seen_both, HOST)[1] == [SetRoute(single.name, (ways[0],))]
-    assert steps(none, seen_both, HOST)[1] == [RemoveRoute(none.name, tuple(ways))]
-    for by_hand in (
+    next_hops = [Path("192.0.2.0/24", f"10.0.0.{number}", "port1") for number in (8, 9)]
+    both, observed_both = router_states(*next_hops)
+    single, observed_single = router_states(next_hops[0])
+    none, observed_none = router_states()
+    assert steps(both, observed_both, HOST) == ([], [])
+    assert steps(both, observed_single, HOST)[1] == [SetRoute(both.name, tuple(next_hops))]
+    assert steps(single, observed_both, HOST)[1] == [SetRoute(single.name, (next_hops[0],))]
+    assert steps(none, observed_both, HOST)[1] == [RemoveRoute(none.name, tuple(next_hops))]
+    for manual_route in (
         Path("0.0.0.0/0", "10.0.0.9", "port1", metric=7),
         Path("192.0.2.0/24", "", "port1", on_link=True),
         Path("192.0.2.0/24", "", "", on_link=True),
     ):
-        observed = msgspec.structs.replace(seen_none, paths=frozenset({NEAR, by_hand}))
-        assert steps(none, observed, HOST)[1] == [RemoveRoute(none.name, (by_hand,))]
+        observed = msgspec.structs.replace(
+            observed_none, paths=frozenset({CONNECTED_ROUTE, manual_route})
+        )
+        assert steps(none, observed, HOST)[1] == [RemoveRoute(none.name, (manual_route,))]
 
 
 def test_connected_route_is_restored() -> None:
@@ -166,13 +168,13 @@ def test_connected_route_is_restored() -> None:
 
     After a manual change, the agent must restore it.
     """
-    desired, observed = routed()
+    desired, observed = router_states()
     assert steps(desired, observed, HOST) == ([], [])
-    gone = msgspec.structs.replace(observed, paths=frozenset())
-    assert steps(desired, gone, HOST)[1] == [SetRoute(desired.name, (NEAR,))]
+    without_route = msgspec.structs.replace(observed, paths=frozenset())
+    assert steps(desired, without_route, HOST)[1] == [SetRoute(desired.name, (CONNECTED_ROUTE,))]
     replaced = Path("10.0.0.0/24", "10.0.0.9", "port1")
     other = msgspec.structs.replace(observed, paths=frozenset({replaced}))
-    assert steps(desired, other, HOST)[1] == [SetRoute(desired.name, (NEAR,))]
+    assert steps(desired, other, HOST)[1] == [SetRoute(desired.name, (CONNECTED_ROUTE,))]
 
 
 def test_address_that_clashes_with_machine_network_is_skipped() -> None:

@@ -15,7 +15,7 @@ from core.runtime.command import PATH
 from networkd import dhcp_options
 
 DNSMASQ = shutil.which("dnsmasq", path=PATH)
-LISTED = re.compile(r"^ *(\d+) (\S+)$", re.MULTILINE)
+HELP_LINE = re.compile(r"^ *(\d+) (\S+)$", re.MULTILINE)
 
 
 @pytest.mark.parametrize(
@@ -78,9 +78,9 @@ def test_address_of_other_ip_version_raises_other_version() -> None:
     """Tempest and IPv6 clients send these, so they are skipped instead of rejected."""
     with pytest.raises(dhcp_options.OtherVersion):
         dhcp_options.line("server-ip-address", "2015::badd", 4)
-    with pytest.raises(ValueError, match="not an IPv4 address") as refused:
+    with pytest.raises(ValueError, match="not an IPv4 address") as caught:
         dhcp_options.line("server-ip-address", "server", 4)
-    assert refused.type is ValueError
+    assert caught.type is ValueError
 
 
 @given(st.text(max_size=40), st.text(max_size=40))
@@ -99,8 +99,12 @@ def test_no_input_yields_more_than_one_option(name: str, value: str) -> None:
 def test_option_names_match_dnsmasq(version: int, topic: str, tmp_path: Path) -> None:
     """Names and numbers must match, and dnsmasq must accept each rendered option."""
     assert DNSMASQ is not None
-    listed = subprocess.run((DNSMASQ, "--help", topic), capture_output=True, text=True, check=True)
-    dnsmasq_options = {name.lower(): int(number) for number, name in LISTED.findall(listed.stdout)}
+    help_output = subprocess.run(
+        (DNSMASQ, "--help", topic), capture_output=True, text=True, check=True
+    )
+    dnsmasq_options = {
+        name.lower(): int(number) for number, name in HELP_LINE.findall(help_output.stdout)
+    }
     assert dnsmasq_options == dhcp_options.NAMES[version]
     for name, number in dnsmasq_options.items():
         value = "text"
@@ -109,6 +113,6 @@ def test_option_names_match_dnsmasq(version: int, topic: str, tmp_path: Path) ->
         (tmp_path / "options").write_text(
             f"dhcp-option={dhcp_options.line(name, value, version)}\n"
         )
-        run = (DNSMASQ, "--test", f"--conf-file={tmp_path / 'options'}")
-        done = subprocess.run(run, capture_output=True, text=True, check=False)
-        assert done.returncode == 0, (name, done.stderr)
+        command = (DNSMASQ, "--test", f"--conf-file={tmp_path / 'options'}")
+        result = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert result.returncode == 0, (name, result.stderr)

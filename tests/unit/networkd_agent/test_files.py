@@ -23,7 +23,7 @@ from networkd.plan import dhcp, router_advertisements
 from tests.support.network_states import uuid
 
 NET, SUB, SUB6 = uuid(1, 1), uuid(2, 1), uuid(3, 1)
-OWN = Port(
+DHCP_PORT = Port(
     uuid(6, 1),
     NET,
     "fa:16:3e:00:00:fe",
@@ -40,7 +40,9 @@ GUEST = Port(
 
 
 def network(subnet: Subnet, *ports: Port) -> Network:
-    return Network(NET, "vxlan", 7, subnets=(subnet,), ports=(OWN, *ports), dhcp_port=OWN.id)
+    return Network(
+        NET, "vxlan", 7, subnets=(subnet,), ports=(DHCP_PORT, *ports), dhcp_port=DHCP_PORT.id
+    )
 
 
 def options(subnet: Subnet) -> list[str]:
@@ -53,13 +55,13 @@ def test_dhcp_options_include_all_routes() -> None:
     It must therefore hold the metadata, subnet and default routes.
     """
     subnet = Subnet(SUB, "10.0.0.0/24", 4, "10.0.0.1", routes=(Route("192.0.2.0/24", "10.0.0.9"),))
-    mark = f"tag:t-{SUB}"
+    tag = f"tag:t-{SUB}"
     routes = "169.254.169.254/32,10.0.0.2,192.0.2.0/24,10.0.0.9,0.0.0.0/0,10.0.0.1"
     assert options(subnet) == [
-        f"{mark},option:router,10.0.0.1",
-        f"{mark},option:dns-server,10.0.0.2",
-        f"{mark},option:classless-static-route,{routes}",
-        f"{mark},249,{routes}",
+        f"{tag},option:router,10.0.0.1",
+        f"{tag},option:dns-server,10.0.0.2",
+        f"{tag},option:classless-static-route,{routes}",
+        f"{tag},249,{routes}",
     ]
 
 
@@ -94,7 +96,7 @@ def test_host_and_name_files_are_built_from_ports() -> None:
     assert (port.mac, "10.0.0.5") in service.leases
 
 
-def named_port(number: int, hostname: str, project: str, named_us: int) -> Port:
+def named_port(number: int, hostname: str, project: str, hostname_set_us: int) -> Port:
     return Port(
         uuid(5, number),
         NET,
@@ -103,7 +105,7 @@ def named_port(number: int, hostname: str, project: str, named_us: int) -> Port:
         "compute:nova",
         hostname=hostname,
         project_id=project,
-        hostname_set_us=named_us,
+        hostname_set_us=hostname_set_us,
     )
 
 
@@ -116,8 +118,8 @@ def test_dns_name_belongs_to_the_project_that_claimed_it_first() -> None:
     """
 
     def names(*ports: Port, owner: str = "") -> dict[str, str]:
-        home = network(Subnet(SUB, "10.0.0.0/24", 4), *ports)
-        return dhcp.host_names(msgspec.structs.replace(home, project_id=owner or "campus"))
+        net = network(Subnet(SUB, "10.0.0.0/24", 4), *ports)
+        return dhcp.host_names(msgspec.structs.replace(net, project_id=owner or "campus"))
 
     old, twin, late = (
         named_port(11, "db", "a", 5),
@@ -141,13 +143,13 @@ def test_dns_names_may_contain_dots() -> None:
 
     A trailing dot makes the name absolute.
     """
-    home = Subnet(SUB, "10.0.0.0/24", 4)
+    subnet = Subnet(SUB, "10.0.0.0/24", 4)
     for hostname, fqdn in (
         ("web.example.org", "web.example.org.openstacklocal"),
         ("web.example.org.", "web.example.org"),
     ):
         port = msgspec.structs.replace(GUEST, hostname=hostname)
-        service, faults = dhcp.service(network(home, port), "space")
+        service, faults = dhcp.service(network(subnet, port), "space")
         assert not faults
         assert f"{port.mac},web.openstacklocal,10.0.0.5\n" in service.files["hosts"]
         assert f"10.0.0.5\t{fqdn}\n" in service.files["names"]
@@ -158,8 +160,8 @@ def test_dotted_name_cannot_shadow_another_name() -> None:
     """DHCP also registers the first label. Only the network's owner may use absolute names."""
 
     def names(*ports: Port, owner: str = "campus") -> dict[str, str]:
-        home = network(Subnet(SUB, "10.0.0.0/24", 4), *ports)
-        return dhcp.host_names(msgspec.structs.replace(home, project_id=owner))
+        net = network(Subnet(SUB, "10.0.0.0/24", 4), *ports)
+        return dhcp.host_names(msgspec.structs.replace(net, project_id=owner))
 
     old, late = named_port(11, "db", "a", 5), named_port(12, "db.x", "b", 6)
     assert names(old, late) == {old.id: "db"}
@@ -190,10 +192,10 @@ def test_large_ipv6_subnet_gets_a_range_per_used_64() -> None:
     far = msgspec.structs.replace(GUEST, addresses=(Address(SUB6, "2001:db8:0:7::5"),))
     range_fields = [line.split(",")[1:4] for line in dhcp.ranges(network(subnet, far))]
     assert range_fields == [["2001:db8::", "static", "64"], ["2001:db8:0:7::", "static", "64"]]
-    leg = RouterPort(uuid(8, 1), NET, "fa:16:3e:00:00:ff", (("2001:db8::1", 48),))
-    narrow = msgspec.structs.replace(network(subnet), mtu=1250)
+    router_port = RouterPort(uuid(8, 1), NET, "fa:16:3e:00:00:ff", (("2001:db8::1", 48),))
+    small_mtu_network = msgspec.structs.replace(network(subnet), mtu=1250)
     service = router_advertisements.service(
-        Router(uuid(4, 1), ports=(leg,)), {NET: narrow}, "space"
+        Router(uuid(4, 1), ports=(router_port,)), {NET: small_mtu_network}, "space"
     )
     assert service is not None
     assert "dhcp-range=2001:db8::,static,64,1800s" in service.config
@@ -207,14 +209,14 @@ def test_only_subnets_with_dhcp_are_served() -> None:
         Subnet(SUB6, "2001:db8::/64", 6, ipv6_ra_mode="slaac", ipv6_address_mode="slaac"),
     ):
         assert list(dhcp.ranges(network(subnet))) == []
-    six = Subnet(SUB6, "2001:db8::/64", 6, ipv6_address_mode="dhcpv6-stateful")
-    assert list(dhcp.ranges(network(six))) == [
+    ipv6_subnet = Subnet(SUB6, "2001:db8::/64", 6, ipv6_address_mode="dhcpv6-stateful")
+    assert list(dhcp.ranges(network(ipv6_subnet))) == [
         f"dhcp-range=set:t-{SUB6},2001:db8::,static,64,86400s"
     ]
-    assert list(dhcp.host_lines(network(six), GUEST, "")) == [
+    assert list(dhcp.host_lines(network(ipv6_subnet), GUEST, "")) == [
         f"{GUEST.mac},host-2001-db8--5.openstacklocal,[2001:db8::5]"
     ]
-    stateless = msgspec.structs.replace(six, ipv6_address_mode="dhcpv6-stateless")
+    stateless = msgspec.structs.replace(ipv6_subnet, ipv6_address_mode="dhcpv6-stateless")
     assert list(dhcp.ranges(network(stateless)))
     assert not list(dhcp.host_lines(network(stateless), GUEST, ""))
 
@@ -237,16 +239,18 @@ def test_router_advertisements_follow_subnet_modes() -> None:
     subnet = Subnet(
         SUB6, "2001:db8::/64", 6, "2001:db8::1", nameservers=servers, ipv6_ra_mode="slaac"
     )
-    leg = RouterPort(
+    router_port = RouterPort(
         uuid(8, 1), NET, "fa:16:3e:00:00:ff", (("2001:db8::1", 64),), ("2001:db8::/64",)
     )
-    router = Router(uuid(4, 1), ports=(leg,))
+    router = Router(uuid(4, 1), ports=(router_port,))
     service = router_advertisements.service(router, {NET: network(subnet)}, "space")
     assert service is not None
     assert "dhcp-range=2001:db8::,ra-only,64,1800s" in service.config
-    dns_option = f"tag:port{leg.port_id[:11]},option6:dns-server,[2001:db8:53::1],[2001:db8:53::2]"
+    dns_option = (
+        f"tag:port{router_port.port_id[:11]},option6:dns-server,[2001:db8:53::1],[2001:db8:53::2]"
+    )
     assert f"dhcp-option={dns_option}" in service.config
-    other = msgspec.structs.replace(leg, addresses=(("2001:db8::77", 64),))
+    other = msgspec.structs.replace(router_port, addresses=(("2001:db8::77", 64),))
     assert (
         router_advertisements.service(
             Router(uuid(4, 2), ports=(other,)), {NET: network(subnet)}, "space"
@@ -299,7 +303,7 @@ def test_dnsmasq_process_is_identified_by_its_files(tmp_path: Path) -> None:
     assert "no-resolv\n" in text
 
 
-async def stops_nothing(tmp_path: Path) -> None:
+async def stop_all_dnsmasqs(tmp_path: Path) -> None:
     await Dnsmasqs(RealEnv(), "rs-none", tmp_path).stop_all()
 
 
@@ -307,4 +311,4 @@ def test_stop_all_succeeds_with_nothing_to_stop(tmp_path: Path) -> None:
     """This is the case on a host without networks."""
     import asyncio
 
-    asyncio.run(stops_nothing(tmp_path))
+    asyncio.run(stop_all_dnsmasqs(tmp_path))

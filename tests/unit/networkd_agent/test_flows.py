@@ -5,25 +5,25 @@ from __future__ import annotations
 from networkd.contract import FloatingIp, Forwarding, Router, RouterPort
 from networkd.plan.flows import ANY_PORT, Flow, Translations
 
-OWN, FLOATING, INSIDE, CLIENT = "203.0.113.10", "203.0.113.50", "10.0.0.5", "203.0.113.1"
-GATEWAY = RouterPort("p", "n", "fa:16:3e:00:00:01", ((OWN, 24),))
+ROUTER_IP, FLOATING, INSIDE, CLIENT = "203.0.113.10", "203.0.113.50", "10.0.0.5", "203.0.113.1"
+GATEWAY = RouterPort("p", "n", "fa:16:3e:00:00:01", ((ROUTER_IP, 24),))
 
 
 def flow(
     source: str,
     target: str,
-    answer_source: str,
-    answer_target: str,
+    reply_source: str,
+    reply_target: str,
     ports: tuple[int, int] = (80, 80),
 ) -> Flow:
-    return Flow("tcp", source, target, ports[0], answer_source, ports[1], answer_target)
+    return Flow("tcp", source, target, ports[0], reply_source, ports[1], reply_target)
 
 
-IN = flow(CLIENT, FLOATING, INSIDE, CLIENT)
-OUT = flow(INSIDE, CLIENT, CLIENT, FLOATING)
-SHARED = flow(INSIDE, CLIENT, CLIENT, OWN)
-HAIRPIN = flow("10.0.0.6", FLOATING, INSIDE, OWN)
-FORWARDED = flow(CLIENT, OWN, INSIDE, CLIENT, (2222, 22))
+INBOUND = flow(CLIENT, FLOATING, INSIDE, CLIENT)
+OUTBOUND = flow(INSIDE, CLIENT, CLIENT, FLOATING)
+SNAT = flow(INSIDE, CLIENT, CLIENT, ROUTER_IP)
+HAIRPIN = flow("10.0.0.6", FLOATING, INSIDE, ROUTER_IP)
+FORWARDED = flow(CLIENT, ROUTER_IP, INSIDE, CLIENT, (2222, 22))
 
 
 def router(inside: str = INSIDE, outside: str = FLOATING, **other: object) -> Router:
@@ -31,14 +31,14 @@ def router(inside: str = INSIDE, outside: str = FLOATING, **other: object) -> Ro
     return Router("r", gateway=GATEWAY, floating=floating, **other)
 
 
-def stale(flows: list[Flow], translations: Router, *left: str) -> list[Flow]:
-    allow = Translations(translations, frozenset(left)).allow
+def stale_flows(flows: list[Flow], translations: Router, *released_addresses: str) -> list[Flow]:
+    allow = Translations(translations, frozenset(released_addresses)).allow
     return [connection for connection in flows if not allow(connection)]
 
 
 def test_connections_with_unchanged_translation_survive() -> None:
     """The cases are inbound, outbound, shared SNAT and hairpin connections."""
-    assert stale([IN, OUT, SHARED, HAIRPIN], router()) == []
+    assert stale_flows([INBOUND, OUTBOUND, SNAT, HAIRPIN], router()) == []
 
 
 def test_removed_or_moved_floating_ip_drops_its_connections() -> None:
@@ -48,21 +48,21 @@ def test_removed_or_moved_floating_ip_drops_its_connections() -> None:
         router(outside="203.0.113.51"),
         Router("r", gateway=GATEWAY),
     ):
-        dropped = stale([IN, OUT, SHARED, HAIRPIN], changed)
+        dropped = stale_flows([INBOUND, OUTBOUND, SNAT, HAIRPIN], changed)
         assert [connection.target for connection in dropped] == [FLOATING, CLIENT, FLOATING]
 
 
 def test_disabling_snat_drops_snat_connections() -> None:
     """Hairpin connections to a floating IP survive, because their replies still need SNAT."""
-    assert stale([IN, OUT, SHARED, HAIRPIN], router(translate=False)) == [SHARED]
+    assert stale_flows([INBOUND, OUTBOUND, SNAT, HAIRPIN], router(translate=False)) == [SNAT]
 
 
 def test_released_address_drops_its_connections() -> None:
     """The address's next user must not receive the replies. Other connections survive."""
-    flows = [IN, OUT, SHARED, HAIRPIN]
-    assert stale(flows, router(), INSIDE) == flows
-    assert stale(flows, router(), "10.0.0.6") == [HAIRPIN]
-    assert stale(flows, router(), "10.0.0.7") == []
+    flows = [INBOUND, OUTBOUND, SNAT, HAIRPIN]
+    assert stale_flows(flows, router(), INSIDE) == flows
+    assert stale_flows(flows, router(), "10.0.0.6") == [HAIRPIN]
+    assert stale_flows(flows, router(), "10.0.0.7") == []
 
 
 def test_forwarded_connections_depend_on_port_mapping() -> None:
@@ -70,19 +70,21 @@ def test_forwarded_connections_depend_on_port_mapping() -> None:
 
     def forwarding(low: int, high: int, inside: int) -> Router:
         ports = (inside, inside + high - low)
-        port_forwarding = Forwarding("w", OWN, "tcp", (low, high), INSIDE, ports)
+        port_forwarding = Forwarding("w", ROUTER_IP, "tcp", (low, high), INSIDE, ports)
         return Router("r", gateway=GATEWAY, forwardings=(port_forwarding,))
 
-    assert stale([FORWARDED], forwarding(2222, 2222, 22)) == []
-    assert stale([FORWARDED], forwarding(2200, 2230, 0)) == []
-    assert len(stale([FORWARDED], forwarding(2222, 2222, 23))) == 1
-    to_one = Forwarding("w", OWN, "tcp", (2200, 2230), INSIDE, (22, 22))
-    assert stale([FORWARDED], Router("r", gateway=GATEWAY, forwardings=(to_one,))) == []
-    assert len(stale([FORWARDED], Router("r", gateway=GATEWAY))) == 1
+    assert stale_flows([FORWARDED], forwarding(2222, 2222, 22)) == []
+    assert stale_flows([FORWARDED], forwarding(2200, 2230, 0)) == []
+    assert len(stale_flows([FORWARDED], forwarding(2222, 2222, 23))) == 1
+    to_single_port = Forwarding("w", ROUTER_IP, "tcp", (2200, 2230), INSIDE, (22, 22))
+    assert (
+        stale_flows([FORWARDED], Router("r", gateway=GATEWAY, forwardings=(to_single_port,))) == []
+    )
+    assert len(stale_flows([FORWARDED], Router("r", gateway=GATEWAY))) == 1
 
 
 def test_connections_without_ports_are_handled() -> None:
     """The example is ICMP through a floating IP."""
     ping = Flow("1", CLIENT, FLOATING, ANY_PORT, INSIDE, ANY_PORT, CLIENT)
-    assert stale([ping], router()) == []
-    assert len(stale([ping], Router("r", gateway=GATEWAY))) == 1
+    assert stale_flows([ping], router()) == []
+    assert len(stale_flows([ping], Router("r", gateway=GATEWAY))) == 1

@@ -43,8 +43,8 @@ def test_daemon_exits_when_a_task_fails() -> None:
 
     async def serve() -> None:
         stop_signal = asyncio.create_task(asyncio.sleep(3600))
-        works = [asyncio.create_task(coroutine) for coroutine in (asyncio.sleep(3600), fails())]
-        await daemon.wait_for_stop_or_failure(stop_signal, works)
+        tasks = [asyncio.create_task(coroutine) for coroutine in (asyncio.sleep(3600), fails())]
+        await daemon.wait_for_stop_or_failure(stop_signal, tasks)
 
     with pytest.raises(Unavailable):
         asyncio.run(serve())

@@ -36,8 +36,8 @@ def test_assigned_numbers_are_unique_and_stable(ids: set[str], another: str) -> 
     before, after = names.assign_numbers(ids), names.assign_numbers(ids | {another})
     assert len(set(after.values())) == len(after)
     assert all(0 < number <= names.NUMBER_MAX for number in after.values())
-    moved = [identifier for identifier in before if before[identifier] != after[identifier]]
-    assert len(moved) <= 1
+    renumbered = [identifier for identifier in before if before[identifier] != after[identifier]]
+    assert len(renumbered) <= 1
 
 
 def test_colliding_numbers_are_resolved() -> None:
@@ -74,11 +74,11 @@ def test_validators_reject_control_and_quoting_characters(text: str) -> None:
     """An accepted value contains no line break, quote or comment."""
     for check in (values.label, values.mac, values.address, values.device):
         try:
-            passed = check(text)
+            accepted = check(text)
         except ValueError:
             continue
-        assert passed.isprintable()
-        assert not set(passed) & set("\"'#\\{}$`")
+        assert accepted.isprintable()
+        assert not set(accepted) & set("\"'#\\{}$`")
 
 
 def test_overlapping_networks_are_collapsed() -> None:

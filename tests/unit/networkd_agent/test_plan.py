@@ -50,25 +50,25 @@ NETWORK = Network(NET, "vxlan", 1001, subnets=(SUBNET,), ports=(GUEST,), peers=(
 STATE = HostState("1", "here", (NETWORK,), (), (Group(GROUP),))
 
 
-def planned(state: HostState = STATE, **ground: object) -> Plan:
-    return plan(state, HostConfig(HOST, **ground))
+def build_plan(state: HostState = STATE, **options: object) -> Plan:
+    return plan(state, HostConfig(HOST, **options))
 
 
 def test_tunnels_require_a_tunnel_address() -> None:
     """A single host has bridges but no tunnels, and is never its own peer."""
     tunnel = f"vx{NET[:11]}"
-    assert tunnel not in planned().spaces[HOST].links
-    host_space = planned(tunnel_address="192.0.2.1").spaces[HOST]
+    assert tunnel not in build_plan().spaces[HOST].links
+    host_space = build_plan(tunnel_address="192.0.2.1").spaces[HOST]
     assert host_space.links[tunnel].number == 1001
     assert host_space.floods == {tunnel: frozenset({"192.0.2.2"})}
-    assert planned(tunnel_address="192.0.2.2").spaces[HOST].floods == {tunnel: frozenset()}
+    assert build_plan(tunnel_address="192.0.2.2").spaces[HOST].floods == {tunnel: frozenset()}
 
 
 def test_invalid_port_is_skipped_and_reported() -> None:
     """Other ports on the network are unaffected."""
     bad = msgspec.structs.replace(GUEST, id=uuid(5, 2), mac="nothing")
     network = msgspec.structs.replace(NETWORK, ports=(GUEST, bad))
-    result = planned(msgspec.structs.replace(STATE, networks=(network,)))
+    result = build_plan(msgspec.structs.replace(STATE, networks=(network,)))
     assert list(result.faults) == [bad.id]
     assert list(result.ports) == [GUEST.id]
 
@@ -77,56 +77,58 @@ def test_invalid_network_is_skipped_and_reported() -> None:
     """Other networks are unaffected."""
     bad = Network(uuid(1, 2), "vxlan", 1 << 24)
     state = msgspec.structs.replace(STATE, networks=(bad, NETWORK))
-    result = planned(state, tunnel_address="192.0.2.1")
+    result = build_plan(state, tunnel_address="192.0.2.1")
     assert list(result.faults) == [bad.id]
     assert f"br{NET[:11]}" in result.spaces[HOST].links
 
 
 def test_invalid_update_keeps_previous_network_or_router() -> None:
     """The guests stay connected, and the fault is reported."""
-    leg = RouterPort(uuid(8, 1), NET, "fa:16:3e:00:00:ff", (("10.0.0.1", 24),))
-    router = Router(uuid(4, 1), ports=(leg,))
-    before = planned(msgspec.structs.replace(STATE, routers=(router,)))
-    odd = msgspec.structs.replace(leg, mac="nothing")
+    interface = RouterPort(uuid(8, 1), NET, "fa:16:3e:00:00:ff", (("10.0.0.1", 24),))
+    router = Router(uuid(4, 1), ports=(interface,))
+    before = build_plan(msgspec.structs.replace(STATE, routers=(router,)))
+    invalid = msgspec.structs.replace(interface, mac="nothing")
     state = msgspec.structs.replace(
         STATE,
         networks=(msgspec.structs.replace(NETWORK, mtu=7),),
-        routers=(msgspec.structs.replace(router, ports=(odd,)),),
+        routers=(msgspec.structs.replace(router, ports=(invalid,)),),
     )
     result = plan(state, HostConfig(HOST), before.resources)
     assert result.faults.keys() == {NET, router.id}
     assert result.spaces == before.spaces
     assert result.resources == before.resources
-    assert planned(state).ports == {}
+    assert build_plan(state).ports == {}
 
 
-OUTER = RouterPort(uuid(9, 1), uuid(1, 9), "fa:16:3e:00:00:aa", (("203.0.113.9", 24),))
-INNER = RouterPort(uuid(8, 1), NET, "fa:16:3e:00:00:ff", (("10.0.0.1", 24),))
+GATEWAY_PORT = RouterPort(uuid(9, 1), uuid(1, 9), "fa:16:3e:00:00:aa", (("203.0.113.9", 24),))
+INTERNAL_PORT = RouterPort(uuid(8, 1), NET, "fa:16:3e:00:00:ff", (("10.0.0.1", 24),))
 PUBLIC = Network(uuid(1, 9), "flat", 0, "public", 1500, external=True)
 
 
-def routed(**more: object) -> tuple[Plan, Namespace, str]:
+def plan_with_router(**router_fields: object) -> tuple[Plan, Namespace, str]:
     """Plan a host with one router, and return the plan, namespace and interface name."""
-    router = Router(uuid(4, 1), ports=(INNER,), gateway=OUTER, **more)
-    result = planned(HostState("1", "here", (NETWORK, PUBLIC), (router,)))
-    return result, result.spaces[result.routers[router.id]], f"port{INNER.port_id[:11]}"
+    router = Router(uuid(4, 1), ports=(INTERNAL_PORT,), gateway=GATEWAY_PORT, **router_fields)
+    result = build_plan(HostState("1", "here", (NETWORK, PUBLIC), (router,)))
+    return result, result.spaces[result.routers[router.id]], f"port{INTERNAL_PORT.port_id[:11]}"
 
 
 def test_invalid_router_item_does_not_affect_the_others() -> None:
     """The fault is reported under the item's own ID, and the router keeps working."""
     good = Forwarding(uuid(11, 1), "203.0.113.60", "tcp", (22, 22), "10.0.0.5", (22, 22))
-    odd = Forwarding(uuid(11, 2), "203.0.113.60", "tcp", (80, 90), "10.0.0.5", (80, 81))
-    lost = FloatingIp(uuid(10, 1), "203.0.113.50", "nowhere")
-    wrong = Route("nonsense", "10.0.0.9")
-    result, space, _ = routed(forwardings=(good, odd), floating=(lost,), routes=(wrong,))
-    assert result.faults.keys() == {odd.id, lost.id, uuid(4, 1)}
+    invalid = Forwarding(uuid(11, 2), "203.0.113.60", "tcp", (80, 90), "10.0.0.5", (80, 81))
+    invalid_floating_ip = FloatingIp(uuid(10, 1), "203.0.113.50", "nowhere")
+    invalid_route = Route("nonsense", "10.0.0.9")
+    result, space, _ = plan_with_router(
+        forwardings=(good, invalid), floating=(invalid_floating_ip,), routes=(invalid_route,)
+    )
+    assert result.faults.keys() == {invalid.id, invalid_floating_ip.id, uuid(4, 1)}
     assert "dport 22 dnat ip to 10.0.0.5:22" in space.tables[0].text
 
 
 def test_external_port_range_can_forward_to_one_internal_port() -> None:
     """The API accepts such a forwarding."""
     forwarding = Forwarding(uuid(11, 1), "203.0.113.60", "tcp", (8000, 8010), "10.0.0.5", (80, 80))
-    result, space, _ = routed(forwardings=(forwarding,))
+    result, space, _ = plan_with_router(forwardings=(forwarding,))
     assert not result.faults
     assert "th dport 8000-8010 dnat ip to 10.0.0.5:80" in space.tables[0].text
 
@@ -137,10 +139,10 @@ def test_route_to_attached_subnet_keeps_the_connected_route() -> None:
     An explicit route to one half takes precedence.
     """
     routes = (Route("10.0.0.0/24", "10.0.0.9"), Route("10.0.0.0/25", "10.0.0.7"))
-    _, space, leg = routed(routes=routes)
+    _, space, interface = plan_with_router(routes=routes)
     assert space.paths == {
-        Way("10.0.0.0/25", "10.0.0.7", leg),
-        Way("10.0.0.128/25", "10.0.0.9", leg, on_link=True),
+        Way("10.0.0.0/25", "10.0.0.7", interface),
+        Way("10.0.0.128/25", "10.0.0.9", interface, on_link=True),
     }
 
 
@@ -148,9 +150,9 @@ def test_extra_default_route_overrides_the_gateway() -> None:
     """The API shows this route, and several next hops may share it."""
     hops = ("10.0.0.8", "10.0.0.9")
     routes = tuple(Route("0.0.0.0/0", hop) for hop in hops)
-    _, space, leg = routed(routes=routes, gateway_addresses=("203.0.113.1",))
-    assert space.paths == {Way("0.0.0.0/0", hop, leg) for hop in hops}
-    _, plain, _ = routed(gateway_addresses=("203.0.113.1",))
+    _, space, interface = plan_with_router(routes=routes, gateway_addresses=("203.0.113.1",))
+    assert space.paths == {Way("0.0.0.0/0", hop, interface) for hop in hops}
+    _, plain, _ = plan_with_router(gateway_addresses=("203.0.113.1",))
     assert [path.via for path in plain.paths] == ["203.0.113.1"]
 
 
@@ -182,7 +184,7 @@ def test_underlay_mtu_is_detected() -> None:
 def test_invalid_rule_is_skipped_and_reported() -> None:
     """The other rules of its group still apply."""
     rules = (Rule("ingress", "IPv4", "nonsense"), Rule("ingress", "IPv4", "tcp", 22, 22))
-    result = planned(msgspec.structs.replace(STATE, groups=(Group(GROUP, rules=rules),)))
+    result = build_plan(msgspec.structs.replace(STATE, groups=(Group(GROUP, rules=rules),)))
     assert list(result.faults) == [GROUP]
     text = result.spaces[HOST].tables[1].text
     assert "th dport 22 accept" in text
@@ -195,7 +197,7 @@ def test_port_on_another_host_gets_no_tap() -> None:
         network = msgspec.structs.replace(
             NETWORK, ports=(msgspec.structs.replace(GUEST, **change),)
         )
-        result = planned(msgspec.structs.replace(STATE, networks=(network,)))
+        result = build_plan(msgspec.structs.replace(STATE, networks=(network,)))
         assert not any(name.startswith("tap") for name in result.spaces[HOST].links)
 
 
@@ -211,34 +213,38 @@ def test_physical_network_attaches_to_machine_or_its_bridge() -> None:
         subnets=(Subnet(uuid(2, 9), "172.24.4.0/24", 4, "172.24.4.1"),),
     )
     state = HostState("1", "here", (public,))
-    machine = planned(state).spaces[MACHINE]
+    machine = build_plan(state).spaces[MACHINE]
     (link,) = machine.links.values()
     assert machine.addresses == {link.name: frozenset({"172.24.4.1/24"})}
-    bridged = planned(state, bridges={"public": "br-ex"}).spaces[MACHINE]
+    bridged = build_plan(state, bridges={"public": "br-ex"}).spaces[MACHINE]
     assert [machine_link.master for machine_link in bridged.links.values()] == ["br-ex"]
     assert set(bridged.addresses.values()) == {frozenset()}
 
 
 def test_router_gets_interfaces_only_on_known_networks() -> None:
-    leg = RouterPort(uuid(8, 1), NET, "fa:16:3e:00:00:ff", (("10.0.0.1", 24),), ("10.0.0.0/24",))
-    lost = RouterPort(uuid(8, 2), uuid(1, 5), "fa:16:3e:00:00:fe", (("10.5.0.1", 24),))
-    router = Router(uuid(4, 1), ports=(leg, lost))
-    result = planned(msgspec.structs.replace(STATE, routers=(router,)))
+    interface = RouterPort(
+        uuid(8, 1), NET, "fa:16:3e:00:00:ff", (("10.0.0.1", 24),), ("10.0.0.0/24",)
+    )
+    on_unknown_network = RouterPort(
+        uuid(8, 2), uuid(1, 5), "fa:16:3e:00:00:fe", (("10.5.0.1", 24),)
+    )
+    router = Router(uuid(4, 1), ports=(interface, on_unknown_network))
+    result = build_plan(msgspec.structs.replace(STATE, routers=(router,)))
     space = result.spaces[f"{HOST}-r-{router.id[:8]}"]
-    assert list(space.links) == [f"port{leg.port_id[:11]}"]
-    assert leg.port_id in result.ports
-    assert result.listeners == {leg.port_id: Listener(space.name, *space.links, NET)}
+    assert list(space.links) == [f"port{interface.port_id[:11]}"]
+    assert interface.port_id in result.ports
+    assert result.listeners == {interface.port_id: Listener(space.name, *space.links, NET)}
 
 
 def test_metadata_client_is_identified_by_network_and_address() -> None:
     """Other networks, service ports and invalid addresses match no port."""
     dhcp = Port(uuid(6, 1), NET, "fa:16:3e:00:00:fe", (Address(SUB, "10.0.0.2"),), "network:dhcp")
     network = msgspec.structs.replace(NETWORK, ports=(GUEST, dhcp))
-    askers = MetadataPorts(msgspec.structs.replace(STATE, networks=(network,)))
-    assert askers.owner(NET, "10.0.0.5") == GUEST.id
-    assert askers.owner(uuid(1, 2), "10.0.0.5") is None
-    assert askers.owner(NET, "10.0.0.2") is None
-    assert askers.owner(NET, "nonsense") is None
+    metadata_ports = MetadataPorts(msgspec.structs.replace(STATE, networks=(network,)))
+    assert metadata_ports.owner(NET, "10.0.0.5") == GUEST.id
+    assert metadata_ports.owner(uuid(1, 2), "10.0.0.5") is None
+    assert metadata_ports.owner(NET, "10.0.0.2") is None
+    assert metadata_ports.owner(NET, "nonsense") is None
 
 
 @pytest.mark.parametrize("path", ["/../x", "/a/%2e%2e/b", "/a/..%2fb", "/a\\..\\b", "/./a", "x"])
@@ -255,13 +261,16 @@ def config(listen: str | None) -> Config:
 
 def test_tunnel_address_defaults_to_the_node_address(tmp_path: Path) -> None:
     """An invalid settings file is rejected with a clear error."""
-    nothing = agent_settings.load(tmp_path)
-    assert agent_settings.tunnel_address(nothing, config(None)) == ""
-    assert agent_settings.tunnel_address(nothing, config("192.0.2.7:7000")) == "192.0.2.7"
-    assert agent_settings.tunnel_address(nothing, config("[2001:db8::1]:7000")) == "2001:db8::1"
-    assert agent_settings.tunnel_address(nothing, config("node-1:7000")) == ""
-    assert agent_settings.tunnel_address(nothing, config("0.0.0.0:7000")) == ""
-    assert agent_settings.tunnel_address(nothing, config("127.0.0.1:7000")) == ""
+    default_settings = agent_settings.load(tmp_path)
+    assert agent_settings.tunnel_address(default_settings, config(None)) == ""
+    assert agent_settings.tunnel_address(default_settings, config("192.0.2.7:7000")) == "192.0.2.7"
+    assert (
+        agent_settings.tunnel_address(default_settings, config("[2001:db8::1]:7000"))
+        == "2001:db8::1"
+    )
+    assert agent_settings.tunnel_address(default_settings, config("node-1:7000")) == ""
+    assert agent_settings.tunnel_address(default_settings, config("0.0.0.0:7000")) == ""
+    assert agent_settings.tunnel_address(default_settings, config("127.0.0.1:7000")) == ""
     path = tmp_path / agent_settings.FILE
     path.write_text('{"tunnel_address": "192.0.2.9", "bridges": {"public": "br-ex"}}')
     host_config = agent_settings.build_host_config(
@@ -277,8 +286,8 @@ def test_tunnel_address_defaults_to_the_node_address(tmp_path: Path) -> None:
     assert agent_settings.internal_port_ranges(installation, config(None)) == ()
     (tmp_path / "block").mkdir()
     (tmp_path / agent_settings.VOLUMES_PORT).write_text("40000")
-    near = msgspec.structs.replace(config("192.0.2.7:7100"), api_port=7110)
-    found_ports = agent_settings.internal_port_ranges(installation, near)
+    nearby_api_config = msgspec.structs.replace(config("192.0.2.7:7100"), api_port=7110)
+    found_ports = agent_settings.internal_port_ranges(installation, nearby_api_config)
     assert found_ports == ((7100, 7109), (7111, 7228), (40000, 40000))
     for text in ("{", '{"unknown": 1}', '{"tunnel_device": "a b"}', '{"tunnel_address": "x"}'):
         path.write_text(text)
@@ -319,17 +328,17 @@ def test_external_dns_queries_go_to_the_machines_name_servers(tmp_path: Path) ->
     assert agent_settings.name_servers(files) == ("192.0.2.53",)
     agent_settings.save(tmp_path, agent_settings.Settings(name_servers=("192.0.2.54",), nat=True))
     loaded = agent_settings.load(tmp_path)
-    ground = agent_settings.build_host_config(loaded, config(None), HOST)
-    assert (ground.nat, ground.name_servers) == (True, ("192.0.2.54",))
-    closed = agent_settings.build_host_config(
+    host_config = agent_settings.build_host_config(loaded, config(None), HOST)
+    assert (host_config.nat, host_config.name_servers) == (True, ("192.0.2.54",))
+    without_nat = agent_settings.build_host_config(
         msgspec.structs.replace(loaded, nat=False), config(None), HOST
     )
-    assert closed.name_servers == ()
+    assert without_nat.name_servers == ()
     dhcp_port = msgspec.structs.replace(GUEST, id=uuid(6, 1), owner="network:dhcp")
-    leg = msgspec.structs.replace(GUEST, id=uuid(8, 1), owner="network:router_interface")
-    for ports, is_forwarded in (((dhcp_port,), False), ((dhcp_port, leg), True)):
+    interface = msgspec.structs.replace(GUEST, id=uuid(8, 1), owner="network:router_interface")
+    for ports, is_forwarded in (((dhcp_port,), False), ((dhcp_port, interface), True)):
         network = msgspec.structs.replace(NETWORK, ports=ports, dhcp_port=dhcp_port.id)
-        result = plan(msgspec.structs.replace(STATE, networks=(network,)), ground)
+        result = plan(msgspec.structs.replace(STATE, networks=(network,)), host_config)
         assert ("server=192.0.2.54" in result.services[NET].config) == is_forwarded
 
 
@@ -337,8 +346,8 @@ def test_machine_applies_nat_only_if_configured() -> None:
     """NAT covers only external networks that terminate on the machine."""
     subnet = Subnet(uuid(2, 9), "172.24.4.0/24", 4, "172.24.4.1")
     state = HostState("1", "here", (msgspec.structs.replace(PUBLIC, subnets=(subnet,)),))
-    assert "masquerade" not in planned(state).spaces[MACHINE].tables[0].text
-    result = planned(state, nat=True)
+    assert "masquerade" not in build_plan(state).spaces[MACHINE].tables[0].text
+    result = build_plan(state, nat=True)
     assert result.nat == {"172.24.4.0/24"}
     settings = result.spaces[MACHINE].settings
     assert settings["ipv4/ip_forward"] == "1"
@@ -347,7 +356,7 @@ def test_machine_applies_nat_only_if_configured() -> None:
     )  # The machine must not reset tenant connections.
     text = result.spaces[MACHINE].tables[0].text
     assert "ip saddr 172.24.4.0/24 ip daddr != 172.24.4.0/24 masquerade" in text
-    assert planned(state, nat=True, bridges={"public": "br-ex"}).nat == frozenset()
+    assert build_plan(state, nat=True, bridges={"public": "br-ex"}).nat == frozenset()
 
 
 def test_neighbour_table_limits_are_raised(tmp_path: Path) -> None:
@@ -363,7 +372,7 @@ def test_neighbour_table_limits_are_raised(tmp_path: Path) -> None:
 
 def test_disabled_network_passes_no_traffic() -> None:
     """Its guests' ports are down too."""
-    result = planned(
+    result = build_plan(
         msgspec.structs.replace(STATE, networks=(msgspec.structs.replace(NETWORK, up=False),))
     )
     assert not result.spaces[HOST].links[f"br{NET[:11]}"].up

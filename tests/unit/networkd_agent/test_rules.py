@@ -49,8 +49,8 @@ def test_tap_without_rules_drops_everything() -> None:
     text = port_security.table({PORT.id: PORT}, {PORT.id: 7}, []).text
     assert 'iifname vmap @senders\n  iifname "tap*" drop' in text
     assert f'"tap{PORT.id[:11]}" : jump p_7' in text
-    free = Port(PORT.id, PORT.network_id, MAC, port_security=False)
-    text = port_security.table({PORT.id: free}, {PORT.id: 7}, []).text
+    unsecured_port = Port(PORT.id, PORT.network_id, MAC, port_security=False)
+    text = port_security.table({PORT.id: unsecured_port}, {PORT.id: 7}, []).text
     assert f'"tap{PORT.id[:11]}" : goto u_7' in text
     assert "meta mark set 0x00070000 update @k_7 { ether saddr } accept\ndrop\n}" in text
 
@@ -155,10 +155,10 @@ def test_only_stateful_groups_allow_replies() -> None:
     """A port with a stateless group is filtered packet by packet."""
     stateful_group, other = Group(GROUP), Group(GROUP, stateful=False)
     name = GROUP.replace("-", "_")
-    answers = f"ct direction reply ct mark & 0x7fff0000 == 0x00010000 jump be_{name}"
-    assert answers in groups.port_chain(1, "ingress", [stateful_group], PORT)
-    judged = groups.port_chain(1, "ingress", [stateful_group, other], PORT)
-    assert not any("ct " in line for line in judged)
+    reply_rule = f"ct direction reply ct mark & 0x7fff0000 == 0x00010000 jump be_{name}"
+    assert reply_rule in groups.port_chain(1, "ingress", [stateful_group], PORT)
+    stateless_chain = groups.port_chain(1, "ingress", [stateful_group, other], PORT)
+    assert not any("ct " in line for line in stateless_chain)
     assert groups.port_chain(1, "ingress", [], PORT)[-2] == "drop"
 
 
@@ -182,10 +182,10 @@ def test_project_gets_at_most_an_eighth_of_conntrack_entries(tracked_max: int) -
     text = conntrack_limits.table({PORT.id: PORT}, {PORT.id: 7}, [], tracked_max).text
     match = re.search(r"size (\d+);.*ct id & (0x[0-9a-f]+) ct count over (\d+) ", text, re.DOTALL)
     assert match is not None
-    parts, mask, part = int(match[1]), int(match[2], 16), int(match[3])
-    assert mask == parts - 1
-    assert parts & mask == 0
-    assert tracked_max // 16 <= parts * part <= max(tracked_max // 8, 1)
+    bucket_count, mask, bucket_limit = int(match[1]), int(match[2], 16), int(match[3])
+    assert mask == bucket_count - 1
+    assert bucket_count & mask == 0
+    assert tracked_max // 16 <= bucket_count * bucket_limit <= max(tracked_max // 8, 1)
 
 
 def test_port_forwarding_rules_for_single_ports_and_ranges() -> None:
@@ -224,9 +224,9 @@ def test_router_without_snat_allows_inbound_connections() -> None:
     assert "ip saddr != 203.0.113.10" not in text
     # Of two floating IPs, the lower one is used for SNAT.
     assert "10.0.0.5 : 203.0.113.50" in text
-    closed = nat.table(Router(uuid(4, 1), gateway=gateway)).text
-    assert "ct state new ct status ! dnat" in closed
-    assert "snat ip to 203.0.113.10" in closed
+    with_snat = nat.table(Router(uuid(4, 1), gateway=gateway)).text
+    assert "ct state new ct status ! dnat" in with_snat
+    assert "snat ip to 203.0.113.10" in with_snat
     assert "oifname" not in nat.table(Router(uuid(4, 1))).text
 
 
@@ -236,21 +236,21 @@ def test_interface_rejects_sources_from_other_tenants_networks() -> None:
     It accepts others only if a route leads back, and never from a network of another or unknown
     project.
     """
-    homes = {
+    networks = {
         uuid(1, number): Network(uuid(1, number), "vxlan", number, project_id=project)
         for number, project in enumerate(("a", "a", "b", ""))
     }
-    legs = [
+    interfaces = [
         RouterPort(uuid(8, number), network, MAC, ((f"10.{number}.0.1", 24),))
-        for number, network in enumerate(homes)
+        for number, network in enumerate(networks)
     ]
-    text = "\n".join(reverse_path.lines(legs, homes))
+    text = "\n".join(reverse_path.lines(interfaces, networks))
     chains = [part.split("\n}")[0].splitlines()[1:] for part in text.split("chain ")[1:5]]
-    way_back = "fib saddr . iif oif missing drop"
+    reverse_path_check = "fib saddr . iif oif missing drop"
     assert chains[0] == [
         "ip saddr 10.0.0.0/24 accept",
         "ip saddr { 10.2.0.0/24, 10.3.0.0/24 } drop",
-        way_back,
+        reverse_path_check,
     ]
     assert chains[2][1] == "ip saddr { 10.0.0.0/24, 10.1.0.0/24, 10.3.0.0/24 } drop"
     assert chains[3][1] == "ip saddr { 10.0.0.0/24, 10.1.0.0/24, 10.2.0.0/24 } drop"
@@ -262,9 +262,9 @@ def test_tunnel_traffic_is_accepted_only_from_network_peers() -> None:
     A single node has no tunnels to protect.
     """
     link = Link("vx1", VXLAN, 1450, number=1001, local="192.0.2.1", port=4789)
-    ground = HostConfig("rs-12345678", tunnel_address="192.0.2.1")
+    host_config = HostConfig("rs-12345678", tunnel_address="192.0.2.1")
     peers = {"vx1": frozenset({"192.0.2.2", "2001:db8::2"})}
-    text = host_firewall.table(ground, {"vx1": link}, peers).text
+    text = host_firewall.table(host_config, {"vx1": link}, peers).text
     assert "elements = { 192.0.2.2 . 192.0.2.1 . 0x3e9 };" in text
     assert "udp dport 4789 @th,96,24 @numbers goto tunnels" in text
     assert text.count("fib saddr . iif oif missing drop") == 2

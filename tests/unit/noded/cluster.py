@@ -31,11 +31,11 @@ def create_primary(data: Path, listen: str = "127.0.0.1:7100") -> Installation:
     return installation
 
 
-def application(
-    installation: Installation, name: str, text: str, listen: str = "127.0.0.1:7200"
+def build_join_request(
+    installation: Installation, name: str, token: str, listen: str = "127.0.0.1:7200"
 ) -> wire.JoinRequest:
     return wire.JoinRequest(
-        join_token.decode_token(text)[1],
+        join_token.decode_token(token)[1],
         Member(name, f"tls:{listen}", 2, 1),
         certificate_authority.ensure_node_key(installation.identity),
         ("/disks/0", "/disks/1"),
@@ -50,11 +50,13 @@ def add_node(
 ) -> Installation:
     """Join a new node using a token from the primary node."""
     installation = Installation(data)
-    text = primary.create_token(alpha, NOW_US)
-    welcome = primary.admit(alpha, application(installation, name, text, listen), NOW_US)
+    token = primary.create_token(alpha, NOW_US)
+    join_response = primary.admit(
+        alpha, build_join_request(installation, name, token, listen), NOW_US
+    )
     config = msgspec.structs.replace(alpha.config(), node=name, cluster_listen=listen, zone=2)
     pem = primary.authority_pem(alpha.identity)
-    store_join_response(installation, config, pem, welcome)
+    store_join_response(installation, config, pem, join_response)
     return installation
 
 

@@ -25,7 +25,7 @@ from objectd.identity import DeviceIdentity
 from ring.file import decode_epoch, encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore
-from tests.unit.noded.cluster import NOW_US, add_node, application, create_primary
+from tests.unit.noded.cluster import NOW_US, add_node, build_join_request, create_primary
 
 
 @pytest.fixture
@@ -81,7 +81,7 @@ def test_an_interrupted_join_can_be_repeated(alpha: Installation, tmp_path: Path
 
 
 def test_a_node_with_another_data_format_cannot_join(alpha: Installation, tmp_path: Path) -> None:
-    request = application(
+    request = build_join_request(
         Installation(tmp_path / "beta"), "beta", primary.create_token(alpha, NOW_US)
     )
     with pytest.raises(Refused, match="uses data format 1"):
@@ -100,36 +100,38 @@ def test_key_files_are_private_to_their_owner(alpha: Installation, tmp_path: Pat
 
 def test_join_token_is_single_use_and_expires(alpha: Installation, tmp_path: Path) -> None:
     """The stored form of a token cannot be used to join."""
-    text = primary.create_token(alpha, NOW_US)
-    late = application(Installation(tmp_path / "late"), "late", text)
+    token = primary.create_token(alpha, NOW_US)
+    late = build_join_request(Installation(tmp_path / "late"), "late", token)
     with pytest.raises(Refused, match="too old"):
         primary.admit(alpha, late, NOW_US + TOKEN_S * 1_000_000)
-    primary.admit(alpha, application(Installation(tmp_path / "b"), "beta", text), NOW_US)
-    again = application(Installation(tmp_path / "c"), "gamma", text, "h:1")
+    primary.admit(alpha, build_join_request(Installation(tmp_path / "b"), "beta", token), NOW_US)
+    again = build_join_request(Installation(tmp_path / "c"), "gamma", token, "h:1")
     with pytest.raises(Refused, match="used"):
         primary.admit(alpha, again, NOW_US)
     unused = primary.create_token(alpha, NOW_US)
     files = b"".join(path.read_bytes() for path in alpha.identity.iterdir())
-    assert application(Installation(tmp_path / "d"), "d", unused).secret not in files
+    assert build_join_request(Installation(tmp_path / "d"), "d", unused).secret not in files
 
 
 def test_rejected_node_can_retry_with_the_same_token(alpha: Installation, tmp_path: Path) -> None:
     """A name conflict does not consume the token."""
-    text = primary.create_token(alpha, NOW_US)
+    token = primary.create_token(alpha, NOW_US)
     with pytest.raises(Conflict, match="a node alpha already"):
-        primary.admit(alpha, application(Installation(tmp_path / "b"), "alpha", text), NOW_US)
-    primary.admit(alpha, application(Installation(tmp_path / "b"), "beta", text), NOW_US)
+        primary.admit(
+            alpha, build_join_request(Installation(tmp_path / "b"), "alpha", token), NOW_US
+        )
+    primary.admit(alpha, build_join_request(Installation(tmp_path / "b"), "beta", token), NOW_US)
 
 
 def test_only_the_primary_node_changes_membership(alpha: Installation, tmp_path: Path) -> None:
     """Another node's error names the primary node."""
     beta = add_node(alpha, tmp_path / "beta", "beta")
-    for work in (
+    for operation in (
         lambda: primary.create_token(beta, NOW_US),
         lambda: primary.remove(beta, "alpha", lost=True),
     ):
         with pytest.raises(Refused, match="ask node alpha at tls:127"):
-            work()
+            operation()
 
 
 def test_single_machine_cloud_has_no_membership_list(tmp_path: Path) -> None:
@@ -166,7 +168,7 @@ def test_returning_lost_node_is_restored_to_the_ring(alpha: Installation, tmp_pa
     """It gets the same devices, other devices are unchanged, and repeating is a no-op."""
     add_node(alpha, tmp_path / "beta", "beta")
     store = RingStore(alpha.ring)
-    apply(store)
+    apply_draft(store)
     before = store.draft()
     primary.remove(alpha, "beta", lost=True)
     assert stage_returning_devices(store, {"gamma"})
@@ -187,7 +189,7 @@ def test_losing_a_majority_requires_accept_loss(alpha: Installation, tmp_path: P
     for number, name in enumerate(("beta", "gamma")):
         add_node(alpha, tmp_path / name, name, f"127.0.0.1:{7200 + 100 * number}")
     store = RingStore(alpha.ring)
-    apply(store)
+    apply_draft(store)
     primary.remove(alpha, "beta", lost=True)
     draft, numbers = store.draft(), store.numbers()
     with pytest.raises(Conflict, match=r"no majority is left .* --accept-loss"):
@@ -218,7 +220,7 @@ def test_node_about_to_receive_data_cannot_be_removed(alpha: Installation, tmp_p
     assert {device.node for device in goal.draft.devices} == {"alpha"}
 
 
-def apply(store: RingStore) -> None:
+def apply_draft(store: RingStore) -> None:
     from ring.build import build_all
 
     for change in build_all(store.draft(), store.current()):
@@ -235,7 +237,7 @@ def test_primary_with_stale_membership_list_rejects_changes(
     old = (alpha.identity / MEMBERSHIP_FILE).read_bytes()
     beta = add_node(alpha, tmp_path / "beta", "beta")
     store = RingStore(alpha.ring)
-    apply(store)
+    apply_draft(store)
     (alpha.identity / MEMBERSHIP_FILE).write_bytes(old)
     with pytest.raises(Refused, match="lacks beta"):
         add_node(alpha, tmp_path / "gamma", "gamma", "h:9")
@@ -273,14 +275,14 @@ def test_node_address_can_be_changed(alpha: Installation, tmp_path: Path) -> Non
     after = decode_epoch(result.ring, "told")
     assert after.number == before.number + 1
     assert (after.tables, after.since.tolist()) == (before.tables, before.since.tolist())
-    served = {device.name: device.address for device in after.devices if device.node == "beta"}
-    assert served == {"beta-d0": "tls:[::1]:7201", "beta-d1": "tls:[::1]:7202"}
+    addresses = {device.name: device.address for device in after.devices if device.node == "beta"}
+    assert addresses == {"beta-d0": "tls:[::1]:7201", "beta-d1": "tls:[::1]:7202"}
     assert store.draft().devices == after.devices
     assert decode_signed(result.roster).roster.member("beta") == Member(
         "beta", "tls:[::1]:9000", 2, 1
     )
-    for used_address, by in (("127.0.0.1:7100", "another node"), ("[::1]:7202", "a device")):
-        with pytest.raises(Conflict, match=by):
+    for used_address, used_by in (("127.0.0.1:7100", "another node"), ("[::1]:7202", "a device")):
+        with pytest.raises(Conflict, match=used_by):
             primary.readdress(alpha, "beta", f"tls:{used_address}")
     store.write_goal(Goal(store.draft(), 0, after.number, 0, 0))
     with pytest.raises(Conflict, match="being changed"):
@@ -306,11 +308,14 @@ def test_messages_match_the_documentation() -> None:
             "LIST",
         )
     }
-    answers = {name: (body, reply) for name, _, body, reply in rows}
-    counts = [text.count(",") + 1 for text in (*answers["JOIN"], answers["STANDING"][1])]
+    documented_fields = {name: (body, reply) for name, _, body, reply in rows}
+    counts = [
+        text.count(",") + 1
+        for text in (*documented_fields["JOIN"], documented_fields["STANDING"][1])
+    ]
     kinds = (wire.JoinRequest, wire.JoinResponse, wire.NodeStatus)
     assert counts[:2] == [len(kind.__struct_fields__) for kind in kinds[:2]]
-    assert ", ".join(wire.NodeStatus.__struct_fields__) in answers["STANDING"][1]
+    assert ", ".join(wire.NodeStatus.__struct_fields__) in documented_fields["STANDING"][1]
 
 
 def test_markers_of_devices_that_left_the_ring_are_deleted(alpha: Installation) -> None:
@@ -378,7 +383,7 @@ def test_restored_data_directory_recovers_ring_and_members_from_devices(
     shutil.copytree(alpha.ring, tmp_path / "ring")
     old = (alpha.identity / MEMBERSHIP_FILE).read_bytes()
     add_node(alpha, tmp_path / "beta", "beta")
-    apply(store)
+    apply_draft(store)
     newest = store.current()
     assert newest is not None
     device_cluster_record.copy_membership_to_devices(

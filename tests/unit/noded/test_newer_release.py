@@ -31,15 +31,24 @@ from tests.unit.noded.cluster import create_primary
 DRAFT = rings.draft(rings.devices(1, 3, 1), widths=(3,))
 EPOCH = build(DRAFT, None).epoch
 SECRETS = Secrets(b"k", b"t", "a", "s", "u", "k", "account")
-SETTINGS = {"Settings", "Config", "Provider", "_Providers", "PropertyRule", "BackupTarget"}
-OF_ONE_MACHINE = {"Served"}
+OPERATOR_WRITTEN_CLASSES = {
+    "Settings",
+    "Config",
+    "Provider",
+    "_Providers",
+    "PropertyRule",
+    "BackupTarget",
+}
+NODE_LOCAL_CLASSES = {"Served"}
 
 
-def with_more(document: Any) -> Any:
+def with_extra_fields(document: Any) -> Any:
     """Return a JSON document with an extra field in every object."""
     if isinstance(document, dict):
-        return {key: with_more(value) for key, value in document.items()} | {"later": [1]}
-    return [with_more(item) for item in document] if isinstance(document, list) else document
+        return {key: with_extra_fields(value) for key, value in document.items()} | {"later": [1]}
+    return (
+        [with_extra_fields(item) for item in document] if isinstance(document, list) else document
+    )
 
 
 def newer_ring(epoch: Epoch) -> bytes:
@@ -48,22 +57,25 @@ def newer_ring(epoch: Epoch) -> bytes:
     count = int.from_bytes(data[12:14], "little")
     size = int.from_bytes(data[32:40], "little")
     start = 48 + 16 * count
-    described = json.loads(data[start : start + size])
-    for entry in (*described["devices"], *described["policies"], described):
+    description = json.loads(data[start : start + size])
+    for entry in (*description["devices"], *description["policies"], description):
         entry["later"] = {"x": 1}
-    text = json.dumps(described, separators=(",", ":")).encode()
-    old_front, front = -(-(start + size) // 64) * 64, -(-(start + 16 + len(text)) // 64) * 64
+    text = json.dumps(description, separators=(",", ":")).encode()
+    old_data_start, data_start = (
+        -(-(start + size) // 64) * 64,
+        -(-(start + 16 + len(text)) // 64) * 64,
+    )
     entries = b""
     for at in range(48, start, 16):
-        offset = int.from_bytes(data[at + 8 : at + 16], "little") - old_front + front
+        offset = int.from_bytes(data[at + 8 : at + 16], "little") - old_data_start + data_start
         entries += data[at : at + 8] + offset.to_bytes(8, "little")
-    parts = data[old_front:-16]
+    parts = data[old_data_start:-16]
     entries += b"\x01\x00\x09\x00" + (5).to_bytes(4, "little")
-    entries += (front + len(parts)).to_bytes(8, "little")
-    total_bytes = front + len(parts) + 64 + 16
+    entries += (data_start + len(parts)).to_bytes(8, "little")
+    total_bytes = data_start + len(parts) + 64 + 16
     head = data[:12] + (count + 1).to_bytes(2, "little") + data[14:32]
     head += len(text).to_bytes(8, "little") + total_bytes.to_bytes(8, "little")
-    body = (head + entries + text).ljust(front, b"\0") + parts + b"later".ljust(64, b"\0")
+    body = (head + entries + text).ljust(data_start, b"\0") + parts + b"later".ljust(64, b"\0")
     return body + xxhash.xxh3_128_digest(body)
 
 
@@ -88,7 +100,7 @@ def test_newer_membership_list_keeps_its_signature(tmp_path: Path) -> None:
     alpha = create_primary(tmp_path / "alpha")
     pem = primary.authority_pem(alpha.identity)
     document = json.loads((alpha.identity / MEMBERSHIP_FILE).read_bytes())
-    newer = document | {"roster": with_more(document["roster"])}
+    newer = document | {"roster": with_extra_fields(document["roster"])}
     with pytest.raises(Corrupt, match="not signed"):
         certificate_authority.verify(pem, json.dumps(newer).encode())
     text = json.dumps(newer["roster"], separators=(",", ":")).encode()
@@ -98,12 +110,12 @@ def test_newer_membership_list_keeps_its_signature(tmp_path: Path) -> None:
     assert certificate_authority.verify(pem, data).roster == primary.membership_of(alpha)
 
 
-ROSTER_OF_ONE = Signed(Membership(1, "a", (Member("a", "tls:h:1", 1, 1),)), b"s")
+SINGLE_NODE_MEMBERSHIP = Signed(Membership(1, "a", (Member("a", "tls:h:1", 1, 1),)), b"s")
 MANIFEST = manifest.Manifest("b", "v", 1 << 20, {0: manifest.Chunk("n", "d", 5)})
 FILES: list[tuple[bytes, Callable[[bytes], Any]]] = [
     (encode_draft(DRAFT), lambda data: decode_draft(data, "draft")),
     (encode_goal(Goal(DRAFT, 1, 2, 3, 4)), lambda data: decode_goal(data, "goal")),
-    (encode_signed(ROSTER_OF_ONE), decode_signed),
+    (encode_signed(SINGLE_NODE_MEMBERSHIP), decode_signed),
     (msgspec.json.encode(SECRETS), lambda data: msgspec.json.decode(data, type=Secrets)),
 ]
 
@@ -113,7 +125,7 @@ def test_unknown_fields_in_shared_files_are_ignored(
     data: bytes, read: Callable[[bytes], Any]
 ) -> None:
     """These files are exchanged between nodes."""
-    assert read(json.dumps(with_more(json.loads(data))).encode()) == read(data)
+    assert read(json.dumps(with_extra_fields(json.loads(data))).encode()) == read(data)
 
 
 def test_unknown_fields_in_backups_and_messages_are_ignored() -> None:
@@ -123,10 +135,10 @@ def test_unknown_fields_in_backups_and_messages_are_ignored() -> None:
     throttle = Throttle(4, paused=True)
     longer = json.dumps([*json.loads(encode_throttle(throttle)), "later"]).encode()
     assert decode_throttle(longer, "throttle") == throttle
-    standing = wire.NodeStatus("n", 1, 2, throttle)
-    fields = msgspec.msgpack.decode(wire.encode(standing))
+    node_status = wire.NodeStatus("n", 1, 2, throttle)
+    fields = msgspec.msgpack.decode(wire.encode(node_status))
     fields[3].append("later")
-    assert wire.decode(msgspec.msgpack.encode([*fields, "later"]), wire.NodeStatus) == standing
+    assert wire.decode(msgspec.msgpack.encode([*fields, "later"]), wire.NodeStatus) == node_status
 
 
 def test_only_operator_written_files_are_parsed_strictly() -> None:
@@ -136,6 +148,6 @@ def test_only_operator_written_files_are_parsed_strictly() -> None:
     """
     strict = re.compile(r"^class (\w+)\([^)]*forbid_unknown_fields=True", re.MULTILINE)
     strict_classes = {name for module in modules() for name in strict.findall(module.text)}
-    assert strict_classes <= SETTINGS | OF_ONE_MACHINE
+    assert strict_classes <= OPERATOR_WRITTEN_CLASSES | NODE_LOCAL_CLASSES
     with pytest.raises(msgspec.ValidationError, match="regoin"):
         msgspec.json.decode(b'{"regoin": "x"}', type=Config)

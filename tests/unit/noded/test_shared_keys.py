@@ -19,13 +19,13 @@ ENV = RealEnv()
 NODES = 3  # Node 0 is the primary node.
 
 
-def rotated(secrets: Secrets, fresh: bytes) -> Secrets:
+def rotated(secrets: Secrets, new_key: bytes) -> Secrets:
     """Rotate keys like `keyring.rotate`, without removing any."""
     old_keys = {number: secret for number, secret in secrets.items() if number}
-    return old_keys | {max(old_keys) + 1: secrets[0], 0: fresh}
+    return old_keys | {max(old_keys) + 1: secrets[0], 0: new_key}
 
 
-def exchanged(
+def exchange_keys(
     nodes: list[Secrets], requester: int, responder: int, *, expiring: bool = False
 ) -> None:
     """Let one node fetch another's keys. Only exchanges with the primary node happen."""
@@ -55,24 +55,24 @@ def test_all_nodes_converge_on_all_keys(steps: list[tuple[str, int, int]]) -> No
     names = (b"%d" % number for number in itertools.count())
     nodes: list[Secrets] = [{1: b"a%d" % node, 0: b"s%d" % node} for node in range(NODES)]
     copy = list(nodes)
-    have_sealed = {nodes[node][1] for node in range(NODES)}
+    used_keys = {nodes[node][1] for node in range(NODES)}
     for action, node, other in steps:
         if action == "rotate":
             nodes[node] = rotated(nodes[node], next(names))
         elif action == "ask":
             before = set(nodes[node].values())
-            exchanged(nodes, node, other)
+            exchange_keys(nodes, node, other)
             assert before <= set(nodes[node].values())
         elif action == "copy":
             copy = list(nodes)
         else:
             nodes[node] = copy[node]
-        have_sealed |= {secrets[max(secrets)] for secrets in nodes}
-    surviving_keys = set[bytes]().union(*(set(secrets.values()) for secrets in nodes)) & have_sealed
+        used_keys |= {secrets[max(secrets)] for secrets in nodes}
+    surviving_keys = set[bytes]().union(*(set(secrets.values()) for secrets in nodes)) & used_keys
     newest = nodes[0][max(nodes[0])]
     for _ in range(2):
         for requester, responder in itertools.permutations(range(NODES), 2):
-            exchanged(nodes, requester, responder)
+            exchange_keys(nodes, requester, responder)
     assert surviving_keys <= {secret for number, secret in nodes[0].items() if number} | {
         nodes[0][0]
     }
@@ -84,8 +84,8 @@ def test_only_the_primary_node_determines_token_keys() -> None:
     """Old tokens must be rejected on all nodes, and other nodes cannot add token keys."""
     primary_keys, other = {2: b"b", 3: b"c", 0: b"d"}, {1: b"a", 9: b"x", 0: b"y"}
     nodes: list[Secrets] = [primary_keys, other, other]
-    exchanged(nodes, 0, 1, expiring=True)
-    exchanged(nodes, 1, 0, expiring=True)
+    exchange_keys(nodes, 0, 1, expiring=True)
+    exchange_keys(nodes, 1, 0, expiring=True)
     assert nodes == [primary_keys, primary_keys, other]
 
 
@@ -94,14 +94,16 @@ def test_nodes_exchange_key_files(tmp_path: Path) -> None:
     primary_node, other = Installation(tmp_path / "a"), Installation(tmp_path / "b")
     for directory in (primary_node.object_keys, primary_node.volume_keys, other.volume_keys):
         keyring.create(directory, ENV)
-    apart = keyring.read(other.volume_keys)
+    keys_before_merge = keyring.read(other.volume_keys)
     primary_keys, other_keys = SharedKeys(primary_node), SharedKeys(other)
     for _ in range(2):
         assert primary_keys.digest() != other_keys.digest()
         primary_keys.merge(other_keys.read(), is_primary=True)
         assert other_keys.merge(primary_keys.read(), is_primary=False)
         assert primary_keys.digest() == other_keys.digest()
-        assert set(apart.values()) <= set(keyring.read(primary_node.volume_keys).values())
+        assert set(keys_before_merge.values()) <= set(
+            keyring.read(primary_node.volume_keys).values()
+        )
         keyring.rotate(primary_node.object_keys, ENV, 100)
     assert all(path.stat().st_mode & 0o077 == 0 for path in other.object_keys.iterdir())
 

@@ -50,11 +50,11 @@ def ballot(clock: int, stage: int = 0) -> bytes:
 
 
 def body_parts(version: int, *, meta_bytes: int = 20, inline_bytes: int = 10) -> tuple[bytes, ...]:
-    chance = random.Random(version)
+    rng = random.Random(version)
     return (
         msgspec.msgpack.encode("summary"),
-        chance.randbytes(meta_bytes),
-        chance.randbytes(inline_bytes),
+        rng.randbytes(meta_bytes),
+        rng.randbytes(inline_bytes),
     )
 
 
@@ -63,12 +63,12 @@ class Node:
 
     def __init__(self, world: World, index: Index | None = None) -> None:
         self.world = world
-        self.platter = DiskState(random.Random(3), world.faults, CAPACITY)
+        self.disk_state = DiskState(random.Random(3), world.faults, CAPACITY)
         self.index: Any = MemoryIndex() if index is None else index
         self.kept = epoch_since_zero()
 
     async def start(self) -> Node:
-        self.disk = SimDisk(self.platter)
+        self.disk = SimDisk(self.disk_state)
         self.device = Device(self.world.env(), self.disk, self.index, IDENTITY)
         placement = Placement(self.kept, self._keep)
         self.server = ObjectServer(self.world.env(), KEY, {0: self.device}, placement)
@@ -85,7 +85,7 @@ class Node:
         self.server.frames.close()
         self.link.close()
         if power_loss:
-            self.platter.crash()
+            self.disk_state.crash()
             self.index = MemoryIndex()
         else:
             self.index = self.index.crash()
@@ -130,7 +130,7 @@ class Node:
 
     def flip(self, needle: bytes) -> None:
         """Flip one bit of `needle` on the simulated disk."""
-        for data in self.platter.files.values():
+        for data in self.disk_state.files.values():
             at = data.find(needle)
             if at >= 0:
                 data[at + len(needle) // 2] ^= 1

@@ -38,20 +38,20 @@ def test_choose_picks_the_deadest_segment_that_fits(sizes, budget_bytes) -> None
     """The segment must be worth copying, fit in the free space and have the lowest live share."""
     candidates = [Candidate(n, total, live) for n, (total, live) in enumerate(sizes)]
     chosen = choose_segment(candidates, ratio_max=0.6, budget_bytes=budget_bytes)
-    worth = [
+    eligible = [
         candidate
         for candidate in candidates
         if candidate.total_bytes - candidate.live_bytes >= compact.DEAD_BYTES_MIN
         and candidate.live_bytes <= 0.6 * candidate.total_bytes
         and (budget_bytes is None or candidate.live_bytes <= max(0, budget_bytes))
     ]
-    if not worth:
+    if not eligible:
         assert chosen is None
         return
-    best = next(candidate for candidate in worth if candidate.segment == chosen)
+    best = next(candidate for candidate in eligible if candidate.segment == chosen)
     assert all(
         best.live_bytes * candidate.total_bytes <= candidate.live_bytes * best.total_bytes
-        for candidate in worth
+        for candidate in eligible
     )
 
 
@@ -70,31 +70,31 @@ async def drop(node: Node, *blobs: bytes) -> None:
 def test_mostly_dead_segment_is_copied_out_and_removed() -> None:
     """Live data stays readable at its new position, before and after a restart."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         parts = body_parts(1, meta_bytes=5000)
         await node.accept(b"alive", ballot(5), parts)
         await node.put_blob(b"a" * 16, b"alive")
         await node.put_blob(b"d" * 16, BIG + BIG)
         await seal(node)
         await drop(node, b"d" * 16)
-        before = node.platter.used_bytes()
+        before = node.disk_state.used_bytes()
         assert await compact.compact_once(node.device) == 1
         assert await compact.compact_once(node.device) is None
         assert node.device.log.segments == [2]
-        assert before - node.platter.used_bytes() > 2 * MIB
+        assert before - node.disk_state.used_bytes() > 2 * MIB
         for power_loss in (False, True):
             assert bytes((await node.read(b"alive")).body) == b"".join(parts)
             assert bytes((await node.get_blob(b"a" * 16)).body) == b"alive"
             assert (await node.get_blob(b"d" * 16)).status == wire.ABSENT
             await node.restart(power_loss=power_loss)
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_state_records_survive_compaction() -> None:
     """The newest promise ceiling and fences are preserved."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         now = node.world.env().wall_us()
         await node.prepare(b"n", ballot(now))
         ceiling_us = node.device.stored_ceiling_us
@@ -108,14 +108,14 @@ def test_state_records_survive_compaction() -> None:
         assert node.device.stats(b"f" * 16).stage == 3
         assert (await node.prepare(b"n", ballot(now - 1))).status == wire.REFUSED
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_blob_dropped_during_copy_stays_dropped() -> None:
     """This holds at every step of the copy, and after an index rebuild."""
     for delay in range(12):
 
-        async def work(node: Node, delay: int = delay) -> None:
+        async def scenario(node: Node, delay: int = delay) -> None:
             await node.put_blob(b"b" * 16, b"bytes")
             await node.accept(b"alive", ballot(5), body_parts(1))
             await seal(node)
@@ -130,13 +130,13 @@ def test_blob_dropped_during_copy_stays_dropped() -> None:
             await node.restart(power_loss=True)
             assert (await node.get_blob(b"b" * 16)).status == wire.ABSENT
 
-        on_node(work)
+        on_node(scenario)
 
 
 def test_dropped_blob_stays_dropped_when_drop_record_is_compacted() -> None:
     """An older segment still has its bytes. A blob stored again after the drop survives."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await node.put_blob(b"o" * 16, b"old")
         await node.put_blob(b"r" * 16, b"returns")
         await seal(node)
@@ -152,7 +152,7 @@ def test_dropped_blob_stays_dropped_when_drop_record_is_compacted() -> None:
         assert (await node.get_blob(b"o" * 16)).status == wire.ABSENT
         assert bytes((await node.get_blob(b"r" * 16)).body) == b"returns"
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_partition_purged_during_compaction_stays_purged() -> None:
@@ -186,7 +186,7 @@ def test_corrupt_blob_keeps_its_segment_until_replaced() -> None:
     """The blob is not copied and counts as missing. Other segments are still compacted."""
     logging.getLogger("ringstack.objectd").setLevel(logging.CRITICAL)
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await node.put_blob(b"b" * 16, b"will go bad")
         await node.put_blob(b"c" * 16, BIG + BIG + BIG)
         await seal(node)
@@ -212,14 +212,14 @@ def test_corrupt_blob_keeps_its_segment_until_replaced() -> None:
         assert node.device.damage.unrepaired(9).pieces == []
         assert (await node.get_blob(b"f" * 16)).status == wire.OK
 
-    on_node(work)
+    on_node(scenario)
     logging.getLogger("ringstack.objectd").setLevel(logging.NOTSET)
 
 
 def test_unreadable_sector_blocks_only_its_own_segment() -> None:
     """That segment is compacted once repair has replaced the damaged blob."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         blobs = [b"%d" % number * 16 for number in range(3)]
         for blob in blobs:
             await node.put_blob(blob, b"alive" * 2000)
@@ -229,7 +229,7 @@ def test_unreadable_sector_blocks_only_its_own_segment() -> None:
         row = node.device.blob(blobs[0], 0)
         assert row is not None
         start = row.position.offset + 4096
-        node.platter.unreadable["log/00000001.seg"] = range(start, start + 4096)
+        node.disk_state.unreadable["log/00000001.seg"] = range(start, start + 4096)
         while await compact.compact_once(node.device) is not None:
             pass
         assert node.device.log.segments == [1, 4]
@@ -238,13 +238,13 @@ def test_unreadable_sector_blocks_only_its_own_segment() -> None:
         assert await compact.compact_once(node.device) == 1
         assert node.device.log.segments == [4]
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_copy_never_replaces_a_newer_record() -> None:
     """A register is written while its old record is being copied."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await node.accept(b"n", ballot(5), body_parts(1))
         await seal(node)
         await asyncio.gather(
@@ -254,13 +254,13 @@ def test_copy_never_replaces_a_newer_record() -> None:
             assert bytes((await node.read(b"n")).body) == b"".join(body_parts(2))
             await node.restart(power_loss=True)
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_reads_succeed_while_their_segment_is_removed() -> None:
     """A read looks the blob up again if compaction has moved it."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await node.put_blob(b"b" * 16, b"moved")
         await seal(node)
         reads = []
@@ -271,21 +271,21 @@ def test_reads_succeed_while_their_segment_is_removed() -> None:
                     asyncio.ensure_future(compact.compact_segment(node.device, 1))  # type: ignore[arg-type]
                 )
             await asyncio.sleep(0.0003)
-        answers = [frame for frame in await asyncio.gather(*reads) if frame is not None]
-        assert {bytes(frame.body) for frame in answers} == {b"moved"}
+        replies = [frame for frame in await asyncio.gather(*reads) if frame is not None]
+        assert {bytes(frame.body) for frame in replies} == {b"moved"}
         assert node.device.log.segments == [2]
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_nearly_full_device_reclaims_space() -> None:
     """A mostly dead active segment is sealed early, and only data that fits is copied."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await node.put_blob(b"a" * 16, b"alive")
         for number in range(8):
             await node.put_blob(b"%016d" % number, BIG)
-        node.platter.capacity_bytes = node.platter.used_bytes() + FULL_RESERVE_BYTES
+        node.disk_state.capacity_bytes = node.disk_state.used_bytes() + FULL_RESERVE_BYTES
         node.device.status()
         assert await node.put_blob(b"z" * 16, BIG) == wire.FULL
         assert await compact.compact_once(node.device) is None
@@ -294,33 +294,33 @@ def test_nearly_full_device_reclaims_space() -> None:
         assert await node.put_blob(b"z" * 16, BIG) == wire.OK
         assert bytes((await node.get_blob(b"a" * 16)).body) == b"alive"
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_deletion_records_are_not_copied_endlessly() -> None:
     """The disk is nearly full, and the records are needed while an older segment exists."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         assert await node.put_blob(b"a" * 16, BIG) == wire.OK
         await seal(node)
         done: asyncio.Future[OSError | None] = asyncio.get_running_loop().create_future()
-        gone = [(b"%01000d" % number, ballot(5)) for number in range(1100)]
-        node.device.reclaim.write_forget(RANGE, gone, done.set_result)
+        tombstones = [(b"%01000d" % number, ballot(5)) for number in range(1100)]
+        node.device.reclaim.write_forget(RANGE, tombstones, done.set_result)
         assert await done is None
-        node.platter.capacity_bytes = node.platter.used_bytes() + FULL_RESERVE_BYTES
+        node.disk_state.capacity_bytes = node.disk_state.used_bytes() + FULL_RESERVE_BYTES
         passes = 0
         while await compact.compact_once(node.device) is not None:
             passes += 1
             assert passes < 3
         assert node.device.log.segments[0] == 1
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_segment_still_in_use_is_never_removed() -> None:
     """The segment is kept even if its live byte counter is merely wrong."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await node.put_blob(b"b" * 16, b"bytes")
         await seal(node)
         node.device._segment_live[1] += 1
@@ -328,4 +328,4 @@ def test_segment_still_in_use_is_never_removed() -> None:
             await compact.compact_segment(node.device, 1)
         assert 1 in node.device.log.segments
 
-    on_node(work)
+    on_node(scenario)

@@ -55,12 +55,12 @@ def test_failed_device_serves_reads_and_reopens_once_writable() -> None:
         node.device.release = lambda: released.append(True)
         DeviceMaintenance(node.server, opened, may_open).add_device(node.device)
         assert (await node.accept(b"n", ballot(5), body_parts(1))).status == wire.OK
-        node.platter.write_errno = errno.EIO
+        node.disk_state.write_errno = errno.EIO
         assert (await node.accept(b"m", ballot(5), body_parts(2))).status == wire.FAILED
         await asyncio.sleep(30)
         assert (await node.read(b"n")).status == wire.OK
         assert 2 < probes < 8
-        node.platter.write_errno = 0
+        node.disk_state.write_errno = 0
         assert (await node.accept(b"m", ballot(6), body_parts(2))).status == wire.FAILED
         usable = True
         await asyncio.sleep(70)
@@ -89,14 +89,14 @@ def test_device_removed_from_the_ring_is_closed(*, has_failed: bool) -> None:
         opened = [node.device]
         released: list[bool] = []
         node.device.release = lambda: released.append(True)
-        care = DeviceMaintenance(node.server, opened, never)
-        care.add_device(node.device)
+        maintenance = DeviceMaintenance(node.server, opened, never)
+        maintenance.add_device(node.device)
         if has_failed:
-            node.platter.write_errno = errno.EIO
+            node.disk_state.write_errno = errno.EIO
             assert (await node.accept(b"m", ballot(5), body_parts(2))).status == wire.FAILED
             await asyncio.sleep(10)
         for _ in range(2):
-            care.remove_device(node.device)
+            maintenance.remove_device(node.device)
             await asyncio.sleep(1)
         assert (opened, released, node.server.devices) == ([], [True], {})
 
@@ -108,11 +108,11 @@ def test_missing_disk_is_not_reported_as_low_on_space() -> None:
 
     async def main(world: World) -> None:
         node = await Node(world).start()
-        size, node.platter.capacity_bytes = node.platter.capacity_bytes, 0
+        size, node.disk_state.capacity_bytes = node.disk_state.capacity_bytes, 0
         assert node.device.status().low
-        node.platter.capacity_bytes, node.platter.write_errno = size, errno.EIO
+        node.disk_state.capacity_bytes, node.disk_state.write_errno = size, errno.EIO
         assert (await node.accept(b"m", ballot(5), body_parts(2))).status == wire.FAILED
-        node.platter.capacity_bytes = 0
+        node.disk_state.capacity_bytes = 0
         assert not node.device.status().low
 
     run(main)
@@ -130,7 +130,7 @@ def test_device_is_not_reopened_while_a_write_is_in_flight() -> None:
 
         opened = [node.device]
         DeviceMaintenance(node.server, opened, usable).add_device(node.device)
-        node.platter.faults = world.faults._replace(disk_s=60.0)
+        node.disk_state.faults = world.faults._replace(disk_s=60.0)
         late = asyncio.create_task(node.put_blob(b"b" * 16, b"late"))
         await asyncio.sleep(1)
         node.device.on_index_corrupt(Corrupt(BAD_ROW, "it rots"))
@@ -150,9 +150,9 @@ def test_writes_acknowledged_after_a_failed_write_survive_power_loss() -> None:
         node = await Node(world).start()
         assert (await node.accept(b"before", ballot(5), body_parts(1))).status == wire.OK
         node.device.commit_index()
-        node.platter.write_errno = errno.EIO
+        node.disk_state.write_errno = errno.EIO
         assert (await node.accept(b"failed", ballot(5), body_parts(2))).status == wire.FAILED
-        node.platter.write_errno = 0
+        node.disk_state.write_errno = 0
         node.device.close(clean=False)
         await node.restart()
         assert node.device.recovered_records == 1, "the index was trusted"
@@ -285,9 +285,9 @@ def test_device_with_missing_directory_accepts_no_more_writes() -> None:
 
         DeviceMaintenance(node.server, [node.device], never).add_device(node.device)
         assert (await node.accept(b"n", ballot(5), body_parts(1))).status == wire.OK
-        for path in list(node.platter.files):
+        for path in list(node.disk_state.files):
             if path.endswith(".seg"):
-                node.platter.files[f"elsewhere/{path}"] = node.platter.files.pop(path)
+                node.disk_state.files[f"elsewhere/{path}"] = node.disk_state.files.pop(path)
         await asyncio.sleep(3)
         assert not node.device.status().writable
         assert (await node.accept(b"m", ballot(5), body_parts(2))).status == wire.FAILED

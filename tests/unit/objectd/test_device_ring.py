@@ -27,10 +27,10 @@ def test_device_is_admitted_once_its_ring_can_be_stored() -> None:
         node = await Node(world).start()
         node.device.adopt_ring(JOINT)
         node.kept = FIRST
-        keep, node._keep = node._keep, full
+        persist, node._keep = node._keep, raise_disk_full
         await node.restart()
         assert (await node.read(b"n")).status == wire.FAILED
-        node.server.ring.placement._persist = keep
+        node.server.ring.placement._persist = persist
         await asyncio.sleep(10)
         assert node.kept.number == JOINT.number
         assert node.server.devices == {0: node.device}
@@ -38,7 +38,7 @@ def test_device_is_admitted_once_its_ring_can_be_stored() -> None:
     run(main)
 
 
-def full(epoch: Epoch) -> None:
+def raise_disk_full(epoch: Epoch) -> None:
     raise OSError(errno.ENOSPC, f"no space left for ring {epoch.number}")
 
 
@@ -48,7 +48,7 @@ def test_damaged_obsolete_ring_does_not_block_a_device() -> None:
     async def main(world: World) -> None:
         node = await Node(world).start()
         node.device.adopt_ring(FIRST)
-        node.platter.files[RING][40] ^= 1
+        node.disk_state.files[RING][40] ^= 1
         node.kept = JOINT
         await node.restart()
         await asyncio.sleep(1)
@@ -97,7 +97,7 @@ def test_concurrent_doubt_and_ring_updates_are_both_saved() -> None:
     async def main(world: World) -> None:
         node = await Node(world).start()
         device = node.device
-        device.disk = disk = BusyDisk(node.platter)
+        device.disk = disk = BusyDisk(node.disk_state)
         disk.meanwhile = [device.begin_doubt]
         device.adopt_ring(JOINT)
         assert device.state.doubt

@@ -11,7 +11,7 @@ from objectd.log import hints
 from objectd.maintenance import compact, hint_files
 from objectd.maintenance.verify import verify_device
 from tests.unit.objectd.node import Node, ballot, body_parts
-from tests.unit.objectd.test_reclaim import GRAVE, RANGE, raise_floor, reclaim, seal
+from tests.unit.objectd.test_reclaim import RANGE, TOMBSTONE_PARTS, raise_floor, reclaim, seal
 from tests.unit.objectd.test_server import on_node
 
 
@@ -23,7 +23,7 @@ async def fill(node: Node) -> None:
     await node.accept(b"large", ballot(5), body_parts(2, meta_bytes=5000))
     await node.accept(b"bare", ballot(5), (b"", b"", b"inline only"))
     await node.accept(b"n" * 900, ballot(6), body_parts(3))
-    await node.accept(b"dead", ballot(5), GRAVE, flags=wire.TOMBSTONE)
+    await node.accept(b"dead", ballot(5), TOMBSTONE_PARTS, flags=wire.TOMBSTONE)
     await raise_floor(node, ballot(6))
     assert await reclaim(node, (b"dead", ballot(5))) == 1
     await node.call(wire.FENCE, wire.Fence(RANGE, 2, wire.ANY_CONFIG))
@@ -40,13 +40,13 @@ def rows_of(node: Node) -> dict[bytes, bytes]:
 
 
 def hint_of(node: Node) -> bytearray | None:
-    return node.platter.files.get(hints.hint_path(1))
+    return node.disk_state.files.get(hints.hint_path(1))
 
 
 def test_index_built_with_hints_equals_index_built_without() -> None:
     """Every row is identical, and the rebuild does not read the bodies."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await fill(node)
         await node.restart(power_loss=True)
         without = rows_of(node)
@@ -62,7 +62,7 @@ def test_index_built_with_hints_equals_index_built_without() -> None:
             body_parts(2, meta_bytes=5000)
         )
         assert bytes((await node.read(b"bare", stage=2)).body) == b"inline only"
-        data = node.platter.files["log/00000001.seg"]
+        data = node.disk_state.files["log/00000001.seg"]
         # The rebuild uses only the hint and never reads this segment.
         data[: len(data)] = bytes(len(data))
         await node.restart(power_loss=True)
@@ -70,14 +70,14 @@ def test_index_built_with_hints_equals_index_built_without() -> None:
         assert small is not None
         assert not small.damaged
 
-    on_node(work)
+    on_node(scenario)
 
 
 @given(st.data())
 def test_invalid_hint_is_ignored(data: st.DataObject) -> None:
     """The cases are a flipped bit, truncation and a different segment length."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await fill(node)
         await hint_files.write_missing(node.device)
         hint = hint_of(node)
@@ -91,32 +91,32 @@ def test_invalid_hint_is_ignored(data: st.DataObject) -> None:
         flipped = bytes(hint[:at]) + bytes((hint[at] ^ 1,)) + bytes(hint[at + 1 :])
         assert hints.read_hint(flipped, 1, size) is None
         before = rows_of(node)
-        node.platter.files[hints.hint_path(1)] = bytearray(flipped)
+        node.disk_state.files[hints.hint_path(1)] = bytearray(flipped)
         await node.restart(power_loss=True)
         after = rows_of(node)
         assert {key for key in before if key[:1] in b"RBSPQ"} == {
             key for key in after if key[:1] in b"RBSPQ"
         }
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_segment_of_small_records_gets_no_hint() -> None:
     """Reading the hint would take as long as reading the segment."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         for number in range(300):
             await node.accept(b"%d" % number, ballot(5), body_parts(number))
         await seal(node)
         assert await hint_files.write_missing(node.device) == 0
         assert hint_of(node) is None
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_hint_is_removed_with_its_segment() -> None:
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await fill(node)
         await hint_files.write_missing(node.device)
         assert hint_of(node) is not None
@@ -125,4 +125,4 @@ def test_hint_is_removed_with_its_segment() -> None:
         await node.restart(power_loss=True)
         assert node.device.log.segments[0] == 2
 
-    on_node(work)
+    on_node(scenario)

@@ -19,9 +19,9 @@ from tests.unit.objectd.node import Node, ballot, body_parts
 PARTITIONS = 4  # The test node has part power 2.
 
 
-def on_node(work: Any) -> None:
+def on_node(scenario: Any) -> None:
     async def main(world: World) -> None:
-        await work(await Node(world).start())
+        await scenario(await Node(world).start())
 
     run(main)
 
@@ -55,39 +55,39 @@ async def range_tallies(node: Node) -> list[maintenance_wire.RangeTallyRow]:
             return all_rows
 
 
-def ids(count: int) -> list[bytes]:
-    chance = random.Random(count)
-    return [chance.randbytes(16) for _ in range(count)]
+def random_ids(count: int) -> list[bytes]:
+    rng = random.Random(count)
+    return [rng.randbytes(16) for _ in range(count)]
 
 
 def test_fragment_tallies_match_stored_fragments() -> None:
     """Tallies are per policy, partition and fragment. The digest covers only blob IDs."""
 
-    async def work(node: Node) -> None:
-        for blob in ids(20):
+    async def scenario(node: Node) -> None:
+        for blob in random_ids(20):
             await put(node, blob, fragment=1, policy=1)
             await put(node, blob, fragment=2, policy=1)
         await put(node, bytes(16))
         rows_found = await tallies(node)
         assert [row.key for row in rows_found] == sorted(row.key for row in rows_found)
         assert {(row.policy, row.fragment) for row in rows_found} == {(1, 1), (1, 2), (0, 0)}
-        by_place = {(row.policy, row.partition, row.fragment): row for row in rows_found}
+        by_key = {(row.policy, row.partition, row.fragment): row for row in rows_found}
         for partition in range(PARTITIONS):
-            blobs = [blob for blob in ids(20) if node.device.partition_of(blob) == partition]
+            blobs = [blob for blob in random_ids(20) if node.device.partition_of(blob) == partition]
             for fragment in (1, 2):
-                row = by_place[1, partition, fragment]
+                row = by_key[1, partition, fragment]
                 assert (row.pieces, row.size_bytes) == (len(blobs), 160 * len(blobs))
                 assert row.digest == rows.xor_digests(bytes(16), *map(rows.piece_digest, blobs))
         check_tallies(node.device)
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_tallies_stay_correct_after_rewrite_drop_and_rebuild() -> None:
     """A power loss rebuilds the whole index. An empty tally has no row."""
 
-    async def work(node: Node) -> None:
-        blobs = ids(12)
+    async def scenario(node: Node) -> None:
+        blobs = random_ids(12)
         for blob in blobs:
             await put(node, blob)
             await put(node, blob)
@@ -103,13 +103,13 @@ def test_tallies_stay_correct_after_rewrite_drop_and_rebuild() -> None:
         await node.call(wire.DROP_BLOBS, wire.DropBlobs(blobs))
         assert await tallies(node) == []
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_range_tallies_change_with_every_record_and_fence() -> None:
     """A new ballot, tombstone or stage changes the digest. Equal contents give equal rows."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         device = node.device
         for number in range(30):
             await accept(device, b"%016d" % number, b"n", number + 1)
@@ -120,21 +120,21 @@ def test_range_tallies_change_with_every_record_and_fence() -> None:
             accept(device, b"%016d" % 3, b"m", 101, flags=0),
         ):
             await change
-            now = await range_tallies(node)
-            assert now != first
-            first = now
+            current = await range_tallies(node)
+            assert current != first
+            first = current
         fence = await node.call(wire.FENCE, wire.Fence(b"%016d" % 3, 7, wire.ANY_CONFIG))
         assert fence.status == wire.OK
         assert await range_tallies(node) != first
         await node.call(wire.FENCE, wire.Fence(b"%016d" % 77, 7, wire.ANY_CONFIG))
-        now = await range_tallies(node)
-        assert sum(row.ranges for row in now) == 31
-        assert sum(row.registers for row in now) == 31
+        current = await range_tallies(node)
+        assert sum(row.ranges for row in current) == 31
+        assert sum(row.registers for row in current) == 31
         await node.restart(power_loss=True)
-        assert await range_tallies(node) == now
+        assert await range_tallies(node) == current
         check_tallies(node.device)
 
-    on_node(work)
+    on_node(scenario)
 
 
 async def accept(
@@ -150,8 +150,8 @@ async def accept(
 def test_blobs_and_ranges_are_paged_by_partition() -> None:
     """Each item appears exactly once, in the same order as in an unfiltered listing."""
 
-    async def work(node: Node) -> None:
-        blobs = ids(40)
+    async def scenario(node: Node) -> None:
+        blobs = random_ids(40)
         for number, blob in enumerate(blobs):
             await put(node, blob, policy=number % 2)
             await accept(node.device, blob, b"n", 5)
@@ -161,22 +161,22 @@ def test_blobs_and_ranges_are_paged_by_partition() -> None:
                 blob for blob in blobs if node.device.partition_of(blob) == partition
             }
             for policy in (0, 1):
-                actual = await walk(node, partition, policy)
+                actual = await list_blobs(node, partition, policy)
                 expected = [
                     b for n, b in enumerate(blobs) if n % 2 == policy and b in partition_blobs
                 ]
                 assert actual == sorted(expected)
-            walked += await walk(node, partition, None)
-            ranges = await walk_ranges(node, partition)
+            walked += await list_blobs(node, partition, None)
+            ranges = await list_ranges(node, partition)
             assert ranges == sorted(partition_blobs)
-        assert walked == await walk(node, None, None)
+        assert walked == await list_blobs(node, None, None)
         assert len(walked) == 40
-        assert await walk_ranges(node, None) == walked
+        assert await list_ranges(node, None) == walked
 
-    on_node(work)
+    on_node(scenario)
 
 
-async def walk(node: Node, partition: int | None, policy: int | None) -> list[bytes]:
+async def list_blobs(node: Node, partition: int | None, policy: int | None) -> list[bytes]:
     after, blob_ids = b"", []
     while True:
         call = maintenance_wire.BlobsCall(after, 3, partition, policy)
@@ -188,7 +188,7 @@ async def walk(node: Node, partition: int | None, policy: int | None) -> list[by
         after = page[-1].blob + bytes((page[-1].fragment,))
 
 
-async def walk_ranges(node: Node, partition: int | None) -> list[bytes]:
+async def list_ranges(node: Node, partition: int | None) -> list[bytes]:
     after, range_ids = b"", []
     while True:
         call = maintenance_wire.RangesCall(after, 3, partition)

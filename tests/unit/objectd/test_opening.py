@@ -105,7 +105,7 @@ def test_device_of_a_newer_release_is_left_unmodified(tmp_path: Path) -> None:
             if file_path.is_file()
         }
 
-    async def work() -> None:
+    async def scenario() -> None:
         device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
         device.close(clean=True)
         (path / "index" / "clean").write_bytes(b"clean 1000")
@@ -116,7 +116,7 @@ def test_device_of_a_newer_release_is_left_unmodified(tmp_path: Path) -> None:
             await open_device(RealEnv(), path, IDENTITY, usage_marker)
         assert content() == before
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 def test_used_device_cannot_return_empty(place: tuple[Path, Path]) -> None:
@@ -151,19 +151,19 @@ def test_bad_device_does_not_block_the_others(tmp_path: Path) -> None:
 
     async def scenario() -> None:
         opened_ids: list[int] = []
-        opening = DeviceOpener(
+        opener = DeviceOpener(
             RealEnv(),
             installation,
             lambda device: opened_ids.append(device.identity.device),
             lambda device: None,
         )
-        missing = await opening.open_all(local_devices(installation), epoch.settings)
+        missing = await opener.open_all(local_devices(installation), epoch.settings)
         assert [device.id for device in missing] == [1]
         assert sorted(opened_ids) == [0, 2]
         (wrong / "log").rmdir()
-        assert await opening.open_all(missing, epoch.settings) == []
+        assert await opener.open_all(missing, epoch.settings) == []
         assert opened_ids[-1] == 1
-        for device in opening.opened:
+        for device in opener.opened:
             device.index.close(clean=True)
 
     asyncio.run(scenario())
@@ -185,11 +185,11 @@ def test_new_device_rejects_an_unsuitable_directory(tmp_path: Path) -> None:
     (locks / "locked-away").touch()
     link.symlink_to(disk)
     outside = system_dir, tmp_path / "none", data / ".." / "etc", link / ".." / "etc", locks
-    for refused in (*outside, data, cloud.keys, cloud.ring, cloud.devices / "d0" / "log"):
+    for unsuitable in (*outside, data, cloud.keys, cloud.ring, cloud.devices / "d0" / "log"):
         with pytest.raises(Corrupt, match="no empty directory"):
-            check_device_path(cloud, refused)
-    for fine in (disk, link, cloud.devices / "d7"):
-        check_device_path(cloud, fine)
+            check_device_path(cloud, unsuitable)
+    for suitable in (disk, link, cloud.devices / "d7"):
+        check_device_path(cloud, suitable)
 
 
 def test_replaced_device_does_not_write_to_its_successors_directory(
@@ -198,7 +198,7 @@ def test_replaced_device_does_not_write_to_its_successors_directory(
     """A lost device is being replaced, and is still open when the next ring arrives."""
     path, usage_marker = place
 
-    async def work() -> None:
+    async def scenario() -> None:
         device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
         path.rename(path.with_name("away"))
         path.mkdir()
@@ -210,7 +210,7 @@ def test_replaced_device_does_not_write_to_its_successors_directory(
         await run_maintenance(device)
         assert list(path.iterdir()) == []
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 def test_device_that_left_the_ring_is_released(tmp_path: Path) -> None:
@@ -231,20 +231,20 @@ def test_device_that_left_the_ring_is_released(tmp_path: Path) -> None:
     changes = build_all(draft, epoch)
 
     async def scenario() -> None:
-        left: list[int] = []
-        opening = DeviceOpener(
+        released_ids: list[int] = []
+        opener = DeviceOpener(
             RealEnv(),
             installation,
             lambda device: device.adopt_ring(epoch),
-            lambda device: left.append(device.identity.device),
+            lambda device: released_ids.append(device.identity.device),
         )
-        await opening.apply_ring(epoch, "objectd-0")
+        await opener.apply_ring(epoch, "objectd-0")
         for change in changes[:-1]:  # The device is still being drained.
-            await opening.apply_ring(change.epoch, "objectd-0")
-        assert not left
-        await opening.apply_ring(changes[-1].epoch, "objectd-0")
-        assert left == [1]
-        for device in opening.opened:
+            await opener.apply_ring(change.epoch, "objectd-0")
+        assert not released_ids
+        await opener.apply_ring(changes[-1].epoch, "objectd-0")
+        assert released_ids == [1]
+        for device in opener.opened:
             device.close(clean=True)
 
     asyncio.run(scenario())
@@ -275,8 +275,8 @@ def test_ring_read_is_retried_after_a_transient_error(
     monkeypatch.setattr(RingStore, "numbers", some_fail)
 
     async def main(world: World) -> None:
-        opening = DeviceOpener(world.env(), installation, lambda _: None, lambda _: None)
-        task = asyncio.create_task(opening.watch_ring("another"))
+        opener = DeviceOpener(world.env(), installation, lambda _: None, lambda _: None)
+        task = asyncio.create_task(opener.watch_ring("another"))
         await asyncio.sleep(30)
         assert not task.done()
         assert looks > 3
@@ -290,7 +290,7 @@ def test_repeatedly_rejected_device_leaks_no_file_descriptors(
     """Descriptors are limited per process, and a log needs one per 256 MiB."""
     path, usage_marker = tmp_path / "d3", tmp_path / "known"
 
-    async def work() -> None:
+    async def scenario() -> None:
         env = RealEnv()
         device = await open_device(env, path, IDENTITY, usage_marker)
         for clock in range(5):
@@ -309,7 +309,7 @@ def test_repeatedly_rejected_device_leaks_no_file_descriptors(
                 await open_device(env, path, IDENTITY, usage_marker)
         assert len(list(Path("/proc/self/fd").iterdir())) <= before + 1
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 def test_event_loop_keeps_running_while_a_device_replays_its_log(tmp_path: Path) -> None:
@@ -323,7 +323,7 @@ def test_event_loop_keeps_running_while_a_device_replays_its_log(tmp_path: Path)
             await asyncio.sleep(0)
             turns += 1
 
-    async def work() -> None:
+    async def scenario() -> None:
         device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
         for clock in range(5000):
             device.write_ceiling(clock, lambda _: None)
@@ -337,7 +337,7 @@ def test_event_loop_keeps_running_while_a_device_replays_its_log(tmp_path: Path)
         assert turns > 50
         device.close(clean=True)
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 def test_two_processes_cannot_lock_the_same_device(tmp_path: Path) -> None:
@@ -362,7 +362,7 @@ def test_older_copy_of_a_device_is_in_doubt_until_it_relearns(tmp_path: Path) ->
         device.close(clean=True)
         return in_doubt
 
-    async def work() -> None:
+    async def scenario() -> None:
         assert not await doubt()
         shutil.copytree(path, copy)
         assert not await doubt()
@@ -376,7 +376,7 @@ def test_older_copy_of_a_device_is_in_doubt_until_it_relearns(tmp_path: Path) ->
         (path / "state.json").write_bytes(state)
         assert await doubt(learn=True)
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 def test_snapshot_of_a_running_device_is_detected_as_older_copy(tmp_path: Path) -> None:
@@ -392,7 +392,7 @@ def test_snapshot_of_a_running_device_is_detected_as_older_copy(tmp_path: Path) 
         assert await done is None
         device.acceptor.on_ceiling_synced(ceiling_us)
 
-    async def work() -> None:
+    async def scenario() -> None:
         device = await opened()
         await promise(device, 5)
         shutil.copytree(path, copy)
@@ -405,10 +405,10 @@ def test_snapshot_of_a_running_device_is_detected_as_older_copy(tmp_path: Path) 
         assert device.state.doubt > far_us, "it has promised more than the copy knows"
         device.close(clean=True)
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
-async def write(device: Device) -> None:
+async def raise_ceiling(device: Device) -> None:
     done = asyncio.get_running_loop().create_future()
     device.write_ceiling(device.stored_ceiling_us + 1, done.set_result)
     assert await done is None
@@ -424,11 +424,11 @@ def test_earlier_disk_with_the_same_number_is_in_doubt(tmp_path: Path) -> None:
     async def doubt(times: int = 1) -> bool:
         for _ in range(times):
             device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
-            await write(device)
+            await raise_ceiling(device)
             device.close(clean=True)
         return bool(device.state.doubt)
 
-    async def work() -> None:
+    async def scenario() -> None:
         assert not await doubt(times=3)
         path.rename(old)
         usage_marker.unlink()
@@ -437,31 +437,31 @@ def test_earlier_disk_with_the_same_number_is_in_doubt(tmp_path: Path) -> None:
         old.rename(path)
         assert await doubt()
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 def test_killed_device_is_not_mistaken_for_an_older_copy(tmp_path: Path) -> None:
     """The last write may be a mark or a record, at any point around a segment change."""
     path, usage_marker = tmp_path / "d3", tmp_path / "known" / "device-3"
 
-    async def work() -> None:
+    async def scenario() -> None:
         for number in range(12):
             device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
             assert not device.state.doubt
             for _ in range(number % 3):
-                await write(device)
+                await raise_ceiling(device)
             if number % 2:
                 device.log.close_group()
                 await device.log.wait_idle()
             if number % 4 > 1:
                 device.log.roll()
-                await write(device)
+                await raise_ceiling(device)
             device.index.close(clean=False)
             device.log.close()
             assert device.release is not None
             device.release()
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 def test_full_disk_does_not_put_its_device_in_doubt(
@@ -478,7 +478,7 @@ def test_full_disk_does_not_put_its_device_in_doubt(
         device.close(clean=True)
         return doubt
 
-    async def work() -> None:
+    async def scenario() -> None:
         assert not await opened()
         with monkeypatch.context() as patch:
             patch.setattr("core.real.write_durably", full)
@@ -486,7 +486,7 @@ def test_full_disk_does_not_put_its_device_in_doubt(
             assert not await opened()
         assert not await opened()
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 def test_older_copy_is_detected_when_the_system_disk_is_full(tmp_path: Path) -> None:
@@ -495,11 +495,11 @@ def test_older_copy_is_detected_when_the_system_disk_is_full(tmp_path: Path) -> 
 
     async def doubt(usage_marker: Path) -> bool:
         device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
-        await write(device)
+        await raise_ceiling(device)
         device.close(clean=True)
         return bool(device.state.doubt)
 
-    async def work(system: Path) -> None:
+    async def scenario(system: Path) -> None:
         assert not await doubt(system / "device-3")
         shutil.copytree(path, copy)
         fill(system)
@@ -509,7 +509,7 @@ def test_older_copy_is_detected_when_the_system_disk_is_full(tmp_path: Path) -> 
         assert await doubt(system / "device-3")
 
     with small_disk(tmp_path / "system", 2) as system:
-        asyncio.run(work(system))
+        asyncio.run(scenario(system))
 
 
 def test_promise_lost_to_damage_is_honoured_with_a_lagging_clock(
@@ -518,7 +518,7 @@ def test_promise_lost_to_damage_is_honoured_with_a_lagging_clock(
     """The rollback marker still has the promise ceiling."""
     path, usage_marker = tmp_path / "d3", tmp_path / "known" / "device-3"
 
-    async def work() -> None:
+    async def scenario() -> None:
         device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
         far_us = device.env.wall_us() + 10**12
         device.write_ceiling(far_us, lambda _: None)
@@ -535,4 +535,4 @@ def test_promise_lost_to_damage_is_honoured_with_a_lagging_clock(
         assert device.acceptor.floor_us >= far_us
         device.close(clean=True)
 
-    asyncio.run(work())
+    asyncio.run(scenario())

@@ -12,7 +12,7 @@ from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.unit.objectd.test_server import on_node
 
 # Summary, an envelope around nil, and inline data.
-GRAVE = (b"", b"\x93\xc4\x00\x90\xc0", b"")
+TOMBSTONE_PARTS = (b"", b"\x93\xc4\x00\x90\xc0", b"")
 BLOB = b"b" * 16
 
 
@@ -22,8 +22,8 @@ async def seal(node: Node) -> None:
     assert await node.put_blob(b"%016d" % node.device.log.active, b"seal") == wire.OK
 
 
-async def bury(node: Node, name: bytes, clock: int) -> None:
-    frame = await node.accept(name, ballot(clock), GRAVE, flags=wire.TOMBSTONE)
+async def write_tombstone(node: Node, name: bytes, clock: int) -> None:
+    frame = await node.accept(name, ballot(clock), TOMBSTONE_PARTS, flags=wire.TOMBSTONE)
     assert frame.status == wire.OK
 
 
@@ -48,9 +48,11 @@ async def tombstones(node: Node, upto: bytes = b"\xff" * 16) -> list[tuple[bytes
     return maintenance_wire.decode_tombstones(frame.body).rows
 
 
-async def chosen(node: Node, name: bytes, clock: int, *, gone: bool, floor: bytes = b"") -> int:
+async def accept_chosen(
+    node: Node, name: bytes, clock: int, *, gone: bool, floor: bytes = b""
+) -> int:
     """Send a chosen record, as repair does, and return the status."""
-    parts = GRAVE if gone else body_parts(clock)
+    parts = TOMBSTONE_PARTS if gone else body_parts(clock)
     flags = wire.TOMBSTONE if gone else wire.LIVE
     head, body = node.accept_call(name, ballot(clock), parts, flags=flags)
     call = msgspec.structs.replace(head, chosen=True, floor=floor)
@@ -60,7 +62,7 @@ async def chosen(node: Node, name: bytes, clock: int, *, gone: bool, floor: byte
 def test_replica_missing_a_floor_known_to_all_enters_doubt() -> None:
     """A replica that has the floor, but missed that all others have it, is not in doubt."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         now = node.world.env().wall_us()
         assert await raise_floor(node, ballot(now)) == wire.OK
         for clock, status in ((now - 9, wire.OK), (now, wire.OK), (now + 1, wire.FAILED)):
@@ -69,7 +71,7 @@ def test_replica_missing_a_floor_known_to_all_enters_doubt() -> None:
             assert (await node.call(wire.FLOOR, call)).status == status
             assert bool(node.device.state.doubt) == (status != wire.OK)
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_nothing_at_or_below_the_floor_is_promised_or_accepted() -> None:
@@ -78,7 +80,7 @@ def test_nothing_at_or_below_the_floor_is_promised_or_accepted() -> None:
     The floor survives a restart and appears in replies.
     """
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         now = node.world.env().wall_us()
         assert await raise_floor(node, ballot(now)) == wire.OK
         assert await raise_floor(node, ballot(5)) == wire.OK
@@ -99,30 +101,30 @@ def test_nothing_at_or_below_the_floor_is_promised_or_accepted() -> None:
         assert (await node.accept(b"n", above, body_parts(1))).status == wire.OK
         assert wire.decode_replica_state((await node.read(b"n")).head).floor == ballot(now)
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_floor_applies_as_soon_as_its_write_is_queued() -> None:
     """A later accept is rejected even before the floor is durable."""
 
-    async def work(node: Node) -> None:
-        answers: list[OSError | None] = []
-        node.device.reclaim.write_floor(RANGE, ballot(9), answers.append)
+    async def scenario(node: Node) -> None:
+        results: list[OSError | None] = []
+        node.device.reclaim.write_floor(RANGE, ballot(9), results.append)
         frame = await node.accept(b"n", ballot(8), body_parts(1))
         assert frame.status == wire.REFUSED
         await node.device.log.wait_idle()
-        assert answers == [None]
+        assert results == [None]
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_only_exact_tombstones_below_the_floor_are_reclaimed() -> None:
     """All other requested names remain, and nothing is written for them."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await node.accept(b"live", ballot(5), body_parts(1))
-        await bury(node, b"dead", 5)
-        await bury(node, b"newer", 7)
+        await write_tombstone(node, b"dead", 5)
+        await write_tombstone(node, b"newer", 7)
         # The tombstone is above the floor.
         assert await reclaim(node, (b"dead", ballot(5))) == 0
         assert await raise_floor(node, ballot(6)) == wire.OK
@@ -147,44 +149,44 @@ def test_only_exact_tombstones_below_the_floor_are_reclaimed() -> None:
         stats = node.device.stats(RANGE)
         assert (stats.live_count, stats.stored_count) == (1, 2)
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_late_repair_below_the_floor_is_accepted_only_for_tombstones() -> None:
     """Restoring a tombstone is harmless, but restoring the record it deleted is not."""
 
-    async def work(node: Node) -> None:
-        await bury(node, b"n", 5)
+    async def scenario(node: Node) -> None:
+        await write_tombstone(node, b"n", 5)
         await raise_floor(node, ballot(6))
         assert await reclaim(node, (b"n", ballot(5))) == 1
-        assert await chosen(node, b"n", 4, gone=False) == wire.REFUSED
-        assert await chosen(node, b"n", 5, gone=True) == wire.OK
+        assert await accept_chosen(node, b"n", 4, gone=False) == wire.REFUSED
+        assert await accept_chosen(node, b"n", 5, gone=True) == wire.OK
         assert await tombstones(node) == [(b"n", ballot(5))]
         assert await reclaim(node, (b"n", ballot(5))) == 1
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_record_held_by_a_majority_under_the_floor_is_accepted() -> None:
     """No tombstone deleted it before the floor rose, so a lagging replica must learn it."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await raise_floor(node, ballot(6))
-        assert await chosen(node, b"n", 4, gone=False, floor=ballot(5)) == wire.REFUSED
-        assert await chosen(node, b"n", 4, gone=False, floor=ballot(6)) == wire.OK
+        assert await accept_chosen(node, b"n", 4, gone=False, floor=ballot(5)) == wire.REFUSED
+        assert await accept_chosen(node, b"n", 4, gone=False, floor=ballot(6)) == wire.OK
         assert await node.names() == ["n"]
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_record_under_a_reclaimed_tombstone_stays_deleted() -> None:
     """The record may be in an older segment that outlives the tombstone's segment."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await node.accept(b"n", ballot(4), body_parts(4))
         await seal(node)
         await node.put_blob(BLOB, b"x" * 2 * MIB)
-        await bury(node, b"n", 5)
+        await write_tombstone(node, b"n", 5)
         await seal(node)
         await raise_floor(node, ballot(6))
         assert await reclaim(node, (b"n", ballot(5))) == 1
@@ -206,18 +208,18 @@ def test_record_under_a_reclaimed_tombstone_stays_deleted() -> None:
         assert "n" not in await node.names()
         assert node.device.stats(RANGE).floor == ballot(6)
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_tombstone_listing_is_paged() -> None:
     """There are more rows than one page scans, including long names."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         names = [b"%05d" % number for number in range(6000)] + [b"n" * 900, b"n" * 900 + b"x"]
-        answers: list[OSError | None] = []
+        results: list[OSError | None] = []
         for name in names:
-            head, body = node.accept_call(name, ballot(5), GRAVE, flags=wire.TOMBSTONE)
-            node.device.write_register(head, body, answers.append)
+            head, body = node.accept_call(name, ballot(5), TOMBSTONE_PARTS, flags=wire.TOMBSTONE)
+            node.device.write_register(head, body, results.append)
         await node.device.log.wait_idle()
         listed, after = [], b""
         pages = 0
@@ -230,4 +232,4 @@ def test_tombstone_listing_is_paged() -> None:
         assert sorted(listed) == sorted(names)
         assert pages == 2
 
-    on_node(work)
+    on_node(scenario)

@@ -31,8 +31,8 @@ from tests.support.virtual_time import World, run
 STAYING, JOINING = 2, 4
 
 OLD = build(build_draft(4), None).epoch
-WANTED = build_draft(5).without_device(3)
-JOINT = build(WANTED, OLD).joint
+NEW_DRAFT = build_draft(5).without_device(3)
+JOINT = build(NEW_DRAFT, OLD).joint
 assert JOINT is not None
 
 
@@ -61,11 +61,11 @@ class Machine:
             raise OSError(28, "no space left on device")
 
     def open(
-        self, number: int, platter: DiskState | None = None, env: SimEnv | None = None
+        self, number: int, disk_state: DiskState | None = None, env: SimEnv | None = None
     ) -> Device:
-        platter = platter or DiskState(random.Random(3), self.world.faults, 1 << 30)
+        disk_state = disk_state or DiskState(random.Random(3), self.world.faults, 1 << 30)
         identity = DeviceIdentity(number, f"o{number}", "sim", PART_POWER, SEED)
-        return Device(env or self.world.env(), SimDisk(platter), MemoryIndex(), identity)
+        return Device(env or self.world.env(), SimDisk(disk_state), MemoryIndex(), identity)
 
     async def accept(self, device: Device, range_id: bytes) -> None:
         """Store a chosen record that represents data from before the device joined."""
@@ -94,18 +94,18 @@ def test_device_opened_during_ring_install_follows_the_new_ring() -> None:
     Data from before the device joined is purged exactly once.
     """
 
-    async def work(world: World) -> None:
+    async def scenario(world: World) -> None:
         machine, range_id = Machine(world), range_that_moves()
         server = machine.server
         server.serve(machine.open(STAYING, env=machine.env))
         device = machine.open(JOINING)
         device.adopt_ring(OLD)
         await machine.accept(device, range_id)
-        taking_up = asyncio.create_task(server.ring.install(JOINT))
+        installing = asyncio.create_task(server.ring.install(JOINT))
         await asyncio.sleep(1)
         server.serve(device)
         machine.env.ready.set()
-        await taking_up
+        await installing
         await asyncio.sleep(1)
         assert server.devices.keys() == {STAYING, JOINING}
         assert device.state.epoch == JOINT.number
@@ -114,7 +114,7 @@ def test_device_opened_during_ring_install_follows_the_new_ring() -> None:
         await server.ring.install(JOINT.settled())
         assert device.register(range_id, b"n") is not None
 
-    run(work)
+    run(scenario)
 
 
 def test_empty_directory_in_place_of_a_disk_starts_in_doubt() -> None:
@@ -123,7 +123,7 @@ def test_empty_directory_in_place_of_a_disk_starts_in_doubt() -> None:
     The machine therefore has no record that the device held data.
     """
 
-    async def work(world: World) -> None:
+    async def scenario(world: World) -> None:
         for ring, number, has_doubt in (
             (OLD, STAYING, False),  # A new cloud.
             (
@@ -141,14 +141,14 @@ def test_empty_directory_in_place_of_a_disk_starts_in_doubt() -> None:
             assert bool(device.state.doubt) == has_doubt
             assert server.devices.keys() == {number}
 
-    run(work)
+    run(scenario)
 
 
 @pytest.mark.parametrize("hangs_at_once", [True, False])
 def test_hung_write_does_not_block_ring_change_for_other_devices(*, hangs_at_once: bool) -> None:
     """The device hangs either before or just after it follows the ring."""
 
-    async def work(world: World) -> None:
+    async def scenario(world: World) -> None:
         machine = Machine(world)
         server = machine.server
         server.serve(machine.open(STAYING, env=machine.env))
@@ -161,7 +161,7 @@ def test_hung_write_does_not_block_ring_change_for_other_devices(*, hangs_at_onc
         assert server.frames.epoch == JOINT.number
         assert server.devices.keys() == {JOINING}
 
-    run(work)
+    run(scenario)
 
 
 def test_device_is_served_once_its_ring_can_be_stored() -> None:
@@ -170,7 +170,7 @@ def test_device_is_served_once_its_ring_can_be_stored() -> None:
     The device must never be served under an older ring than it has followed.
     """
 
-    async def work(world: World) -> None:
+    async def scenario(world: World) -> None:
         machine = Machine(world)
         device = machine.open(JOINING)
         device.adopt_ring(JOINT)
@@ -183,19 +183,21 @@ def test_device_is_served_once_its_ring_can_be_stored() -> None:
         assert machine.server.devices == {JOINING: device}
         assert machine.server.frames.epoch == JOINT.number
 
-    run(work)
+    run(scenario)
 
 
 def test_readdressing_does_not_purge_partitions() -> None:
     """Only partitions joined while offline are purged, regardless of later no-op epochs."""
     assert JOINT is not None
-    moved = JOINT.settled().readdressed({}).readdressed({})
+    readdressed = JOINT.settled().readdressed({}).readdressed({})
     assert (
-        joined_partitions(moved, JOINING, OLD.number)
+        joined_partitions(readdressed, JOINING, OLD.number)
         == joined_partitions(JOINT, JOINING, OLD.number)
         != []
     )
     for followed_epoch in (JOINT.number, JOINT.number + 1):
-        assert joined_partitions(moved, JOINING, followed_epoch) == []
-    back = JOINT.reverted().readdressed({})
-    assert not any(joined_partitions(back, device.id, OLD.number) for device in back.devices)
+        assert joined_partitions(readdressed, JOINING, followed_epoch) == []
+    reverted = JOINT.reverted().readdressed({})
+    assert not any(
+        joined_partitions(reverted, device.id, OLD.number) for device in reverted.devices
+    )

@@ -31,9 +31,9 @@ def _quiet() -> Iterator[None]:
     logging.getLogger("ringstack.objectd").setLevel(logging.NOTSET)
 
 
-def on_node(work: Any) -> None:
+def on_node(scenario: Any) -> None:
     async def main(world: World) -> None:
-        await work(await Node(world).start())
+        await scenario(await Node(world).start())
 
     run(main)
 
@@ -59,16 +59,16 @@ async def fill(node: Node) -> None:
             await node.call(wire.DROP_BLOBS, wire.DropBlobs([b"x" * 16]))
 
 
-def places(node: Node) -> list[tuple[int, int, int, int]]:
+def record_layouts(node: Node) -> list[tuple[int, int, int, int]]:
     """Return (kind, offset, prefix bytes, total) for each record in the first segment."""
     return [
         (
-            0 if met.key[:16] == b"x" * 16 else met.header.kind,
-            met.position.offset,
-            records.HEADER_BYTES + met.header.key_bytes + met.header.head_bytes,
-            met.position.length,
+            0 if record.key[:16] == b"x" * 16 else record.header.kind,
+            record.position.offset,
+            records.HEADER_BYTES + record.header.key_bytes + record.header.head_bytes,
+            record.position.length,
         )
-        for met in node.device.log.walk_verified(1)
+        for record in node.device.log.walk_verified(1)
     ]
 
 
@@ -93,7 +93,7 @@ async def readable_items(node: Node) -> tuple[set[bytes], set[bytes]]:
 def test_healthy_device_is_scrubbed_without_findings() -> None:
     """The round is counted, and the count survives a restart."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await fill(node)
         scrub = Scrub(node.device)
         assert await scrub.run_round() == 0
@@ -103,30 +103,30 @@ def test_healthy_device_is_scrubbed_without_findings() -> None:
         Scrub(node.device)
         assert node.device.status().scrub_rounds == 1
 
-    on_node(work)
+    on_node(scenario)
 
 
 @pytest.mark.parametrize("where", ["magic", "lengths", "checksum", "key", "head", "body"])
 def test_rot_is_handled_in_every_part_of_every_record_kind(where: str) -> None:
     """Only the damaged record is lost, and no wrong data is ever served."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await fill(node)
-        platter = node.platter.files[SEGMENT]
-        sound = bytes(platter)
+        segment_data = node.disk_state.files[SEGMENT]
+        original = bytes(segment_data)
         marks = {0, records.GROUP, records.FENCE, records.DROP, records.CEILING}
-        for kind, offset, front, total in places(node):
+        for kind, offset, prefix_bytes, total in record_layouts(node):
             at = {
                 "magic": offset,
                 "lengths": offset + 8,
                 "checksum": offset + 40,
                 "key": offset + records.HEADER_BYTES,
-                "head": offset + front - 1,
+                "head": offset + prefix_bytes - 1,
                 "body": offset + total - 1,
             }[where]
             if at >= offset + total:
                 continue
-            platter[at] ^= 0x10
+            segment_data[at] ^= 0x10
             damage_count = await Scrub(node.device).run_round()
             blobs, names = await readable_items(node)
             check_tallies(node.device)
@@ -142,22 +142,22 @@ def test_rot_is_handled_in_every_part_of_every_record_kind(where: str) -> None:
                 assert 1 in node.device.damage.broken_segments or kind in {0, records.GROUP}
             assert (len(damages.pieces), len(damages.registers)) == lost
             assert all(node.device.has_intact_piece(blob, 0) == (blob in blobs) for blob in BLOBS)
-            platter[:] = sound
-            await restore(node, damages)
-            node.platter.files = {SEGMENT: platter}
-            del platter[len(sound) :]
+            segment_data[:] = original
+            await repair_damage(node, damages)
+            node.disk_state.files = {SEGMENT: segment_data}
+            del segment_data[len(original) :]
             await node.restart(power_loss=True)
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_damaged_register_is_reported_again_after_a_restart() -> None:
     """Only repair can replace the register, so a new process must report it too."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await fill(node)
-        ends = [at + size for kind, at, _, size in places(node) if kind == records.REGISTER]
-        node.platter.files[SEGMENT][ends[-1] - 1] ^= 0x10
+        ends = [at + size for kind, at, _, size in record_layouts(node) if kind == records.REGISTER]
+        node.disk_state.files[SEGMENT][ends[-1] - 1] ^= 0x10
         await Scrub(node.device).run_round()
         damages = node.device.damage.unrepaired(9)
         assert len(damages.registers) == 1
@@ -167,10 +167,10 @@ def test_damaged_register_is_reported_again_after_a_restart() -> None:
         await Scrub(node.device).run_round()
         assert node.device.damage.unrepaired(9) == damages
 
-    on_node(work)
+    on_node(scenario)
 
 
-async def restore(node: Node, damages: maintenance_wire.Damages) -> None:
+async def repair_damage(node: Node, damages: maintenance_wire.Damages) -> None:
     """Replace the damaged items as repair would, and assert that none remain."""
     for piece in damages.pieces:
         data = data_of(piece.blob)
@@ -187,20 +187,20 @@ async def restore(node: Node, damages: maintenance_wire.Damages) -> None:
 def test_broken_segment_is_salvaged_and_replaced() -> None:
     """A corrupt fence has its stage rewritten, so that an index rebuild still finds it."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await fill(node)
         node.device.log.roll()
         await node.put_blob(b"y" * 16, b"begins the next segment")
-        broken = [offset for kind, offset, _, _ in places(node) if kind == records.FENCE]
-        blob_at = [offset for kind, offset, _, _ in places(node) if kind == records.BLOB][4]
-        node.platter.files[SEGMENT][broken[0]] ^= 1
-        node.platter.files[SEGMENT][blob_at + 5000] ^= 1
+        broken = [offset for kind, offset, _, _ in record_layouts(node) if kind == records.FENCE]
+        blob_at = [offset for kind, offset, _, _ in record_layouts(node) if kind == records.BLOB][4]
+        node.disk_state.files[SEGMENT][broken[0]] ^= 1
+        node.disk_state.files[SEGMENT][blob_at + 5000] ^= 1
         assert await Scrub(node.device).run_round() == 1
         damages = node.device.damage.unrepaired(9)
         assert await compact.compact_once(node.device) == 1
         assert 1 in node.device.log.segments
         assert await compact.compact_once(node.device) is None
-        await restore(node, damages)
+        await repair_damage(node, damages)
         assert await compact.compact_once(node.device) == 1
         assert 1 not in node.device.log.segments
         await node.restart(power_loss=True)
@@ -208,13 +208,13 @@ def test_broken_segment_is_salvaged_and_replaced() -> None:
         assert node.device.stats(b"f" * 16).stage == 3
         assert await Scrub(node.device).run_round() == 0
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_reclaimed_name_stays_deleted_when_its_forget_record_rots() -> None:
     """A rebuild must not resurrect the older version that is in an older segment."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         device = node.device
         await node.accept(b"gone", ballot(5), body_parts(1))
         await node.accept(b"kept", ballot(5), body_parts(2))
@@ -227,11 +227,11 @@ def test_reclaimed_name_stays_deleted_when_its_forget_record_rots() -> None:
         await node.put_blob(b"y" * 16, b"begins the next segment")
         assert device.register(RANGE, b"gone") is None
         [at] = [
-            met.position.offset
-            for met in device.log.walk_verified(2)
-            if met.header.kind == records.FORGET
+            record.position.offset
+            for record in device.log.walk_verified(2)
+            if record.header.kind == records.FORGET
         ]
-        node.platter.files["log/00000002.seg"][at + 20] ^= 1
+        node.disk_state.files["log/00000002.seg"][at + 20] ^= 1
         await Scrub(device).run_round()
         assert device.damage.broken_segments == {2}
         assert await compact.compact_once(device) == 2
@@ -240,23 +240,23 @@ def test_reclaimed_name_stays_deleted_when_its_forget_record_rots() -> None:
         assert node.device.register(RANGE, b"gone") is None
         assert bytes((await node.read(b"kept")).body) == b"".join(body_parts(2))
 
-    on_node(work)
+    on_node(scenario)
 
 
 @pytest.mark.parametrize("met_by", ["read", "prepare", "accept", "list", "scrub"])
 def test_corrupt_index_is_rebuilt(met_by: str) -> None:
     """Index rows are verified on use, so no wrong byte is served."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await fill(node)
         index = node.device.index
         [(key, value)] = [
             (key, value) for key, value in index.scan(b"R", b"S") if key.endswith(NAMES[2])
         ]
         for at in (3, 20, 90, len(value) - 1):
-            rotten = bytearray(value)
-            rotten[at] ^= 4
-            node.device.index.put(key, bytes(rotten))
+            corrupted = bytearray(value)
+            corrupted[at] ^= 4
+            node.device.index.put(key, bytes(corrupted))
             if met_by == "read":
                 assert (await node.read(NAMES[2], wire.WANT_META)).status == wire.FAILED
             elif met_by == "prepare":
@@ -276,14 +276,14 @@ def test_corrupt_index_is_rebuilt(met_by: str) -> None:
             assert await readable_items(node) == (set(BLOBS), set(NAMES))
             check_tallies(node.device)
 
-    on_node(work)
+    on_node(scenario)
 
 
 @pytest.mark.parametrize("table", [b"B", b"S", b"P", b"Q", b"G", b"M"])
 def test_corruption_is_detected_in_every_index_table(table: bytes) -> None:
     """This includes blob locations, range promises and the indexed log position."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await fill(node)
         node.device.commit_index()
         for key, value in list(node.index.scan(table, rows.after_table(table))):
@@ -299,26 +299,28 @@ def test_corruption_is_detected_in_every_index_table(table: bytes) -> None:
             assert await readable_items(node) == (set(BLOBS), set(NAMES))
             check_tallies(node.device)
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_scrub_respects_its_rate_and_resumes_its_position() -> None:
     """The rate is lower while clients are busy, and a restart does not reset the round."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         for number in range(8):
             await node.put_blob(b"%016d" % number, bytes(MIB))
         loop = node.world.loop
-        began = loop.now
+        started_s = loop.now
         await Scrub(node.device, rate_bytes_s=2 * MIB).run_round()
-        assert 3.5 < loop.now - began < 5
+        assert 3.5 < loop.now - started_s < 5
         calls = iter(range(0, 10**9, 1000))
-        began = loop.now
+        started_s = loop.now
         await Scrub(node.device, rate_bytes_s=2 * MIB, client_calls=lambda: next(calls)).run_round()
-        assert loop.now - began > 12
-        node.disk.write_file(POSITION_FILE, b'{"segment":1,"offset":%d}' % (places(node)[-2][1]))
-        began = loop.now
+        assert loop.now - started_s > 12
+        node.disk.write_file(
+            POSITION_FILE, b'{"segment":1,"offset":%d}' % (record_layouts(node)[-2][1])
+        )
+        started_s = loop.now
         await Scrub(node.device, rate_bytes_s=2 * MIB).run_round()
-        assert loop.now - began < 1.5
+        assert loop.now - started_s < 1.5
 
-    on_node(work)
+    on_node(scenario)

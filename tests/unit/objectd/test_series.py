@@ -11,14 +11,14 @@ from tests.support.virtual_time import World, run
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 
 
-def on_node(work) -> None:
+def on_node(scenario) -> None:
     async def main(world: World) -> None:
-        await work(await Node(world).start())
+        await scenario(await Node(world).start())
 
     run(main)
 
 
-async def series(node: Node, first: bytes, clock: int) -> int:
+async def prepare_series(node: Node, first: bytes, clock: int) -> int:
     """Prepare all "log/" names from `first` on, and return the status."""
     call = wire.PrepareSeries(RANGE, first, b"log0", ballot(clock))
     frame = await node.call(wire.PREPARE_SERIES, call)
@@ -30,21 +30,21 @@ async def series(node: Node, first: bytes, clock: int) -> int:
 def test_series_is_promised_only_if_none_of_its_names_exists() -> None:
     """Names outside the series may exist. A tombstone counts as an existing name."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         await node.accept(b"log/1", ballot(5), body_parts(1))
         await node.accept(b"map/1", ballot(5), body_parts(1))
-        assert await series(node, b"log/1", 10) == wire.REFUSED
-        assert await series(node, b"log/2", 10) == wire.OK
+        assert await prepare_series(node, b"log/1", 10) == wire.REFUSED
+        assert await prepare_series(node, b"log/2", 10) == wire.OK
         assert (await node.accept(b"log/2", ballot(10), body_parts(2))).status == wire.OK
         assert (await node.accept(b"log/3", ballot(10), body_parts(3))).status == wire.OK
         assert (
-            await series(node, b"log/4", 10) == wire.REFUSED
+            await prepare_series(node, b"log/4", 10) == wire.REFUSED
         )  # A ballot is promised only once, to one proposer.
-        gone = await node.accept(b"log/9", ballot(11), body_parts(1), flags=wire.TOMBSTONE)
-        assert gone.status == wire.OK
-        assert await series(node, b"log/4", 12) == wire.REFUSED
+        tombstone = await node.accept(b"log/9", ballot(11), body_parts(1), flags=wire.TOMBSTONE)
+        assert tombstone.status == wire.OK
+        assert await prepare_series(node, b"log/4", 12) == wire.REFUSED
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_promised_series_rejects_lower_ballots_on_every_name() -> None:
@@ -53,48 +53,48 @@ def test_promised_series_rejects_lower_ballots_on_every_name() -> None:
     A higher ballot is promised and then blocks the series writer.
     """
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         assert (await node.prepare(b"log/5", ballot(8))).status == wire.OK
-        assert await series(node, b"log/2", 10) == wire.OK
+        assert await prepare_series(node, b"log/2", 10) == wire.OK
         assert (await node.accept(b"log/5", ballot(8), body_parts(1))).status == wire.REFUSED
         assert (await node.prepare(b"log/3", ballot(9))).status == wire.REFUSED
         assert (await node.prepare(b"log/3", ballot(11))).status == wire.OK
         assert (await node.accept(b"log/3", ballot(10), body_parts(1))).status == wire.REFUSED
         assert (await node.accept(b"log/2", ballot(10), body_parts(1))).status == wire.OK
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_series_waits_for_an_in_flight_accept_in_its_range() -> None:
     """A record that is still being written counts as existing."""
 
-    async def work(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         accepted, status = await asyncio.gather(
-            node.accept(b"log/7", ballot(5), body_parts(1)), series(node, b"log/2", 10)
+            node.accept(b"log/7", ballot(5), body_parts(1)), prepare_series(node, b"log/2", 10)
         )
         assert (accepted.status, status) == (wire.OK, wire.REFUSED)
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_old_series_ballot_is_rejected_after_a_restart() -> None:
     """The promise was only in memory, and the previously synced ceiling replaces it."""
 
-    async def work(node: Node) -> None:
-        assert await series(node, b"log/2", 10) == wire.OK
+    async def scenario(node: Node) -> None:
+        assert await prepare_series(node, b"log/2", 10) == wire.OK
         await node.restart(power_loss=True)
-        refused = await node.accept(b"log/2", ballot(10), body_parts(1))
-        assert refused.status == wire.REFUSED
-        floor = clock_of(wire.decode_rejection(refused.head).ballot)
-        assert await series(node, b"log/2", floor + 1) == wire.OK
+        rejected = await node.accept(b"log/2", ballot(10), body_parts(1))
+        assert rejected.status == wire.REFUSED
+        floor = clock_of(wire.decode_rejection(rejected.head).ballot)
+        assert await prepare_series(node, b"log/2", floor + 1) == wire.OK
 
-    on_node(work)
+    on_node(scenario)
 
 
 def test_series_rejects_names_too_long_to_be_ordered() -> None:
     """The index truncates such names."""
 
-    async def work(node: Node) -> None:
-        assert await series(node, b"log/" + b"x" * rows.NAME_TRUNCATE_BYTES, 10) == wire.BAD
+    async def scenario(node: Node) -> None:
+        assert await prepare_series(node, b"log/" + b"x" * rows.NAME_TRUNCATE_BYTES, 10) == wire.BAD
 
-    on_node(work)
+    on_node(scenario)

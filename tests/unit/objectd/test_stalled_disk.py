@@ -36,7 +36,7 @@ def test_slow_sync_delays_only_its_own_device(
 
     monkeypatch.setattr(os, "fdatasync", slow)
 
-    async def work() -> None:
+    async def scenario() -> None:
         nonlocal stalled
         disks = [RealDisk(tmp_path / f"d{number}", lambda: False) for number in range(2)]
         for disk in disks:
@@ -46,19 +46,19 @@ def test_slow_sync_delays_only_its_own_device(
             await asyncio.gather(write(stalling), write(other))
             await asyncio.sleep(0.02)
         stalled = True
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         late = asyncio.create_task(write(stalling))
         await asyncio.sleep(0.2)
         for _ in range(5):
             await write(other)
-        assert time.monotonic() - began_s < STALL_S / 2
+        assert time.monotonic() - started_s < STALL_S / 2
         assert [disk.stalled() for disk in disks] == [True, False]
         assert not late.done()
         await late
         stalling.close()
         other.close()
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 def test_stall_during_segment_sealing_does_not_block_the_loop(
@@ -71,22 +71,22 @@ def test_stall_during_segment_sealing_does_not_block_the_loop(
         time.sleep(0.5)
         sync(fd)
 
-    async def work() -> None:
+    async def scenario() -> None:
         file = RealDisk(tmp_path).open_append("1")
         for _ in range(20):
             await file.append_synced([b"piece"])
         assert (tmp_path / "1").stat().st_size > 100
         monkeypatch.setattr(os, "fsync", slow)
         sealing = asyncio.create_task(file.seal())
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         await asyncio.sleep(0.01)
-        assert time.monotonic() - began_s < 0.4
+        assert time.monotonic() - started_s < 0.4
         assert not sealing.done()
         await sealing
         assert (tmp_path / "1").read_bytes() == b"piece" * 20
         file.close()
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 def test_directory_is_synced_with_the_first_append(
@@ -102,7 +102,7 @@ def test_directory_is_synced_with_the_first_append(
 
     monkeypatch.setattr(os, "fsync", note)
 
-    async def work() -> None:
+    async def scenario() -> None:
         file = RealDisk(tmp_path).open_append("1")
         assert not synced
         for _ in range(3):
@@ -110,4 +110,4 @@ def test_directory_is_synced_with_the_first_append(
         assert synced == [str(tmp_path)]
         file.close()
 
-    asyncio.run(work())
+    asyncio.run(scenario())

@@ -23,7 +23,7 @@ from store.record import ObjectName
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
-from tests.unit.proxy.test_authorisation import HOST, OWN, PEOPLE, person
+from tests.unit.proxy.test_authorisation import CALLERS, HOST, OWN, make_identity
 from tests.unit.proxy_s3.signer import Signer
 
 BUCKET = "bkt"
@@ -58,15 +58,19 @@ class Harness:
         self.gate = StaticAuthenticator(
             self.env, RootCredentials("A", "S", "r", "k", "AUTH_r", b"k" * 32)
         )
-        people = {"owner": PEOPLE["owner"], "other": PEOPLE["other"], "third": person("t", "third")}
-        for name, identity in people.items():
+        identities = {
+            "owner": CALLERS["owner"],
+            "other": CALLERS["other"],
+            "third": make_identity("t", "third"),
+        }
+        for name, identity in identities.items():
             self.gate.callers[name] = identity
             self.gate.keys[f"KEY{name}"] = AccessKey("secret", identity)
         self.tls_version = ""
-        self.rebuild_fronts()
+        self.rebuild_apis()
         assert self.s3("PUT", BUCKET).status == 200
 
-    def rebuild_fronts(self) -> None:
+    def rebuild_apis(self) -> None:
         """Recreate the API handlers, to drop caches and pick up patched store methods."""
         archiving = ArchivingStore(self.memory, self.env)
         self.store = archiving.copy_store = encrypted(archiving, self.env)
@@ -75,8 +79,8 @@ class Harness:
 
     def add_iam_user(self, name: str, *statements: dict) -> None:
         """Add an IAM user of the bucket's account whose policy has these statements."""
-        holder = IamAttributes(policies=((document(*statements),),))
-        identity = PEOPLE["owner"]._replace(operator=False, reader=False, iam=holder)
+        iam_attributes = IamAttributes(policies=((policy_document(*statements),),))
+        identity = CALLERS["owner"]._replace(operator=False, reader=False, iam=iam_attributes)
         self.gate.keys[f"KEY{name}"] = AccessKey("secret", identity)
 
     def s3(self, method, target, headers=None, body=b"", who="owner") -> Reply:
@@ -100,7 +104,7 @@ class Harness:
         """Send an anonymous GET to the bucket's website endpoint."""
         return self.s3("GET", key, {"host": f"{BUCKET}.s3-website.localhost"}, who="")
 
-    async def _send(self, front, request: Request, headers, body: bytes) -> Reply:
+    async def _send(self, api, request: Request, headers, body: bytes) -> Reply:
         headers = {"host": HOST, "content-length": str(len(body)), **headers}
         request.headers = {name.encode(): value.encode() for name, value in headers.items()}
         request.peer = "10.1.2.3"
@@ -110,7 +114,7 @@ class Harness:
         if body:
             request.body.feed(body)
         request.body.finish()
-        response = await front.handle(request)
+        response = await api.handle(request)
         content = response.body
         if not isinstance(content, bytes):
             content = b"".join([bytes(piece) async for piece in content])
@@ -120,13 +124,13 @@ class Harness:
     def configure(self, change: dict[str, str | None], bucket: str = BUCKET) -> None:
         """Set stored attributes of a bucket."""
         self.run(self.memory.update_container(OWN, bucket, change))
-        self.rebuild_fronts()
+        self.rebuild_apis()
 
     def set_policy(self, *statements: dict, bucket: str = BUCKET) -> Reply:
         """Put a bucket policy whose statements cover all principals and the whole bucket."""
         resources = [f"arn:aws:s3:::{bucket}", f"arn:aws:s3:::{bucket}/*"]
         scoped = [{"Principal": "*", "Resource": resources, **entry} for entry in statements]
-        return self.s3("PUT", f"{bucket}?policy", body=document(*scoped).encode())
+        return self.s3("PUT", f"{bucket}?policy", body=policy_document(*scoped).encode())
 
     def start_upload(self, key: str, headers=None, who="owner") -> str:
         """Start a multipart upload and return the target of its requests."""
@@ -135,12 +139,12 @@ class Harness:
         return f"{BUCKET}/{key}?uploadId={reply.elements('UploadId')[0]}"
 
 
-def where(key: str, bucket: str = BUCKET) -> ObjectName:
+def object_name(key: str, bucket: str = BUCKET) -> ObjectName:
     """Return the store's name for a key of the owner."""
     return ObjectName(OWN, bucket, key)
 
 
-def document(*statements: dict) -> str:
+def policy_document(*statements: dict) -> str:
     """Return a policy document."""
     return json.dumps({"Version": "2012-10-17", "Statement": list(statements)})
 
@@ -155,7 +159,7 @@ def deny(action, **condition) -> dict:
     return {"Effect": "Deny", "Action": action, "Condition": condition}
 
 
-def completion(part: Reply) -> bytes:
+def completion_body(part: Reply) -> bytes:
     """Return the CompleteMultipartUpload body for an upload with this one part."""
     entry = f"<Part><PartNumber>1</PartNumber><ETag>{part.headers['etag']}</ETag></Part>"
     return f"<CompleteMultipartUpload>{entry}</CompleteMultipartUpload>".encode()

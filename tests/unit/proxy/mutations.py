@@ -16,7 +16,7 @@ from tests.unit.proxy.harness import (
     TEMP_URL_KEY,
     Harness,
     Reply,
-    completion,
+    completion_body,
     deny,
     form,
     tagging,
@@ -83,7 +83,7 @@ def swift(method, target, headers=None, body=b"", who="owner"):
 
 
 def _complete(state: Fixture) -> int:
-    return state.cloud.s3("POST", state.upload, body=completion(state.part)).status
+    return state.cloud.s3("POST", state.upload, body=completion_body(state.part)).status
 
 
 def _post_object(state: Fixture) -> int:
@@ -137,7 +137,7 @@ BYPASS = {"x-amz-bypass-governance-retention": "true"}
 REPLACE = {"x-amz-copy-source": "bkt/k", "x-amz-metadata-directive": "REPLACE"}
 RETENTION = "<Mode>GOVERNANCE</Mode><RetainUntilDate>2090-01-01T00:00:00Z</RetainUntilDate>"
 CONTROL = {"x-amz-account-id": OWN}
-TAGS_OF_BUCKET = "v20180820/tags/arn:aws:s3:::bkt"
+TAGS_PATH = "v20180820/tags/arn:aws:s3:::bkt"
 MANIFEST = json.dumps([{"path": "/src/a"}]).encode()
 KMS = "<SSE-KMS><KMSKeyArn>alias/aws/s3</KMSKeyArn></SSE-KMS>"
 SSE = "<ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm>"
@@ -226,10 +226,10 @@ S3_BUCKETS = {
     "delete replication": Mutation(
         "DeleteBucketReplication", "PutReplicationConfiguration", s3("DELETE", "bkt?replication")),
     "control tag": Mutation("POST control", "PutBucketTagging", s3(
-        "POST", TAGS_OF_BUCKET, CONTROL,
+        "POST", TAGS_PATH, CONTROL,
         _xml("TagResourceRequest", "<Tags><Tag><Key>a</Key><Value>b</Value></Tag></Tags>"))),
     "control untag": Mutation(
-        "DELETE control", "PutBucketTagging", s3("DELETE", TAGS_OF_BUCKET + "?tagKeys=a", CONTROL)),
+        "DELETE control", "PutBucketTagging", s3("DELETE", TAGS_PATH + "?tagKeys=a", CONTROL)),
 }
 for _name, _flag, _put, _remove, _body in _CONFIGURATIONS:
     S3_BUCKETS[f"put {_flag}"] = Mutation(

@@ -31,10 +31,10 @@ from tests.unit.proxy_s3.signer import Signer
 OWN = "AUTH_own"
 HOST = "store.example"
 # Twelve-digit account numbers.
-DIGITS = {OWN: "210987654321", "AUTH_partner": "123456789012"}
+NUMBERS = {OWN: "210987654321", "AUTH_partner": "123456789012"}
 
 
-def person(name: str, project: str, domain: str = "default") -> Identity:
+def make_identity(name: str, project: str, domain: str = "default") -> Identity:
     verified = Verified(
         user_id=f"id-{name}-{domain}",
         user_name=name,
@@ -46,10 +46,10 @@ def person(name: str, project: str, domain: str = "default") -> Identity:
     return Identity(name, f"AUTH_{verified.project_id}", verified=verified)
 
 
-PEOPLE = {
-    "owner": person("olga", "own"),
-    "other": person("sam", "partner"),
-    "namesake": person("sam", "partner", "elsewhere"),
+CALLERS = {
+    "owner": make_identity("olga", "own"),
+    "other": make_identity("sam", "partner"),
+    "namesake": make_identity("sam", "partner", "elsewhere"),
     "anonymous": None,
 }
 
@@ -65,7 +65,7 @@ PUBLIC = {"swift:read": ".r:*,.rlistings"}
 BLOCK = {"s3:public-access-block": "0101"}
 READ_ACL = {"s3:acl": "READ=AllUsers"}
 ALL = "get list put delete"
-# Container attributes, and the operations that each of `PEOPLE` may perform.
+# Container attributes, and the operations that each of `CALLERS` may perform.
 TABLE = {
     "no grant": ({}, ALL, "", "", ""),
     "a list by names": ({"swift:read": "partner:sam"}, ALL, "get list", "", ""),
@@ -94,15 +94,17 @@ TABLE = {
         policy("Deny", {"AWS": "partner"}) | PUBLIC, ALL, "", "get list", "get list",
     ),
     "a policy denies one by digits": (
-        policy("Deny", {"AWS": DIGITS["AUTH_partner"]}) | PUBLIC, ALL, "", "get list", "get list",
+        policy("Deny", {"AWS": NUMBERS["AUTH_partner"]}) | PUBLIC, ALL, "", "get list", "get list",
     ),
     "a policy on the caller's digits": (
-        policy("Deny", Condition={"StringEquals": {"aws:PrincipalAccount": DIGITS["AUTH_partner"]}})
+        policy("Deny",
+               Condition={"StringEquals": {"aws:PrincipalAccount": NUMBERS["AUTH_partner"]}})
         | PUBLIC,
         ALL, "", "get list", "get list",
     ),
     "a policy on the owner's digits": (
-        policy(Condition={"StringEquals": {"s3:ResourceAccount": DIGITS[OWN]}}), ALL, ALL, ALL, ALL,
+        policy(Condition={"StringEquals": {"s3:ResourceAccount": NUMBERS[OWN]}}),
+        ALL, ALL, ALL, ALL,
     ),
     "a policy on the address": (
         policy(Condition={"IpAddress": {"aws:SourceIp": "10.0.0.0/8"}}), ALL, ALL, ALL, ALL,
@@ -121,27 +123,29 @@ class Store(NamedTuple):
     fronts: dict[str, S3Api | SwiftApi]
 
     def status(
-        self, dialect: str, caller: str, method: str, name: str = "", query: str = "", **more: str
+        self, api: str, caller: str, method: str, name: str = "", query: str = "", **more: str
     ) -> int:
         """Return the status of a request for an object or the container."""
         headers = {"content-length": "0", **more}
-        if dialect == "s3":
+        if api == "s3":
             path = f"/b/{name}" if name else "/b"
-            if PEOPLE[caller] is not None:
+            if CALLERS[caller] is not None:
                 signer = Signer(HOST, access_key=f"KEY{caller}", secret="secret")
                 headers = signer.sign(method, path, parse_qsl(query, True), headers).headers
         else:
             path = "/".join(filter(None, ("/v1", OWN, "b", name)))
-            if PEOPLE[caller] is not None:
+            if CALLERS[caller] is not None:
                 headers["x-auth-token"] = caller
         raw = {key.encode(): value.encode() for key, value in headers.items()}
         request = Request(method, path, query, {b"host": HOST.encode(), **raw})
         request.peer = "10.1.2.3"
         request.body.complete = True
-        return asyncio.run(self.fronts[dialect].handle(request)).status
+        return asyncio.run(self.fronts[api].handle(request)).status
 
 
-def opened(attributes: dict[str, str], of_object: dict[str, str] | None = None) -> Store:
+def create_store(
+    attributes: dict[str, str], object_attributes: dict[str, str] | None = None
+) -> Store:
     """Return a store with a container that has these attributes and one object."""
     env = RealEnv()
     store = MemoryStore(env.wall_us, (Policy(0, "default", "replicated", replicas=3),))
@@ -150,50 +154,57 @@ def opened(attributes: dict[str, str], of_object: dict[str, str] | None = None) 
         await store.create_container(OWN, "b", policy=None, change=attributes)
         await BucketDirectory(env, store).claim("b", OWN)
         await store.put_bytes(
-            ObjectName(OWN, "b", "k"), b"x", Draft("a/b", of_object or {}, etag="e" * 32)
+            ObjectName(OWN, "b", "k"), b"x", Draft("a/b", object_attributes or {}, etag="e" * 32)
         )
 
     asyncio.run(fill())
-    gate = StaticAuthenticator(
+    authenticator = StaticAuthenticator(
         env, RootCredentials("A", "S", "root", "key", "AUTH_root", b"k" * 32)
     )
-    for name, identity in PEOPLE.items():
+    for name, identity in CALLERS.items():
         if identity is not None:
-            gate.callers[name] = identity
-            gate.keys[f"KEY{name}"] = AccessKey("secret", identity)
-    gate.domains["AUTH_partner-elsewhere"] = "elsewhere"
-    gate.numbers |= DIGITS
+            authenticator.callers[name] = identity
+            authenticator.keys[f"KEY{name}"] = AccessKey("secret", identity)
+    authenticator.domains["AUTH_partner-elsewhere"] = "elsewhere"
+    authenticator.numbers |= NUMBERS
     archiving = ArchivingStore(store, env)
     return Store(
-        store, {"s3": S3Api(archiving, env, gate), "swift": SwiftApi(archiving, env, gate)}
+        store,
+        {
+            "s3": S3Api(archiving, env, authenticator),
+            "swift": SwiftApi(archiving, env, authenticator),
+        },
     )
 
 
 @pytest.mark.parametrize("dialect", ["s3", "swift"])
 def test_dynamic_large_object_requires_list_permission(dialect: str) -> None:
     """The object's content is determined by a listing."""
-    for acl, may in ((".r:*", False), (".r:*,.rlistings", True)):
-        opened_ = opened({"swift:read": acl})
-        marks = {"swift:dlo": "b/k"}
-        draft = Draft("a/b", marks, etag="e" * 32)
-        asyncio.run(opened_.store.put_bytes(ObjectName(OWN, "b", "all"), b"", draft))
-        assert (opened_.status(dialect, "anonymous", "GET", "all") == 200) == may
+    for acl, permitted in ((".r:*", False), (".r:*,.rlistings", True)):
+        harness = create_store({"swift:read": acl})
+        dlo_attributes = {"swift:dlo": "b/k"}
+        draft = Draft("a/b", dlo_attributes, etag="e" * 32)
+        asyncio.run(harness.store.put_bytes(ObjectName(OWN, "b", "all"), b"", draft))
+        assert (harness.status(dialect, "anonymous", "GET", "all") == 200) == permitted
 
 
 @pytest.mark.parametrize("dialect", ["s3", "swift"])
 def test_replaced_segment_requires_permission_to_read_versions(dialect: str) -> None:
     """Otherwise a manifest would expose data that its reader cannot read directly."""
-    for action, may in (("s3:GetObject", False), (["s3:GetObject", "s3:GetObjectVersion"], True)):
-        opened_ = opened(policy(action=action))
-        put = opened_.store.put_bytes
+    for action, permitted in (
+        ("s3:GetObject", False),
+        (["s3:GetObject", "s3:GetObjectVersion"], True),
+    ):
+        harness = create_store(policy(action=action))
+        put = harness.store.put_bytes
         body = encode_manifest([Segment("/b/k", 1, "e" * 32)])
         manifest_draft = Draft("a/b", {"swift:slo": "1"}, etag=f"{'e' * 32}-{'f' * 32}", size=1)
-        asyncio.run(opened_.store.update_container(OWN, "b", {"versioning": "enabled"}))
+        asyncio.run(harness.store.update_container(OWN, "b", {"versioning": "enabled"}))
         asyncio.run(put(ObjectName(OWN, "b", "all"), body, manifest_draft))
-        assert opened_.status(dialect, "other", "GET", "all") == 200
+        assert harness.status(dialect, "other", "GET", "all") == 200
         asyncio.run(put(ObjectName(OWN, "b", "k"), b"new", Draft("a/b", {}, etag="d" * 32)))
-        assert (opened_.status(dialect, "other", "GET", "all") == 200) == may
-        assert opened_.status(dialect, "owner", "GET", "all") == 200
+        assert (harness.status(dialect, "other", "GET", "all") == 200) == permitted
+        assert harness.status(dialect, "owner", "GET", "all") == 200
 
 
 @pytest.mark.parametrize("case", TABLE)
@@ -206,13 +217,18 @@ def test_both_apis_make_the_same_decisions(case: str) -> None:
         "put": ("PUT", "new"),
         "delete": ("DELETE", "k"),
     }
-    for caller, may in zip(PEOPLE, allowed, strict=True):
-        for step, request in requests.items():
-            answers = {d: opened(attributes).status(d, caller, *request) for d in ("s3", "swift")}
-            refused = {401, 403}.issuperset(answers.values())
-            passed = all(status < 300 for status in answers.values())
-            assert (passed, refused) == (step in may.split(), step not in may.split()), (
+    for caller, permitted in zip(CALLERS, allowed, strict=True):
+        for operation, request in requests.items():
+            statuses = {
+                d: create_store(attributes).status(d, caller, *request) for d in ("s3", "swift")
+            }
+            denied = {401, 403}.issuperset(statuses.values())
+            passed = all(status < 300 for status in statuses.values())
+            assert (passed, denied) == (
+                operation in permitted.split(),
+                operation not in permitted.split(),
+            ), (
                 caller,
-                step,
-                answers,
+                operation,
+                statuses,
             )

@@ -13,7 +13,7 @@ import json
 import pytest
 
 from store.record import Draft
-from tests.unit.proxy.harness import Harness, allow, deny, tagging, where
+from tests.unit.proxy.harness import Harness, allow, deny, object_name, tagging
 from tests.unit.proxy.test_authorisation import OWN
 
 KEY = "dir/index.html"
@@ -44,7 +44,7 @@ AGENT = {"user-agent": "no"}
 
 
 async def store_object(cloud: Harness, body: bytes, attributes: dict[str, str]) -> None:
-    await cloud.memory.put_bytes(where(KEY), body, Draft("a/b", dict(attributes), etag=ETAG))
+    await cloud.memory.put_bytes(object_name(KEY), body, Draft("a/b", dict(attributes), etag=ETAG))
 
 
 def overwrite_after_read(cloud: Harness, count: int, attributes: dict[str, str]) -> list[int]:
@@ -58,16 +58,16 @@ def overwrite_after_read(cloud: Harness, count: int, attributes: dict[str, str])
         try:
             return await read(cloud.memory, name, version_id=version_id)
         finally:
-            if name == where(KEY) and next(reads) == count:
+            if name == object_name(KEY) and next(reads) == count:
                 fired.append(count)
                 await store_object(cloud, b"SECRET", attributes)
 
     cloud.memory.get_object = racing
-    cloud.rebuild_fronts()
+    cloud.rebuild_apis()
     return fired
 
 
-def copied(cloud: Harness, reply):
+def with_copied_data(cloud: Harness, reply):
     """Return a copy's response together with all data that reached its destination."""
     entries = [e for name, e in cloud.memory._objects.items() if name.container == "mine"]
     return reply._replace(body=reply.body + repr(entries).encode())
@@ -84,24 +84,24 @@ def swift(method, name=KEY, who="other"):
 
 def s3_copy(cloud, source=KEY):
     headers = AGENT | {"x-amz-copy-source": f"bkt/{source}", "x-amz-tagging-directive": "REPLACE"}
-    return copied(cloud, cloud.s3("PUT", "mine/copy", headers, who="other"))
+    return with_copied_data(cloud, cloud.s3("PUT", "mine/copy", headers, who="other"))
 
 
 def s3_copy_with_tags(cloud):
     headers = AGENT | {"x-amz-copy-source": f"bkt/{KEY}"}
-    return copied(cloud, cloud.s3("PUT", "mine/copy", headers, who="other"))
+    return with_copied_data(cloud, cloud.s3("PUT", "mine/copy", headers, who="other"))
 
 
 def s3_part_copy(cloud):
     upload = cloud.s3("POST", "mine/copy?uploads", who="other").elements("UploadId")[0]
     headers = AGENT | {"x-amz-copy-source": f"bkt/{KEY}"}
     reply = cloud.s3("PUT", f"mine/copy?uploadId={upload}&partNumber=1", headers, who="other")
-    return copied(cloud, reply)
+    return with_copied_data(cloud, reply)
 
 
 def swift_copy(cloud, source=KEY):
     headers = AGENT | {"destination": "mine/copy", "destination-account": "AUTH_partner"}
-    return copied(cloud, cloud.swift("COPY", f"bkt/{source}", headers, who="other"))
+    return with_copied_data(cloud, cloud.swift("COPY", f"bkt/{source}", headers, who="other"))
 
 
 def website(path):
@@ -174,7 +174,7 @@ def test_a_read_serves_the_record_that_was_authorized(cloud, path, rule, exists)
     for count in itertools.count(1):
         cloud.run(store_object(cloud, b"public", PUBLIC))
         if not exists:
-            cloud.run(cloud.memory.delete_object(where(KEY)))
+            cloud.run(cloud.memory.delete_object(object_name(KEY)))
         fired = overwrite_after_read(cloud, count, private)
         try:
             response = repr(READS[path](cloud)).encode()
@@ -238,7 +238,7 @@ def test_write_changes_only_a_record_that_was_authorized(cloud, path, rule, who)
     reply = WRITES[path](cloud, who)
     assert fired
     assert reply.status == 403 or b"AccessDenied" in reply.body
-    stored_object = cloud.run(cloud.memory.get_object(where(KEY)))
+    stored_object = cloud.run(cloud.memory.get_object(object_name(KEY)))
     assert (stored_object.inline, stored_object.record.attributes) == (b"SECRET", private)
 
 

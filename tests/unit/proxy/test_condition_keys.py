@@ -13,7 +13,7 @@ import pytest
 from core.errors import Refused
 from proxy.access import condition, policy
 from proxy.access.principal import canonical_id
-from tests.unit.proxy.harness import allow, completion, deny, document
+from tests.unit.proxy.harness import allow, completion_body, deny, policy_document
 
 GRANTEE = f"id={canonical_id('AUTH_partner')}"
 SSE = "x-amz-server-side-encryption"
@@ -22,7 +22,7 @@ CUSTOMER_KEY = {
     f"{SSE}-customer-key": base64.b64encode(b"k" * 32).decode(),
     f"{SSE}-customer-key-md5": base64.b64encode(hashlib.md5(b"k" * 32).digest()).decode(),
 }
-RETAINED = {
+RETENTION_HEADERS = {
     "x-amz-object-lock-mode": "GOVERNANCE",
     "x-amz-object-lock-retain-until-date": "2095-01-01T00:00:00Z",
 }
@@ -30,7 +30,7 @@ COPY = {"x-amz-copy-source": "bkt/k", "x-amz-metadata-directive": "REPLACE"}
 GET = ("GET", "bkt/k", {})
 
 # Key: the pattern of its value, and the headers of an upload that produce the value
-OF_UPLOADS = {
+UPLOAD_CASES = {
     "s3:x-amz-acl": ("private", {"x-amz-acl": "private"}),
     **{
         f"s3:x-amz-grant-{name}": (GRANTEE, {f"x-amz-grant-{name}": GRANTEE})
@@ -45,13 +45,13 @@ OF_UPLOADS = {
     "s3:requestobjecttag/a": ("b", {"x-amz-tagging": "a=b"}),
     "s3:requestobjecttagkeys": ("a", {"x-amz-tagging": "a=b"}),
     "s3:object-lock-legal-hold": ("ON", {"x-amz-object-lock-legal-hold": "ON"}),
-    "s3:object-lock-mode": ("GOVERNANCE", RETAINED),
-    "s3:object-lock-retain-until-date": ("2095-01-01T*", RETAINED),
-    "s3:object-lock-remaining-retention-days": ("?????", RETAINED),
+    "s3:object-lock-mode": ("GOVERNANCE", RETENTION_HEADERS),
+    "s3:object-lock-retain-until-date": ("2095-01-01T*", RETENTION_HEADERS),
+    "s3:object-lock-remaining-retention-days": ("?????", RETENTION_HEADERS),
 }  # fmt: skip
 # Key: the pattern of its value, and a request that produces the value
 CASES = {
-    **{key: (value, ("PUT", "bkt/new", headers)) for key, (value, headers) in OF_UPLOADS.items()},
+    **{key: (value, ("PUT", "bkt/new", headers)) for key, (value, headers) in UPLOAD_CASES.items()},
     "aws:currenttime": ("2???-*T*", GET),
     "aws:epochtime": ("??????????", GET),
     "aws:principalaccount": ("own", GET),
@@ -135,23 +135,23 @@ def test_a_bucket_policy_with_any_other_key_is_rejected(cloud, key):
 def test_an_iam_policy_with_an_unknown_key_is_rejected():
     statement = {**deny("s3:*", StringEquals={"aws:SourceVpc": "x"}), "Resource": "*"}
     with pytest.raises(Refused, match="invalid condition key"):
-        policy.parse_identity(document(statement))
+        policy.parse_identity(policy_document(statement))
 
 
-@pytest.mark.parametrize("key", OF_UPLOADS)
+@pytest.mark.parametrize("key", UPLOAD_CASES)
 def test_parts_inherit_the_values_of_their_upload(bucket, key):
-    pattern, headers = OF_UPLOADS[key]
+    pattern, headers = UPLOAD_CASES[key]
     unconditioned = bucket.start_upload("new")
     bucket.set_policy(deny("s3:PutObject", StringNotLike={key: pattern}))
     assert bucket.s3("POST", "bkt/new?uploads").status == 403
     assert bucket.s3("PUT", f"{unconditioned}&partNumber=1", body=b"x").status == 403
     upload = bucket.start_upload("new", headers)
-    of_part = CUSTOMER_KEY if headers is CUSTOMER_KEY else {}
-    source = {"x-amz-copy-source": "bkt/k", **of_part}
+    part_headers = CUSTOMER_KEY if headers is CUSTOMER_KEY else {}
+    source = {"x-amz-copy-source": "bkt/k", **part_headers}
     assert bucket.s3("PUT", f"{upload}&partNumber=2", source).status == 200
-    part = bucket.s3("PUT", f"{upload}&partNumber=1", of_part, b"x")
+    part = bucket.s3("PUT", f"{upload}&partNumber=1", part_headers, b"x")
     for _ in range(2):  # A completion may be retried.
-        assert bucket.s3("POST", upload, body=completion(part)).status == 200
+        assert bucket.s3("POST", upload, body=completion_body(part)).status == 200
 
 
 def test_a_part_cannot_supply_a_value_that_its_upload_lacks(cloud):
@@ -165,7 +165,7 @@ def test_a_write_once_policy_holds_in_both_apis(cloud):
     cloud.set_policy(deny("s3:PutObject", Null={"s3:if-none-match": "true"}, Bool=creates))
     only_new = {"if-none-match": "*"}
     upload = cloud.start_upload("k")
-    body = completion(cloud.s3("PUT", f"{upload}&partNumber=1", body=b"x"))
+    body = completion_body(cloud.s3("PUT", f"{upload}&partNumber=1", body=b"x"))
     assert cloud.s3("POST", upload, body=body).status == 403
     assert cloud.s3("POST", upload, only_new, body).status == 200
     assert cloud.swift("PUT", "bkt/other", only_new, b"x").status == 201

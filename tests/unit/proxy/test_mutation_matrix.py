@@ -19,7 +19,7 @@ from proxy.swift import app as swift_app
 from store import object_lock
 from store.contract import Store
 from store.record import ListQuery
-from tests.unit.proxy.harness import TEMP_URL_KEY, Harness, deny, where
+from tests.unit.proxy.harness import TEMP_URL_KEY, Harness, deny, object_name
 from tests.unit.proxy.mutations import MUTATIONS, Fixture
 from tests.unit.proxy.test_authorisation import OWN
 
@@ -56,7 +56,7 @@ def advance_past_expiry(cloud: Harness) -> None:
     cloud.run(
         LifecycleWorker(cloud.env, cloud.store).run_pass(cloud.env.wall_us() + cloud.elapsed_us)
     )
-    cloud.rebuild_fronts()
+    cloud.rebuild_apis()
 
 
 def assert_normal_status(name: str, status: int) -> None:
@@ -111,7 +111,7 @@ def test_a_locked_version_is_immutable(cloud, name, kind):
 
     def observe():
         stored_version = cloud.run(
-            cloud.store.get_object(where("k"), version_id=bytes.fromhex(state.version))
+            cloud.store.get_object(object_name("k"), version_id=bytes.fromhex(state.version))
         )
         record = stored_version.record
         # S3 lets tags, the ACL and the legal hold of a locked version change.

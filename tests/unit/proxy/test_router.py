@@ -67,7 +67,7 @@ def test_form_post_to_bucket_named_like_a_swift_path_goes_to_s3() -> None:
         assert is_swift(Request("POST", path, "", {})) is swift
 
 
-class Answering:
+class FakeApi:
     """A fake API handler that responds with its name."""
 
     def __init__(self, name: str, status: int) -> None:
@@ -78,19 +78,19 @@ class Answering:
         return Response(self.status, [("X-Who", self.name), ("X-Id", request.context["id"])], b"")
 
 
-def answers(*requests: Request) -> tuple[list[Response], Metrics]:
+def route_requests(*requests: Request) -> tuple[list[Response], Metrics]:
     metrics = Metrics()
     access = AccessLog()
-    front = Router(
+    router = Router(
         RealEnv(),
-        Answering("s3", 404),
-        Answering("swift", 201),
+        FakeApi("s3", 404),
+        FakeApi("swift", 201),
         metrics=metrics,
         access=access,
     )
 
     async def work() -> list[Response]:
-        result = [await front.handle(incoming) for incoming in requests]
+        result = [await router.handle(incoming) for incoming in requests]
         access.flush()
         return result
 
@@ -99,7 +99,9 @@ def answers(*requests: Request) -> tuple[list[Response], Metrics]:
 
 def test_requests_get_ids_and_are_counted_and_logged(capfdbinary) -> None:
     """Every ID is unique, and the log has each request's method, path and status."""
-    responses, metrics = answers(request("/v1/a"), request("/bucket/key"), request("/bucket/key"))
+    responses, metrics = route_requests(
+        request("/v1/a"), request("/bucket/key"), request("/bucket/key")
+    )
     headers = [dict(response.headers) for response in responses]
     assert [response_headers["X-Who"] for response_headers in headers] == ["swift", "s3", "s3"]
     ids = [response_headers["X-Id"] for response_headers in headers]
@@ -118,7 +120,7 @@ def test_requests_get_ids_and_are_counted_and_logged(capfdbinary) -> None:
 
 def test_no_secret_reaches_the_log(capfdbinary) -> None:
     """Headers and query strings are never logged."""
-    answers(
+    route_requests(
         request("/v1/a", f"temp_url_sig={CANARY}", f"Bearer {CANARY}".encode()),
         request("/b", f"X-Amz-Signature={CANARY}", f"AWS {CANARY}".encode()),
     )
@@ -127,7 +129,7 @@ def test_no_secret_reaches_the_log(capfdbinary) -> None:
     assert CANARY not in written
 
 
-class Failing(StaticAuthenticator):
+class FailingAuthenticator(StaticAuthenticator):
     """An authenticator that raises an unexpected exception."""
 
     fault: Exception
@@ -143,17 +145,23 @@ class Failing(StaticAuthenticator):
 def test_internal_error_returns_500_and_is_logged(caplog, capfdbinary, fault) -> None:
     """The client gets a response, and the log gets a traceback and an access entry."""
     env, metrics, access = RealEnv(), Metrics(), AccessLog()
-    gate = Failing(env, RootCredentials("A", "S", "u", "k", "AUTH_a", b"k" * 32))
-    gate.fault = fault
+    authenticator = FailingAuthenticator(
+        env, RootCredentials("A", "S", "u", "k", "AUTH_a", b"k" * 32)
+    )
+    authenticator.fault = fault
     store = MemoryStore(env.wall_us, ())
-    front = Router(
-        env, S3Api(store, env, gate), SwiftApi(store, env, gate), metrics=metrics, access=access
+    router = Router(
+        env,
+        S3Api(store, env, authenticator),
+        SwiftApi(store, env, authenticator),
+        metrics=metrics,
+        access=access,
     )
     date = formatdate(usegmt=True).encode()
     signed = Request("GET", "/b/k", "", {b"authorization": b"AWS a:b", b"date": date})
 
     async def work() -> list[Response]:
-        result = [await front.handle(incoming) for incoming in (signed, request("/auth/v1.0"))]
+        result = [await router.handle(incoming) for incoming in (signed, request("/auth/v1.0"))]
         access.flush()
         return result
 

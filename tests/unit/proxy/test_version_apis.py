@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from store.record import Versions
-from tests.unit.proxy.harness import TEMP_URL_KEY, deny, temp_url_query, where
+from tests.unit.proxy.harness import TEMP_URL_KEY, deny, object_name, temp_url_query
 
 
 def write_versions(cloud, count: int, key: str = "k") -> list[str]:
@@ -28,9 +28,9 @@ def use_random_ids(cloud) -> list[str]:
                 entry.record, versions=Versions(bytes([n * 37 % 251]) * 16)
             )
         )
-        for n, entry in enumerate(cloud.memory._all(where("k")), 1)
+        for n, entry in enumerate(cloud.memory._all(object_name("k")), 1)
     ]
-    cloud.memory._keep(where("k"), entries)
+    cloud.memory._keep(object_name("k"), entries)
     return [entry.record.version_id.hex() for entry in entries]
 
 
@@ -113,7 +113,7 @@ def test_delete_objects_changes_each_key_once(cloud):
         return await delete_versions(name, requests)
 
     cloud.memory.delete_versions = counting
-    cloud.rebuild_fronts()
+    cloud.rebuild_apis()
     items = [f"<Object><Key>{key}</Key><VersionId>{v}</VersionId></Object>" for key, v in entries]
     reply = cloud.s3("POST", "bkt?delete", body=f"<Delete>{''.join(items)}</Delete>".encode())
     assert list(zip(reply.elements("Key"), reply.elements("VersionId"), strict=True)) == entries

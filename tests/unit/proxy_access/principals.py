@@ -9,11 +9,16 @@ from proxy.access.principal import ANONYMOUS, Principal
 
 OWNER = Principal("AUTH_own", "id-olga", "olga", operator=True, reader=True)
 READER = Principal("AUTH_own", "id-rita", "rita", reader=True)
-STRANGER = Principal("AUTH_other", "id-sam", "sam", operator=True, reader=True)
-GUEST = Principal("AUTH_other", "id-gus", "gus", reader=True)
-NOBODY = ANONYMOUS
+OTHER_OPERATOR = Principal("AUTH_other", "id-sam", "sam", operator=True, reader=True)
+OTHER_READER = Principal("AUTH_other", "id-gus", "gus", reader=True)
+ANONYMOUS_USER = ANONYMOUS
 ADMINISTRATOR = Principal("AUTH_third", "id-ada", "ada", administrator=True)
-PEOPLE = {"owner": OWNER, "reader": READER, "stranger": STRANGER, "nobody": NOBODY}
+PRINCIPALS = {
+    "owner": OWNER,
+    "reader": READER,
+    "stranger": OTHER_OPERATOR,
+    "nobody": ANONYMOUS_USER,
+}
 
 
 def access_request(principal, action, key="k", bucket="b", **context):
@@ -24,23 +29,28 @@ def access_request(principal, action, key="k", bucket="b", **context):
     condition_values = {
         name.replace("_", ":", 1).replace("_", "-"): (value,) for name, value in context.items()
     }
-    of_object = "Object" in action or "Multipart" in action
+    is_object_action = "Object" in action or "Multipart" in action
     return AccessRequest(
-        principal, "s3:" + action, "AUTH_own", bucket, key if of_object else "", condition_values
+        principal,
+        "s3:" + action,
+        "AUTH_own",
+        bucket,
+        key if is_object_action else "",
+        condition_values,
     )
 
 
-def may(principal, action, bucket=None, object_=None, **context):
+def is_allowed(principal, action, bucket=None, object_=None, **context):
     return decide(access_request(principal, action, **context), bucket or {}, object_).allowed
 
 
 def statement(effect="Allow", principal="*", action="s3:*", resource=None, **more):
-    both = ["arn:aws:s3:::b", "arn:aws:s3:::b/*"]
+    default_resources = ["arn:aws:s3:::b", "arn:aws:s3:::b/*"]
     return {
         "Effect": effect,
         "Principal": principal,
         "Action": action,
-        "Resource": resource or both,
+        "Resource": resource or default_resources,
         **more,
     }
 

@@ -39,9 +39,9 @@ def user(*documents, account="AUTH_own", limits=(), **more):
 
 READ = identity_policy_document(action="s3:GetObject", resource="arn:aws:s3:::b/*")
 DENY = identity_policy_document("Deny", "s3:GetObject")
-TO_BOB = policy(statement(principal={"AWS": BOB}))
-TO_ACCOUNT = policy(statement(principal={"AWS": "111111111111"}))
-TO_ALL = policy(statement())
+GRANT_TO_BOB = policy(statement(principal={"AWS": BOB}))
+GRANT_TO_ACCOUNT = policy(statement(principal={"AWS": "111111111111"}))
+GRANT_TO_ALL = policy(statement())
 DENIED = policy(statement("Deny", principal={"AWS": BOB}))
 
 
@@ -52,13 +52,13 @@ DENIED = policy(statement("Deny", principal={"AWS": BOB}))
     [
         ((), {}, False, False),
         ((READ,), {}, True, False),
-        ((), TO_BOB, True, False),
-        ((READ,), TO_BOB, True, True),
-        ((), TO_ACCOUNT, False, False),
-        ((READ,), TO_ACCOUNT, True, True),
-        ((), TO_ALL, True, False),
+        ((), GRANT_TO_BOB, True, False),
+        ((READ,), GRANT_TO_BOB, True, True),
+        ((), GRANT_TO_ACCOUNT, False, False),
+        ((READ,), GRANT_TO_ACCOUNT, True, True),
+        ((), GRANT_TO_ALL, True, False),
         ((READ,), DENIED, False, False),
-        ((READ, DENY), TO_BOB, False, False),
+        ((READ, DENY), GRANT_TO_BOB, False, False),
         ((identity_policy_document("Deny", "s3:PutObject"), READ), {}, True, False),
     ],
 )
@@ -68,19 +68,19 @@ def test_identity_and_bucket_policies_are_combined(documents, bucket, at_home, a
     A deny in either one wins.
     """
     for account, expected in (("AUTH_own", at_home), ("AUTH_other", abroad)):
-        question = access_request(user(*documents, account=account), "GetObject")
-        assert decide(question, bucket, {}).allowed is expected
+        request = access_request(user(*documents, account=account), "GetObject")
+        assert decide(request, bucket, {}).allowed is expected
 
 
 def test_session_policy_limits_the_session():
     """Neither the role's policies nor the bucket's can extend the session policy."""
     limit = ((identity_policy_document(action="s3:ListBucket"),),)
-    for documents, bucket in (((READ,), {}), ((), TO_BOB), ((READ,), TO_BOB)):
+    for documents, bucket in (((READ,), {}), ((), GRANT_TO_BOB), ((READ,), GRANT_TO_BOB)):
         assert not decide(
             access_request(user(*documents, limits=limit), "GetObject"), bucket, {}
         ).allowed
-    both = user(identity_policy_document(), limits=limit)
-    assert decide(access_request(both, "ListBucket"), {}).allowed
+    limited_user = user(identity_policy_document(), limits=limit)
+    assert decide(access_request(limited_user, "ListBucket"), {}).allowed
 
 
 def test_cost_of_a_users_policies_is_bounded():
@@ -106,13 +106,13 @@ def test_identity_policies_can_use_tags_and_user_names():
     tagged = identity_policy_document(
         Condition={"StringEquals": {"s3:ExistingObjectTag/open": "yes"}}
     )
-    question = access_request(user(tagged), "GetObject")
-    assert needs_object(question, {})
-    assert decide(question, {}, {"s3:tags": "open=yes"}).allowed
-    assert not decide(question, {}, {"s3:tags": "open=no"}).allowed
-    home = user(identity_policy_document(resource="arn:aws:s3:::b/${aws:username}/*"))
-    assert decide(access_request(home, "PutObject", "bob/x"), {}).allowed
-    assert not decide(access_request(home, "PutObject", "eve/x"), {}).allowed
+    request = access_request(user(tagged), "GetObject")
+    assert needs_object(request, {})
+    assert decide(request, {}, {"s3:tags": "open=yes"}).allowed
+    assert not decide(request, {}, {"s3:tags": "open=no"}).allowed
+    home_folder_user = user(identity_policy_document(resource="arn:aws:s3:::b/${aws:username}/*"))
+    assert decide(access_request(home_folder_user, "PutObject", "bob/x"), {}).allowed
+    assert not decide(access_request(home_folder_user, "PutObject", "eve/x"), {}).allowed
 
 
 def test_role_is_matched_only_by_its_arn():
@@ -120,31 +120,31 @@ def test_role_is_matched_only_by_its_arn():
     session = user(READ, account="AUTH_other", role="app/r")
     to_role = policy(statement(principal={"AWS": ROLE}))
     assert decide(access_request(session, "GetObject"), to_role, {}).allowed
-    assert not decide(access_request(session, "GetObject"), TO_BOB, {}).allowed
+    assert not decide(access_request(session, "GetObject"), GRANT_TO_BOB, {}).allowed
     assert not decide(
         access_request(user(READ, account="AUTH_other"), "GetObject"), to_role, {}
     ).allowed
 
 
-def trust(**principal):
+def trust_policy(**principal):
     return json.dumps(
         {"Statement": {"Effect": "Allow", "Principal": principal, "Action": "sts:AssumeRole"}}
     )
 
 
-MAY = identity_policy_document(action="sts:AssumeRole", resource=ROLE)
+ALLOW_ASSUME_ROLE = identity_policy_document(action="sts:AssumeRole", resource=ROLE)
 
 
 @pytest.mark.parametrize(
     ("who", "trusted", "at_home", "abroad"),
     [
         (user(), BOB, True, False),
-        (user(MAY), BOB, True, True),
+        (user(ALLOW_ASSUME_ROLE), BOB, True, True),
         (user(), "111111111111", False, False),
-        (user(MAY), "111111111111", True, True),
+        (user(ALLOW_ASSUME_ROLE), "111111111111", True, True),
         (user(identity_policy_document()), "111111111111", False, False),
-        (user(MAY, identity_policy_document("Deny", "*")), BOB, False, False),
-        (user(MAY), "222222222222", False, False),
+        (user(ALLOW_ASSUME_ROLE, identity_policy_document("Deny", "*")), BOB, False, False),
+        (user(ALLOW_ASSUME_ROLE), "222222222222", False, False),
         (OWNER, "own", True, True),
         (READER, "own", False, False),
     ],
@@ -152,7 +152,7 @@ MAY = identity_policy_document(action="sts:AssumeRole", resource=ROLE)
 def test_role_can_be_assumed_only_by_trusted_principals(who, trusted, at_home, abroad):
     """If a whole account is trusted, its own policies decide which users may assume it."""
     for owner, expected in (("AUTH_own", at_home), ("AUTH_other", abroad)):
-        assert may_assume(who, ROLE, owner, parse_trust(trust(AWS=trusted)), {}) is expected
+        assert may_assume(who, ROLE, owner, parse_trust(trust_policy(AWS=trusted)), {}) is expected
 
 
 @pytest.mark.parametrize(

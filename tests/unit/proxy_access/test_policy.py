@@ -11,12 +11,12 @@ from proxy.access import policy
 from proxy.access.pattern import can_extend_to_match, matches, wildcards
 from proxy.access.principal import Principal, canonical_id
 from tests.unit.proxy_access.principals import (
-    GUEST,
-    NOBODY,
+    ANONYMOUS_USER,
+    OTHER_OPERATOR,
+    OTHER_READER,
     OWNER,
-    STRANGER,
     document,
-    may,
+    is_allowed,
     statement,
 )
 from tests.unit.proxy_access.principals import policy as with_policy
@@ -31,7 +31,7 @@ def rejection_message(text):
     return caught.value.message
 
 
-def without(name):
+def statement_without(name):
     return {key: value for key, value in statement().items() if key != name}
 
 
@@ -51,12 +51,12 @@ def without(name):
         (statement(Colour="red"), "Unknown field Colour"),
         (statement("Perhaps"), "Invalid effect: Perhaps"),
         (statement(["Allow"]), "Invalid effect"),
-        (without("Effect"), "Missing required field Effect"),
-        (without("Principal"), "Missing required field Principal"),
-        (without("Action"), "Missing required field Action"),
-        (without("Resource"), "Missing required field Resource"),
+        (statement_without("Effect"), "Missing required field Effect"),
+        (statement_without("Principal"), "Missing required field Principal"),
+        (statement_without("Action"), "Missing required field Action"),
+        (statement_without("Resource"), "Missing required field Resource"),
         (statement(NotAction="s3:GetObject"), "both Action and NotAction"),
-        (without("Principal") | {"NotPrincipal": "*"}, "Allow with NotPrincipal"),
+        (statement_without("Principal") | {"NotPrincipal": "*"}, "Allow with NotPrincipal"),
         (statement(principal="AUTH_a"), "Invalid principal in policy: AUTH_a"),
         (statement(principal={"AWS": "arn:aws:iam::a:group/r"}), "Invalid principal"),
         (statement(principal={"AWS": "arn:aws:iam::a:user/*"}), "Invalid principal"),
@@ -114,8 +114,10 @@ def test_principal_matches_accounts_users_or_everyone(principal, whom):
     bucket = with_policy(
         statement(), statement("Deny", principal=principal, action="s3:ListBucket")
     )
-    people = {"olga": OWNER, "sam": STRANGER, "gus": GUEST, "nobody": NOBODY}
-    denied = {name for name, caller in people.items() if not may(caller, "ListBucket", bucket)}
+    callers = {"olga": OWNER, "sam": OTHER_OPERATOR, "gus": OTHER_READER, "nobody": ANONYMOUS_USER}
+    denied = {
+        name for name, caller in callers.items() if not is_allowed(caller, "ListBucket", bucket)
+    }
     assert denied == set(whom.split())
 
 
@@ -123,8 +125,8 @@ def test_project_id_may_have_dashes_and_user_may_be_an_id():
     """A user whose name equals another user's ID is not matched."""
     dashed = "01234567-89ab-cdef-0123-456789abcdef"
     bucket = with_policy(statement(principal={"AWS": f"arn:aws:iam::{dashed}:user/{ID}"}))
-    assert may(Principal(f"AUTH_{ID}", ID, "ann"), "GetObject", bucket)
-    assert not may(Principal(f"AUTH_{ID}", "f" * 32, ID), "GetObject", bucket)
+    assert is_allowed(Principal(f"AUTH_{ID}", ID, "ann"), "GetObject", bucket)
+    assert not is_allowed(Principal(f"AUTH_{ID}", "f" * 32, ID), "GetObject", bucket)
 
 
 def test_not_principal_exempts_the_named_principals():
@@ -132,14 +134,14 @@ def test_not_principal_exempts_the_named_principals():
     deny = statement("Deny", action="s3:ListBucket")
     del deny["Principal"]
     account = with_policy(statement(), deny | {"NotPrincipal": {"AWS": "other"}})
-    assert may(STRANGER, "ListBucket", account)
-    assert may(GUEST, "ListBucket", account)
-    assert not may(OWNER, "ListBucket", account)
-    assert not may(NOBODY, "ListBucket", account)
+    assert is_allowed(OTHER_OPERATOR, "ListBucket", account)
+    assert is_allowed(OTHER_READER, "ListBucket", account)
+    assert not is_allowed(OWNER, "ListBucket", account)
+    assert not is_allowed(ANONYMOUS_USER, "ListBucket", account)
     names = ["arn:aws:iam::other:root", "arn:aws:iam::other:user/sam"]
-    person = with_policy(statement(), deny | {"NotPrincipal": {"AWS": names}})
-    assert may(STRANGER, "ListBucket", person)
-    assert not may(GUEST, "ListBucket", person)
+    user_exempt = with_policy(statement(), deny | {"NotPrincipal": {"AWS": names}})
+    assert is_allowed(OTHER_OPERATOR, "ListBucket", user_exempt)
+    assert not is_allowed(OTHER_READER, "ListBucket", user_exempt)
 
 
 def test_not_action_and_not_resource_match_the_complement():
@@ -149,12 +151,12 @@ def test_not_action_and_not_resource_match_the_complement():
     bucket = with_policy(
         base_statement | {"NotAction": "s3:Delete*", "NotResource": "arn:aws:s3:::b/secret/*"}
     )
-    assert may(NOBODY, "GetObject", bucket)
-    assert not may(NOBODY, "DeleteObject", bucket)
+    assert is_allowed(ANONYMOUS_USER, "GetObject", bucket)
+    assert not is_allowed(ANONYMOUS_USER, "DeleteObject", bucket)
     secret = with_policy(
         base_statement | {"Action": "s3:getobject", "NotResource": "arn:aws:s3:::b/k*"}
     )
-    assert not may(NOBODY, "GetObject", secret)
+    assert not is_allowed(ANONYMOUS_USER, "GetObject", secret)
 
 
 @pytest.mark.parametrize(
@@ -208,7 +210,10 @@ def test_condition_operators_behave_as_documented(operator, value, context, hold
     if holds is None:
         assert operator in rejection_message(conditional_statement)
     else:
-        assert may(STRANGER, "ListBucket", with_policy(conditional_statement), **context) is holds
+        assert (
+            is_allowed(OTHER_OPERATOR, "ListBucket", with_policy(conditional_statement), **context)
+            is holds
+        )
 
 
 @pytest.mark.parametrize(
@@ -229,7 +234,9 @@ def test_multivalued_keys_follow_the_set_operators(operator, values, holds):
     conditions = {operator: {"s3:RequestObjectTagKeys": ["a", "b"]}}
     parsed = policy.parse(document(statement(Condition=conditions)), "b")
     context = {"s3:requestobjecttagkeys": values}
-    allowing = parsed.allowing(NOBODY, "s3:PutObject", "b/k", context, uses_account_grants=False)
+    allowing = parsed.allowing(
+        ANONYMOUS_USER, "s3:PutObject", "b/k", context, uses_account_grants=False
+    )
     assert (allowing is not None) is holds
 
 
@@ -242,14 +249,20 @@ def test_undecidable_result_matters_only_if_nothing_else_decides():
     conditional_statement = statement(
         action="s3:ListBucket", Condition={"StringLike": {"s3:prefix": values}}
     )
-    assert may(NOBODY, "ListBucket", with_policy(conditional_statement), s3_prefix="public/x")
-    assert not may(NOBODY, "ListBucket", with_policy(conditional_statement), s3_prefix="sam/x")
+    assert is_allowed(
+        ANONYMOUS_USER, "ListBucket", with_policy(conditional_statement), s3_prefix="public/x"
+    )
+    assert not is_allowed(
+        ANONYMOUS_USER, "ListBucket", with_policy(conditional_statement), s3_prefix="sam/x"
+    )
     both = {"NumericLessThan": {"s3:max-keys": "9"}, "Bool": {"aws:SecureTransport": "false"}}
     bucket = with_policy(statement(), statement("Deny", Condition=both))
-    assert not may(
-        NOBODY, "ListBucket", bucket, **{"s3_max-keys": "x"}, aws_securetransport="false"
+    assert not is_allowed(
+        ANONYMOUS_USER, "ListBucket", bucket, **{"s3_max-keys": "x"}, aws_securetransport="false"
     )
-    assert may(NOBODY, "ListBucket", bucket, **{"s3_max-keys": "x"}, aws_securetransport="true")
+    assert is_allowed(
+        ANONYMOUS_USER, "ListBucket", bucket, **{"s3_max-keys": "x"}, aws_securetransport="true"
+    )
 
 
 def test_variables_are_literal_text_before_version_2012():
@@ -261,7 +274,9 @@ def test_variables_are_literal_text_before_version_2012():
     def opens(read, user_name, key):
         context = {"aws:username": (user_name,)} if user_name else {}
         return (
-            read.allowing(NOBODY, "s3:GetObject", f"b/{key}", context, uses_account_grants=False)
+            read.allowing(
+                ANONYMOUS_USER, "s3:GetObject", f"b/{key}", context, uses_account_grants=False
+            )
             is not None
         )
 
@@ -273,7 +288,7 @@ def test_variables_are_literal_text_before_version_2012():
     assert opens(old, "sam", "${aws:username}/x")
 
 
-FIXED = {"StringEquals": {"aws:PrincipalAccount": "other"}}
+FIXED_ACCOUNT = {"StringEquals": {"aws:PrincipalAccount": "other"}}
 
 
 @pytest.mark.parametrize(
@@ -284,8 +299,8 @@ FIXED = {"StringEquals": {"aws:PrincipalAccount": "other"}}
         (statement(principal={"AWS": "other"}), False),
         (statement(principal={"Service": "s3.amazonaws.com"}), False),
         (statement(principal={"Federated": "graph.facebook.com"}), True),
-        (statement(Condition=FIXED), False),
-        (statement(Condition={"StringEqualsIfExists": FIXED["StringEquals"]}), True),
+        (statement(Condition=FIXED_ACCOUNT), False),
+        (statement(Condition={"StringEqualsIfExists": FIXED_ACCOUNT["StringEquals"]}), True),
         (statement(Condition={"StringLike": {"aws:PrincipalAccount": "o*"}}), True),
         (statement(Condition={"StringLike": {"aws:userid": "${aws:userid}"}}), True),
         (statement(Condition={"StringNotEquals": {"aws:userid": "a"}}), True),
@@ -318,8 +333,8 @@ def test_matching_is_fast_for_pathological_patterns():
 )  # fmt: skip
 def test_resource_pattern_matches_bucket_objects_or_both(pattern, bucket, objects):
     """The result determines which actions a statement may name."""
-    read = wildcards(pattern)
-    assert (matches(read, "b"), can_extend_to_match(read, "b/")) == (bucket, objects)
+    compiled = wildcards(pattern)
+    assert (matches(compiled, "b"), can_extend_to_match(compiled, "b/")) == (bucket, objects)
 
 
 def test_parsed_policy_is_cached():

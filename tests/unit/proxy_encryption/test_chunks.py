@@ -27,29 +27,31 @@ SIZES = st.one_of(
 )
 
 
-def text_of(size: int, number: int = 0) -> bytes:
+def make_plaintext(size: int, number: int = 0) -> bytes:
     return bytes((at * 31 + at // 251 + number * 7) % 256 for at in range(size))
 
 
-def sealed(data: bytes, salt: bytes, step: int = 100_000) -> bytes:
-    sealer = ChunkEncryptor(KEY, salt)
-    pieces = [sealer.feed(data[at : at + step]) for at in range(0, len(data), step)]
-    return b"".join([*pieces, sealer.finish()])
+def encrypt(data: bytes, salt: bytes, step: int = 100_000) -> bytes:
+    encryptor = ChunkEncryptor(KEY, salt)
+    pieces = [encryptor.feed(data[at : at + step]) for at in range(0, len(data), step)]
+    return b"".join([*pieces, encryptor.finish()])
 
 
 def salt_of(number: int) -> bytes:
     return number.to_bytes(SALT_BYTES, "big")
 
 
-def written(sizes: list[int]) -> tuple[bytes, bytes, Layout]:
+def encrypt_object(sizes: list[int]) -> tuple[bytes, bytes, Layout]:
     """Return the plaintext, ciphertext and layout of an object with these body sizes."""
-    texts = [text_of(size, number) for number, size in enumerate(sizes)]
-    stored = b"".join(sealed(text, salt_of(number)) for number, text in enumerate(texts))
+    plaintexts = [make_plaintext(size, number) for number, size in enumerate(sizes)]
+    stored = b"".join(
+        encrypt(plaintext, salt_of(number)) for number, plaintext in enumerate(plaintexts)
+    )
     layout = layout_of([ChunkSequence(salt_of(number), size) for number, size in enumerate(sizes)])
-    return b"".join(texts), stored, layout
+    return b"".join(plaintexts), stored, layout
 
 
-def read(stored: bytes, layout: Layout, start: int, length: int) -> bytes:
+def decrypt_range(stored: bytes, layout: Layout, start: int, length: int) -> bytes:
     """Decrypt a range, fetching only the bytes that the plan specifies."""
     read_plan = plan_read(layout, KEY, start, length)
     fetched, at, result = stored[read_plan.start : read_plan.start + read_plan.length], 0, []
@@ -62,11 +64,11 @@ def read(stored: bytes, layout: Layout, start: int, length: int) -> bytes:
 
 @given(st.lists(SIZES, min_size=1, max_size=4), st.data())
 def test_any_range_of_any_parts_can_be_read(sizes: list[int], data: st.DataObject) -> None:
-    text, stored, layout = written(sizes)
-    assert (layout.size, layout.stored_size) == (len(text), len(stored))
-    start = data.draw(st.integers(0, len(text)))
-    length = data.draw(st.integers(0, len(text) - start))
-    assert read(stored, layout, start, length) == text[start : start + length]
+    plaintext, stored, layout = encrypt_object(sizes)
+    assert (layout.size, layout.stored_size) == (len(plaintext), len(stored))
+    start = data.draw(st.integers(0, len(plaintext)))
+    length = data.draw(st.integers(0, len(plaintext) - start))
+    assert decrypt_range(stored, layout, start, length) == plaintext[start : start + length]
 
 
 @given(st.integers(0, 10**13))
@@ -86,37 +88,37 @@ def test_layout_of_many_equal_parts_is_compact() -> None:
 @pytest.mark.parametrize("at", [0, CHUNK_BYTES, CHUNK_BYTES + TAG_BYTES, -1])
 def test_flipped_bit_is_rejected(at: int) -> None:
     """The bit may be in the ciphertext or tag of any chunk."""
-    _, stored, layout = written([2 * CHUNK_BYTES + 5])
+    _, stored, layout = encrypt_object([2 * CHUNK_BYTES + 5])
     damaged = bytearray(stored)
     damaged[at] ^= 1
     with pytest.raises(Corrupt):
-        read(bytes(damaged), layout, 0, layout.size)
+        decrypt_range(bytes(damaged), layout, 0, layout.size)
 
 
 def test_swapped_chunks_are_rejected() -> None:
     """Each chunk is intact, but at the wrong position."""
-    _, stored, layout = written([2 * CHUNK_BYTES])
+    _, stored, layout = encrypt_object([2 * CHUNK_BYTES])
     half = ciphertext_size(CHUNK_BYTES)
     with pytest.raises(Corrupt):
-        read(stored[half:] + stored[:half], layout, 0, 10)
+        decrypt_range(stored[half:] + stored[:half], layout, 0, 10)
 
 
 def test_swapped_bodies_are_rejected() -> None:
     """The two parts have the same size."""
-    _, stored, layout = written([1000, 1000])
+    _, stored, layout = encrypt_object([1000, 1000])
     half = ciphertext_size(1000)
     with pytest.raises(Corrupt):
-        read(stored[half:] + stored[:half], layout, 0, 10)
+        decrypt_range(stored[half:] + stored[:half], layout, 0, 10)
 
 
 def test_same_plaintext_gives_different_ciphertext() -> None:
     """This holds across bodies, and across the chunks of one body."""
-    text = b"x" * 2 * CHUNK_BYTES
-    first, other = (sealed(text, salt_of(number)) for number in (1, 2))
+    plaintext = b"x" * 2 * CHUNK_BYTES
+    first, other = (encrypt(plaintext, salt_of(number)) for number in (1, 2))
     half = len(first) // 2
     assert len({first[:64], first[half : half + 64], other[:64], other[half : half + 64]}) == 4
 
 
 def test_ciphertext_is_independent_of_feed_size() -> None:
-    text = text_of(3 * CHUNK_BYTES + 17)
-    assert len({sealed(text, salt_of(1), step) for step in (7001, 65_536, 200_000)}) == 1
+    plaintext = make_plaintext(3 * CHUNK_BYTES + 17)
+    assert len({encrypt(plaintext, salt_of(1), step) for step in (7001, 65_536, 200_000)}) == 1

@@ -50,15 +50,17 @@ def test_secrets_wrapped_by_old_versions_still_unwrap(tmp_path: Path) -> None:
     keyring.create(tmp_path / "keys", ENV)
     masters = FileMasterKeys(tmp_path / "keys")
     before_rotation = masters.current()
-    sealed = []
+    wrapped_secrets = []
     for _ in range(6):
-        sealed.append(masters.current().wrap(b"secret", b"bound", SALT))
+        wrapped_secrets.append(masters.current().wrap(b"secret", b"bound", SALT))
         keyring.rotate(tmp_path / "keys", ENV, CLUSTER_KEY_VERSIONS_MAX)
-    now = FileMasterKeys(tmp_path / "keys").current()
-    assert [now.unwrap(mark, wrapped, b"bound") for mark, wrapped in sealed] == [b"secret"] * 6
-    assert len({mark for mark, _ in sealed}) == 6
+    current_keys = FileMasterKeys(tmp_path / "keys").current()
+    assert [current_keys.unwrap(mark, wrapped, b"bound") for mark, wrapped in wrapped_secrets] == [
+        b"secret"
+    ] * 6
+    assert len({mark for mark, _ in wrapped_secrets}) == 6
     # That version was already staged before the rotation.
-    assert before_rotation.unwrap(*sealed[1], b"bound") == b"secret"
+    assert before_rotation.unwrap(*wrapped_secrets[1], b"bound") == b"secret"
 
 
 def test_missing_key_files_raise_unavailable(tmp_path: Path) -> None:
@@ -84,17 +86,17 @@ def test_damaged_or_world_readable_key_files_are_rejected(tmp_path: Path) -> Non
 def test_unwrapping_requires_the_same_bound_data() -> None:
     """A missing key raises Unavailable, and a mismatch raises Corrupt."""
     keys = keys_of([b"a" * 32])
-    mark, sealed = keys.wrap(b"secret", b"here", SALT)
+    mark, wrapped_secret = keys.wrap(b"secret", b"here", SALT)
     with pytest.raises(Corrupt):
-        keys.unwrap(mark, sealed, b"there")
+        keys.unwrap(mark, wrapped_secret, b"there")
     with pytest.raises(Unavailable):
-        keys_of([b"b" * 32]).unwrap(mark, sealed, b"here")
+        keys_of([b"b" * 32]).unwrap(mark, wrapped_secret, b"here")
 
 
 def test_named_keys_can_be_created_rotated_and_listed(keys: StoredKeys) -> None:
     """A name can be used only once."""
 
-    async def work() -> None:
+    async def scenario() -> None:
         assert await keys.names() == []
         created = await keys.create("invoices")
         assert (await keys.get("invoices")).versions == created.versions
@@ -104,7 +106,7 @@ def test_named_keys_can_be_created_rotated_and_listed(keys: StoredKeys) -> None:
         assert len((await keys.get("invoices")).versions) == 2
         assert await keys.names() == ["invoices"]
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 def test_disabling_a_key_reaches_other_processes_within_seconds(
@@ -113,7 +115,7 @@ def test_disabling_a_key_reaches_other_processes_within_seconds(
     """Another process caches the key for CACHE_TTL_US."""
     other = StoredKeys(keys._store, env, keys._masters)
 
-    async def work() -> None:
+    async def scenario() -> None:
         await keys.create("k")
         assert (await other.get("k")).enabled
         await keys.enable("k", enabled=False)
@@ -121,20 +123,20 @@ def test_disabling_a_key_reaches_other_processes_within_seconds(
         env.now_us += CACHE_TTL_US
         assert not (await other.get("k")).enabled
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("name", ["", "default", "a/b", "-x", "x" * 129, "a\0b"])
 def test_invalid_key_names_are_rejected(keys: StoredKeys, name: str) -> None:
     """Creation fails, and a lookup reports that the key does not exist."""
 
-    async def work() -> None:
+    async def scenario() -> None:
         with pytest.raises(Refused):
             await keys.create(name)
         with pytest.raises(Refused, match="does not exist"):
             await keys.get(name)
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(

@@ -9,16 +9,18 @@ import pytest
 from store.rebalance.estimate import Estimate
 
 
-def run(joint_s: float, rate_bytes_s: float, parts: list[int]) -> tuple[list[Foretold], float]:
+def simulate(
+    joint_s: float, rate_bytes_s: float, parts: list[int]
+) -> tuple[list[Prediction], float]:
     """Simulate a ring change, and return the predictions and the actual end time.
 
     Each epoch catches up for `joint_s` per hundred replicas of 1 MB, and then moves them. Joint
     epochs report meaningless sizes, because the new devices do not respond yet.
     """
-    estimate, now_s, foretold = Estimate(), 0.0, []
+    estimate, now_s, predictions = Estimate(), 0.0, []
     left = sum(parts) * 1e6
     for number, count in enumerate(parts):
-        later = sum(parts[number + 1 :])
+        later_parts = sum(parts[number + 1 :])
         for joint in (True, False):
             length_s = joint_s * count / 100 if joint else count * 1e6 / rate_bytes_s
             until_s = now_s + length_s
@@ -30,16 +32,16 @@ def run(joint_s: float, rate_bytes_s: float, parts: list[int]) -> tuple[list[For
                     left_bytes=17 if joint else round(left),
                     parts=0 if joint else count,
                 )
-                left_s = estimate.remaining_s(later)
+                left_s = estimate.remaining_s(later_parts)
                 if left_s is not None:
-                    foretold.append(Foretold(now_s, now_s + left_s))
+                    predictions.append(Prediction(now_s, now_s + left_s))
                 now_s += 0.25
                 if not joint:
                     left -= rate_bytes_s * 0.25
-    return foretold, now_s
+    return predictions, now_s
 
 
-class Foretold(NamedTuple):
+class Prediction(NamedTuple):
     """A predicted end time, and the time of the prediction."""
 
     at_s: float
@@ -50,11 +52,13 @@ class Foretold(NamedTuple):
 def test_end_is_predicted_well_after_the_first_tenth(joint_s: float) -> None:
     """This holds even if catching up dominates and the epochs differ in size."""
     parts = [300, 80, 250]
-    foretold, end_s = run(joint_s, 10e6, parts)
+    predictions, end_s = simulate(joint_s, 10e6, parts)
     tenth_s = joint_s * 3 + sum(parts) / 10 / 10
-    tenth = next(prediction.end_s for prediction in foretold if prediction.at_s > tenth_s)
-    assert abs(tenth - end_s) / end_s < 0.1
-    assert abs(foretold[-20].end_s - end_s) / end_s < 0.05
+    predicted_end_s = next(
+        prediction.end_s for prediction in predictions if prediction.at_s > tenth_s
+    )
+    assert abs(predicted_end_s - end_s) / end_s < 0.1
+    assert abs(predictions[-20].end_s - end_s) / end_s < 0.05
 
 
 def test_nothing_is_predicted_before_data_moves() -> None:

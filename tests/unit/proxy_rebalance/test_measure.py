@@ -19,16 +19,16 @@ PIECE_BYTES = 1000
 FULL, OTHER = b"f" * 16, b"o" * 16
 
 
-def full(epoch: Epoch) -> dict[int, DeviceSummary]:
+def full_tables(epoch: Epoch) -> dict[int, DeviceSummary]:
     """Return tables in which each primary has ten pieces and two registers per partition."""
     tables = {device.id: DeviceSummary({}, {}) for device in epoch.devices}
     for partition in range(epoch.part_count):
         for device in epoch.primaries(partition, 3):
-            hold(tables, device.id, partition)
+            set_tallies(tables, device.id, partition)
     return tables
 
 
-def hold(
+def set_tallies(
     tables: dict[int, DeviceSummary],
     device: int,
     partition: int,
@@ -42,7 +42,7 @@ def hold(
 
 def test_cluster_that_matches_the_ring_is_settled() -> None:
     """No data is misplaced or lagging, and every device responds."""
-    state = measure(FIRST, full(FIRST))
+    state = measure(FIRST, full_tables(FIRST))
     assert state.settled
     assert state.silent == ()
     assert (state.stray_pieces, state.stray_registers, state.missing_bytes) == (0, 0, 0)
@@ -50,39 +50,39 @@ def test_cluster_that_matches_the_ring_is_settled() -> None:
 
 def test_all_moves_are_pending_before_any_data_has_moved() -> None:
     """Partitions, pieces and bytes are counted. Registers count after the joint epoch."""
-    tables = full(FIRST)
+    tables = full_tables(FIRST)
     tables[4] = DeviceSummary({}, {})
-    moved = len(CHANGE.moves)
+    move_count = len(CHANGE.moves)
     left = movement(CHANGE.epoch, tables)
-    assert (left.parts, left.pieces) == (moved, 10 * moved)
-    assert left.size_bytes == 10 * moved * PIECE_BYTES
-    assert left.registers == 2 * moved
+    assert (left.parts, left.pieces) == (move_count, 10 * move_count)
+    assert left.size_bytes == 10 * move_count * PIECE_BYTES
+    assert left.registers == 2 * move_count
     assert not left.done
     assert CHANGE.joint is not None
     assert movement(CHANGE.joint, tables).registers == 0
     state = measure(CHANGE.epoch, tables)
-    assert (state.stray_pieces, state.stray_registers) == (10 * moved, 2 * moved)
+    assert (state.stray_pieces, state.stray_registers) == (10 * move_count, 2 * move_count)
     assert {lag.device for lag in state.lagging} == {4}
-    assert state.missing_bytes == 10 * moved * PIECE_BYTES
+    assert state.missing_bytes == 10 * move_count * PIECE_BYTES
 
 
 def test_data_dropped_by_the_source_counts_as_moved() -> None:
     """A source drops only data that is already stored on its new device."""
-    assert movement(CHANGE.epoch, full(CHANGE.epoch)).done
-    assert measure(CHANGE.epoch, full(CHANGE.epoch)).settled
+    assert movement(CHANGE.epoch, full_tables(CHANGE.epoch)).done
+    assert measure(CHANGE.epoch, full_tables(CHANGE.epoch)).settled
 
 
 def test_target_must_be_full_if_the_source_is_unresponsive() -> None:
     """A small difference is tolerated, because crashed writers leave orphans."""
     source = CHANGE.moves.__iter__().__next__().source
-    tables = full(FIRST)
+    tables = full_tables(FIRST)
     tables[4] = DeviceSummary({}, {})
     del tables[source]
     source_moves = [move for move in CHANGE.moves if move.source == source]
     left = movement(CHANGE.epoch, tables)
     assert left.parts == len(CHANGE.moves)
     for move in source_moves:
-        hold(tables, 4, move.partition, pieces=9, digest=OTHER)
+        set_tallies(tables, 4, move.partition, pieces=9, digest=OTHER)
     assert movement(CHANGE.epoch, tables).parts == len(CHANGE.moves) - len(source_moves)
     assert source in measure(CHANGE.epoch, tables).silent
 
@@ -90,7 +90,7 @@ def test_target_must_be_full_if_the_source_is_unresponsive() -> None:
 def test_unresponsive_node_with_third_replicas_does_not_block_change() -> None:
     """Its contents are unknown, and no other device has to drop data for it."""
     grown = build(build_draft(3), build(build_draft(2, 2), None).epoch).epoch
-    tables = full(grown)
+    tables = full_tables(grown)
     assert movement(grown, tables).done
     tables[2] = DeviceSummary({}, {})
     assert not movement(grown, tables).done
@@ -100,9 +100,9 @@ def test_unresponsive_node_with_third_replicas_does_not_block_change() -> None:
 
 def test_replica_lags_by_the_amount_it_is_missing() -> None:
     """This applies to both pieces and ranges."""
-    tables = full(FIRST)
+    tables = full_tables(FIRST)
     device = FIRST.primaries(5, 3)[1].id
-    hold(tables, device, 5, pieces=4, digest=OTHER)
+    set_tallies(tables, device, 5, pieces=4, digest=OTHER)
     state = measure(FIRST, tables)
     assert not state.settled
     pieces = [lag for lag in state.lagging if lag.policy == 0]

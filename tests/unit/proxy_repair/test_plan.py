@@ -11,13 +11,13 @@ REPLICATED, CODED = 0, 1
 EMPTY = bytes(16)
 
 
-def homes(policy: int, partition: int) -> list[int]:
+def primaries_of(policy: int, partition: int) -> list[int]:
     width = next(candidate.width for candidate in EPOCH.policies if candidate.id == policy)
     return [device.id for device in EPOCH.primaries(partition, width)]
 
 
-def stray_of(policy: int, partition: int) -> int:
-    return next(n for n in range(6) if n not in homes(policy, partition))
+def handoff_of(policy: int, partition: int) -> int:
+    return next(n for n in range(6) if n not in primaries_of(policy, partition))
 
 
 class DeviceTables:
@@ -32,7 +32,7 @@ class DeviceTables:
         return self
 
     def full(self, policy: int, partition: int) -> DeviceTables:
-        for position, device in enumerate(homes(policy, partition)):
+        for position, device in enumerate(primaries_of(policy, partition)):
             self.piece(device, (policy, partition, position if policy else 0))
         return self
 
@@ -50,27 +50,27 @@ def test_partitions_in_sync_need_no_repair() -> None:
 def test_partitions_with_least_redundancy_come_first() -> None:
     """Partitions with no spare replica or fragment precede one with two replicas left."""
     state = DeviceTables().full(REPLICATED, 1).full(REPLICATED, 2).full(CODED, 3)
-    first, second, _ = homes(REPLICATED, 2)
-    state.lose(homes(REPLICATED, 1)[0], (REPLICATED, 1, 0))
+    first, second, _ = primaries_of(REPLICATED, 2)
+    state.lose(primaries_of(REPLICATED, 1)[0], (REPLICATED, 1, 0))
     state.lose(first, (REPLICATED, 2, 0)).lose(second, (REPLICATED, 2, 0))
-    state.lose(homes(CODED, 3)[2], (CODED, 3, 2))
-    fills, gives = plan_piece_repair(EPOCH, state.tables, range(6))
-    assert gives == []
-    behind = [(fill.policy, fill.partition, fill.device) for fill in fills if fill.spare < 1]
-    assert (REPLICATED, 1) not in {row[:2] for row in behind}
-    assert {row[:2] for row in behind} == {(REPLICATED, 2), (CODED, 3)}
+    state.lose(primaries_of(CODED, 3)[2], (CODED, 3, 2))
+    fills, releases = plan_piece_repair(EPOCH, state.tables, range(6))
+    assert releases == []
+    urgent = [(fill.policy, fill.partition, fill.device) for fill in fills if fill.spare < 1]
+    assert (REPLICATED, 1) not in {row[:2] for row in urgent}
+    assert {row[:2] for row in urgent} == {(REPLICATED, 2), (CODED, 3)}
     assert [fill.spare for fill in fills] == sorted(fill.spare for fill in fills)
 
 
 def test_agent_repairs_only_its_local_devices() -> None:
     """A device with missing pieces is filled by the agent on its own node."""
     state = DeviceTables().full(REPLICATED, 1)
-    lost = homes(REPLICATED, 1)[0]
+    lost = primaries_of(REPLICATED, 1)[0]
     state.lose(lost, (REPLICATED, 1, 0))
     [fill], _ = plan_piece_repair(EPOCH, state.tables, [lost])
     assert fill.device == lost
-    assert set(fill.sources) == set(homes(REPLICATED, 1)[1:])
-    assert plan_piece_repair(EPOCH, state.tables, [stray_of(REPLICATED, 1)]) == ([], [])
+    assert set(fill.sources) == set(primaries_of(REPLICATED, 1)[1:])
+    assert plan_piece_repair(EPOCH, state.tables, [handoff_of(REPLICATED, 1)]) == ([], [])
 
 
 def test_handoffs_are_scanned_and_drained() -> None:
@@ -78,26 +78,26 @@ def test_handoffs_are_scanned_and_drained() -> None:
 
     All primaries may lack a piece that only the handoff holds.
     """
-    stray = stray_of(REPLICATED, 1)
-    state = DeviceTables().full(REPLICATED, 1).piece(stray, (REPLICATED, 1, 0), 2)
-    fills, gives = plan_piece_repair(EPOCH, state.tables, range(6))
-    assert {fill.device for fill in fills} == set(homes(REPLICATED, 1))
-    assert all(fill.sources == (stray,) for fill in fills)
-    assert gives == [Release(REPLICATED, 1, stray, 0)]
+    handoff = handoff_of(REPLICATED, 1)
+    state = DeviceTables().full(REPLICATED, 1).piece(handoff, (REPLICATED, 1, 0), 2)
+    fills, releases = plan_piece_repair(EPOCH, state.tables, range(6))
+    assert {fill.device for fill in fills} == set(primaries_of(REPLICATED, 1))
+    assert all(fill.sources == (handoff,) for fill in fills)
+    assert releases == [Release(REPLICATED, 1, handoff, 0)]
 
 
 def test_fragment_on_wrong_primary_is_misplaced() -> None:
     """Each fragment number has its own row, so equal digests do not hide the error."""
-    wrong = homes(CODED, 2)[0]
+    wrong = primaries_of(CODED, 2)[0]
     state = DeviceTables().full(CODED, 2).piece(wrong, (CODED, 2, 1))
-    _, gives = plan_piece_repair(EPOCH, state.tables, range(6))
-    assert gives == [Release(CODED, 2, wrong, 1)]
+    _, releases = plan_piece_repair(EPOCH, state.tables, range(6))
+    assert releases == [Release(CODED, 2, wrong, 1)]
 
 
 def test_plan_lists_fragments_that_peers_also_lack() -> None:
     """One set of reads can then rebuild all missing fragments."""
     state = DeviceTables().full(CODED, 2)
-    a, b, c = homes(CODED, 2)
+    a, b, c = primaries_of(CODED, 2)
     state.lose(a, (CODED, 2, 0)).lose(b, (CODED, 2, 1))
     [fill], _ = plan_piece_repair(EPOCH, state.tables, [a])
     assert fill.lacking == (0, 1)
@@ -107,12 +107,12 @@ def test_plan_lists_fragments_that_peers_also_lack() -> None:
 def test_unreachable_device_is_no_source_and_triggers_no_repair() -> None:
     """Its copies do not count as redundancy, which raises the priority of other repairs."""
     state = DeviceTables().full(REPLICATED, 1)
-    away, lost, _ = homes(REPLICATED, 1)
-    del state.tables[away]
+    unreachable, lost, _ = primaries_of(REPLICATED, 1)
+    del state.tables[unreachable]
     assert plan_piece_repair(EPOCH, state.tables, range(6)) == ([], [])
     state.lose(lost, (REPLICATED, 1, 0))
     [fill], _ = plan_piece_repair(EPOCH, state.tables, [lost])
-    assert away not in fill.sources
+    assert unreachable not in fill.sources
     assert fill.spare == 0
 
 
@@ -122,11 +122,11 @@ def test_ranges_are_compared_by_partition() -> None:
     a, b, c = (device.id for device in EPOCH.primaries(5, 3))
     for device, digest in ((a, b"1"), (b, b"1"), (c, b"2")):
         state.tables[device].ranges[5] = maintenance_wire.RangeTallyRow(5, 1, 1, digest * 16)
-    state.tables[stray_of(REPLICATED, 5)].ranges[5] = maintenance_wire.RangeTallyRow(
+    state.tables[handoff_of(REPLICATED, 5)].ranges[5] = maintenance_wire.RangeTallyRow(
         5, 1, 1, b"3" * 16
     )
     assert plan_range_repair(EPOCH, state.tables, a) == {5: [c]}
     assert plan_range_repair(EPOCH, state.tables, c) == {5: sorted([a, b])}
-    assert plan_range_repair(EPOCH, state.tables, stray_of(REPLICATED, 5)) == {}
+    assert plan_range_repair(EPOCH, state.tables, handoff_of(REPLICATED, 5)) == {}
     del state.tables[a].ranges[5]
     assert plan_range_repair(EPOCH, state.tables, a) == {5: sorted([b, c])}

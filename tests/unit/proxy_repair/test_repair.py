@@ -24,7 +24,7 @@ from tests.support.local_cluster import LocalCluster
 ACCOUNT = "AUTH_repair"
 CONTAINERS = {"plain": "replicated-3", "coded": "erasure-2-1", "zfec": "zfec-2-1"}
 SIZES = (10, 5000, 20_000, 300_000, 5_000_000)
-PACE = 1e12
+UNLIMITED_BYTES_S = 1e12
 
 
 def body_of(container: str, size: int) -> bytes:
@@ -44,8 +44,8 @@ def draft(digest: BodyDigest) -> Draft:
 async def store_all(cluster: LocalCluster, containers: Iterable[str] = CONTAINERS) -> None:
     for container in containers:
         for size in SIZES:
-            where = ObjectName(ACCOUNT, container, f"o{size}")
-            await cluster.store.put_object(where, pieces(body_of(container, size)), draft)
+            object_name = ObjectName(ACCOUNT, container, f"o{size}")
+            await cluster.store.put_object(object_name, pieces(body_of(container, size)), draft)
 
 
 async def create_containers(cluster: LocalCluster) -> None:
@@ -69,15 +69,15 @@ async def repair(cluster: LocalCluster) -> PassResult:
     registers = blobs = handoffs = 0
     for _ in range(5):
         assert await cluster.cluster.wait_up(5)
-        done = await run_repair_pass(cluster.cluster, cluster.store, Throttle(PACE))
-        registers, blobs = registers + done.registers, blobs + done.blobs
-        handoffs += done.handoffs
-        if done.complete:
+        result = await run_repair_pass(cluster.cluster, cluster.store, Throttle(UNLIMITED_BYTES_S))
+        registers, blobs = registers + result.registers, blobs + result.blobs
+        handoffs += result.handoffs
+        if result.complete:
             return PassResult(registers, blobs, handoffs, complete=True)
     raise AssertionError("no pass was complete")
 
 
-def are_alike(cluster: LocalCluster) -> bool:
+def replicas_match(cluster: LocalCluster) -> bool:
     devices = {number: server.devices[number] for number, server in cluster.servers.items()}
     for range_id in {
         stored_range for device in devices.values() for stored_range in device.ranges()
@@ -88,14 +88,14 @@ def are_alike(cluster: LocalCluster) -> bool:
     return True
 
 
-def replicas_agree(cluster: LocalCluster) -> None:
-    assert are_alike(cluster)
+def assert_replicas_match(cluster: LocalCluster) -> None:
+    assert replicas_match(cluster)
 
 
-async def all_have_it(cluster: LocalCluster) -> None:
+async def wait_for_all_replicas(cluster: LocalCluster) -> None:
     """Wait for the third replica, because a write returns once a majority has it."""
     async with asyncio.timeout(20):
-        while not are_alike(cluster):
+        while not replicas_match(cluster):
             await asyncio.sleep(0.001)
 
 
@@ -123,7 +123,7 @@ def test_restarted_device_receives_missed_writes(tmp_path: Path, number: int) ->
         assert first.complete
         assert first.registers + first.blobs > 0
         assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
-        replicas_agree(cluster)
+        assert_replicas_match(cluster)
         for other in range(4):
             if other != number:
                 await cluster.stop(other)
@@ -143,13 +143,13 @@ def test_wiped_device_is_refilled(tmp_path: Path) -> None:
         await cluster.stop(2)
         shutil.rmtree(cluster.root / "d2")
         await cluster.start(2)
-        done = await repair(cluster)
-        assert done.complete
+        result = await repair(cluster)
+        assert result.complete
         after = cluster.servers[2].devices[2].status()
         # Its last accepts may have arrived after `before` was read.
         assert after.blob_count >= before.blob_count
         assert after.register_count >= before.register_count
-        replicas_agree(cluster)
+        assert_replicas_match(cluster)
         assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
         await cluster.stop(0)
         await read_all(cluster)
@@ -170,20 +170,20 @@ def test_sweep_begun_on_one_device_does_not_block_its_repair(
 
     async def scenario(cluster: LocalCluster) -> None:
         range_id = (await cluster.store._containers.read(ACCOUNT, container)).range_id(OBJECTS)
-        away = cluster.epoch.primaries(cluster.epoch.partition(range_id), 3)[0].id
-        await cluster.stop(away)
+        lagging = cluster.epoch.primaries(cluster.epoch.partition(range_id), 3)[0].id
+        await cluster.stop(lagging)
         await store_all(cluster, [container])
-        await cluster.start(away)
+        await cluster.start(lagging)
         assert await cluster.cluster.wait_up(5)
         target = next(
-            candidate for candidate in cluster.cluster.targets if candidate.device == away
+            candidate for candidate in cluster.cluster.targets if candidate.device == lagging
         )
         begin = wire.encode(maintenance_wire.SweepCall(1))
-        assert (await target.link.request(wire.BEGIN_SWEEP, away, begin)).status == wire.OK
+        assert (await target.link.request(wire.BEGIN_SWEEP, lagging, begin)).status == wire.OK
         assert (await repair(cluster)).registers
         assert (await repair(cluster)).registers
         assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
-        replicas_agree(cluster)
+        assert_replicas_match(cluster)
 
     run(tmp_path, scenario)
 
@@ -198,7 +198,7 @@ def test_missed_deletion_is_not_undone_by_repair(tmp_path: Path) -> None:
             await cluster.store.delete_object(ObjectName(ACCOUNT, container, "o10"))
         await cluster.start(1)
         await repair(cluster)
-        replicas_agree(cluster)
+        assert_replicas_match(cluster)
         for container in CONTAINERS:
             info = await cluster.store.count_container(ACCOUNT, container)
             assert info.object_count == len(SIZES) - 1
@@ -212,8 +212,8 @@ def test_unreachable_peer_leaves_the_pass_incomplete(tmp_path: Path) -> None:
     async def scenario(cluster: LocalCluster) -> None:
         await store_all(cluster)
         await cluster.stop(3)
-        done = await run_repair_pass(cluster.cluster, cluster.store, Throttle(PACE))
-        assert not done.complete
+        result = await run_repair_pass(cluster.cluster, cluster.store, Throttle(UNLIMITED_BYTES_S))
+        assert not result.complete
         await cluster.start(3)
         assert await cluster.cluster.wait_up(5)
         await read_all(cluster)
@@ -228,32 +228,32 @@ def test_moved_fragment_is_copied_and_lost_fragment_is_rebuilt(
 
     async def scenario(cluster: LocalCluster) -> None:
         body = body_of("coded", 3_000_000)
-        where = ObjectName(ACCOUNT, "coded", "o")
-        stored = await cluster.store.put_object(where, pieces(body), draft)
+        object_name = ObjectName(ACCOUNT, "coded", "o")
+        stored = await cluster.store.put_object(object_name, pieces(body), draft)
         await asyncio.sleep(0.1)
         [extent] = stored.record.manifest
         policy = cluster.cluster.policies[extent.policy]
-        homes = cluster.cluster.blob_targets(extent.blob, policy)
-        stray = next(target for target in cluster.cluster.targets if target not in homes)
+        primaries = cluster.cluster.blob_targets(extent.blob, policy)
+        handoff = next(target for target in cluster.cluster.targets if target not in primaries)
         # Move fragment 0 to another device, as after a ring change.
-        await cluster.store.blobs.copy_piece(extent, 0, [homes[0]], stray)
-        await drop(homes[0], extent.blob, 0)
-        before = reads(cluster)
-        done = await repair(cluster)
-        assert (done.blobs, done.handoffs) == (1, 1)
-        assert reads(cluster) - before == 1
+        await cluster.store.blobs.copy_piece(extent, 0, [primaries[0]], handoff)
+        await drop(primaries[0], extent.blob, 0)
+        before = blob_read_count(cluster)
+        result = await repair(cluster)
+        assert (result.blobs, result.handoffs) == (1, 1)
+        assert blob_read_count(cluster) - before == 1
         # With two data fragments and one parity fragment, one fragment may be lost.
-        await drop(homes[1], extent.blob, 1)
-        before = reads(cluster)
-        done = await repair(cluster)
-        assert (done.blobs, done.handoffs) == (1, 0)
-        assert reads(cluster) - before == policy.data
+        await drop(primaries[1], extent.blob, 1)
+        before = blob_read_count(cluster)
+        result = await repair(cluster)
+        assert (result.blobs, result.handoffs) == (1, 0)
+        assert blob_read_count(cluster) - before == policy.data
         assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
 
     run(tmp_path, scenario)
 
 
-def reads(cluster: LocalCluster) -> int:
+def blob_read_count(cluster: LocalCluster) -> int:
     return sum(server.calls.get(wire.GET_BLOB, 0) for server in cluster.servers.values())
 
 
@@ -268,8 +268,8 @@ def test_corruption_found_by_a_read_is_repaired_immediately(tmp_path: Path, cont
 
     async def scenario(cluster: LocalCluster) -> None:
         body = body_of(container, 300_000)
-        where = ObjectName(ACCOUNT, container, "o")
-        stored = await cluster.store.put_object(where, pieces(body), draft)
+        object_name = ObjectName(ACCOUNT, container, "o")
+        stored = await cluster.store.put_object(object_name, pieces(body), draft)
         await asyncio.sleep(0.1)
         [extent] = stored.record.manifest
         policy = cluster.cluster.policies[extent.policy]
@@ -278,19 +278,19 @@ def test_corruption_found_by_a_read_is_repaired_immediately(tmp_path: Path, cont
         if policy.kind == "erasure":
             first = cluster.cluster.blob_targets(extent.blob, policy)[0].device
         for path in (cluster.root / f"d{first}" / "log").iterdir():
-            spoil(path, extent.blob)
+            corrupt_blob(path, extent.blob)
         parts = [bytes(piece) async for piece in cluster.store.read(stored)]
         assert b"".join(parts) == body
         device = cluster.servers[first].devices[first]
         assert device.status().damaged == 1
-        assert await heal(cluster.cluster, cluster.store, Throttle(PACE)) == (1, 0)
+        assert await heal(cluster.cluster, cluster.store, Throttle(UNLIMITED_BYTES_S)) == (1, 0)
         assert device.status().damaged == 0
         assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
 
     run(tmp_path, scenario)
 
 
-def spoil(path: Path, blob: bytes) -> None:
+def corrupt_blob(path: Path, blob: bytes) -> None:
     """Flip one byte of the body that follows the blob ID in the file."""
     data = bytearray(path.read_bytes())
     at = data.find(blob)
@@ -304,8 +304,8 @@ def test_corrupt_register_is_restored(tmp_path: Path) -> None:
 
     async def scenario(cluster: LocalCluster) -> None:
         body = body_of("plain", 5000)
-        where = ObjectName(ACCOUNT, "plain", "o")
-        await cluster.store.put_object(where, pieces(body), draft)
+        object_name = ObjectName(ACCOUNT, "plain", "o")
+        await cluster.store.put_object(object_name, pieces(body), draft)
         await asyncio.sleep(0.1)
         path = next(
             segment
@@ -318,16 +318,16 @@ def test_corrupt_register_is_restored(tmp_path: Path) -> None:
         number = int(path.parent.parent.name[1:])
         device = cluster.servers[number].devices[number]
         for _ in range(20):  # Reads rotate among the replicas.
-            stored = await cluster.store.get_object(where)
+            stored = await cluster.store.get_object(object_name)
             parts = [bytes(piece) async for piece in cluster.store.read(stored)]
             assert b"".join(parts) == body
             if device.status().damaged:
                 break
         assert device.status().damaged == 1
-        assert await heal(cluster.cluster, cluster.store, Throttle(PACE)) == (1, 0)
+        assert await heal(cluster.cluster, cluster.store, Throttle(UNLIMITED_BYTES_S)) == (1, 0)
         assert device.status().damaged == 0
         assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
-        replicas_agree(cluster)
+        assert_replicas_match(cluster)
 
     run(tmp_path, scenario)
 
@@ -336,10 +336,10 @@ def test_damage_is_cleared_when_no_other_replica_has_the_register(tmp_path: Path
     """No copy exists of a tombstone that all peers purged, or of a value never chosen."""
 
     async def scenario(cluster: LocalCluster) -> None:
-        where = ObjectName(ACCOUNT, "plain", "o")
-        await cluster.store.put_object(where, pieces(b"x"), draft)
-        await cluster.store.delete_object(where)
-        await all_have_it(cluster)
+        object_name = ObjectName(ACCOUNT, "plain", "o")
+        await cluster.store.put_object(object_name, pieces(b"x"), draft)
+        await cluster.store.delete_object(object_name)
+        await wait_for_all_replicas(cluster)
         devices = [server.devices[number] for number, server in cluster.servers.items()]
         holders = {
             device.identity.device: (device, key, value)
@@ -350,17 +350,17 @@ def test_damage_is_cleared_when_no_other_replica_has_the_register(tmp_path: Path
         (first, key, value), *others = holders.values()
         range_id, name = key[1 : 1 + wire.RANGE_BYTES], key[1 + wire.RANGE_BYTES :]
         for device, _, _ in others:
-            gone = asyncio.get_running_loop().create_future()
+            forgotten = asyncio.get_running_loop().create_future()
             device.reclaim.write_forget(
-                range_id, [(name, rows.peek_ballot(value))], gone.set_result
+                range_id, [(name, rows.peek_ballot(value))], forgotten.set_result
             )
-            assert await gone is None
+            assert await forgotten is None
         first.damage.report_register(range_id, name, rows.unpack_register(value))
         assert first.status().damaged == 1
-        assert await heal(cluster.cluster, cluster.store, Throttle(PACE)) == (1, 0)
+        assert await heal(cluster.cluster, cluster.store, Throttle(UNLIMITED_BYTES_S)) == (1, 0)
         assert first.status().damaged == 0
-        await all_have_it(cluster)
+        await wait_for_all_replicas(cluster)
         assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
-        replicas_agree(cluster)
+        assert_replicas_match(cluster)
 
     run(tmp_path, scenario)

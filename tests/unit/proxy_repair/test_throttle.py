@@ -9,16 +9,16 @@ from store.repair.throttle import BUSY_BYTES_S_MIN, BUSY_CALLS_S, IDLE_AFTER_S, 
 from tests.support.virtual_time import World, run
 
 
-async def took_s(pace: Throttle, byte_count: int, workers: int = 4) -> float:
+async def measure_duration_s(throttle: Throttle, byte_count: int, workers: int = 4) -> float:
     loop = asyncio.get_running_loop()
-    began_s = loop.time()
+    started_s = loop.time()
 
     async def work() -> None:
         for _ in range(16):
-            await pace.spend(byte_count // 16 // workers)
+            await throttle.spend(byte_count // 16 // workers)
 
     await asyncio.gather(*(work() for _ in range(workers)))
-    return loop.time() - began_s
+    return loop.time() - started_s
 
 
 def test_all_workers_share_one_rate_limit() -> None:
@@ -26,9 +26,9 @@ def test_all_workers_share_one_rate_limit() -> None:
     async def main(world: World) -> None:
         del world
         for workers in (1, 8):
-            pace = Throttle(10 * MIB)
-            took = await took_s(pace, 40 * MIB, workers)
-            assert 3.5 < took < 5.5
+            throttle = Throttle(10 * MIB)
+            elapsed_s = await measure_duration_s(throttle, 40 * MIB, workers)
+            assert 3.5 < elapsed_s < 5.5
 
     run(main)
 
@@ -38,18 +38,18 @@ def test_busy_rate_adapts_to_timer_lateness() -> None:
 
     It then recovers to the busy rate, but not above.
     """
-    pace = Throttle(1000 * MIB, 10 * MIB)
-    pace.record_client_calls(1, 0, 0.0)
-    pace.record_client_calls(1, 1000, 1.0)
+    throttle = Throttle(1000 * MIB, 10 * MIB)
+    throttle.record_client_calls(1, 0, 0.0)
+    throttle.record_client_calls(1, 1000, 1.0)
 
-    def feel(late_s: float) -> float:
+    def rate_after_lag(late_s: float) -> float:
         for tick in range(400):
-            pace.record_lag(late_s, tick * 0.05)
-        return pace.rate_bytes_s(1.0)
+            throttle.record_lag(late_s, tick * 0.05)
+        return throttle.rate_bytes_s(1.0)
 
-    assert feel(0.0) == 10 * MIB
-    assert feel(10 * LAG_S) == BUSY_BYTES_S_MIN
-    assert feel(0.0) == 10 * MIB
+    assert rate_after_lag(0.0) == 10 * MIB
+    assert rate_after_lag(10 * LAG_S) == BUSY_BYTES_S_MIN
+    assert rate_after_lag(0.0) == 10 * MIB
     assert Throttle(MIB // 8, MIB // 8).rate_bytes_s(0.0) == MIB // 8
 
 
@@ -59,17 +59,17 @@ def test_work_slows_while_clients_are_busy_and_then_recovers() -> None:
     async def main(world: World) -> None:
         del world
         loop = asyncio.get_running_loop()
-        pace = Throttle(1000 * MIB, 10 * MIB)
-        pace.record_client_calls(1, 100, loop.time())
+        throttle = Throttle(1000 * MIB, 10 * MIB)
+        throttle.record_client_calls(1, 100, loop.time())
         await asyncio.sleep(1)
-        pace.record_client_calls(1, 100 + int(BUSY_CALLS_S) - 1, loop.time())
-        assert pace.rate_bytes_s(loop.time()) == 1000 * MIB
+        throttle.record_client_calls(1, 100 + int(BUSY_CALLS_S) - 1, loop.time())
+        assert throttle.rate_bytes_s(loop.time()) == 1000 * MIB
         await asyncio.sleep(1)
-        pace.record_client_calls(1, 100 + 3 * int(BUSY_CALLS_S), loop.time())
-        assert 1 * MIB < pace.rate_bytes_s(loop.time()) <= 10 * MIB
+        throttle.record_client_calls(1, 100 + 3 * int(BUSY_CALLS_S), loop.time())
+        assert 1 * MIB < throttle.rate_bytes_s(loop.time()) <= 10 * MIB
         await asyncio.sleep(IDLE_AFTER_S + 0.1)
-        assert pace.rate_bytes_s(loop.time()) == 1000 * MIB
-        pace.limit_bytes_s = 5 * MIB
-        assert pace.rate_bytes_s(loop.time()) == 5 * MIB
+        assert throttle.rate_bytes_s(loop.time()) == 1000 * MIB
+        throttle.limit_bytes_s = 5 * MIB
+        assert throttle.rate_bytes_s(loop.time()) == 5 * MIB
 
     run(main)

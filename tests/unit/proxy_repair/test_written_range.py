@@ -21,7 +21,7 @@ EMPTY = Draft("text/plain", {}, etag=hashlib.md5(b"").hexdigest())
 PASSES = 20  # The replicas happen to agree in some passes.
 
 
-class Story:
+class Scenario:
     """Scenario with three devices, a container that they all hold, and a writer."""
 
     def __init__(self, world: World) -> None:
@@ -33,8 +33,8 @@ class Story:
         assert self.proxy.store is not None
         for _ in range(count):
             self._number += 1
-            where = ObjectName(ACCOUNT, CONTAINER, f"{self._number:06}")
-            await self.proxy.store.put_bytes(where, b"", EMPTY)
+            object_name = ObjectName(ACCOUNT, CONTAINER, f"{self._number:06}")
+            await self.proxy.store.put_bytes(object_name, b"", EMPTY)
 
     async def miss_some(self) -> None:
         """Write objects while the third device is down, then restart it."""
@@ -55,34 +55,34 @@ def test_comparison_of_continuously_written_range_is_deferred() -> None:
     """
 
     async def work(world: World) -> None:
-        story = Story(world)
-        story.cluster.start()
-        store = story.proxy.store
+        scenario = Scenario(world)
+        scenario.cluster.start()
+        store = scenario.proxy.store
         assert store is not None
         await store.create_container(ACCOUNT, CONTAINER, policy=None, change={})
-        await story.miss_some()
-        writer = asyncio.ensure_future(story.write(100_000))
-        assert (await story.proxy.repair()).registers >= 20
-        ranges = {range_id for _, _, range_id in story.proxy.compared}
-        devices = [device.id for device in story.cluster.epoch.devices]
-        later = {
+        await scenario.miss_some()
+        writer = asyncio.ensure_future(scenario.write(100_000))
+        assert (await scenario.proxy.repair()).registers >= 20
+        ranges = {range_id for _, _, range_id in scenario.proxy.compared}
+        devices = [device.id for device in scenario.cluster.epoch.devices]
+        deferred = {
             (device, peer, range_id): math.inf
             for device, peer in permutations(devices, 2)
             for range_id in ranges
         }
-        before = story.listings()
-        story.proxy.compared.update(later)
+        before = scenario.listings()
+        scenario.proxy.compared.update(deferred)
         for _ in range(PASSES):
-            await story.proxy.repair()
-        assert story.listings() == before
+            await scenario.proxy.repair()
+        assert scenario.listings() == before
         for _ in range(PASSES):
-            story.proxy.compared.clear()
-            await story.proxy.repair()
-        assert story.listings() > before
+            scenario.proxy.compared.clear()
+            await scenario.proxy.repair()
+        assert scenario.listings() > before
         writer.cancel()
 
-        await story.miss_some()
-        story.proxy.compared.update(later)
-        assert (await story.proxy.repair()).registers >= 20
+        await scenario.miss_some()
+        scenario.proxy.compared.update(deferred)
+        assert (await scenario.proxy.repair()).registers >= 20
 
     run(work)

@@ -18,7 +18,7 @@ _ROW = re.compile(r"^\| (\w+) \| (?:yes|no \(501\)) \| (.*) \|\n", re.MULTILINE)
 _COUNT = re.compile(r"^\d+ of \d+ operations are built, \d+ of which", re.MULTILINE)
 
 
-def renewed(page: str) -> str:
+def regenerate_page(page: str) -> str:
     """Return the page updated from the routing table, with its remarks preserved."""
     remarks = dict(_ROW.findall(page))
     rows = [
@@ -37,4 +37,4 @@ def renewed(page: str) -> str:
 
 
 if __name__ == "__main__":
-    PAGE.write_text(renewed(PAGE.read_text()))
+    PAGE.write_text(regenerate_page(PAGE.read_text()))

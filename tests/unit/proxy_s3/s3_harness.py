@@ -19,7 +19,7 @@ from proxy.s3.xml import parse as parse_xml
 from ring.policy import Policy
 from tests.model.memory_store import MemoryStore
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
-from tests.unit.proxy_s3.signer import ACCESS_KEY, SECRET_KEY, SHA256, Signer, Wire
+from tests.unit.proxy_s3.signer import ACCESS_KEY, SECRET_KEY, SHA256, RawRequest, Signer
 
 POLICIES = (Policy(0, "default", "replicated", replicas=3, is_default=True),)
 CREDENTIALS = RootCredentials(
@@ -32,7 +32,7 @@ CREDENTIALS = RootCredentials(
 )
 
 
-class Answer(NamedTuple):
+class HttpResponse(NamedTuple):
     status: int
     headers: dict[str, str]
     body: bytes
@@ -70,8 +70,8 @@ class Site:
         self._connection: http.client.HTTPConnection | None = None
         self._used_us = 0
 
-    def run(self, work):
-        return asyncio.run_coroutine_threadsafe(work, self.loop).result(30)
+    def run(self, coroutine):
+        return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(30)
 
     def stop(self) -> None:
         for client in self._clients:
@@ -101,7 +101,7 @@ class Site:
         self._clients.append(client)
         return client
 
-    def send(self, wire: Wire) -> Answer:
+    def send(self, wire: RawRequest) -> HttpResponse:
         """Send a request unmodified over a persistent connection."""
         now_us = self.env.wall_us()
         if self._connection and now_us > self._used_us + IDLE_TIMEOUT_S * 500_000:
@@ -119,7 +119,7 @@ class Site:
         try:
             connection.endheaders(wire.body or None)
             response = connection.getresponse()
-            result = Answer(
+            result = HttpResponse(
                 response.status,
                 {name.lower(): value for name, value in response.getheaders()},
                 response.read(),
@@ -132,7 +132,7 @@ class Site:
 
     def call(
         self, method, path, query=(), headers=None, body=b"", *, mode=SHA256, signer=None
-    ) -> Answer:
+    ) -> HttpResponse:
         """Sign and send a request."""
         pairs = [(pair, "") if isinstance(pair, str) else pair for pair in query]
         wire = (signer or self.signer).sign(method, path, pairs, headers, body, mode=mode)

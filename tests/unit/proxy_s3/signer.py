@@ -23,10 +23,10 @@ SIGNED_TRAILER = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"
 UNSIGNED_TRAILER = "STREAMING-UNSIGNED-PAYLOAD-TRAILER"
 MODES = (SHA256, UNSIGNED, SIGNED_CHUNKS, SIGNED_TRAILER, UNSIGNED_TRAILER)
 HEADER, QUERY, NONE = "header", "query", "none"
-PLACES = (HEADER, QUERY, NONE)
+SIGNATURE_LOCATIONS = (HEADER, QUERY, NONE)
 
 
-class Wire(NamedTuple):
+class RawRequest(NamedTuple):
     """An HTTP request as it is sent."""
 
     method: str
@@ -95,7 +95,7 @@ class Signer:
             )
         body = self.framed(body, mode, stamp, scope, signature)
         headers["content-length"] = str(len(body))
-        return Wire(method, target, headers, body)
+        return RawRequest(method, target, headers, body)
 
     def signature(self, method, path, query, headers, names, payload, stamp, scope) -> str:
         pairs = sorted((quote(n, safe="-._~"), quote(v, safe="-._~")) for n, v in query)

@@ -18,10 +18,10 @@ from proxy.s3.route import Target
 from proxy.s3.sigv4 import unsigned
 from tests.support.static_authenticator import StaticAuthenticator
 from tests.unit.proxy_s3.s3_harness import CREDENTIALS
-from tests.unit.proxy_s3.signer import Wire
-from tests.unit.proxy_s3.test_object_api import refusal
+from tests.unit.proxy_s3.signer import RawRequest
+from tests.unit.proxy_s3.test_object_api import client_error
 
-EVERYBODY = "http://acs.amazonaws.com/groups/global/AllUsers"
+ALL_USERS = "http://acs.amazonaws.com/groups/global/AllUsers"
 OTHER = canonical_id("AUTH_other")
 
 
@@ -61,14 +61,17 @@ def test_policy_is_returned_unchanged(s3, bucket):
     s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"AWS": "other"}))
     assert s3.get_bucket_policy_status(Bucket=bucket)["PolicyStatus"]["IsPublic"] is False
     s3.delete_bucket_policy(Bucket=bucket)
-    assert refusal(s3.get_bucket_policy, Bucket=bucket) == ("NoSuchBucketPolicy", 404)
+    assert client_error(s3.get_bucket_policy, Bucket=bucket) == ("NoSuchBucketPolicy", 404)
 
 
 @pytest.mark.parametrize("text", ["{}", "", "no", "\xff", policy("another-bucket")])
 def test_malformed_policy_is_rejected(s3, bucket, text):
     """The request fails with MalformedPolicy and changes nothing."""
-    assert refusal(s3.put_bucket_policy, Bucket=bucket, Policy=text) == ("MalformedPolicy", 400)
-    assert refusal(s3.get_bucket_policy, Bucket=bucket) == ("NoSuchBucketPolicy", 404)
+    assert client_error(s3.put_bucket_policy, Bucket=bucket, Policy=text) == (
+        "MalformedPolicy",
+        400,
+    )
+    assert client_error(s3.get_bucket_policy, Bucket=bucket) == ("NoSuchBucketPolicy", 404)
 
 
 def test_policy_with_unknown_principal_is_rejected(s3, site, bucket):
@@ -89,20 +92,22 @@ def test_acls_are_set_by_canned_name_header_and_document(s3, site, bucket):
         ({"Bucket": bucket, "Key": "k"}, s3.put_object_acl, s3.get_object_acl),
     ):
         put(**name, ACL="public-read")
-        assert grants_of(get(**name)) == {(owner_id, "FULL_CONTROL"), (EVERYBODY, "READ")}
-        put(**name, GrantRead=f'id="{OTHER}", uri="{EVERYBODY}"')
+        assert grants_of(get(**name)) == {(owner_id, "FULL_CONTROL"), (ALL_USERS, "READ")}
+        put(**name, GrantRead=f'id="{OTHER}", uri="{ALL_USERS}"')
         response = get(**name)
-        assert grants_of(response) == {(OTHER, "READ"), (EVERYBODY, "READ")}
+        assert grants_of(response) == {(OTHER, "READ"), (ALL_USERS, "READ")}
         document = {"Owner": response["Owner"], "Grants": response["Grants"][:1]}
         put(**name, AccessControlPolicy=document)
         assert grants_of(get(**name)) == {(OTHER, "READ")}
         put(**name, ACL="private")
         assert grants_of(get(**name)) == {(owner_id, "FULL_CONTROL")}
-        assert refusal(put, **name, ACL="private", GrantRead=f"id={OTHER}")[0] == "InvalidRequest"
-        assert refusal(put, **name, GrantRead="everybody") == ("InvalidArgument", 400)
-        assert refusal(put, **name, GrantRead="emailAddress=a@b.c") == ("NotImplemented", 501)
+        assert (
+            client_error(put, **name, ACL="private", GrantRead=f"id={OTHER}")[0] == "InvalidRequest"
+        )
+        assert client_error(put, **name, GrantRead="everybody") == ("InvalidArgument", 400)
+        assert client_error(put, **name, GrantRead="emailAddress=a@b.c") == ("NotImplemented", 501)
         document["Owner"] = {"ID": OTHER}
-        assert refusal(put, **name, AccessControlPolicy=document) == ("AccessDenied", 403)
+        assert client_error(put, **name, AccessControlPolicy=document) == ("AccessDenied", 403)
     assert "s3:acl" not in bucket_attributes(site, bucket)
     assert s3.head_object(Bucket=bucket, Key="k")["Metadata"] == {"a": "b"}
 
@@ -139,18 +144,18 @@ def test_acl_with_too_many_grants_is_rejected(site, bucket):
 def test_uploads_and_copies_set_their_own_acls(s3, bucket):
     """Put, copy and multipart uploads accept an ACL, and a copy does not inherit one."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ACL="public-read")
-    assert (EVERYBODY, "READ") in grants_of(s3.get_object_acl(Bucket=bucket, Key="k"))
+    assert (ALL_USERS, "READ") in grants_of(s3.get_object_acl(Bucket=bucket, Key="k"))
     source = {"Bucket": bucket, "Key": "k"}
     s3.copy_object(Bucket=bucket, Key="plain", CopySource=source)
     assert len(grants_of(s3.get_object_acl(Bucket=bucket, Key="plain"))) == 1
     s3.copy_object(Bucket=bucket, Key="open", CopySource=source, ACL="public-read")
-    assert (EVERYBODY, "READ") in grants_of(s3.get_object_acl(Bucket=bucket, Key="open"))
+    assert (ALL_USERS, "READ") in grants_of(s3.get_object_acl(Bucket=bucket, Key="open"))
     upload = s3.create_multipart_upload(Bucket=bucket, Key="parts", ACL="public-read")["UploadId"]
     params = {"Bucket": bucket, "Key": "parts", "UploadId": upload}
     etag = s3.upload_part(**params, PartNumber=1, Body=b"x")["ETag"]
     parts = {"Parts": [{"PartNumber": 1, "ETag": etag}]}
     s3.complete_multipart_upload(**params, MultipartUpload=parts)
-    assert (EVERYBODY, "READ") in grants_of(s3.get_object_acl(Bucket=bucket, Key="parts"))
+    assert (ALL_USERS, "READ") in grants_of(s3.get_object_acl(Bucket=bucket, Key="parts"))
 
 
 def test_bucket_owner_enforced_disables_acls(s3, bucket):
@@ -165,16 +170,18 @@ def test_bucket_owner_enforced_disables_acls(s3, bucket):
 
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ACL="public-read")
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read")
-    assert refusal(put, setting="BucketOwnerEnforced")[0] == "InvalidBucketAclWithObjectOwnership"
-    assert refusal(put, setting="Nobody") == ("MalformedXML", 400)
+    assert (
+        client_error(put, setting="BucketOwnerEnforced")[0] == "InvalidBucketAclWithObjectOwnership"
+    )
+    assert client_error(put, setting="Nobody") == ("MalformedXML", 400)
     s3.put_bucket_acl(Bucket=bucket, ACL="private")
     put("BucketOwnerEnforced")
     controls = s3.get_bucket_ownership_controls(Bucket=bucket)["OwnershipControls"]
     assert controls["Rules"] == [{"ObjectOwnership": "BucketOwnerEnforced"}]
     assert len(grants_of(s3.get_object_acl(Bucket=bucket, Key="k"))) == 1
-    refused = ("AccessControlListNotSupported", 400)
-    assert refusal(s3.put_bucket_acl, Bucket=bucket, ACL="public-read") == refused
-    assert refusal(s3.put_object, Bucket=bucket, Key="n", ACL="public-read") == refused
+    not_supported = ("AccessControlListNotSupported", 400)
+    assert client_error(s3.put_bucket_acl, Bucket=bucket, ACL="public-read") == not_supported
+    assert client_error(s3.put_object, Bucket=bucket, Key="n", ACL="public-read") == not_supported
     s3.put_object(Bucket=bucket, Key="n", ACL="bucket-owner-full-control")
     s3.delete_bucket_ownership_controls(Bucket=bucket)
     assert len(grants_of(s3.get_object_acl(Bucket=bucket, Key="k"))) == 2
@@ -193,11 +200,11 @@ def test_public_access_block_rejects_and_hides_public_grants(s3, bucket):
     block(BlockPublicAcls=True)
     assert len(grants_of(s3.get_bucket_acl(Bucket=bucket))) == 2
     denied = ("AccessDenied", 403)
-    assert refusal(s3.put_object, Bucket=bucket, Key="k", ACL="public-read") == denied
-    assert refusal(s3.put_bucket_acl, Bucket=bucket, ACL="authenticated-read") == denied
+    assert client_error(s3.put_object, Bucket=bucket, Key="k", ACL="public-read") == denied
+    assert client_error(s3.put_bucket_acl, Bucket=bucket, ACL="authenticated-read") == denied
     s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket))
     block(BlockPublicPolicy=True, RestrictPublicBuckets=False)
-    assert refusal(s3.put_bucket_policy, Bucket=bucket, Policy=policy(bucket)) == denied
+    assert client_error(s3.put_bucket_policy, Bucket=bucket, Policy=policy(bucket)) == denied
     s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"AWS": "other"}))
     configuration = s3.get_public_access_block(Bucket=bucket)["PublicAccessBlockConfiguration"]
     assert [name for name, switch in configuration.items() if switch] == ["BlockPublicPolicy"]
@@ -227,10 +234,14 @@ def test_bucket_is_created_with_acl_and_ownership(s3, site):
     s3.create_bucket(Bucket="opened", ACL="public-read-write")
     assert bucket_attributes(site, "opened") == before
     create = s3.create_bucket
-    both = {"Bucket": "closed", "ACL": "public-read", "ObjectOwnership": "BucketOwnerEnforced"}
-    assert refusal(create, **both) == ("InvalidBucketAclWithObjectOwnership", 400)
-    assert refusal(create, Bucket="closed", ObjectOwnership="Mine") == ("InvalidArgument", 400)
-    assert refusal(s3.head_bucket, Bucket="closed")[1] == 404
+    conflicting = {
+        "Bucket": "closed",
+        "ACL": "public-read",
+        "ObjectOwnership": "BucketOwnerEnforced",
+    }
+    assert client_error(create, **conflicting) == ("InvalidBucketAclWithObjectOwnership", 400)
+    assert client_error(create, Bucket="closed", ObjectOwnership="Mine") == ("InvalidArgument", 400)
+    assert client_error(s3.head_bucket, Bucket="closed")[1] == 404
 
 
 def test_bucket_records_that_other_accounts_could_write(s3, site, bucket):
@@ -282,8 +293,8 @@ def test_expected_owner_accepts_twelve_digit_account_id(site):
         verified=unsigned({}),
         quotas=Quotas(site.store),
     )
-    call.accounts = gate = StaticAuthenticator(site.env, CREDENTIALS)
-    gate.numbers["AUTH_other"] = "123456789012"
+    call.accounts = authenticator = StaticAuthenticator(site.env, CREDENTIALS)
+    authenticator.numbers["AUTH_other"] = "123456789012"
     site.run(call.check_owner(b"123456789012"))
     for account, name in (("AUTH_other", b"123456789013"), ("AUTH_admin", b"123456789012")):
         with pytest.raises(S3Error, match="Access Denied"):
@@ -296,6 +307,6 @@ def test_bucket_is_addressable_by_project_qualified_name(s3, site, bucket):
     s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket))
     project = CREDENTIALS.account.removeprefix("AUTH_")
     for name in (f"{project}:{bucket}", bucket):
-        response = site.send(Wire("GET", f"/{name}/k", {}, b""))
+        response = site.send(RawRequest("GET", f"/{name}/k", {}, b""))
         assert (response.status, response.body) == (200, b"x")
     s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{project}:{bucket}/k")

@@ -6,8 +6,8 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.unit.proxy_s3.s3_harness import Site
-from tests.unit.proxy_s3.signer import Wire
-from tests.unit.proxy_s3.test_object_api import refusal
+from tests.unit.proxy_s3.signer import RawRequest
+from tests.unit.proxy_s3.test_object_api import client_error
 
 
 def test_bucket_create_head_list_and_delete(s3, site):
@@ -17,11 +17,11 @@ def test_bucket_create_head_list_and_delete(s3, site):
     names = [row["Name"] for row in s3.list_buckets()["Buckets"]]
     assert "life" in names
     s3.put_object(Bucket="life", Key="k", Body=b"")
-    assert refusal(s3.delete_bucket, Bucket="life") == ("BucketNotEmpty", 409)
+    assert client_error(s3.delete_bucket, Bucket="life") == ("BucketNotEmpty", 409)
     s3.delete_object(Bucket="life", Key="k")
     s3.delete_bucket(Bucket="life")
-    assert refusal(s3.delete_bucket, Bucket="life") == ("NoSuchBucket", 404)
-    assert refusal(s3.head_bucket, Bucket="life") == ("404", 404)
+    assert client_error(s3.delete_bucket, Bucket="life") == ("NoSuchBucket", 404)
+    assert client_error(s3.head_bucket, Bucket="life") == ("404", 404)
 
 
 def test_missing_bucket_error_uses_amazons_message(s3):
@@ -100,13 +100,13 @@ def test_bucket_listing_is_paginated(s3, site):
     )
     assert [row["Name"] for row in rest["Buckets"]] == ["page-3", "page-4"]
     assert "ContinuationToken" not in rest
-    assert refusal(s3.list_buckets, ContinuationToken="nonsense") == ("InvalidArgument", 400)
+    assert client_error(s3.list_buckets, ContinuationToken="nonsense") == ("InvalidArgument", 400)
     assert site.call("GET", "/", [("max-buckets", "0")]).code == "InvalidArgument"
     owner = s3.list_buckets()["Owner"]
     assert len(owner["ID"]) == 64
 
 
-ABSENT = {
+UNSET_ERROR_CODES = {
     "get_bucket_policy": "NoSuchBucketPolicy",
     "get_bucket_policy_status": "NoSuchBucketPolicy",
     "get_bucket_lifecycle_configuration": "NoSuchLifecycleConfiguration",
@@ -121,11 +121,11 @@ ABSENT = {
 }
 
 
-@pytest.mark.parametrize("call", ABSENT)
+@pytest.mark.parametrize("call", UNSET_ERROR_CODES)
 def test_unset_configurations_return_their_documented_error(s3, bucket, call):
     """The response is 404 with a specific code, or NoSuchBucket for a missing bucket."""
-    assert refusal(getattr(s3, call), Bucket=bucket) == (ABSENT[call], 404)
-    assert refusal(getattr(s3, call), Bucket="missing-bucket") == ("NoSuchBucket", 404)
+    assert client_error(getattr(s3, call), Bucket=bucket) == (UNSET_ERROR_CODES[call], 404)
+    assert client_error(getattr(s3, call), Bucket="missing-bucket") == ("NoSuchBucket", 404)
 
 
 def test_default_configurations_are_empty_documents(s3, bucket):
@@ -136,7 +136,7 @@ def test_default_configurations_are_empty_documents(s3, bucket):
     assert "Status" not in s3.get_bucket_accelerate_configuration(Bucket=bucket)
     assert s3.get_bucket_request_payment(Bucket=bucket)["Payer"] == "BucketOwner"
     assert s3.get_bucket_location(Bucket=bucket)["LocationConstraint"] is None
-    assert refusal(s3.get_bucket_versioning, Bucket="missing-bucket") == ("NoSuchBucket", 404)
+    assert client_error(s3.get_bucket_versioning, Bucket="missing-bucket") == ("NoSuchBucket", 404)
 
 
 @pytest.mark.parametrize(
@@ -157,7 +157,7 @@ def test_deleting_an_unset_configuration_succeeds(s3, bucket, call):
     """The response is 204, as documented, provided that the bucket exists."""
     response = getattr(s3, call)(Bucket=bucket)
     assert response["ResponseMetadata"]["HTTPStatusCode"] == 204
-    assert refusal(getattr(s3, call), Bucket="missing-bucket") == ("NoSuchBucket", 404)
+    assert client_error(getattr(s3, call), Bucket="missing-bucket") == ("NoSuchBucket", 404)
 
 
 def test_unimplemented_configurations_cannot_be_set(s3, site, bucket):
@@ -168,16 +168,21 @@ def test_unimplemented_configurations_cannot_be_set(s3, site, bucket):
     assert "Contents" not in s3.list_objects_v2(Bucket=bucket)
 
 
-def test_bucket_tags(s3, bucket):
+def test_bucket_tags_are_replaced_as_a_set_of_at_most_50(s3, bucket):
     """A bucket has up to 50 tags, which are replaced as a set."""
     tags = [{"Key": f"k{n}", "Value": "v"} for n in range(50)]
     s3.put_bucket_tagging(Bucket=bucket, Tagging={"TagSet": tags})
     assert s3.get_bucket_tagging(Bucket=bucket)["TagSet"] == tags
     too_many = [*tags, {"Key": "x", "Value": ""}]
-    assert refusal(s3.put_bucket_tagging, Bucket=bucket, Tagging={"TagSet": too_many})[1] == 400
+    assert (
+        client_error(s3.put_bucket_tagging, Bucket=bucket, Tagging={"TagSet": too_many})[1] == 400
+    )
     s3.delete_bucket_tagging(Bucket=bucket)
-    assert refusal(s3.get_bucket_tagging, Bucket=bucket) == ("NoSuchTagSet", 404)
-    assert refusal(s3.put_bucket_tagging, Bucket="missing-bucket", Tagging={"TagSet": []})[1] == 404
+    assert client_error(s3.get_bucket_tagging, Bucket=bucket) == ("NoSuchTagSet", 404)
+    assert (
+        client_error(s3.put_bucket_tagging, Bucket="missing-bucket", Tagging={"TagSet": []})[1]
+        == 404
+    )
 
 
 def test_service_worker_script_requests_are_denied(site, s3, bucket):
@@ -185,8 +190,8 @@ def test_service_worker_script_requests_are_denied(site, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k.js", Body=b"onfetch = 0", ContentType="text/javascript")
     url = s3.generate_presigned_url("get_object", Params={"Bucket": bucket, "Key": "k.js"})
     target = url.partition(site.host)[2]
-    assert site.send(Wire("GET", target, {}, b"")).status == 200
-    worker_response = site.send(Wire("GET", target, {"Service-Worker": "script"}, b""))
+    assert site.send(RawRequest("GET", target, {}, b"")).status == 200
+    worker_response = site.send(RawRequest("GET", target, {"Service-Worker": "script"}, b""))
     assert (worker_response.status, worker_response.code) == (403, "AccessDenied")
 
 

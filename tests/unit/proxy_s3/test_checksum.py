@@ -10,7 +10,7 @@ from proxy.s3 import checksum
 from proxy.s3.checksum import ALGORITHMS
 from proxy.s3.errors import S3Error
 
-CHECK = {  # Checksums of b"123456789", from the algorithm catalogues.
+CHECK_VALUES = {  # Checksums of b"123456789", from the algorithm catalogues.
     "CRC32": "cbf43926",
     "CRC32C": "e3069283",
     "CRC64NVME": "ae8b14860a799888",
@@ -27,9 +27,9 @@ def digest(name: str, data: bytes) -> str:
     return checksum.encode(hasher.digest())
 
 
-@pytest.mark.parametrize("name", CHECK)
+@pytest.mark.parametrize("name", CHECK_VALUES)
 def test_algorithms_give_their_published_check_values(name):
-    assert base64.b64decode(digest(name, b"123456789")).hex() == CHECK[name]
+    assert base64.b64decode(digest(name, b"123456789")).hex() == CHECK_VALUES[name]
 
 
 @pytest.mark.parametrize("name", ALGORITHMS)
@@ -67,9 +67,9 @@ def test_upload_declares_checksum_in_header_or_trailer():
         "NhCmhg==",
         False,
     )
-    later = checksum.requested_checksum({b"x-amz-trailer": b"x-amz-checksum-crc64nvme"})
-    assert later is not None
-    assert (later.algorithm.name, later.value, later.trailing) == ("CRC64NVME", None, True)
+    trailing = checksum.requested_checksum({b"x-amz-trailer": b"x-amz-checksum-crc64nvme"})
+    assert trailing is not None
+    assert (trailing.algorithm.name, trailing.value, trailing.trailing) == ("CRC64NVME", None, True)
     assert checksum.requested_checksum({b"x-amz-checksum-mode": b"ENABLED"}) is None
 
 

@@ -11,7 +11,7 @@ from proxy.s3 import checksum
 from proxy.s3.checksum import ALGORITHMS
 from tests.unit.proxy_s3.signer import MODES, SIGNED_TRAILER, UNSIGNED_TRAILER
 from tests.unit.proxy_s3.test_multipart_api import BIG, Upload
-from tests.unit.proxy_s3.test_object_api import refusal
+from tests.unit.proxy_s3.test_object_api import client_error
 
 
 def digest(name: str, data: bytes) -> str:
@@ -145,8 +145,8 @@ def test_multipart_checksums_are_composite_or_full_object(s3, bucket, name, kind
         {**part, tag: digest(name, BIG if part["PartNumber"] == 1 else tail)}
         for part in upload.list
     ]
-    done = upload.complete(parts=parts, ChecksumType=kind)
-    assert (done[tag], done["ChecksumType"]) == (want, kind)
+    completed = upload.complete(parts=parts, ChecksumType=kind)
+    assert (completed[tag], completed["ChecksumType"]) == (want, kind)
     head = s3.head_object(**upload.where, ChecksumMode="ENABLED")
     assert (head[tag], head["ChecksumType"]) == (want, kind)
     part = s3.head_object(**upload.where, ChecksumMode="ENABLED", PartNumber=2)
@@ -176,10 +176,10 @@ def test_completion_verifies_expected_checksums(s3, bucket):
     upload = Upload(s3, bucket, ChecksumAlgorithm="CRC64NVME")
     upload.put(1, b"x", ChecksumCRC64NVME=digest("CRC64NVME", b"x"))
     wrong = digest("CRC64NVME", b"y")
-    assert refusal(upload.complete, ChecksumCRC64NVME=wrong) == ("BadDigest", 400)
-    assert refusal(upload.complete, ChecksumType="COMPOSITE") == ("InvalidRequest", 400)
+    assert client_error(upload.complete, ChecksumCRC64NVME=wrong) == ("BadDigest", 400)
+    assert client_error(upload.complete, ChecksumType="COMPOSITE") == ("InvalidRequest", 400)
     parts = [{**upload.list[0], "ChecksumCRC64NVME": wrong}]
-    assert refusal(upload.complete, parts=parts) == ("InvalidPart", 400)
+    assert client_error(upload.complete, parts=parts) == ("InvalidPart", 400)
     upload.complete(ChecksumCRC64NVME=digest("CRC64NVME", b"x"))
 
 

@@ -31,21 +31,21 @@ TRAILER_CHUNKS = (
 )
 SEED = "4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9"
 TRAILER_SEED = "106e2a8a18243abcf37539882f36619c00e2dfc72633413f02d3b74544bfeb8e"
-UNSIGNED = b"5\r\nhello\r\n6\r\n world\r\n0\r\nx-amz-checksum-crc32:DUoRhQ==\r\n\r\n"
+UNSIGNED_BODY = b"5\r\nhello\r\n6\r\n world\r\n0\r\nx-amz-checksum-crc32:DUoRhQ==\r\n\r\n"
 CRC32 = frozenset({"x-amz-checksum-crc32"})
 
 
-def signed(length=66_560) -> Decoder:
+def signed_decoder(length=66_560) -> Decoder:
     chain = SignatureChain(KEY, STAMP, SCOPE, SEED)
     return Decoder(chunked.SIGNED, length, chain=chain, declared_trailers=frozenset())
 
 
-def with_trailer(declared_trailers=frozenset({"x-amz-checksum-crc32c"})) -> Decoder:
+def signed_trailer_decoder(declared_trailers=frozenset({"x-amz-checksum-crc32c"})) -> Decoder:
     chain = SignatureChain(KEY, STAMP, SCOPE, TRAILER_SEED)
     return Decoder(chunked.SIGNED_TRAILER, 66_560, chain=chain, declared_trailers=declared_trailers)
 
 
-def unsigned(length=11, declared_trailers=CRC32) -> Decoder:
+def unsigned_decoder(length=11, declared_trailers=CRC32) -> Decoder:
     return Decoder(
         chunked.UNSIGNED_TRAILER, length, chain=None, declared_trailers=declared_trailers
     )
@@ -67,12 +67,12 @@ def error_code(decoder: Decoder, *bodies: bytes) -> str:
 
 def test_amazons_signed_example_decodes():
     """The chunk signatures are those printed in the S3 API reference."""
-    assert decode(signed(), b"".join(CHUNKS)) == PLAIN
+    assert decode(signed_decoder(), b"".join(CHUNKS)) == PLAIN
 
 
 def test_amazons_trailer_example_decodes():
     """The trailer signature is verified and the trailer is returned to the caller."""
-    decoder = with_trailer()
+    decoder = signed_trailer_decoder()
     assert decode(decoder, b"".join(TRAILER_CHUNKS)) == PLAIN
     assert decoder.trailers == {"x-amz-checksum-crc32c": "sOO8/Q=="}
 
@@ -81,15 +81,15 @@ def test_amazons_trailer_example_decodes():
 def test_decoding_is_independent_of_input_piece_size(size):
     body = b"".join(TRAILER_CHUNKS)
     pieces = [body[at : at + size] for at in range(0, len(body), size)]
-    assert decode(with_trailer(), *pieces) == PLAIN
+    assert decode(signed_trailer_decoder(), *pieces) == PLAIN
 
 
 def test_a_body_cut_at_any_byte_is_incomplete():
     """CVE-2026-49017: a body truncated at any byte must end the request."""
     # Only the final empty line may be missing.
-    for cut in set(range(len(UNSIGNED))) - {len(UNSIGNED) - 2}:
-        assert error_code(unsigned(), UNSIGNED[:cut]) == "IncompleteBody"
-    assert decode(unsigned(), UNSIGNED) == b"hello world"
+    for cut in set(range(len(UNSIGNED_BODY))) - {len(UNSIGNED_BODY) - 2}:
+        assert error_code(unsigned_decoder(), UNSIGNED_BODY[:cut]) == "IncompleteBody"
+    assert decode(unsigned_decoder(), UNSIGNED_BODY) == b"hello world"
 
 
 def test_a_signed_body_cut_around_any_line_is_incomplete():
@@ -98,17 +98,20 @@ def test_a_signed_body_cut_around_any_line_is_incomplete():
     cuts = {cut for cut in range(len(body)) if not 200 < cut < 65_000 and cut % 3 == 0}
     cuts |= set(range(len(body) - 200, len(body)))
     for cut in cuts - {len(body) - 2}:  # Only the final empty line may be missing.
-        assert error_code(with_trailer(), body[:cut]) == "IncompleteBody"
+        assert error_code(signed_trailer_decoder(), body[:cut]) == "IncompleteBody"
 
 
 def test_the_final_empty_line_is_optional():
     """The body is complete once the last chunk and every announced trailer have arrived."""
-    assert decode(unsigned(), UNSIGNED[:-2]) == b"hello world"
-    assert decode(unsigned(4, frozenset()), b"4\r\ntext\r\n0\r\n") == b"text"
-    assert decode(signed(), *CHUNKS[:-1]) == PLAIN
-    assert decode(with_trailer(), *TRAILER_CHUNKS[:-1]) == PLAIN
+    assert decode(unsigned_decoder(), UNSIGNED_BODY[:-2]) == b"hello world"
+    assert decode(unsigned_decoder(4, frozenset()), b"4\r\ntext\r\n0\r\n") == b"text"
+    assert decode(signed_decoder(), *CHUNKS[:-1]) == PLAIN
+    assert decode(signed_trailer_decoder(), *TRAILER_CHUNKS[:-1]) == PLAIN
     forged = TRAILER_CHUNKS[-2].replace(b":d8", b":00")
-    assert error_code(with_trailer(), *TRAILER_CHUNKS[:-2], forged) == "SignatureDoesNotMatch"
+    assert (
+        error_code(signed_trailer_decoder(), *TRAILER_CHUNKS[:-2], forged)
+        == "SignatureDoesNotMatch"
+    )
 
 
 @pytest.mark.parametrize("at", [0, 2, 4])
@@ -116,25 +119,25 @@ def test_wrong_chunk_signature_is_rejected(at):
     """The signature of the final, empty chunk is verified too."""
     chunks = list(CHUNKS)
     chunks[at] = chunks[at].replace(b"=", b"=0", 1)
-    assert error_code(signed(), *chunks) == "SignatureDoesNotMatch"
+    assert error_code(signed_decoder(), *chunks) == "SignatureDoesNotMatch"
 
 
 def test_modified_chunk_data_is_rejected():
     chunks = list(CHUNKS)
     chunks[3] = b"b" + chunks[3][1:]
-    assert error_code(signed(), *chunks) == "SignatureDoesNotMatch"
+    assert error_code(signed_decoder(), *chunks) == "SignatureDoesNotMatch"
 
 
 def test_chunks_cannot_be_swapped_dropped_or_repeated():
     """Each chunk signature is chained to the previous one."""
     first, second, end = CHUNKS[:2], CHUNKS[2:4], CHUNKS[4:]
-    assert error_code(signed(), *second, *first, *end) == "SignatureDoesNotMatch"
-    assert error_code(signed(1024), *second, *end) == "SignatureDoesNotMatch"
-    assert error_code(signed(), *first, *end) == "SignatureDoesNotMatch"
+    assert error_code(signed_decoder(), *second, *first, *end) == "SignatureDoesNotMatch"
+    assert error_code(signed_decoder(1024), *second, *end) == "SignatureDoesNotMatch"
+    assert error_code(signed_decoder(), *first, *end) == "SignatureDoesNotMatch"
 
 
 def test_signed_mode_rejects_unsigned_chunk():
-    assert error_code(signed(5), b"5\r\nhello\r\n0\r\n\r\n") == "InvalidRequest"
+    assert error_code(signed_decoder(5), b"5\r\nhello\r\n0\r\n\r\n") == "InvalidRequest"
 
 
 @pytest.mark.parametrize(
@@ -146,14 +149,14 @@ def test_signed_mode_rejects_unsigned_chunk():
 )
 def test_a_trailer_must_be_signed(trailer, code):
     """A wrong signature and a missing signature are both rejected."""
-    assert error_code(with_trailer(), *TRAILER_CHUNKS[:6], trailer, b"\r\n") == code
+    assert error_code(signed_trailer_decoder(), *TRAILER_CHUNKS[:6], trailer, b"\r\n") == code
 
 
 def test_modified_trailer_is_rejected():
     """The trailer signature covers the trailer's value."""
     chunks = list(TRAILER_CHUNKS)
     chunks[5] = b"x-amz-checksum-crc32c:AAAAAA==\r\n"
-    assert error_code(with_trailer(), *chunks) == "SignatureDoesNotMatch"
+    assert error_code(signed_trailer_decoder(), *chunks) == "SignatureDoesNotMatch"
 
 
 @pytest.mark.parametrize(
@@ -172,7 +175,10 @@ def test_modified_trailer_is_rejected():
 )
 def test_trailer_must_match_the_announced_names(tail):
     """Missing, different, repeated, extra and malformed trailers are rejected."""
-    assert error_code(unsigned(), b"b\r\nhello world\r\n0\r\n" + tail) == "MalformedTrailerError"
+    assert (
+        error_code(unsigned_decoder(), b"b\r\nhello world\r\n0\r\n" + tail)
+        == "MalformedTrailerError"
+    )
 
 
 @pytest.mark.parametrize(
@@ -194,34 +200,34 @@ def test_trailer_must_match_the_announced_names(tail):
 )
 def test_malformed_framing_is_rejected(body):
     """Sizes must be plain hexadecimal, and lines must be short and end in CRLF."""
-    assert error_code(unsigned(), body) == "InvalidRequest"
+    assert error_code(unsigned_decoder(), body) == "InvalidRequest"
 
 
 def test_decoded_length_mismatch_is_incomplete_body():
     """Chunk sizes are checked against x-amz-decoded-content-length before any data."""
-    assert error_code(unsigned(10), UNSIGNED) == "IncompleteBody"
-    assert error_code(unsigned(12), UNSIGNED) == "IncompleteBody"
-    assert error_code(unsigned(11), b"ffffffffffffffff\r\n") == "IncompleteBody"
+    assert error_code(unsigned_decoder(10), UNSIGNED_BODY) == "IncompleteBody"
+    assert error_code(unsigned_decoder(12), UNSIGNED_BODY) == "IncompleteBody"
+    assert error_code(unsigned_decoder(11), b"ffffffffffffffff\r\n") == "IncompleteBody"
 
 
 def test_extra_empty_line_after_unsigned_trailer_is_accepted():
     """The minio-go 7.0.90 client ends its bodies this way. Every split is tested."""
-    body = UNSIGNED.removesuffix(b"\r\n\r\n") + b"\n\r\n\r\n"
+    body = UNSIGNED_BODY.removesuffix(b"\r\n\r\n") + b"\n\r\n\r\n"
     for cut in range(len(body)):
-        decoder = unsigned()
+        decoder = unsigned_decoder()
         assert decode(decoder, body[:cut], body[cut:]) == b"hello world"
         assert decoder.trailers == {"x-amz-checksum-crc32": "DUoRhQ=="}
-    assert error_code(unsigned(), body + b"\r\n") == "IncompleteBody"
+    assert error_code(unsigned_decoder(), body + b"\r\n") == "IncompleteBody"
 
 
 def test_bytes_after_the_end_are_rejected():
-    assert error_code(unsigned(), UNSIGNED + b"x") == "IncompleteBody"
+    assert error_code(unsigned_decoder(), UNSIGNED_BODY + b"x") == "IncompleteBody"
 
 
 def test_an_empty_body_is_one_empty_chunk():
     """An empty body still carries its trailer."""
     empty = b"0\r\nx-amz-checksum-crc32:AAAAAA==\r\n\r\n"
-    assert decode(unsigned(0), empty) == b""
+    assert decode(unsigned_decoder(0), empty) == b""
 
 
 @pytest.mark.parametrize("value", [b"", b"x", b"-1", b"1.0", b"9" * 30])

@@ -10,8 +10,8 @@ import json
 import pytest
 
 from tests.unit.proxy_s3.signer import NONE, UNSIGNED
-from tests.unit.proxy_s3.test_object_api import refusal
-from tests.unit.proxy_s3.test_post_api import encode, outcome, send, signed
+from tests.unit.proxy_s3.test_object_api import client_error
+from tests.unit.proxy_s3.test_post_api import encode_form, outcome, post_form, signed_fields
 
 DENIED = ("AccessDenied", 403)
 TAGS = "<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"
@@ -23,7 +23,7 @@ def statement(bucket, action, effect="Deny", principal="*", **condition):
     return {**base, "Condition": condition} if condition else base
 
 
-def rule(s3, bucket, *statements):
+def set_policy(s3, bucket, *statements):
     text = json.dumps({"Version": "2012-10-17", "Statement": statements})
     s3.put_bucket_policy(Bucket=bucket, Policy=text)
 
@@ -32,7 +32,7 @@ def post(site, bucket, *fields):
     conditions = [["starts-with", f"${name}", ""] for name, _ in fields]
     form_fields = [("key", "form"), *fields]
     conditions += [{"bucket": bucket}, {"key": "form"}]
-    return send(site, bucket, encode(signed(conditions, form_fields)))
+    return post_form(site, bucket, encode_form(signed_fields(conditions, form_fields)))
 
 
 @pytest.mark.parametrize(
@@ -59,17 +59,17 @@ def post(site, bucket, *fields):
 )
 def test_deny_condition_applies_to_post_form_fields(site, s3, bucket, condition, field):
     """Form fields supply the same condition keys as headers."""
-    rule(s3, bucket, statement(bucket, "s3:PutObject", **condition))
+    set_policy(s3, bucket, statement(bucket, "s3:PutObject", **condition))
     assert outcome(post(site, bucket, field)) == (403, "AccessDenied")
     s3.delete_bucket_policy(Bucket=bucket)
     # This store has no encryption, so that case gives 501.
     assert post(site, bucket, field).status in {204, 501}
 
 
-def fetch(site, path, host=None, **headers):
+def anonymous_get(site, path, host=None, **headers):
     """Send an anonymous GET request."""
-    more = {name.replace("_", "-"): value for name, value in headers.items()}
-    wire = site.signer.sign("GET", path, headers=more, mode=UNSIGNED, place=NONE)
+    http_headers = {name.replace("_", "-"): value for name, value in headers.items()}
+    wire = site.signer.sign("GET", path, headers=http_headers, mode=UNSIGNED, place=NONE)
     del wire.headers["x-amz-content-sha256"]
     if host:
         wire.headers["host"] = host
@@ -82,7 +82,7 @@ def test_deny_condition_applies_to_website_requests(site, s3, bucket):
     s3.put_bucket_website(Bucket=bucket, WebsiteConfiguration={"IndexDocument": {"Suffix": "i"}})
     referer = {"StringLike": {"aws:Referer": "http://evil.example/*"}}
     agent = {"StringLike": {"aws:UserAgent": "evil*"}}
-    rule(
+    set_policy(
         s3,
         bucket,
         statement(bucket, "s3:GetObject", "Allow"),
@@ -90,16 +90,19 @@ def test_deny_condition_applies_to_website_requests(site, s3, bucket):
         statement(bucket, "s3:GetObject", **agent),
     )
     host = f"{bucket}.s3-website.localhost"
-    for path, to in ((f"/{bucket}/k", None), ("/k", host)):
-        assert fetch(site, path, to).status == 200
-        assert fetch(site, path, to, referer="http://evil.example/page").status == 403
-        assert fetch(site, path, to, user_agent="evil/1").status == 403
+    for path, request_host in ((f"/{bucket}/k", None), ("/k", host)):
+        assert anonymous_get(site, path, request_host).status == 200
+        assert (
+            anonymous_get(site, path, request_host, referer="http://evil.example/page").status
+            == 403
+        )
+        assert anonymous_get(site, path, request_host, user_agent="evil/1").status == 403
 
 
 def test_deny_condition_matches_every_copy_source_spelling(site, s3, bucket):
     s3.put_object(Bucket=bucket, Key="secret/k", Body=b"x")
     for pattern in (f"{bucket}/secret/*", f"/{bucket}/secret/*"):
-        rule(
+        set_policy(
             s3,
             bucket,
             statement(bucket, "s3:PutObject", StringLike={"s3:x-amz-copy-source": pattern}),
@@ -112,28 +115,28 @@ def test_deny_condition_matches_every_copy_source_spelling(site, s3, bucket):
 def test_version_deny_applies_to_batch_deletes_and_copies(s3, bucket):
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     version = s3.put_object(Bucket=bucket, Key="k", Body=b"x")["VersionId"]
-    rule(
+    set_policy(
         s3,
         bucket,
         statement(bucket, "s3:DeleteObjectVersion", StringEquals={"s3:VersionId": version}),
         statement(bucket, "s3:GetObjectVersion", StringEquals={"s3:VersionId": version}),
     )
     version_ref = {"Key": "k", "VersionId": version}
-    assert refusal(s3.delete_object, Bucket=bucket, **version_ref) == DENIED
+    assert client_error(s3.delete_object, Bucket=bucket, **version_ref) == DENIED
     response = s3.delete_objects(Bucket=bucket, Delete={"Objects": [version_ref]})
     assert [error["Code"] for error in response["Errors"]] == ["AccessDenied"]
     source = {"Bucket": bucket, **version_ref}
-    assert refusal(s3.copy_object, Bucket=bucket, Key="c", CopySource=source) == DENIED
+    assert client_error(s3.copy_object, Bucket=bucket, Key="c", CopySource=source) == DENIED
 
 
 def test_tag_condition_applies_to_put_object_tagging(s3, bucket):
     """PutObjectTagging carries tags in its body, whereas PutObject uses a header."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     equal = {"StringEquals": {"s3:RequestObjectTag/a": "b"}}
-    rule(s3, bucket, statement(bucket, ["s3:PutObject", "s3:PutObjectTagging"], **equal))
+    set_policy(s3, bucket, statement(bucket, ["s3:PutObject", "s3:PutObjectTagging"], **equal))
     tags = {"TagSet": [{"Key": "a", "Value": "b"}]}
-    assert refusal(s3.put_object, Bucket=bucket, Key="k", Tagging="a=b") == DENIED
-    assert refusal(s3.put_object_tagging, Bucket=bucket, Key="k", Tagging=tags) == DENIED
+    assert client_error(s3.put_object, Bucket=bucket, Key="k", Tagging="a=b") == DENIED
+    assert client_error(s3.put_object_tagging, Bucket=bucket, Key="k", Tagging=tags) == DENIED
     s3.put_object_tagging(Bucket=bucket, Key="k", Tagging={"TagSet": [{"Key": "a", "Value": "c"}]})
 
 
@@ -141,28 +144,28 @@ def test_copying_tags_requires_tagging_permissions(s3, bucket):
     """A copy both reads the source's tags and writes them to the destination."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", Tagging="public=yes")
     s3.put_object(Bucket=bucket, Key="plain", Body=b"x")
-    rule(s3, bucket, statement(bucket, "s3:PutObjectTagging"))
+    set_policy(s3, bucket, statement(bucket, "s3:PutObjectTagging"))
     copy = {"Bucket": bucket, "Key": "c"}
-    assert refusal(s3.copy_object, **copy, CopySource=f"{bucket}/k") == DENIED
+    assert client_error(s3.copy_object, **copy, CopySource=f"{bucket}/k") == DENIED
     s3.copy_object(**copy, CopySource=f"{bucket}/plain")
     s3.copy_object(**copy, CopySource=f"{bucket}/k", TaggingDirective="REPLACE")
-    rule(s3, bucket, statement(bucket, "s3:GetObjectTagging"))
-    assert refusal(s3.copy_object, **copy, CopySource=f"{bucket}/k") == DENIED
+    set_policy(s3, bucket, statement(bucket, "s3:GetObjectTagging"))
+    assert client_error(s3.copy_object, **copy, CopySource=f"{bucket}/k") == DENIED
 
 
 def test_recreating_a_bucket_does_not_set_its_tags(s3, bucket):
-    rule(s3, bucket, statement(bucket, "s3:PutBucketTagging"))
+    set_policy(s3, bucket, statement(bucket, "s3:PutBucketTagging"))
     tags = {"Tags": [{"Key": "a", "Value": "b"}]}
     s3.create_bucket(Bucket=bucket, CreateBucketConfiguration=tags)
-    assert refusal(s3.get_bucket_tagging, Bucket=bucket) == ("NoSuchTagSet", 404)
+    assert client_error(s3.get_bucket_tagging, Bucket=bucket) == ("NoSuchTagSet", 404)
 
 
 def test_object_attributes_require_get_object_permission(s3, bucket):
     """Attributes such as the checksum reveal information about the content."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
-    rule(s3, bucket, statement(bucket, "s3:GetObject"))
+    set_policy(s3, bucket, statement(bucket, "s3:GetObject"))
     request = {"Bucket": bucket, "Key": "k", "ObjectAttributes": ["Checksum", "ETag"]}
-    assert refusal(s3.get_object_attributes, **request) == DENIED
+    assert client_error(s3.get_object_attributes, **request) == DENIED
 
 
 def test_deny_condition_applies_to_sigv2_presigned_urls(site, s3, bucket):
@@ -178,7 +181,7 @@ def test_deny_condition_applies_to_sigv2_presigned_urls(site, s3, bucket):
         {"StringEquals": {"s3:authType": "REST-QUERY-STRING"}},
         {"NumericGreaterThan": {"s3:signatureAge": "600000"}},
     ):
-        rule(s3, bucket, statement(bucket, "s3:GetObject", **condition))
+        set_policy(s3, bucket, statement(bucket, "s3:GetObject", **condition))
         assert site.send(wire).status == 403, condition
 
 
@@ -189,7 +192,7 @@ def test_retention_limit_applies_to_headers_and_documents(s3):
     s3.create_bucket(Bucket="ten-days", ObjectLockEnabledForBucket=True)
     s3.put_object(Bucket="ten-days", Key="k", Body=b"x")
     limit = {"NumericGreaterThan": {"s3:object-lock-remaining-retention-days": "10"}}
-    rule(s3, "ten-days", statement("ten-days", "s3:PutObjectRetention", **limit))
+    set_policy(s3, "ten-days", statement("ten-days", "s3:PutObjectRetention", **limit))
     for days, allowed in ((20, False), (5, True)):
         until = datetime.now(UTC) + timedelta(days=days)
         lock_options = {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": until}
@@ -201,13 +204,13 @@ def test_retention_limit_applies_to_headers_and_documents(s3):
             if allowed:
                 call(Bucket="ten-days", **more)
             else:
-                assert refusal(call, Bucket="ten-days", **more) == DENIED
+                assert client_error(call, Bucket="ten-days", **more) == DENIED
 
 
 def test_batch_delete_conditions_require_read_permission(s3, bucket):
     """ETag and size conditions would reveal data about an unreadable object."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
-    rule(s3, bucket, statement(bucket, "s3:GetObject"))
+    set_policy(s3, bucket, statement(bucket, "s3:GetObject"))
     for conditions in ({"ETag": "a"}, {"Size": 7}, {"ETag": "*", "Size": 7}):
         response = s3.delete_objects(
             Bucket=bucket, Delete={"Objects": [{"Key": "k", **conditions}]}
@@ -220,14 +223,14 @@ def test_batch_delete_conditions_require_read_permission(s3, bucket):
 def test_tags_differing_only_in_case_cannot_bypass_a_policy(site, s3, bucket):
     """S3 treats them as two tags but conditions as one key, so the value is ambiguous."""
     equal = {"StringEquals": {"s3:RequestObjectTag/a": "b"}}
-    rule(s3, bucket, statement(bucket, "s3:PutObject", **equal))
+    set_policy(s3, bucket, statement(bucket, "s3:PutObject", **equal))
     for tags in ("a=b&A=c", "A=c&a=b", "A=b"):
-        assert refusal(s3.put_object, Bucket=bucket, Key="k", Tagging=tags) == DENIED
+        assert client_error(s3.put_object, Bucket=bucket, Key="k", Tagging=tags) == DENIED
     open_ = {"StringEquals": {"s3:ExistingObjectTag/public": "yes"}}
-    rule(s3, bucket, statement(bucket, "s3:GetObject", "Allow", **open_))
+    set_policy(s3, bucket, statement(bucket, "s3:GetObject", "Allow", **open_))
     for tags, status in (("public=yes", 200), ("public=no&Public=yes", 403)):
         s3.put_object(Bucket=bucket, Key="k", Tagging=tags)
-        assert fetch(site, f"/{bucket}/k").status == status
+        assert anonymous_get(site, f"/{bucket}/k").status == status
 
 
 def test_ignored_inputs_do_not_satisfy_conditions(site, s3, bucket):
@@ -239,7 +242,7 @@ def test_ignored_inputs_do_not_satisfy_conditions(site, s3, bucket):
         (acl, ("x-amz-acl", "bucket-owner-full-control")),
         (tag, ("x-amz-tagging", "a=b")),
     ):
-        rule(s3, bucket, statement(bucket, "s3:PutObject", StringNotEquals=needed))
+        set_policy(s3, bucket, statement(bucket, "s3:PutObject", StringNotEquals=needed))
         assert outcome(post(site, bucket, field)) == (403, "AccessDenied")
     assert post(site, bucket, ("tagging", TAGS)).status == 204
     source = {"x-amz-copy-source": f"{bucket}/k", "x-amz-tagging": "a=b"}

@@ -35,13 +35,13 @@ def control(site):
 
 @pytest.mark.parametrize("arn", ["arn:aws:s3:::{}", "arn:aws:s3:us-east-1:1:bucket/{}"])
 def test_buckets_are_tagged_by_arn(control, s3, bucket, arn):
-    of = {"AccountId": "admin", "ResourceArn": arn.format(bucket)}
-    assert control.list_tags_for_resource(**of)["Tags"] == []
-    control.tag_resource(**of, Tags=[{"Key": "a", "Value": "1"}, {"Key": "b", "Value": ""}])
-    control.tag_resource(**of, Tags=[{"Key": "a", "Value": "2"}, {"Key": "c", "Value": "3"}])
-    control.untag_resource(**of, TagKeys=["b", "c", "d"])
+    resource = {"AccountId": "admin", "ResourceArn": arn.format(bucket)}
+    assert control.list_tags_for_resource(**resource)["Tags"] == []
+    control.tag_resource(**resource, Tags=[{"Key": "a", "Value": "1"}, {"Key": "b", "Value": ""}])
+    control.tag_resource(**resource, Tags=[{"Key": "a", "Value": "2"}, {"Key": "c", "Value": "3"}])
+    control.untag_resource(**resource, TagKeys=["b", "c", "d"])
     remaining_tags = [{"Key": "a", "Value": "2"}]
-    assert control.list_tags_for_resource(**of)["Tags"] == remaining_tags
+    assert control.list_tags_for_resource(**resource)["Tags"] == remaining_tags
     assert s3.get_bucket_tagging(Bucket=bucket)["TagSet"] == remaining_tags
 
 
@@ -60,9 +60,9 @@ def test_errors_use_the_s3_control_format(control, bucket, account, arn, code):
 
 
 def test_an_absent_bucket_is_not_confused_with_the_account(control, bucket):
-    of = {"AccountId": "admin", "ResourceArn": f"arn:aws:s3:::{bucket}-none"}
+    resource = {"AccountId": "admin", "ResourceArn": f"arn:aws:s3:::{bucket}-none"}
     with pytest.raises(ClientError, match=r"does not exist$"):
-        control.tag_resource(**of, Tags=[{"Key": "a", "Value": "b"}])
+        control.tag_resource(**resource, Tags=[{"Key": "a", "Value": "b"}])
 
 
 def test_other_s3_control_operations_are_not_implemented(control):

@@ -10,7 +10,7 @@ from core.errors import PreconditionFailed
 from proxy.s3.copy import parse_copy_source
 from proxy.s3.errors import S3Error
 from tests.unit.proxy_s3.s3_harness import Site
-from tests.unit.proxy_s3.test_object_api import refusal
+from tests.unit.proxy_s3.test_object_api import client_error
 
 
 @pytest.fixture
@@ -73,7 +73,7 @@ def test_a_copy_may_replace_tags(s3, bucket, source):
 
 def test_self_copy_requires_a_change(s3, bucket, source):
     """A plain self-copy is InvalidRequest. REPLACE changes the metadata in place."""
-    assert refusal(s3.copy_object, Bucket=bucket, Key="src", CopySource=source) == (
+    assert client_error(s3.copy_object, Bucket=bucket, Key="src", CopySource=source) == (
         "InvalidRequest",
         400,
     )
@@ -102,10 +102,10 @@ def test_copy_checks_source_and_destination_preconditions(s3, bucket, source):
         {"CopySourceIfModifiedSince": when + timedelta(seconds=1)},
         {"CopySourceIfUnmodifiedSince": when - timedelta(seconds=1)},
     ):
-        assert refusal(s3.copy_object, **target, **wrong) == ("PreconditionFailed", 412)
-    assert refusal(s3.copy_object, **target, IfMatch="*") == ("NoSuchKey", 404)
+        assert client_error(s3.copy_object, **target, **wrong) == ("PreconditionFailed", 412)
+    assert client_error(s3.copy_object, **target, IfMatch="*") == ("NoSuchKey", 404)
     s3.copy_object(**target, CopySourceIfMatch=etag, IfNoneMatch="*")
-    assert refusal(s3.copy_object, **target, IfNoneMatch="*") == ("PreconditionFailed", 412)
+    assert client_error(s3.copy_object, **target, IfNoneMatch="*") == ("PreconditionFailed", 412)
     s3.copy_object(**target, IfMatch=etag)
 
 
@@ -122,10 +122,18 @@ def test_a_copy_can_be_given_a_checksum(s3, bucket, source):
 
 def test_missing_source_gives_no_such_key_or_no_such_bucket(s3, bucket, source):
     missing = {"Bucket": bucket, "Key": "none"}
-    assert refusal(s3.copy_object, Bucket=bucket, Key="d", CopySource=missing) == ("NoSuchKey", 404)
-    nowhere = {"Bucket": "missing-bucket", "Key": "none"}
-    assert refusal(s3.copy_object, Bucket=bucket, Key="d", CopySource=nowhere)[0] == "NoSuchBucket"
-    assert refusal(s3.copy_object, Bucket="missing-bucket", Key="d", CopySource=source)[1] == 404
+    assert client_error(s3.copy_object, Bucket=bucket, Key="d", CopySource=missing) == (
+        "NoSuchKey",
+        404,
+    )
+    missing_bucket = {"Bucket": "missing-bucket", "Key": "none"}
+    assert (
+        client_error(s3.copy_object, Bucket=bucket, Key="d", CopySource=missing_bucket)[0]
+        == "NoSuchBucket"
+    )
+    assert (
+        client_error(s3.copy_object, Bucket="missing-bucket", Key="d", CopySource=source)[1] == 404
+    )
 
 
 @pytest.mark.parametrize(
@@ -171,7 +179,7 @@ def test_unknown_directives_are_rejected(site, bucket, source, directive):
     assert site.call("PUT", f"/{bucket}/d", headers=headers).code == "InvalidArgument"
 
 
-class Restless:
+class ChangingSourceStore:
     """Store wrapper that fails the next `times` copies with SourceChanged."""
 
     def __init__(self, store):
@@ -179,22 +187,22 @@ class Restless:
         self.times = 0
 
     def __getattr__(self, name):
-        verb = getattr(self.store, name)
+        method = getattr(self.store, name)
         if name not in {"copy_object", "compose_object"}:
-            return verb
+            return method
 
         async def call(*args, **options):
             if self.times:
                 self.times -= 1
                 raise PreconditionFailed("SourceChanged", "the source changed while it was copied")
-            return await verb(*args, **options)
+            return await method(*args, **options)
 
         return call
 
 
 def test_copy_is_retried_when_the_source_changes(site, bucket, source, s3):
     """A source that keeps changing gives 409, not 412."""
-    running = Site(Restless(site.store))
+    running = Site(ChangingSourceStore(site.store))
     try:
         upload_id = s3.create_multipart_upload(Bucket=bucket, Key="m")["UploadId"]
         part = [("partNumber", "1"), ("uploadId", upload_id)]

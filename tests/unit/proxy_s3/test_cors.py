@@ -11,11 +11,11 @@ from proxy.s3.cors import CorsRequest, Rule
 from proxy.s3.errors import S3Error
 from proxy.s3.xml import parse
 from tests.unit.proxy_s3.s3_harness import Site
-from tests.unit.proxy_s3.signer import ACCESS_KEY, SECRET_KEY, Wire
+from tests.unit.proxy_s3.signer import ACCESS_KEY, SECRET_KEY, RawRequest
 
-PAGE = "https://page.example.org"
+ORIGIN = "https://page.example.org"
 VARY = "Origin, Access-Control-Request-Headers, Access-Control-Request-Method"
-RULE = {"AllowedOrigins": [PAGE], "AllowedMethods": ["GET", "PUT"]}
+RULE = {"AllowedOrigins": [ORIGIN], "AllowedMethods": ["GET", "PUT"]}
 
 
 @pytest.fixture(scope="module")
@@ -40,15 +40,15 @@ def shared(client, request):
     return name
 
 
-def preflight(site, target, method="GET", origin=PAGE, names=""):
+def preflight(site, target, method="GET", origin=ORIGIN, names=""):
     """Send a CORS preflight request."""
     headers = {"Origin": origin, "Access-Control-Request-Method": method}
     if names:
         headers["Access-Control-Request-Headers"] = names
-    return site.send(Wire("OPTIONS", target, headers, b""))
+    return site.send(RawRequest("OPTIONS", target, headers, b""))
 
 
-def of_xml(rules: str) -> tuple[Rule, ...]:
+def parse_rules(rules: str) -> tuple[Rule, ...]:
     body = f"<CORSConfiguration>{rules}</CORSConfiguration>".encode()
     return cors.parse_document(parse(body, "CORSConfiguration"))
 
@@ -105,14 +105,14 @@ def test_cors_rules_round_trip_and_can_be_deleted(s3, bucket):
     ],
 )
 def test_invalid_cors_document_is_rejected(rules, code, words):
-    with pytest.raises(S3Error) as refused:
-        of_xml(rules)
-    assert refused.value.code == code
-    assert words in refused.value.message
+    with pytest.raises(S3Error) as caught:
+        parse_rules(rules)
+    assert caught.value.code == code
+    assert words in caught.value.message
 
 
 def test_oversized_cors_rules_are_rejected():
-    rules = of_xml(rule_xml(origin="o" * 700) * 100)
+    rules = parse_rules(rule_xml(origin="o" * 700) * 100)
     with pytest.raises(S3Error, match="32768 bytes"):
         cors.encode_rules(rules)
 
@@ -138,22 +138,22 @@ def test_origin_wildcard_matches_any_text(pattern, origin, fits):
 
 def test_all_requested_headers_must_be_allowed_ignoring_case():
     rule = Rule(("*",), ("PUT",), headers=("Content-Type", "X-Amz-*"))
-    assert rule.allows_request(CorsRequest(PAGE, "PUT", ("content-type", "x-amz-meta-a")))
-    assert not rule.allows_request(CorsRequest(PAGE, "PUT", ("content-type", "x-token")))
+    assert rule.allows_request(CorsRequest(ORIGIN, "PUT", ("content-type", "x-amz-meta-a")))
+    assert not rule.allows_request(CorsRequest(ORIGIN, "PUT", ("content-type", "x-token")))
 
 
 def test_preflight_with_too_many_headers_matches_no_rule():
     rules = [Rule(("*",), ("PUT",), headers=("*",))]
     names = tuple(f"x-{number}" for number in range(101))
-    assert cors.response_headers(rules, CorsRequest(PAGE, "PUT", names[:100])) is not None
-    assert cors.response_headers(rules, CorsRequest(PAGE, "PUT", names)) is None
+    assert cors.response_headers(rules, CorsRequest(ORIGIN, "PUT", names[:100])) is not None
+    assert cors.response_headers(rules, CorsRequest(ORIGIN, "PUT", names)) is None
 
 
 def test_first_matching_rule_applies():
-    rules = [Rule((PAGE,), ("GET",), max_age_s=1), Rule(("*",), ("GET",), max_age_s=2)]
-    headers = dict(cors.response_headers(rules, CorsRequest(PAGE, "GET")) or ())
+    rules = [Rule((ORIGIN,), ("GET",), max_age_s=1), Rule(("*",), ("GET",), max_age_s=2)]
+    headers = dict(cors.response_headers(rules, CorsRequest(ORIGIN, "GET")) or ())
     assert (headers["Access-Control-Allow-Origin"], headers["Access-Control-Max-Age"]) == (
-        PAGE,
+        ORIGIN,
         "1",
     )
     headers = dict(cors.response_headers(rules, CorsRequest("http://b", "GET")) or ())
@@ -164,8 +164,8 @@ def test_first_matching_rule_applies():
 
 
 def test_preflight_without_origin_or_method_is_bad_request(open_site, shared):
-    assert open_site.send(Wire("OPTIONS", f"/{shared}/k", {}, b"")).code == "BadRequest"
-    response = open_site.send(Wire("OPTIONS", f"/{shared}/k", {"Origin": PAGE}, b""))
+    assert open_site.send(RawRequest("OPTIONS", f"/{shared}/k", {}, b"")).code == "BadRequest"
+    response = open_site.send(RawRequest("OPTIONS", f"/{shared}/k", {"Origin": ORIGIN}, b""))
     assert (response.status, response.code) == (400, "BadRequest")
 
 
@@ -178,7 +178,7 @@ def test_allowed_preflight_returns_the_cors_headers(open_site, client, shared):
         name: value for name, value in response.headers.items() if "access-control" in name
     }
     assert cors_headers == {
-        "access-control-allow-origin": PAGE,
+        "access-control-allow-origin": ORIGIN,
         "access-control-allow-methods": "GET, PUT",
         "access-control-allow-headers": "content-type, x-amz-meta-a",
         "access-control-allow-credentials": "true",
@@ -220,12 +220,12 @@ def test_preflight_does_not_reveal_whether_a_bucket_exists(site, open_site, clie
 def test_allowed_origin_can_read_responses_and_errors(open_site, client, shared):
     client.put_object(Bucket=shared, Key="k", Body=b"x")
     for key, status in (("k", 200), ("missing", 404)):
-        response = open_site.call("GET", f"/{shared}/{key}", headers={"Origin": PAGE})
+        response = open_site.call("GET", f"/{shared}/{key}", headers={"Origin": ORIGIN})
         assert response.status == status
-        assert response.headers["access-control-allow-origin"] == PAGE
+        assert response.headers["access-control-allow-origin"] == ORIGIN
         assert response.headers["vary"] == VARY
-    unsigned = open_site.send(Wire("GET", f"/{shared}/k", {"Origin": PAGE}, b""))
-    assert (unsigned.status, unsigned.headers["access-control-allow-origin"]) == (403, PAGE)
+    unsigned = open_site.send(RawRequest("GET", f"/{shared}/k", {"Origin": ORIGIN}, b""))
+    assert (unsigned.status, unsigned.headers["access-control-allow-origin"]) == (403, ORIGIN)
 
 
 def test_other_origin_is_served_without_cors_headers(open_site, shared):
@@ -257,18 +257,19 @@ def test_any_origin_may_use_a_presigned_url_by_default(site, s3, bucket):
     """
     url = s3.generate_presigned_url("put_object", Params={"Bucket": bucket, "Key": "k"})
     target = url.partition(site.host)[2]
-    page = {"Origin": "https://elsewhere.example.org"}
-    preflight_headers = {**page, "Access-Control-Request-Method": "PUT"}
+    origin_header = {"Origin": "https://elsewhere.example.org"}
+    preflight_headers = {**origin_header, "Access-Control-Request-Method": "PUT"}
     requested_headers = {"Access-Control-Request-Headers": "content-type"}
-    response = site.send(Wire("OPTIONS", target, preflight_headers | requested_headers, b""))
+    response = site.send(RawRequest("OPTIONS", target, preflight_headers | requested_headers, b""))
     assert response.status == 204
     assert response.headers["access-control-allow-headers"] == "content-type"
     assert response.headers["access-control-allow-origin"] == "*"
-    sent = site.send(Wire("PUT", target, {**page, "Content-Length": "1"}, b"x"))
+    sent = site.send(RawRequest("PUT", target, {**origin_header, "Content-Length": "1"}, b"x"))
     assert (sent.status, sent.headers["access-control-expose-headers"]) == (200, "*")
-    assert site.send(Wire("OPTIONS", f"/{bucket}/k", preflight_headers, b"")).status == 403
+    assert site.send(RawRequest("OPTIONS", f"/{bucket}/k", preflight_headers, b"")).status == 403
     assert (
-        "access-control-allow-origin" not in site.call("GET", f"/{bucket}/k", headers=page).headers
+        "access-control-allow-origin"
+        not in site.call("GET", f"/{bucket}/k", headers=origin_header).headers
     )
 
 
@@ -277,7 +278,7 @@ def test_cors_rules_restrict_presigned_urls(site, s3, bucket):
     s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [RULE]})
     url = s3.generate_presigned_url("put_object", Params={"Bucket": bucket, "Key": "k"})
     target = url.partition(site.host)[2]
-    assert preflight(site, target, "PUT").headers["access-control-allow-origin"] == PAGE
+    assert preflight(site, target, "PUT").headers["access-control-allow-origin"] == ORIGIN
     assert preflight(site, target, "PUT", "https://evil.example.org").status == 403
 
 
@@ -302,8 +303,8 @@ def test_console_uploads_bypass_cors_rules(site, s3, bucket):
     target = target_for({FOR_ORIGIN: console})
     assert preflight(site, target, "PUT", console, "content-type").status == 204
     headers = {"Origin": console, "Content-Length": "1"}
-    sent = site.send(Wire("PUT", target, headers, b"x"))
+    sent = site.send(RawRequest("PUT", target, headers, b"x"))
     assert (sent.status, sent.headers["access-control-expose-headers"]) == (200, "*")
     assert preflight(site, target, "PUT", "https://evil.example.org").status == 403
     forged = f"{target_for({})}&{FOR_ORIGIN}=https%3A%2F%2Fconsole.example.org"
-    assert site.send(Wire("PUT", forged, headers, b"x")).code == "SignatureDoesNotMatch"
+    assert site.send(RawRequest("PUT", forged, headers, b"x")).code == "SignatureDoesNotMatch"

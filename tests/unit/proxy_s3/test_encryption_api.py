@@ -15,18 +15,18 @@ from store.record import ObjectName
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted
 from tests.unit.proxy_s3.s3_harness import CREDENTIALS, POLICIES, Site
-from tests.unit.proxy_s3.test_conditional_denials import rule as put_policy
+from tests.unit.proxy_s3.test_conditional_denials import set_policy as put_policy
 from tests.unit.proxy_s3.test_conditional_denials import statement
 from tests.unit.proxy_s3.test_multipart_api import BIG
-from tests.unit.proxy_s3.test_object_api import refusal
-from tests.unit.proxy_s3.test_post_api import encode, send, signed
+from tests.unit.proxy_s3.test_object_api import client_error
+from tests.unit.proxy_s3.test_post_api import encode_form, post_form, signed_fields
 
 KEY, OTHER = b"k" * 32, b"o" * 32
 HEADER = "x-amz-server-side-encryption"
 _COUNT = itertools.count(1)
 
 
-def customer(key: bytes = KEY, prefix: str = "") -> dict[str, str]:
+def sse_c_options(key: bytes = KEY, prefix: str = "") -> dict[str, str]:
     return {f"{prefix}SSECustomerAlgorithm": "AES256", f"{prefix}SSECustomerKey": key}
 
 
@@ -38,7 +38,7 @@ def customer_headers(key: bytes = KEY) -> dict[str, str]:
     }
 
 
-def coded(options: dict) -> dict:
+def encode_customer_key(options: dict) -> dict:
     """Encode a customer key for headers. boto3 does this only for some operations."""
     key = options.get("SSECustomerKey")
     if key is None:
@@ -72,7 +72,7 @@ def bucket(s3):
     return name
 
 
-def stored(site, bucket: str, key: str = "k") -> bytes:
+def stored_bytes(site, bucket: str, key: str = "k") -> bytes:
     """Return an object's raw bytes from the underlying store."""
     where = ObjectName(CREDENTIALS.account, bucket, key)
     return site.run(site.model.get_object(where)).inline
@@ -95,7 +95,7 @@ METHODS = [
         {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": "invoices", "BucketKeyEnabled": True},
         {},
     ),
-    (customer(), {"SSECustomerAlgorithm": "AES256"}, customer()),
+    (sse_c_options(), {"SSECustomerAlgorithm": "AES256"}, sse_c_options()),
 ]
 
 
@@ -121,7 +121,7 @@ def test_object_is_encrypted_with_the_requested_method(
     assert put["ETag"] == head["ETag"] == s3.list_objects(Bucket=bucket)["Contents"][0]["ETag"]
     part = s3.get_object(Bucket=bucket, Key="k", Range="bytes=3-7", IfMatch=put["ETag"], **reading)
     assert (part["Body"].read(), part["ContentRange"]) == (text[3:8], f"bytes 3-7/{len(text)}")
-    assert b"plain" not in stored(site, bucket)
+    assert b"plain" not in stored_bytes(site, bucket)
     context = asked.get("SSEKMSEncryptionContext")
     assert (put.get("SSEKMSEncryptionContext"), "SSEKMSEncryptionContext" in head) == (
         context,
@@ -132,32 +132,32 @@ def test_object_is_encrypted_with_the_requested_method(
 def test_object_is_unencrypted_by_default(site, s3, bucket) -> None:
     response = s3.put_object(Bucket=bucket, Key="k", Body=b"plain")
     assert "ServerSideEncryption" not in response
-    assert stored(site, bucket) == b"plain"
+    assert stored_bytes(site, bucket) == b"plain"
 
 
 @pytest.mark.parametrize("call", ["get_object", "head_object"])
 def test_sse_c_read_requires_the_same_key(s3, bucket, call) -> None:
     """A missing key gives 400, a wrong key 403, and a key for a plain object 400."""
-    s3.put_object(Bucket=bucket, Key="k", Body=b"text", **customer())
+    s3.put_object(Bucket=bucket, Key="k", Body=b"text", **sse_c_options())
     s3.put_object(Bucket=bucket, Key="plain", Body=b"text")
     code = (lambda name: name) if call == "get_object" else (lambda _: None)
     for key, options, expected_code, status in (
         ("k", {}, "InvalidRequest", 400),
-        ("k", customer(OTHER), "AccessDenied", 403),
-        ("plain", customer(), "InvalidRequest", 400),
+        ("k", sse_c_options(OTHER), "AccessDenied", 403),
+        ("plain", sse_c_options(), "InvalidRequest", 400),
     ):
-        error = refusal(getattr(s3, call), Bucket=bucket, Key=key, **options)
+        error = client_error(getattr(s3, call), Bucket=bucket, Key=key, **options)
         assert error[1] == status
         assert code(expected_code) in {None, error[0]}
 
 
 def test_sse_c_object_can_be_tagged_and_deleted_without_key(s3, bucket) -> None:
     """Neither operation needs the plaintext."""
-    s3.put_object(Bucket=bucket, Key="k", Body=b"text", **customer())
+    s3.put_object(Bucket=bucket, Key="k", Body=b"text", **sse_c_options())
     tags = {"TagSet": [{"Key": "a", "Value": "b"}]}
     s3.put_object_tagging(Bucket=bucket, Key="k", Tagging=tags)
     assert s3.get_object_tagging(Bucket=bucket, Key="k")["TagSet"] == tags["TagSet"]
-    assert s3.get_object(Bucket=bucket, Key="k", **customer())["Body"].read() == b"text"
+    assert s3.get_object(Bucket=bucket, Key="k", **sse_c_options())["Body"].read() == b"text"
     s3.delete_object(Bucket=bucket, Key="k")
 
 
@@ -221,13 +221,13 @@ def test_disabled_kms_key_blocks_reads_and_writes(site, s3, bucket, size) -> Non
     site.run(keys.create(key["SSEKMSKeyId"]))
     site.run(keys.enable(key["SSEKMSKeyId"], enabled=False))
     where = {"Bucket": bucket, "Key": "k"}
-    assert refusal(s3.put_object, **where, Body=b"x", **key)[0] == "KMS.DisabledException"
+    assert client_error(s3.put_object, **where, Body=b"x", **key)[0] == "KMS.DisabledException"
     site.run(keys.enable(key["SSEKMSKeyId"], enabled=True))
     site.front._store._named_keys._cache.clear()
     s3.put_object(**where, Body=b"x" * size, **key)
     site.run(keys.enable(key["SSEKMSKeyId"], enabled=False))
     site.front._store._named_keys._cache.clear()
-    assert refusal(s3.get_object, **where) == ("KMS.DisabledException", 400)
+    assert client_error(s3.get_object, **where) == ("KMS.DisabledException", 400)
     assert s3.head_object(**where)["ContentLength"] == size
 
 
@@ -243,11 +243,11 @@ def test_copies_between_all_methods(s3, bucket, source, target) -> None:
     """
     plain: tuple = ({}, {}, {})
     source_options, _, reading = plain if source < 0 else METHODS[source]
-    target_options, expected, reading_copy = plain if target < 0 else METHODS[target]
+    target_options, expected, copy_read_options = plain if target < 0 else METHODS[target]
     s3.put_object(Bucket=bucket, Key="a", Body=b"text", Metadata={"m": "1"}, **source_options)
     keys = {f"CopySource{name}": value for name, value in reading.items()}
     s3.copy_object(Bucket=bucket, Key="b", CopySource=f"{bucket}/a", **keys, **target_options)
-    got = s3.get_object(Bucket=bucket, Key="b", **reading_copy)
+    got = s3.get_object(Bucket=bucket, Key="b", **copy_read_options)
     assert (got["Body"].read(), got["Metadata"]) == (b"text", {"m": "1"})
     assert {name: got.get(name) for name in expected} == expected
     assert ("ServerSideEncryption" in got or "SSECustomerAlgorithm" in got) == (
@@ -257,20 +257,20 @@ def test_copies_between_all_methods(s3, bucket, source, target) -> None:
 
 def test_a_copy_needs_the_key_of_its_source(s3, bucket) -> None:
     """A missing key gives 400 and a wrong key gives 403."""
-    s3.put_object(Bucket=bucket, Key="a", Body=b"text", **customer())
+    s3.put_object(Bucket=bucket, Key="a", Body=b"text", **sse_c_options())
     copy = {"Bucket": bucket, "Key": "b", "CopySource": f"{bucket}/a"}
-    assert refusal(s3.copy_object, **copy) == ("InvalidRequest", 400)
-    wrong = customer(OTHER, "CopySource")
-    assert refusal(s3.copy_object, **copy, **wrong) == ("AccessDenied", 403)
+    assert client_error(s3.copy_object, **copy) == ("InvalidRequest", 400)
+    wrong = sse_c_options(OTHER, "CopySource")
+    assert client_error(s3.copy_object, **copy, **wrong) == ("AccessDenied", 403)
 
 
 def test_an_object_is_encrypted_in_place(site, s3, bucket) -> None:
     """A self-copy that only adds encryption counts as a change."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"plain")
-    itself = {"Bucket": bucket, "Key": "k", "CopySource": f"{bucket}/k"}
-    assert refusal(s3.copy_object, **itself) == ("InvalidRequest", 400)
-    s3.copy_object(**itself, ServerSideEncryption="AES256")
-    assert stored(site, bucket) != b"plain"
+    self_copy = {"Bucket": bucket, "Key": "k", "CopySource": f"{bucket}/k"}
+    assert client_error(s3.copy_object, **self_copy) == ("InvalidRequest", 400)
+    s3.copy_object(**self_copy, ServerSideEncryption="AES256")
+    assert stored_bytes(site, bucket) != b"plain"
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"plain"
 
 
@@ -293,7 +293,7 @@ def test_update_object_encryption_changes_only_the_key(site, s3, bucket) -> None
     """The ETag, modification time, tags, checksum and stored body are unchanged."""
     where = {"Bucket": bucket, "Key": "k"}
     s3.put_object(**where, Body=b"text", ServerSideEncryption="AES256", Tagging="a=b")
-    before, body = s3.head_object(**where, ChecksumMode="ENABLED"), stored(site, bucket)
+    before, body = s3.head_object(**where, ChecksumMode="ENABLED"), stored_bytes(site, bucket)
     encryption = {"SSEKMS": {"KMSKeyArn": "arn:aws:kms:us-east-1:111122223333:key/invoices"}}
     s3.update_object_encryption(**where, ObjectEncryption=encryption)
     after = s3.get_object(**where, ChecksumMode="ENABLED")
@@ -301,11 +301,11 @@ def test_update_object_encryption_changes_only_the_key(site, s3, bucket) -> None
     for name in ("ETag", "LastModified", "ChecksumCRC32"):
         assert after[name] == before[name]
     assert after["TagCount"] == 1
-    assert stored(site, bucket) == body
-    for options in ({}, customer()):
+    assert stored_bytes(site, bucket) == body
+    for options in ({}, sse_c_options()):
         s3.put_object(**where, Body=b"text", **options)
-        refused = refusal(s3.update_object_encryption, **where, ObjectEncryption=encryption)
-        assert refused == ("InvalidRequest", 400)
+        error = client_error(s3.update_object_encryption, **where, ObjectEncryption=encryption)
+        assert error == ("InvalidRequest", 400)
 
 
 def test_each_version_has_its_own_encryption(s3, bucket) -> None:
@@ -326,7 +326,7 @@ def test_each_version_has_its_own_encryption(s3, bucket) -> None:
         keys = {f"CopySource{name}": value for name, value in reading.items()}
         s3.copy_object(**where, **source, **keys)
         assert s3.get_object(**where)["Body"].read() == str(number).encode()
-    assert refusal(s3.get_object, **where, VersionId=ids[-1]) == ("InvalidRequest", 400)
+    assert client_error(s3.get_object, **where, VersionId=ids[-1]) == ("InvalidRequest", 400)
 
 
 # -- Multipart uploads ----------------------------------------------------------------------------
@@ -339,8 +339,8 @@ def test_multipart_upload_is_encrypted(s3, bucket, asked, told, reading) -> None
     Completion needs no key.
     """
     s3.put_object(Bucket=bucket, Key="source", Body=b"0123456789", **asked)
-    begun = s3.create_multipart_upload(Bucket=bucket, Key="k", **asked)
-    upload = {"Bucket": bucket, "Key": "k", "UploadId": begun["UploadId"]}
+    created = s3.create_multipart_upload(Bucket=bucket, Key="k", **asked)
+    upload = {"Bucket": bucket, "Key": "k", "UploadId": created["UploadId"]}
     sent = s3.upload_part(**upload, PartNumber=1, Body=BIG, **reading)
     keys = {f"CopySource{name}": value for name, value in reading.items()}
     copied = s3.upload_part_copy(
@@ -353,33 +353,36 @@ def test_multipart_upload_is_encrypted(s3, bucket, asked, told, reading) -> None
     )
     etags = [sent["ETag"], copied["CopyPartResult"]["ETag"]]
     parts = [{"PartNumber": number, "ETag": etag} for number, etag in enumerate(etags, 1)]
-    done = s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
-    for response in (begun, sent, copied):
+    completed = s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
+    for response in (created, sent, copied):
         assert {name: response.get(name) for name in told} == told
-    assert done["ETag"].endswith('-2"')
+    assert completed["ETag"].endswith('-2"')
     assert s3.get_object(Bucket=bucket, Key="k", **reading)["Body"].read() == BIG + b"2345"
     size = len(BIG)
-    cut = s3.get_object(Bucket=bucket, Key="k", Range=f"bytes={size - 3}-{size + 1}", **reading)
-    assert cut["Body"].read() == BIG[-3:] + b"23"
+    ranged = s3.get_object(Bucket=bucket, Key="k", Range=f"bytes={size - 3}-{size + 1}", **reading)
+    assert ranged["Body"].read() == BIG[-3:] + b"23"
     second = s3.get_object(Bucket=bucket, Key="k", PartNumber=2, **reading)
     assert second["Body"].read() == b"2345"
-    about = s3.get_object_attributes(
-        Bucket=bucket, Key="k", ObjectAttributes=["ObjectSize", "ObjectParts"], **coded(reading)
+    attributes = s3.get_object_attributes(
+        Bucket=bucket,
+        Key="k",
+        ObjectAttributes=["ObjectSize", "ObjectParts"],
+        **encode_customer_key(reading),
     )
-    assert (about["ObjectSize"], about["ObjectParts"]["TotalPartsCount"]) == (size + 4, 2)
+    assert (attributes["ObjectSize"], attributes["ObjectParts"]["TotalPartsCount"]) == (size + 4, 2)
 
 
 def test_parts_must_use_the_key_of_their_upload(s3, bucket) -> None:
     """A missing, different or unexpected customer key is rejected."""
     for upload_options, sent, expected in (
-        (customer(), {}, ("InvalidRequest", 400)),
-        (customer(), customer(OTHER), ("InvalidRequest", 400)),
-        ({}, customer(), ("InvalidRequest", 400)),
-        ({"ServerSideEncryption": "AES256"}, customer(), ("InvalidRequest", 400)),
+        (sse_c_options(), {}, ("InvalidRequest", 400)),
+        (sse_c_options(), sse_c_options(OTHER), ("InvalidRequest", 400)),
+        ({}, sse_c_options(), ("InvalidRequest", 400)),
+        ({"ServerSideEncryption": "AES256"}, sse_c_options(), ("InvalidRequest", 400)),
     ):
-        begun = s3.create_multipart_upload(Bucket=bucket, Key="k", **upload_options)
-        part = {"Bucket": bucket, "Key": "k", "UploadId": begun["UploadId"], "PartNumber": 1}
-        assert refusal(s3.upload_part, **part, Body=b"x", **sent) == expected
+        created = s3.create_multipart_upload(Bucket=bucket, Key="k", **upload_options)
+        part = {"Bucket": bucket, "Key": "k", "UploadId": created["UploadId"], "PartNumber": 1}
+        assert client_error(s3.upload_part, **part, Body=b"x", **sent) == expected
 
 
 # -- POST forms -----------------------------------------------------------------------------------
@@ -389,16 +392,16 @@ def test_post_form_can_request_encryption(site, s3, bucket) -> None:
     """The form's policy must allow the encryption field."""
     fields = [("key", "k"), (HEADER, "AES256")]
     rules = [{"bucket": bucket}, {"key": "k"}, {HEADER: "AES256"}]
-    response = send(site, bucket, encode(signed(rules, fields), b"plain"))
+    response = post_form(site, bucket, encode_form(signed_fields(rules, fields), b"plain"))
     assert (response.status, response.headers[HEADER]) == (204, "AES256")
-    assert b"plain" not in stored(site, bucket)
+    assert b"plain" not in stored_bytes(site, bucket)
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"plain"
 
 
 # -- Bucket defaults ------------------------------------------------------------------------------
 
 
-def rule(algorithm: str = "AES256", **options) -> dict:
+def encryption_config(algorithm: str = "AES256", **options) -> dict:
     key = {"KMSMasterKeyID": options.pop("key")} if "key" in options else {}
     applied = {"SSEAlgorithm": algorithm, **key}
     return {"Rules": [{"ApplyServerSideEncryptionByDefault": applied, **options}]}
@@ -406,8 +409,8 @@ def rule(algorithm: str = "AES256", **options) -> dict:
 
 def test_bucket_default_encryption_applies_until_deleted(site, s3, bucket) -> None:
     """A method given in the request overrides the default."""
-    assert refusal(s3.get_bucket_encryption, Bucket=bucket)[1] == 404
-    config = rule("aws:kms", key="invoices", BucketKeyEnabled=True)
+    assert client_error(s3.get_bucket_encryption, Bucket=bucket)[1] == 404
+    config = encryption_config("aws:kms", key="invoices", BucketKeyEnabled=True)
     s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=config)
     got = s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"]
     assert got == config
@@ -418,17 +421,19 @@ def test_bucket_default_encryption_applies_until_deleted(site, s3, bucket) -> No
     assert response["ServerSideEncryption"] == "AES256"
     s3.delete_bucket_encryption(Bucket=bucket)
     s3.put_object(Bucket=bucket, Key="k", Body=b"plain")
-    assert stored(site, bucket) == b"plain"
+    assert stored_bytes(site, bucket) == b"plain"
 
 
 def test_bucket_can_block_sse_c(s3, bucket) -> None:
     """SSE-C uploads get 403, and other uploads still succeed."""
-    config = rule(BucketKeyEnabled=False, BlockedEncryptionTypes={"EncryptionType": ["SSE-C"]})
+    config = encryption_config(
+        BucketKeyEnabled=False, BlockedEncryptionTypes={"EncryptionType": ["SSE-C"]}
+    )
     s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=config)
     got = s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"]
     assert got == config
     put = {"Bucket": bucket, "Key": "k", "Body": b"text"}
-    assert refusal(s3.put_object, **put, **customer()) == ("AccessDenied", 403)
+    assert client_error(s3.put_object, **put, **sse_c_options()) == ("AccessDenied", 403)
     s3.put_object(**put)
 
 
@@ -463,10 +468,12 @@ def test_cloud_wide_default_encryption(s3) -> None:
         client.create_bucket(Bucket="bucket")
         assert client.put_object(Bucket="bucket", Key="k")["ServerSideEncryption"] == "AES256"
         got = client.get_bucket_encryption(Bucket="bucket")["ServerSideEncryptionConfiguration"]
-        assert got == rule(BucketKeyEnabled=False)
-        notes = [entry for where, entry in model._objects.items() if where.account[0] == "."]
-        assert notes
-        assert not any("encryption:seal" in entry.record.attributes for entry in notes)
+        assert got == encryption_config(BucketKeyEnabled=False)
+        system_records = [
+            entry for where, entry in model._objects.items() if where.account[0] == "."
+        ]
+        assert system_records
+        assert not any("encryption:seal" in entry.record.attributes for entry in system_records)
     finally:
         running.stop()
 
@@ -480,7 +487,9 @@ def test_policy_matches_a_kms_key_by_any_of_its_names(s3, bucket):
             for name in ("invoices", "alias/invoices", "arn:aws:kms:us-east-1:1:alias/invoices"):
                 options = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": name}
                 if denied:
-                    refused = refusal(s3.put_object, Bucket=bucket, Key="k", Body=b"x", **options)
-                    assert refused == ("AccessDenied", 403)
+                    error = client_error(
+                        s3.put_object, Bucket=bucket, Key="k", Body=b"x", **options
+                    )
+                    assert error == ("AccessDenied", 403)
                 else:
                     s3.put_object(Bucket=bucket, Key="k", Body=b"x", **options)

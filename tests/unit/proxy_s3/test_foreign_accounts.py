@@ -21,7 +21,7 @@ def eve(site):
     return Signer(site.host, access_key="KEYEVE", secret="secret")
 
 
-def visit(site, path, query=(), host=None, method="GET"):
+def send_anonymous(site, path, query=(), host=None, method="GET"):
     """Send an anonymous request."""
     wire = site.signer.sign(method, path, list(query), mode=UNSIGNED, place=NONE)
     del wire.headers["x-amz-content-sha256"]
@@ -35,19 +35,22 @@ def test_container_existence_is_not_revealed_to_outsiders(site, eve):
     site.run(site.store.create_container("AUTH_victim", "there", policy=None, change={}))
     for name in ("victim:there", "victim:none"):
         source = {"x-amz-copy-source": f"{name}/k"}
-        answers = [
-            visit(site, f"/{name}"),
-            visit(site, f"/{name}/k"),
+        responses = [
+            send_anonymous(site, f"/{name}"),
+            send_anonymous(site, f"/{name}/k"),
             site.call("GET", f"/{name}", signer=eve),
             site.call("GET", f"/{name}/k", signer=eve),
             site.call("PUT", "/eves/k", headers=source, signer=eve),
         ]
-        assert {response.code for response in answers} == {"AccessDenied"}, answers
+        assert {response.code for response in responses} == {"AccessDenied"}, responses
         body = b"<Delete><Object><Key>k</Key></Object></Delete>"
-        sum_ = {"content-md5": base64.b64encode(hashlib.md5(body).digest()).decode()}
-        many = site.call("POST", f"/{name}", ["delete"], sum_, body, signer=eve)
-        assert (many.status, b"<Code>AccessDenied</Code>" in many.body) == (200, True)
-        page = visit(site, "/", host=f"{name}.s3-website.localhost")
+        md5_header = {"content-md5": base64.b64encode(hashlib.md5(body).digest()).decode()}
+        batch_response = site.call("POST", f"/{name}", ["delete"], md5_header, body, signer=eve)
+        assert (batch_response.status, b"<Code>AccessDenied</Code>" in batch_response.body) == (
+            200,
+            True,
+        )
+        page = send_anonymous(site, "/", host=f"{name}.s3-website.localhost")
         assert page.headers["x-amz-error-code"] == "NoSuchWebsiteConfiguration"
     assert site.call("GET", "/admin:none").code == "NoSuchBucket"
 
@@ -57,9 +60,9 @@ def test_response_header_overrides_require_a_signature(site, s3, bucket):
     s3.put_object(
         Bucket=bucket, Key="k", Body=b"<script>", ContentType="text/plain", ACL="public-read"
     )
-    assert visit(site, f"/{bucket}/k").status == 200
+    assert send_anonymous(site, f"/{bucket}/k").status == 200
     for name in ("type", "disposition", "encoding", "language"):
-        response = visit(site, f"/{bucket}/k", [(f"response-content-{name}", "text/html")])
+        response = send_anonymous(site, f"/{bucket}/k", [(f"response-content-{name}", "text/html")])
         assert response.code == "InvalidRequest"
 
 
@@ -68,7 +71,7 @@ def test_tag_count_requires_permission_to_read_tags(site, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", Tagging="a=b", ACL="public-read")
     assert s3.head_object(Bucket=bucket, Key="k")["TagCount"] == 1
     for method in ("GET", "HEAD"):
-        response = visit(site, f"/{bucket}/k", method=method)
+        response = send_anonymous(site, f"/{bucket}/k", method=method)
         assert (response.status, response.headers.get("x-amz-tagging-count")) == (200, None)
 
 
@@ -86,9 +89,9 @@ def test_website_folder_redirect_cannot_point_to_another_host(site, s3, bucket):
     host = f"{bucket}.s3-website.localhost"
     for key in ("evil.example", "/evil.example", "//evil.example"):
         s3.put_object(Bucket=bucket, Key=f"{key}/i", Body=b"x")
-        to = visit(site, f"/{key}", host=host).headers["location"]
-        assert not to.startswith("//")
-        wire = site.signer.sign("GET", "/", mode=UNSIGNED, place=NONE)._replace(target=to)
+        location = send_anonymous(site, f"/{key}", host=host).headers["location"]
+        assert not location.startswith("//")
+        wire = site.signer.sign("GET", "/", mode=UNSIGNED, place=NONE)._replace(target=location)
         wire.headers["host"] = host
         assert site.send(wire).body == b"x"
 
@@ -147,10 +150,10 @@ def test_policy_for_the_anonymous_user_id_counts_as_public(site, s3, bucket, ope
     text = json.dumps({"Version": "2012-10-17", "Statement": {**base, **scope}})
     s3.put_bucket_policy(Bucket=bucket, Policy=text)
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
-    assert visit(site, f"/{bucket}/k").status == 200
+    assert send_anonymous(site, f"/{bucket}/k").status == 200
     assert s3.get_bucket_policy_status(Bucket=bucket)["PolicyStatus"]["IsPublic"] is True
     block = {"BlockPublicPolicy": True, "RestrictPublicBuckets": True}
     s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration=block)
-    assert visit(site, f"/{bucket}/k").status == 403
+    assert send_anonymous(site, f"/{bucket}/k").status == 403
     response = site.call("PUT", f"/{bucket}", ["policy"], body=text.encode())
     assert response.code == "AccessDenied"

@@ -10,13 +10,13 @@ from proxy import large_objects
 from proxy.large_objects import Segment, encode_manifest, etag_of
 from store.record import BodyDigest, Draft, ObjectName
 from tests.unit.proxy_s3.s3_harness import Site
-from tests.unit.proxy_s3.test_object_api import refusal
+from tests.unit.proxy_s3.test_object_api import client_error
 
 PARTS = [b"0123456789", b"abcdefghij" * 10, b"tail"]
-WHOLE = b"".join(PARTS)
+FULL_BODY = b"".join(PARTS)
 
 
-def store(site, bucket, name, body, draft):
+def store_object(site, bucket, name, body, draft):
     async def pieces():
         for piece in (body,):
             yield piece
@@ -42,27 +42,27 @@ def static(site, s3, bucket):
         "text/whole",
         {large_objects.SLO: "true", "meta:a": "b"},
         etag=f"{etag_of([segment.digest for segment in segments])}-{manifest_md5}",
-        size=len(WHOLE),
+        size=len(FULL_BODY),
     )
-    store(site, bucket, "slo", manifest, draft)
+    store_object(site, bucket, "slo", manifest, draft)
     return "slo"
 
 
 def test_a_static_large_object_reads_as_its_segments(s3, bucket, static):
     """This covers full reads, ranges across segments, HEAD and the listing's ETag."""
     got = s3.get_object(Bucket=bucket, Key=static)
-    assert got["Body"].read() == WHOLE
+    assert got["Body"].read() == FULL_BODY
     assert (got["ContentType"], got["Metadata"]) == ("text/whole", {"a": "b"})
     for header, want in (
-        ("bytes=5-14", WHOLE[5:15]),
-        ("bytes=-6", WHOLE[-6:]),
-        ("bytes=9-10", WHOLE[9:11]),
+        ("bytes=5-14", FULL_BODY[5:15]),
+        ("bytes=-6", FULL_BODY[-6:]),
+        ("bytes=9-10", FULL_BODY[9:11]),
     ):
         part = s3.get_object(Bucket=bucket, Key=static, Range=header)
         assert part["Body"].read() == want
     head = s3.head_object(Bucket=bucket, Key=static)
     rows = {row["Key"]: row for row in s3.list_objects_v2(Bucket=bucket)["Contents"]}
-    assert head["ContentLength"] == rows["slo"]["Size"] == len(WHOLE)
+    assert head["ContentLength"] == rows["slo"]["Size"] == len(FULL_BODY)
     assert head["ETag"] == rows["slo"]["ETag"]
 
 
@@ -74,8 +74,8 @@ def test_copy_of_a_large_object_is_a_plain_object(s3, bucket, static):
         Bucket=bucket, Delete={"Objects": [{"Key": f"seg/{number}"} for number in range(3)]}
     )
     got = s3.get_object(Bucket=bucket, Key="copy")
-    assert got["Body"].read() == WHOLE
-    assert got["ETag"] == f'"{hashlib.md5(WHOLE).hexdigest()}"'
+    assert got["Body"].read() == FULL_BODY
+    assert got["ETag"] == f'"{hashlib.md5(FULL_BODY).hexdigest()}"'
     assert got["Metadata"] == {"a": "b"}
 
 
@@ -96,27 +96,27 @@ def test_a_part_can_be_copied_from_a_large_object(s3, bucket, static):
         UploadId=upload,
         MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": part["ETag"]}]},
     )
-    assert s3.get_object(Bucket=bucket, Key="mp")["Body"].read() == WHOLE[8:13]
+    assert s3.get_object(Bucket=bucket, Key="mp")["Body"].read() == FULL_BODY[8:13]
 
 
 def test_missing_segment_gives_an_error_not_a_short_body(s3, bucket, static):
     """The 409 is returned before any of the body."""
     s3.delete_object(Bucket=bucket, Key="seg/0")
-    assert refusal(s3.get_object, Bucket=bucket, Key=static)[1] == 409
+    assert client_error(s3.get_object, Bucket=bucket, Key=static)[1] == 409
 
 
 def test_dynamic_large_object_reads_segments_under_its_prefix(site, s3, bucket):
     for number, part in enumerate(PARTS):
         s3.put_object(Bucket=bucket, Key=f"dyn/{number}", Body=part)
-    store(site, bucket, "dlo", b"", Draft("text/x", {large_objects.DLO: f"{bucket}/dyn/"}))
-    assert s3.get_object(Bucket=bucket, Key="dlo")["Body"].read() == WHOLE
-    assert s3.head_object(Bucket=bucket, Key="dlo")["ContentLength"] == len(WHOLE)
+    store_object(site, bucket, "dlo", b"", Draft("text/x", {large_objects.DLO: f"{bucket}/dyn/"}))
+    assert s3.get_object(Bucket=bucket, Key="dlo")["Body"].read() == FULL_BODY
+    assert s3.head_object(Bucket=bucket, Key="dlo")["ContentLength"] == len(FULL_BODY)
 
 
 def test_symlink_reads_as_its_target(site, s3, bucket):
     """Body, content type and metadata come from the target. A dangling link gives 404."""
     s3.put_object(Bucket=bucket, Key="t", Body=b"target", ContentType="a/b", Metadata={"m": "1"})
-    store(
+    store_object(
         site, bucket, "link", b"", Draft("application/symlink", {large_objects.LINK: f"{bucket}/t"})
     )
     got = s3.get_object(Bucket=bucket, Key="link")
@@ -125,17 +125,17 @@ def test_symlink_reads_as_its_target(site, s3, bucket):
         "a/b",
         {"m": "1"},
     )
-    store(
+    store_object(
         site,
         bucket,
         "lost",
         b"",
         Draft("application/symlink", {large_objects.LINK: f"{bucket}/none"}),
     )
-    assert refusal(s3.get_object, Bucket=bucket, Key="lost") == ("NoSuchKey", 404)
+    assert client_error(s3.get_object, Bucket=bucket, Key="lost") == ("NoSuchKey", 404)
 
 
-class Overtaken:
+class RacingPutStore:
     """Store wrapper that runs a competing PUT just before the first `put_object`."""
 
     def __init__(self, store, first):
@@ -158,7 +158,7 @@ def test_large_object_self_copy_does_not_overwrite_a_newer_put(site, bucket, sta
     async def newer():
         yield b"newer"
 
-    running = Site(Overtaken(site.store, (newer(), lambda _: Draft("t/x", {}))))
+    running = Site(RacingPutStore(site.store, (newer(), lambda _: Draft("t/x", {}))))
     try:
         headers = {"x-amz-copy-source": f"{bucket}/{static}", "x-amz-metadata-directive": "REPLACE"}
         assert running.call("PUT", f"/{bucket}/{static}", headers=headers).status == 200

@@ -23,10 +23,10 @@ from sim.uploads import Handler, build_call, completion_document
 from store import names
 from store.cluster_store import ClusterStore
 from store.record import OBJECTS, PARTS, UPLOADS, Draft, ListQuery
-from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, on_cloud, where
+from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud
 
 BODY = bytes(range(256)) * 200
-AFTER_S = 6.0  # The simulator deletes the blobs of replaced objects after five seconds.
+REAP_WAIT_S = 6.0  # The simulator deletes the blobs of replaced objects after five seconds.
 
 
 def etag_of(body: bytes) -> str:
@@ -58,7 +58,7 @@ class PausingStore:
         return call
 
 
-class Mutating:
+class MutateHolder:
     """Holder for a store's `records.mutate` method, so that it can be paused."""
 
     def __init__(self, mutate: Any) -> None:
@@ -69,7 +69,7 @@ class Upload:
     """Multipart upload of one key. Each request names the store that handles it."""
 
     def __init__(self, cloud: Cloud, key: str = "k") -> None:
-        self.cloud, self.where = cloud, where(key)
+        self.cloud, self.where = cloud, object_name(key)
         self.id = ""
 
     async def request(
@@ -103,7 +103,7 @@ class Upload:
         await self.request(multipart.abort_upload, store)
 
 
-async def begun(cloud: Cloud, key: str = "k") -> Upload:
+async def start_upload(cloud: Cloud, key: str = "k") -> Upload:
     """Start an upload and send its first part."""
     upload = Upload(cloud, key)
     await upload.begin(cloud.store)
@@ -115,16 +115,16 @@ def blob_count(cloud: Cloud) -> int:
     return sum(node.device().blob_count for node in cloud.cluster.nodes)
 
 
-async def records(cloud: Cloud) -> list[str]:
+async def upload_record_names(cloud: Cloud) -> list[str]:
     pages = [
         await cloud.store.list_objects(A, C, ListQuery(), space=space) for space in (UPLOADS, PARTS)
     ]
     return [row.name for page in pages for row in page.rows]
 
 
-async def refused(work: Any, code: str) -> None:
+async def assert_rejected(operation: Any, code: str) -> None:
     with pytest.raises(RingstackError) as caught:
-        await work
+        await operation
     assert caught.value.code == code
 
 
@@ -134,34 +134,34 @@ def test_duplicate_part_cleanup_preserves_the_object() -> None:
     It then finds the upload ended.
     """
 
-    async def work(cloud: Cloud) -> None:
-        upload = await begun(cloud)
+    async def scenario(cloud: Cloud) -> None:
+        upload = await start_upload(cloud)
         slow = PausingStore(cloud.store_of(1), "get_object", space=UPLOADS, turn=2)
         late = asyncio.create_task(upload.part(slow))
         await slow.there.wait()
         await upload.complete(cloud.store)
         slow.go.set()
         await asyncio.gather(late, return_exceptions=True)
-        await asyncio.sleep(AFTER_S)
+        await asyncio.sleep(REAP_WAIT_S)
         assert await cloud.get("k") == BODY
-        assert await records(cloud) == []
-        await cloud.store.delete_object(where("k"))
-        await asyncio.sleep(AFTER_S)
+        assert await upload_record_names(cloud) == []
+        await cloud.store.delete_object(object_name("k"))
+        await asyncio.sleep(REAP_WAIT_S)
         assert blob_count(cloud) == 0
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 @pytest.mark.parametrize("verb", ["compose_object", "update_object", "_mutate"])
 def test_late_completion_does_not_recreate_the_object(verb: str) -> None:
     """The completion hangs at one step while a retry creates the object, which is then moved."""
 
-    async def work(cloud: Cloud) -> None:
-        upload = await begun(cloud)
+    async def scenario(cloud: Cloud) -> None:
+        upload = await start_upload(cloud)
         store = cloud.store_of(1)
         hung = PausingStore(store, verb, space=OBJECTS if verb == "_mutate" else "")
         if verb == "_mutate":
-            hung.store = Mutating(store.records.mutate)  # type: ignore[assignment]
+            hung.store = MutateHolder(store.records.mutate)  # type: ignore[assignment]
             store.records.mutate = hung._mutate  # type: ignore[method-assign]
         late = asyncio.create_task(upload.complete(store if verb == "_mutate" else hung))
         await hung.there.wait()
@@ -169,16 +169,16 @@ def test_late_completion_does_not_recreate_the_object(verb: str) -> None:
         target = Upload(cloud, "final")
         source = {b"x-amz-copy-source": f"{C}/k".encode()}
         await target.request(copy.copy_object, cloud.store, headers=source)
-        await cloud.store.delete_object(where("k"))
+        await cloud.store.delete_object(object_name("k"))
         hung.go.set()
-        await refused(late, "NoSuchUpload")
+        await assert_rejected(late, "NoSuchUpload")
         with pytest.raises(NotFound):
             await cloud.get("k")
-        await asyncio.sleep(AFTER_S)
+        await asyncio.sleep(REAP_WAIT_S)
         assert await cloud.get("final") == BODY
-        assert await records(cloud) == []
+        assert await upload_record_names(cloud) == []
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_interrupted_completion_can_be_resumed_much_later() -> None:
@@ -187,8 +187,8 @@ def test_interrupted_completion_can_be_resumed_much_later() -> None:
     After many writes to the key, its outcome can no longer be determined.
     """
 
-    async def work(cloud: Cloud) -> None:
-        upload = await begun(cloud)
+    async def scenario(cloud: Cloud) -> None:
+        upload = await start_upload(cloud)
         hung = PausingStore(cloud.store_of(1), "compose_object")
         first = asyncio.create_task(upload.complete(hung))
         await hung.there.wait()
@@ -196,14 +196,14 @@ def test_interrupted_completion_can_be_resumed_much_later() -> None:
         for _ in range(3):
             await cloud.put("k", b"other")
             await asyncio.sleep(70)
-        await cloud.store.delete_object(where("k"))
+        await cloud.store.delete_object(object_name("k"))
         await upload.complete(cloud.store)
         assert await cloud.get("k") == BODY
-        await asyncio.sleep(AFTER_S)
+        await asyncio.sleep(REAP_WAIT_S)
         assert await cloud.get("k") == BODY
-        assert await records(cloud) == []
+        assert await upload_record_names(cloud) == []
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_completion_with_different_parts_supersedes_a_hung_one() -> None:
@@ -212,8 +212,8 @@ def test_completion_with_different_parts_supersedes_a_hung_one() -> None:
     One with part 2 supersedes it, is interrupted and is retried.
     """
 
-    async def work(cloud: Cloud) -> None:
-        upload = await begun(cloud)
+    async def scenario(cloud: Cloud) -> None:
+        upload = await start_upload(cloud)
         await upload.part(cloud.store, BODY[::-1], number=2)
         parts = completion_document({2: etag_of(BODY[::-1])})
         hung = PausingStore(cloud.store_of(1), "compose_object")
@@ -225,37 +225,37 @@ def test_completion_with_different_parts_supersedes_a_hung_one() -> None:
         second.cancel()
         await upload.request(complete.complete_upload, cloud.store, body=parts)
         hung.go.set()
-        await refused(late, "NoSuchUpload")
-        await asyncio.sleep(AFTER_S)
+        await assert_rejected(late, "NoSuchUpload")
+        await asyncio.sleep(REAP_WAIT_S)
         assert await cloud.get("k") == BODY[::-1]
-        assert await records(cloud) == []
+        assert await upload_record_names(cloud) == []
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_abort_cancels_a_hung_completion() -> None:
     """No object appears after the abort is acknowledged, and no blobs remain."""
 
-    async def work(cloud: Cloud) -> None:
-        upload = await begun(cloud)
+    async def scenario(cloud: Cloud) -> None:
+        upload = await start_upload(cloud)
         hung = PausingStore(cloud.store_of(1), "compose_object")
         late = asyncio.create_task(upload.complete(hung))
         await hung.there.wait()
         await upload.abort(cloud.store)
         hung.go.set()
-        await refused(late, "NoSuchUpload")
+        await assert_rejected(late, "NoSuchUpload")
         with pytest.raises(NotFound):
             await cloud.get("k")
-        await asyncio.sleep(AFTER_S)
+        await asyncio.sleep(REAP_WAIT_S)
         assert blob_count(cloud) == 0
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_part_order_follows_acknowledgements_not_clocks() -> None:
     """The proxy of the first attempt has a clock that is one minute ahead."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         ahead, now = cloud.cluster.proxies[1], cloud.cluster.proxies[0]
         ahead.env.skew_us = 60_000_000  # type: ignore[attr-defined]
         assert ahead.env.wall_us() > now.env.wall_us()
@@ -266,17 +266,17 @@ def test_part_order_follows_acknowledgements_not_clocks() -> None:
         listed = await upload.request(multipart_listing.list_parts, cloud.store)
         [part] = parse(listed.body, "ListPartsResult").all("Part")
         assert part.value("ETag") == f'"{etag_of(BODY)}"'
-        await refused(upload.complete(cloud.store, b"wrong" + BODY), "InvalidPart")
+        await assert_rejected(upload.complete(cloud.store, b"wrong" + BODY), "InvalidPart")
         await upload.complete(cloud.store)
         assert await cloud.get("k") == BODY
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_concurrent_parts_are_distinguished_by_etag() -> None:
     """An abandoned first attempt lands after the second. The acknowledged part must be used."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         upload = Upload(cloud)
         await upload.begin(cloud.store)
         hung = PausingStore(cloud.store_of(1), "put_object")
@@ -287,37 +287,37 @@ def test_concurrent_parts_are_distinguished_by_etag() -> None:
         await late
         await upload.complete(cloud.store)
         assert await cloud.get("k") == BODY
-        await asyncio.sleep(AFTER_S)
-        assert await records(cloud) == []
+        await asyncio.sleep(REAP_WAIT_S)
+        assert await upload_record_names(cloud) == []
         assert blob_count(cloud) == 3
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_deleting_a_bucket_deletes_its_uploads() -> None:
     """Their blobs are deleted too, and a new bucket of the same name does not inherit them."""
 
-    async def work(cloud: Cloud) -> None:
-        await begun(cloud)
+    async def scenario(cloud: Cloud) -> None:
+        await start_upload(cloud)
         hung = PausingStore(cloud.store_of(1), "get_object", space=UPLOADS, turn=2)
-        late = asyncio.create_task((await begun(cloud)).part(hung))
+        late = asyncio.create_task((await start_upload(cloud)).part(hung))
         await hung.there.wait()
         await cloud.store.delete_container(A, C)
         await cloud.store.create_container(A, C, policy=None, change={})
         hung.go.set()
         await asyncio.gather(late, return_exceptions=True)
-        await asyncio.sleep(AFTER_S)
+        await asyncio.sleep(REAP_WAIT_S)
         assert blob_count(cloud) == 0
-        assert await records(cloud) == []
+        assert await upload_record_names(cloud) == []
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_interrupted_bucket_purge_is_finished_by_the_expirer() -> None:
     """The proxy dies after deleting the bucket but before removing its uploads."""
 
-    async def work(cloud: Cloud) -> None:
-        await begun(cloud)
+    async def scenario(cloud: Cloud) -> None:
+        await start_upload(cloud)
         cloud.store.purge.begin = lambda handle: None  # type: ignore[method-assign]
         await cloud.store.delete_container(A, C)
         cloud.cluster.proxies[0].kill()
@@ -327,19 +327,19 @@ def test_interrupted_bucket_purge_is_finished_by_the_expirer() -> None:
         assert blob_count(cloud) == 3
         for target in links.targets:
             await expirer.expire_device(links, other, target, now_s(cloud))
-        await asyncio.sleep(AFTER_S)
+        await asyncio.sleep(REAP_WAIT_S)
         assert blob_count(cloud) == 0
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
-async def expired(cloud: Cloud) -> None:
+async def run_expirer(cloud: Cloud) -> None:
     """Run the expirer once on every device, through a live proxy."""
     links = cloud.cluster.proxies[0]._links
     assert links is not None
     for target in links.targets:
         await expirer.expire_device(links, cloud.store, target, now_s(cloud))
-    await asyncio.sleep(AFTER_S)
+    await asyncio.sleep(REAP_WAIT_S)
 
 
 @pytest.mark.parametrize("remade", [False, True])
@@ -347,8 +347,8 @@ def test_orphaned_part_is_expired_later(monkeypatch: pytest.MonkeyPatch, *, rema
     """The part landed after its upload ended, and its proxy died before detecting that."""
     monkeypatch.setattr(names, "PART_CHECK_S", 20)
 
-    async def work(cloud: Cloud) -> None:
-        upload = await begun(cloud)
+    async def scenario(cloud: Cloud) -> None:
+        upload = await start_upload(cloud)
         dying = PausingStore(cloud.store_of(1), "get_object", space=UPLOADS, turn=2)
         hung: Any = PausingStore(dying, "put_object", space=PARTS)  # type: ignore[arg-type]
         late = cloud.as_proxy(1, lambda: upload.part(hung, BODY[1:]))
@@ -358,17 +358,17 @@ def test_orphaned_part_is_expired_later(monkeypatch: pytest.MonkeyPatch, *, rema
         await dying.there.wait()
         cloud.cluster.proxies[1].kill()
         await asyncio.gather(late, return_exceptions=True)
-        assert len(await records(cloud)) == 1
+        assert len(await upload_record_names(cloud)) == 1
         if remade:  # No purge is scheduled for the deleted bucket.
             cloud.store.purge.begin = lambda handle: None  # type: ignore[method-assign]
             await cloud.store.delete_container(A, C)
             await cloud.store.create_container(A, C, policy=None, change={})
         await asyncio.sleep(names.PART_CHECK_S + 1)
-        await expired(cloud)
-        assert await records(cloud) == []
+        await run_expirer(cloud)
+        assert await upload_record_names(cloud) == []
         assert blob_count(cloud) == 0
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_parts_are_retained_while_their_upload_exists(
@@ -377,18 +377,18 @@ def test_parts_are_retained_while_their_upload_exists(
     """The expirer checks them periodically but neither deletes nor changes them."""
     monkeypatch.setattr(names, "PART_CHECK_S", 20)
 
-    async def work(cloud: Cloud) -> None:
-        upload = await begun(cloud)
+    async def scenario(cloud: Cloud) -> None:
+        upload = await start_upload(cloud)
         await upload.part(cloud.store, b"small", number=2)
         rows = (await cloud.store.list_objects(A, C, ListQuery(), space=PARTS)).rows
         for _ in range(3):
             await asyncio.sleep(names.PART_CHECK_S + 1)
-            await expired(cloud)
+            await run_expirer(cloud)
             assert (await cloud.store.list_objects(A, C, ListQuery(), space=PARTS)).rows == rows
         await upload.complete(cloud.store)
         assert await cloud.get("k") == BODY
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_five_tebibyte_object_can_be_composed_from_small_parts() -> None:
@@ -397,37 +397,37 @@ def test_five_tebibyte_object_can_be_composed_from_small_parts() -> None:
     All parts share one blob.
     """
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         body = bytes(7 * MIB) + BODY[:MIB].ljust(MIB, b"x")
         small = await cloud.put("small", body)
         assert len(small.record.manifest) == 1
         store, plan = cloud.store, [(small, 0, 8 * MIB)] * 640
-        part = await store.compose_object(where("part"), plan, Draft("", {}, etag="p"))
+        part = await store.compose_object(object_name("part"), plan, Draft("", {}, etag="p"))
         plan = [(part, 0, 5 * GIB)] * 1024
-        await store.compose_object(where("large"), plan, Draft("", {}, etag="l"))
-        large = await cloud.store_of(1).get_object(where("large"))
+        await store.compose_object(object_name("large"), plan, Draft("", {}, etag="l"))
+        large = await cloud.store_of(1).get_object(object_name("large"))
         assert large.record.size == OBJECT_BYTES_MAX
         tail = cloud.store.read(large, OBJECT_BYTES_MAX - 2 * MIB, 2 * MIB)
         assert b"".join([bytes(piece) async for piece in tail]) == body[-2 * MIB :]
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_self_copy_retains_ownership_of_its_blobs() -> None:
     """Only metadata changes, so the blobs must live exactly as long as the object."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.put("k", BODY)
-        itself = Upload(cloud)
+        self_copy = Upload(cloud)
         headers = {
             b"x-amz-copy-source": f"{C}/k".encode(),
             b"x-amz-metadata-directive": b"REPLACE",
         }
-        await itself.request(copy.copy_object, cloud.store, headers=headers)
-        await asyncio.sleep(AFTER_S)
+        await self_copy.request(copy.copy_object, cloud.store, headers=headers)
+        await asyncio.sleep(REAP_WAIT_S)
         assert await cloud.get("k") == BODY
-        await cloud.store.delete_object(where("k"))
-        await asyncio.sleep(AFTER_S)
+        await cloud.store.delete_object(object_name("k"))
+        await asyncio.sleep(REAP_WAIT_S)
         assert blob_count(cloud) == 0
 
-    on_cloud(work)
+    on_cloud(scenario)

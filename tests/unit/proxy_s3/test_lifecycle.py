@@ -18,24 +18,30 @@ from proxy.s3.lifecycle_xml import _date_us, parse_document, render
 from proxy.s3.xml import parse
 from store.record import ListQuery
 
-ALL = {"Prefix": ""}
+MATCH_ALL = {"Prefix": ""}
 DAY_S = DAY_US // 1_000_000
 
 
 def rule(name: str = "one", **overrides: Any) -> dict[str, Any]:
-    return {"ID": name, "Status": "Enabled", "Filter": ALL, "Expiration": {"Days": 1}, **overrides}
+    return {
+        "ID": name,
+        "Status": "Enabled",
+        "Filter": MATCH_ALL,
+        "Expiration": {"Days": 1},
+        **overrides,
+    }
 
 
-def put(s3, bucket: str, *rules: dict[str, Any]) -> None:
+def put_rules(s3, bucket: str, *rules: dict[str, Any]) -> None:
     s3.put_bucket_lifecycle_configuration(
         Bucket=bucket, LifecycleConfiguration={"Rules": list(rules)}
     )
 
 
-def later(site, days: float) -> LifecycleCounts:
+def run_pass_after_days(site, days: float) -> LifecycleCounts:
     """Run a lifecycle pass as if `days` had passed."""
-    work = LifecycleWorker(site.env, site.store)
-    return site.run(work.run_pass(site.env.wall_us() + int(days * DAY_US)))
+    worker = LifecycleWorker(site.env, site.store)
+    return site.run(worker.run_pass(site.env.wall_us() + int(days * DAY_US)))
 
 
 def keys(s3, bucket: str) -> list[str]:
@@ -68,7 +74,7 @@ def keys(s3, bucket: str) -> list[str]:
     ],
 )
 def test_lifecycle_rules_round_trip(s3, bucket, given) -> None:
-    put(s3, bucket, rule(**given))
+    put_rules(s3, bucket, rule(**given))
     assert s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == [rule(**given)]
 
 
@@ -88,14 +94,14 @@ def test_transition_minimum_object_size_round_trips(s3, bucket) -> None:
 
 def test_legacy_top_level_prefix_round_trips(s3, bucket) -> None:
     old = {"ID": "old", "Status": "Enabled", "Prefix": "tmp/", "Expiration": {"Days": 2}}
-    put(s3, bucket, old)
+    put_rules(s3, bucket, old)
     assert s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == [old]
 
 
 def test_rules_without_an_id_get_unique_ids(s3, bucket) -> None:
     first, second = rule(), rule()
     del first["ID"], second["ID"]
-    put(s3, bucket, first, second)
+    put_rules(s3, bucket, first, second)
     stored_rules = s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"]
     assert len({stored_rule["ID"] for stored_rule in stored_rules}) == 2
 
@@ -111,7 +117,7 @@ def test_rules_without_an_id_get_unique_ids(s3, bucket) -> None:
         ([rule(Status="enabled")], "MalformedXML"),
         ([rule(Expiration={})], "MalformedXML"),
         ([rule(Prefix="both")], "MalformedXML"),
-        ([{"ID": "idle", "Status": "Enabled", "Filter": ALL}], "InvalidRequest"),
+        ([{"ID": "idle", "Status": "Enabled", "Filter": MATCH_ALL}], "InvalidRequest"),
         ([rule(Transitions=[{"Days": 1, "StorageClass": "GLACIER"}])], "InvalidStorageClass"),
         (
             [
@@ -126,7 +132,7 @@ def test_rules_without_an_id_get_unique_ids(s3, bucket) -> None:
 )
 def test_invalid_rules_are_rejected_with_documented_codes(s3, bucket, rules, code) -> None:
     with pytest.raises(ClientError) as caught:
-        put(s3, bucket, *rules)
+        put_rules(s3, bucket, *rules)
     assert caught.value.response["Error"]["Code"] == code
     with pytest.raises(ClientError, match="NoSuchLifecycleConfiguration"):
         s3.get_bucket_lifecycle_configuration(Bucket=bucket)
@@ -134,10 +140,10 @@ def test_invalid_rules_are_rejected_with_documented_codes(s3, bucket, rules, cod
 
 def test_objects_expire_at_midnight_after_their_days(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
-    put(s3, bucket, rule(Expiration={"Days": 2}))
-    assert later(site, 1.99) == LifecycleCounts()
+    put_rules(s3, bucket, rule(Expiration={"Days": 2}))
+    assert run_pass_after_days(site, 1.99) == LifecycleCounts()
     assert keys(s3, bucket) == ["a"]
-    assert later(site, 3.01).objects == 1
+    assert run_pass_after_days(site, 3.01).objects == 1
     assert keys(s3, bucket) == []
 
 
@@ -150,16 +156,20 @@ def test_only_objects_matching_an_enabled_rule_expire(site, s3, bucket) -> None:
     ):
         s3.put_object(Bucket=bucket, Key=key, Body=b"x" * 10, Tagging=tags)
     s3.put_object(Bucket=bucket, Key="tmp/large", Body=b"x" * 100, Tagging="keep=no")
-    both = {"Prefix": "tmp/", "Tags": [{"Key": "keep", "Value": "no"}], "ObjectSizeLessThan": 50}
-    put(s3, bucket, rule(Filter={"And": both}), rule("off", Status="Disabled"))
-    assert later(site, 3) == LifecycleCounts(objects=1)
+    and_filter = {
+        "Prefix": "tmp/",
+        "Tags": [{"Key": "keep", "Value": "no"}],
+        "ObjectSizeLessThan": 50,
+    }
+    put_rules(s3, bucket, rule(Filter={"And": and_filter}), rule("off", Status="Disabled"))
+    assert run_pass_after_days(site, 3) == LifecycleCounts(objects=1)
     assert keys(s3, bucket) == ["kept", "tmp/a", "tmp/b", "tmp/large"]
 
 
 def test_past_expiration_date_expires_existing_objects(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
-    put(s3, bucket, rule(Expiration={"Date": dt.datetime(2020, 1, 1, tzinfo=dt.UTC)}))
-    assert later(site, 0).objects == 1
+    put_rules(s3, bucket, rule(Expiration={"Date": dt.datetime(2020, 1, 1, tzinfo=dt.UTC)}))
+    assert run_pass_after_days(site, 0).objects == 1
 
 
 def test_incomplete_uploads_are_aborted(site, s3, bucket) -> None:
@@ -167,26 +177,26 @@ def test_incomplete_uploads_are_aborted(site, s3, bucket) -> None:
     s3.upload_part(Bucket=bucket, Key="tmp/a", UploadId=old, PartNumber=1, Body=b"part")
     s3.create_multipart_upload(Bucket=bucket, Key="other")
     abort = {"ID": "one", "Status": "Enabled", "Filter": {"Prefix": "tmp/"}}
-    put(s3, bucket, abort | {"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}})
-    assert later(site, 3) == LifecycleCounts(uploads=1)
-    left = s3.list_multipart_uploads(Bucket=bucket)["Uploads"]
-    assert [upload["Key"] for upload in left] == ["other"]
+    put_rules(s3, bucket, abort | {"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}})
+    assert run_pass_after_days(site, 3) == LifecycleCounts(uploads=1)
+    remaining = s3.list_multipart_uploads(Bucket=bucket)["Uploads"]
+    assert [upload["Key"] for upload in remaining] == ["other"]
 
 
 def test_bucket_is_scanned_daily_and_after_rule_changes(site, s3, bucket) -> None:
-    put(s3, bucket, rule())
-    assert later(site, 3) == LifecycleCounts()
+    put_rules(s3, bucket, rule())
+    assert run_pass_after_days(site, 3) == LifecycleCounts()
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
-    assert later(site, 3) == LifecycleCounts()
-    put(s3, bucket, rule())
-    assert later(site, 3).objects == 1
+    assert run_pass_after_days(site, 3) == LifecycleCounts()
+    put_rules(s3, bucket, rule())
+    assert run_pass_after_days(site, 3).objects == 1
 
 
 def test_deleted_rules_expire_nothing(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
-    put(s3, bucket, rule())
+    put_rules(s3, bucket, rule())
     s3.delete_bucket_lifecycle(Bucket=bucket)
-    assert later(site, 9) == LifecycleCounts()
+    assert run_pass_after_days(site, 9) == LifecycleCounts()
     assert keys(s3, bucket) == ["a"]
     page = site.run(site.store.list_objects(ACCOUNT, CONTAINER, ListQuery()))
     assert not [row for row in page.rows if row.name.endswith(f"/{bucket}")]
@@ -196,8 +206,8 @@ def test_expiration_covers_all_listing_pages(site, s3, bucket, monkeypatch) -> N
     monkeypatch.setattr("proxy.s3.expiration.PAGE", 3)
     for number in range(10):
         s3.put_object(Bucket=bucket, Key=f"{number}", Body=b"x")
-    put(s3, bucket, rule(Filter={"Prefix": ""}))
-    assert later(site, 3).objects == 10
+    put_rules(s3, bucket, rule(Filter={"Prefix": ""}))
+    assert run_pass_after_days(site, 3).objects == 10
 
 
 def test_rule_is_stored_in_compact_json() -> None:
@@ -207,7 +217,7 @@ def test_rule_is_stored_in_compact_json() -> None:
     assert b"<Filter></Filter>" in render([simple_rule])
 
 
-def noted(site, bucket: str) -> str:
+def registered_account(site, bucket: str) -> str:
     """Return the account in a bucket's lifecycle registration, or "" if there is none."""
     page = site.run(site.store.list_objects(ACCOUNT, CONTAINER, ListQuery()))
     entries = [row.name.partition("/") for row in page.rows]
@@ -229,54 +239,54 @@ def after_each_page(monkeypatch, bucket: str, change: Callable[[], Awaitable[obj
 
 def test_rules_deleted_during_a_page_expire_nothing(site, s3, bucket, monkeypatch) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
-    put(s3, bucket, rule())
-    account = noted(site, bucket)
+    put_rules(s3, bucket, rule())
+    account = registered_account(site, bucket)
 
     async def change() -> None:
         await site.store.update_container(account, bucket, {ATTRIBUTE: None})
 
     after_each_page(monkeypatch, bucket, change)
-    assert later(site, 3) == LifecycleCounts()
+    assert run_pass_after_days(site, 3) == LifecycleCounts()
     assert keys(s3, bucket) == ["a"]
 
 
 def test_corrupt_rules_do_not_block_other_buckets(site, s3, bucket) -> None:
     s3.create_bucket(Bucket="aaa-first")
-    put(s3, "aaa-first", rule())
-    put(s3, bucket, rule())
+    put_rules(s3, "aaa-first", rule())
+    put_rules(s3, bucket, rule())
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
-    account = noted(site, bucket)
+    account = registered_account(site, bucket)
     site.run(site.store.update_container(account, "aaa-first", {ATTRIBUTE: "{"}))
     try:
-        assert later(site, 3).objects == 1
+        assert run_pass_after_days(site, 3).objects == 1
     finally:
         site.run(site.store.update_container(account, "aaa-first", {ATTRIBUTE: None}))
         s3.delete_bucket(Bucket="aaa-first")
 
 
-def test_lifecycle_note_survives_while_rules_are_being_written(site, s3, bucket) -> None:
-    put(s3, bucket, rule())
-    account = noted(site, bucket)
+def test_registration_survives_while_rules_are_being_written(site, s3, bucket) -> None:
+    put_rules(s3, bucket, rule())
+    account = registered_account(site, bucket)
     site.run(site.store.update_container(account, bucket, {ATTRIBUTE: None}))
-    later(site, 0)
-    assert noted(site, bucket) == account
+    run_pass_after_days(site, 0)
+    assert registered_account(site, bucket) == account
 
 
 def test_rules_changed_during_a_pass_get_another_pass(site, s3, bucket, monkeypatch) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
-    put(s3, bucket, rule(Filter={"Prefix": "b"}))
+    put_rules(s3, bucket, rule(Filter={"Prefix": "b"}))
     with monkeypatch.context() as patch:
-        after_each_page(patch, bucket, lambda: asyncio.to_thread(put, s3, bucket, rule()))
-        assert later(site, 3) == LifecycleCounts()
-    assert later(site, 3).objects == 1
+        after_each_page(patch, bucket, lambda: asyncio.to_thread(put_rules, s3, bucket, rule()))
+        assert run_pass_after_days(site, 3) == LifecycleCounts()
+    assert run_pass_after_days(site, 3).objects == 1
 
 
 def test_uploads_survive_if_their_rule_is_removed_mid_pass(site, s3, bucket, monkeypatch) -> None:
     s3.create_multipart_upload(Bucket=bucket, Key="a")
     abort = {"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}}
-    put(s3, bucket, rule(**abort))
-    after_each_page(monkeypatch, bucket, lambda: asyncio.to_thread(put, s3, bucket, rule()))
-    assert later(site, 3) == LifecycleCounts()
+    put_rules(s3, bucket, rule(**abort))
+    after_each_page(monkeypatch, bucket, lambda: asyncio.to_thread(put_rules, s3, bucket, rule()))
+    assert run_pass_after_days(site, 3) == LifecycleCounts()
     assert s3.list_multipart_uploads(Bucket=bucket)["Uploads"]
 
 
@@ -286,7 +296,7 @@ def test_interrupted_pass_does_not_skip_objects_on_later_days(
     monkeypatch.setattr("proxy.s3.expiration.PAGE", 1)
     for key in "abc":
         s3.put_object(Bucket=bucket, Key=key, Body=b"x")
-    put(s3, bucket, rule(Expiration={"Days": 3}))
+    put_rules(s3, bucket, rule(Expiration={"Days": 3}))
     with monkeypatch.context() as patch:
         read, pages = LifecycleWorker._page, []
 
@@ -298,9 +308,9 @@ def test_interrupted_pass_does_not_skip_objects_on_later_days(
             return await read(self, account, name, *arguments)
 
         patch.setattr(LifecycleWorker, "_page", page)
-        later(site, 1)
-    later(site, 5)
-    later(site, 5)
+        run_pass_after_days(site, 1)
+    run_pass_after_days(site, 5)
+    run_pass_after_days(site, 5)
     assert keys(s3, bucket) == []
 
 
@@ -313,7 +323,7 @@ def test_failed_delete_is_retried_and_does_not_block_others(site, s3, bucket, mo
     monkeypatch.setattr("proxy.s3.expiration.PAGE", 1)
     for key in "abc":
         s3.put_object(Bucket=bucket, Key=key, Body=b"x")
-    put(s3, bucket, rule())
+    put_rules(s3, bucket, rule())
     delete = site.store.delete_object
 
     async def failing(where, **options):
@@ -323,8 +333,8 @@ def test_failed_delete_is_retried_and_does_not_block_others(site, s3, bucket, mo
 
     with monkeypatch.context() as patch:
         patch.setattr(site.store, "delete_object", failing)
-        assert later(site, 3).objects == 2
-    assert later(site, 3).objects == 1
+        assert run_pass_after_days(site, 3).objects == 2
+    assert run_pass_after_days(site, 3).objects == 1
 
 
 @pytest.mark.parametrize(
@@ -352,7 +362,7 @@ def test_failures_before_an_interruption_are_retried_the_same_day(
     monkeypatch.setattr("proxy.s3.expiration.PAGE", 1)
     for key in "abc":
         s3.put_object(Bucket=bucket, Key=key, Body=b"x")
-    put(s3, bucket, rule())
+    put_rules(s3, bucket, rule())
     delete, read = site.store.delete_object, LifecycleWorker._page
 
     async def failing(where, **options):
@@ -368,9 +378,9 @@ def test_failures_before_an_interruption_are_retried_the_same_day(
     with monkeypatch.context() as patch:
         patch.setattr(site.store, "delete_object", failing)
         patch.setattr(LifecycleWorker, "_page", page)
-        later(site, 3)
-    later(site, 3)
-    later(site, 3)
+        run_pass_after_days(site, 3)
+    run_pass_after_days(site, 3)
+    run_pass_after_days(site, 3)
     assert keys(s3, bucket) == []
 
 
@@ -378,7 +388,7 @@ def test_new_rules_apply_today_if_a_pass_ends_just_before_them(
     site, s3, bucket, monkeypatch
 ) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
-    put(s3, bucket, rule(Filter={"Prefix": "b"}))
+    put_rules(s3, bucket, rule(Filter={"Prefix": "b"}))
     update, now_us = site.store.update_container, site.env.wall_us() + 3 * DAY_US
 
     async def late(*arguments):
@@ -387,29 +397,29 @@ def test_new_rules_apply_today_if_a_pass_ends_just_before_them(
 
     with monkeypatch.context() as patch:
         patch.setattr(site.store, "update_container", late)
-        put(s3, bucket, rule())
-    assert later(site, 3).objects == 1
+        put_rules(s3, bucket, rule())
+    assert run_pass_after_days(site, 3).objects == 1
 
 
 def test_concurrent_workers_expire_each_object_once(site, s3, bucket) -> None:
     for number in range(20):
         s3.put_object(Bucket=bucket, Key=f"{number}", Body=b"x")
-    put(s3, bucket, rule())
+    put_rules(s3, bucket, rule())
 
-    async def both() -> list[LifecycleCounts]:
+    async def and_filter() -> list[LifecycleCounts]:
         now_us = site.env.wall_us() + 3 * DAY_US
         workers = [LifecycleWorker(site.env, site.store) for _ in range(2)]
         return await asyncio.gather(*(worker.run_pass(now_us) for worker in workers))
 
-    assert sum(counts.objects for counts in site.run(both())) == 20
+    assert sum(counts.objects for counts in site.run(and_filter())) == 20
     assert keys(s3, bucket) == []
 
 
 def test_pass_with_a_future_clock_does_not_block_later_passes(site, s3, bucket) -> None:
-    put(s3, bucket, rule())
-    later(site, 400)
+    put_rules(s3, bucket, rule())
+    run_pass_after_days(site, 400)
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
-    assert later(site, 3).objects == 1
+    assert run_pass_after_days(site, 3).objects == 1
 
 
 def test_worker_continues_after_any_exception(site) -> None:
@@ -424,8 +434,8 @@ def test_worker_continues_after_any_exception(site) -> None:
                 again.set()
             raise ValueError
 
-        work = LifecycleWorker(site.env, site.store, day_us=20_000)
-        task = asyncio.create_task(work.run_forever(lambda: True, now_us))
+        worker = LifecycleWorker(site.env, site.store, day_us=20_000)
+        task = asyncio.create_task(worker.run_forever(lambda: True, now_us))
         try:
             await asyncio.wait_for(again.wait(), 5)
         finally:
@@ -438,10 +448,10 @@ def test_worker_continues_after_any_exception(site) -> None:
 # -- Versioned buckets ----------------------------------------------------------------------------
 
 
-def versioned(s3, bucket: str, *rules: dict[str, Any], count: int = 3) -> list[str]:
+def write_versions(s3, bucket: str, *rules: dict[str, Any], count: int = 3) -> list[str]:
     """Enable versioning, set the rules and write versions. Return IDs, oldest first."""
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
-    put(s3, bucket, *rules)
+    put_rules(s3, bucket, *rules)
     return [s3.put_object(Bucket=bucket, Key="k", Body=b"x")["VersionId"] for _ in range(count)]
 
 
@@ -453,7 +463,7 @@ def versions(s3, bucket: str) -> list[str]:
     ]
 
 
-def old(days: int, newer: int = 0) -> dict[str, Any]:
+def noncurrent_expiration_rule(days: int, newer: int = 0) -> dict[str, Any]:
     retention = {"NewerNoncurrentVersions": newer} if newer else {}
     noncurrent_rule = rule(NoncurrentVersionExpiration={"NoncurrentDays": days, **retention})
     del noncurrent_rule["Expiration"]
@@ -461,30 +471,38 @@ def old(days: int, newer: int = 0) -> dict[str, Any]:
 
 
 def test_noncurrent_versions_expire_after_noncurrent_days(s3, site, bucket) -> None:
-    version_ids = versioned(s3, bucket, old(3))
-    assert later(site, 2).versions == 0
-    assert later(site, 5).versions == 2
+    version_ids = write_versions(s3, bucket, noncurrent_expiration_rule(3))
+    assert run_pass_after_days(site, 2).versions == 0
+    assert run_pass_after_days(site, 5).versions == 2
     assert versions(s3, bucket) == version_ids[-1:]
 
 
 def test_newer_noncurrent_versions_are_retained(s3, site, bucket) -> None:
-    version_ids = versioned(s3, bucket, old(3, newer=1), count=4)
-    assert later(site, 9).versions == 2
+    version_ids = write_versions(s3, bucket, noncurrent_expiration_rule(3, newer=1), count=4)
+    assert run_pass_after_days(site, 9).versions == 2
     assert versions(s3, bucket) == version_ids[:1:-1]
 
 
 def test_expired_delete_marker_is_removed(s3, site, bucket) -> None:
-    versioned(s3, bucket, old(1), rule("two", Expiration={"ExpiredObjectDeleteMarker": True}))
+    write_versions(
+        s3,
+        bucket,
+        noncurrent_expiration_rule(1),
+        rule("two", Expiration={"ExpiredObjectDeleteMarker": True}),
+    )
     s3.delete_object(Bucket=bucket, Key="k")
-    assert later(site, 9).versions == 4
+    assert run_pass_after_days(site, 9).versions == 4
     s3.delete_bucket(Bucket=bucket)
 
 
 def test_locked_version_survives_and_stays_hidden(s3, site) -> None:
     """Its delete marker stays while the lock holds by either the pass's clock or the real one."""
     s3.create_bucket(Bucket="rules-and-locks", ObjectLockEnabledForBucket=True)
-    version_ids = versioned(
-        s3, "rules-and-locks", old(1), rule("two", Expiration={"ExpiredObjectDeleteMarker": True})
+    version_ids = write_versions(
+        s3,
+        "rules-and-locks",
+        noncurrent_expiration_rule(1),
+        rule("two", Expiration={"ExpiredObjectDeleteMarker": True}),
     )
     until = dt.datetime.now(dt.UTC) + dt.timedelta(days=30)
     s3.put_object_retention(
@@ -494,22 +512,22 @@ def test_locked_version_survives_and_stays_hidden(s3, site) -> None:
         Retention={"Mode": "GOVERNANCE", "RetainUntilDate": until},
     )
     marker = s3.delete_object(Bucket="rules-and-locks", Key="k")["VersionId"]
-    assert later(site, 9).versions == 2
+    assert run_pass_after_days(site, 9).versions == 2
     for days in (10, 40):
-        assert later(site, days).versions == 0
+        assert run_pass_after_days(site, days).versions == 0
         assert versions(s3, "rules-and-locks") == [version_ids[0], marker]
         assert keys(s3, "rules-and-locks") == []
 
 
 def test_expiring_a_versioned_object_creates_a_delete_marker(s3, site, bucket) -> None:
-    versioned(s3, bucket, rule(), count=1)
-    assert later(site, 3).objects == 1
+    write_versions(s3, bucket, rule(), count=1)
+    assert run_pass_after_days(site, 3).objects == 1
     assert keys(s3, bucket) == []
     assert len(versions(s3, bucket)) == 2
 
 
 def test_responses_include_the_expiration_header(s3, bucket) -> None:
-    put(s3, bucket, rule("by day"), rule("later", Expiration={"Days": 9}))
+    put_rules(s3, bucket, rule("by day"), rule("later", Expiration={"Days": 9}))
     expiration = s3.put_object(Bucket=bucket, Key="k", Body=b"x")["Expiration"]
     assert 'rule-id="by day"' in expiration
     assert s3.head_object(Bucket=bucket, Key="k")["Expiration"] == expiration

@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from tests.unit.proxy_s3.test_object_api import refusal
+from tests.unit.proxy_s3.test_object_api import client_error
 
 KEYS = [
     "a", "a/1", "a/2", "a/b/3", "asdf+b", "b", "foo+1/bar", "foo/bar/xyzzy", "quux ab/thud", "z/",
@@ -22,7 +22,7 @@ def full(s3):
     return "listing"
 
 
-def model(prefix="", delimiter=""):
+def expected_listing(prefix="", delimiter=""):
     rows = []
     for key in sorted(KEYS, key=str.encode):
         if not key.startswith(prefix):
@@ -55,7 +55,7 @@ def test_list_objects_v2_pagination_is_complete(s3, full, prefix, delimiter, lim
         if not page["IsTruncated"]:
             break
         token = {"ContinuationToken": page["NextContinuationToken"]}
-    assert (keys, prefixes) == model(prefix, delimiter)
+    assert (keys, prefixes) == expected_listing(prefix, delimiter)
 
 
 @pytest.mark.parametrize("limit", [1, 3, 1000])
@@ -71,7 +71,7 @@ def test_list_objects_v1_pagination_is_complete(s3, full, limit, delimiter):
         if not page["IsTruncated"]:
             break
         marker = page.get("NextMarker") or page["Contents"][-1]["Key"]
-    assert (keys, prefixes) == model("", delimiter)
+    assert (keys, prefixes) == expected_listing("", delimiter)
 
 
 def test_unversioned_objects_are_listed_with_version_null(s3, full):
@@ -86,7 +86,7 @@ def test_unversioned_objects_are_listed_with_version_null(s3, full):
             "KeyMarker": page["NextKeyMarker"],
             "VersionIdMarker": page["NextVersionIdMarker"],
         }
-    assert keys == [(key, "null", True) for key in model()[0]]
+    assert keys == [(key, "null", True) for key in expected_listing()[0]]
 
 
 def test_listing_entries_match_head_object(s3, full):
@@ -122,7 +122,7 @@ def test_max_keys_zero_returns_an_empty_page(s3, full):
     """The page is not truncated, and the bucket must still exist."""
     page = s3.list_objects_v2(Bucket=full, MaxKeys=0)
     assert (page["KeyCount"], page["IsTruncated"]) == (0, False)
-    assert refusal(s3.list_objects_v2, Bucket="missing-bucket", MaxKeys=0)[1] == 404
+    assert client_error(s3.list_objects_v2, Bucket="missing-bucket", MaxKeys=0)[1] == 404
 
 
 def test_max_keys_is_capped_at_1000(s3, full):

@@ -8,7 +8,7 @@ import pytest
 
 from core.errors import Unavailable
 from store.record import PARTS, UPLOADS, ListQuery
-from tests.unit.proxy_s3.test_object_api import refusal
+from tests.unit.proxy_s3.test_object_api import client_error
 
 MIB = 1024 * 1024
 BIG = b"a" * (5 * MIB)
@@ -48,7 +48,7 @@ class Upload:
         return self.s3.get_object(**self.where)["Body"].read()
 
 
-def records(site, bucket, space):
+def record_names(site, bucket, space):
     page = site.run(
         site.store.list_objects("AUTH_admin", bucket, ListQuery(limit=1000), space=space)
     )
@@ -64,15 +64,17 @@ def test_parts_become_one_object(site, s3, bucket):
     upload.put(7, b"tail")
     upload.put(2, BIG)
     upload.put(5, b"c" * (5 * MIB + 1))
-    done = upload.complete()
+    completed = upload.complete()
     digests = b"".join(bytes.fromhex(part["ETag"].strip('"')) for part in upload.list)
-    assert done["ETag"] == f'"{hashlib.md5(digests).hexdigest()}-3"'
-    assert done["Location"].endswith(f"/{bucket}/k")
+    assert completed["ETag"] == f'"{hashlib.md5(digests).hexdigest()}-3"'
+    assert completed["Location"].endswith(f"/{bucket}/k")
     got = s3.get_object(**upload.where)
     assert got["Body"].read() == BIG + b"c" * (5 * MIB + 1) + b"tail"
     assert (got["Metadata"], got["ContentType"], got["TagCount"]) == ({"a": "b"}, "text/x", 1)
-    assert records(site, bucket, UPLOADS) == records(site, bucket, PARTS) == []
-    assert [row["ETag"] for row in s3.list_objects_v2(Bucket=bucket)["Contents"]] == [done["ETag"]]
+    assert record_names(site, bucket, UPLOADS) == record_names(site, bucket, PARTS) == []
+    assert [row["ETag"] for row in s3.list_objects_v2(Bucket=bucket)["Contents"]] == [
+        completed["ETag"]
+    ]
 
 
 def test_a_part_of_the_object_can_be_read_by_number(s3, bucket):
@@ -87,11 +89,11 @@ def test_a_part_of_the_object_can_be_read_by_number(s3, bucket):
     assert got["PartsCount"] == 2
     head = s3.head_object(**upload.where, PartNumber=1)
     assert (head["ContentLength"], head["PartsCount"]) == (5 * MIB, 2)
-    assert refusal(s3.get_object, **upload.where, PartNumber=3) == ("InvalidPartNumber", 416)
-    assert refusal(s3.get_object, **upload.where, PartNumber=1, Range="bytes=0-1")[1] == 400
+    assert client_error(s3.get_object, **upload.where, PartNumber=3) == ("InvalidPartNumber", 416)
+    assert client_error(s3.get_object, **upload.where, PartNumber=1, Range="bytes=0-1")[1] == 400
     s3.put_object(Bucket=bucket, Key="plain", Body=b"x")
     assert s3.get_object(Bucket=bucket, Key="plain", PartNumber=1)["Body"].read() == b"x"
-    assert refusal(s3.get_object, Bucket=bucket, Key="plain", PartNumber=2)[1] == 416
+    assert client_error(s3.get_object, Bucket=bucket, Key="plain", PartNumber=2)[1] == 416
 
 
 def test_a_part_sent_again_replaces_the_first(site, s3, bucket):
@@ -101,10 +103,12 @@ def test_a_part_sent_again_replaces_the_first(site, s3, bucket):
     upload.put(1, b"new")
     parts = s3.list_parts(**upload.where, UploadId=upload.id)["Parts"]
     assert [(part["PartNumber"], part["Size"]) for part in parts] == [(1, 3)]
-    assert refusal(upload.complete, parts=[{"PartNumber": 1, "ETag": first}])[0] == "InvalidPart"
+    assert (
+        client_error(upload.complete, parts=[{"PartNumber": 1, "ETag": first}])[0] == "InvalidPart"
+    )
     upload.complete()
     assert upload.read() == b"new"
-    assert records(site, bucket, PARTS) == []
+    assert record_names(site, bucket, PARTS) == []
 
 
 def test_unused_parts_are_left_out_and_removed(site, s3, bucket):
@@ -113,7 +117,7 @@ def test_unused_parts_are_left_out_and_removed(site, s3, bucket):
         upload.put(number, str(number).encode())
     upload.complete(parts=[part for part in upload.list if part["PartNumber"] == 2])
     assert upload.read() == b"2"
-    assert records(site, bucket, PARTS) == []
+    assert record_names(site, bucket, PARTS) == []
 
 
 def test_repeated_completion_is_idempotent(s3, bucket):
@@ -123,7 +127,7 @@ def test_repeated_completion_is_idempotent(s3, bucket):
     first = upload.complete()
     assert upload.complete()["ETag"] == first["ETag"]
     s3.put_object(**upload.where, Body=b"other")
-    assert refusal(upload.complete) == ("NoSuchUpload", 404)
+    assert client_error(upload.complete) == ("NoSuchUpload", 404)
     assert upload.read() == b"other"
 
 
@@ -146,7 +150,7 @@ def test_invalid_part_list_is_rejected(s3, bucket, parts, code):
         {"PartNumber": n, "ETag": upload.parts.get(n, '"x"') if etag == "right" else etag}
         for n, etag in parts
     ]
-    assert refusal(upload.complete, parts=part_list) == (code, 400)
+    assert client_error(upload.complete, parts=part_list) == (code, 400)
     upload.complete(parts=upload.list[1:])
     assert upload.read() == b"2"
 
@@ -155,7 +159,7 @@ def test_only_the_last_part_may_be_small(s3, bucket):
     upload = Upload(s3, bucket)
     upload.put(1, b"small")
     upload.put(2, b"tail")
-    assert refusal(upload.complete) == ("EntityTooSmall", 400)
+    assert client_error(upload.complete) == ("EntityTooSmall", 400)
 
 
 def test_an_aborted_upload_is_gone(site, s3, bucket):
@@ -163,22 +167,22 @@ def test_an_aborted_upload_is_gone(site, s3, bucket):
     upload = Upload(s3, bucket)
     upload.put(1, b"x")
     upload.abort()
-    assert records(site, bucket, UPLOADS) == records(site, bucket, PARTS) == []
+    assert record_names(site, bucket, UPLOADS) == record_names(site, bucket, PARTS) == []
     for call in (upload.abort, upload.complete, lambda: upload.put(2, b"y")):
-        assert refusal(call) == ("NoSuchUpload", 404)
-    assert refusal(s3.list_parts, **upload.where, UploadId=upload.id)[0] == "NoSuchUpload"
-    assert records(site, bucket, PARTS) == []
+        assert client_error(call) == ("NoSuchUpload", 404)
+    assert client_error(s3.list_parts, **upload.where, UploadId=upload.id)[0] == "NoSuchUpload"
+    assert record_names(site, bucket, PARTS) == []
 
 
 @pytest.mark.parametrize("upload_id", ["x", "0" * 32, "../" * 5, "a\x01b", "A" * 32])
 def test_an_unknown_upload_id_is_no_such_upload(s3, bucket, upload_id):
     """An ID that this service could not have issued is never used in a record name."""
     where = {"Bucket": bucket, "Key": "k", "UploadId": upload_id}
-    assert refusal(s3.list_parts, **where) == ("NoSuchUpload", 404)
-    assert refusal(s3.upload_part, **where, PartNumber=1, Body=b"")[0] == "NoSuchUpload"
-    assert refusal(s3.abort_multipart_upload, **where)[0] == "NoSuchUpload"
+    assert client_error(s3.list_parts, **where) == ("NoSuchUpload", 404)
+    assert client_error(s3.upload_part, **where, PartNumber=1, Body=b"")[0] == "NoSuchUpload"
+    assert client_error(s3.abort_multipart_upload, **where)[0] == "NoSuchUpload"
     part = {"Parts": [{"PartNumber": 1, "ETag": "x"}]}
-    assert refusal(s3.complete_multipart_upload, **where, MultipartUpload=part)[1] == 404
+    assert client_error(s3.complete_multipart_upload, **where, MultipartUpload=part)[1] == 404
 
 
 @pytest.mark.parametrize("number", ["0", "10001", "-1", "x", "", "1.5", "٣"])
@@ -246,13 +250,13 @@ def test_completion_is_conditional(s3, bucket):
     upload.put(1, b"1")
     upload.put(2, b"2")
     first_part = upload.list[:1]
-    assert refusal(upload.complete, parts=first_part, IfNoneMatch="*")[1] == 412
-    assert refusal(upload.complete, parts=first_part, IfMatch='"x"')[1] == 412
+    assert client_error(upload.complete, parts=first_part, IfNoneMatch="*")[1] == 412
+    assert client_error(upload.complete, parts=first_part, IfMatch='"x"')[1] == 412
     upload.complete(parts=upload.list[1:], IfMatch=etag)
     assert upload.read() == b"2"
     fresh = Upload(s3, bucket, "fresh")
     fresh.put(1, b"x")
-    assert refusal(fresh.complete, IfMatch="*") == ("NoSuchKey", 404)
+    assert client_error(fresh.complete, IfMatch="*") == ("NoSuchKey", 404)
     fresh.complete(IfNoneMatch="*")
     assert fresh.read() == b"x"
 
@@ -261,7 +265,7 @@ def test_the_announced_object_size_is_checked(s3, bucket):
     """The size is given in the x-amz-mp-object-size header."""
     upload = Upload(s3, bucket)
     upload.put(1, b"four")
-    assert refusal(upload.complete, MpuObjectSize=5) == ("InvalidRequest", 400)
+    assert client_error(upload.complete, MpuObjectSize=5) == ("InvalidRequest", 400)
     upload.complete(MpuObjectSize=4)
 
 
@@ -294,15 +298,15 @@ def test_parts_can_be_copied_from_objects(s3, bucket):
     assert upload.read() == BIG + b"01234567890123"
     upload = Upload(s3, bucket, "k2")
     for bad in ("bytes=0-", "bytes=-5", "0-5", "bytes=0-5,7-8", "bytes=5-2", f"bytes=0-{6 * MIB}"):
-        assert refusal(copy, number=1, CopySourceRange=bad) == ("InvalidArgument", 400)
-    assert refusal(copy, number=1, CopySourceIfMatch='"x"') == ("PreconditionFailed", 412)
-    assert refusal(copy, number=1, CopySourceIfNoneMatch="*") == ("PreconditionFailed", 412)
+        assert client_error(copy, number=1, CopySourceRange=bad) == ("InvalidArgument", 400)
+    assert client_error(copy, number=1, CopySourceIfMatch='"x"') == ("PreconditionFailed", 412)
+    assert client_error(copy, number=1, CopySourceIfNoneMatch="*") == ("PreconditionFailed", 412)
 
 
 # -- Step ordering, tested with a store that fails on demand --------------------------------------
 
 
-class Failing:
+class FailingStore:
     """Store wrapper that fails the next call of the method named in `at`."""
 
     def __init__(self, store):
@@ -327,7 +331,7 @@ class Failing:
 def fragile(site):
     from tests.unit.proxy_s3.s3_harness import Site
 
-    running = Site(Failing(site.store))
+    running = Site(FailingStore(site.store))
     yield running
     running.stop()
 
@@ -337,17 +341,17 @@ def test_an_interrupted_completion_is_finished_by_the_next(fragile, site, s3, bu
     """After a 503 at any step, a retry creates the object and leaves no records behind."""
     upload = Upload(s3, bucket)
     upload.put(1, b"x")
-    again = fragile.client()
+    client = fragile.client()
     fragile.store.at = verb
     call = {
         **upload.where,
         "UploadId": upload.id,
         "MultipartUpload": {"Parts": upload.list},
     }
-    assert refusal(again.complete_multipart_upload, **call)[1] == 503
-    assert again.complete_multipart_upload(**call)["ETag"].endswith('-1"')
+    assert client_error(client.complete_multipart_upload, **call)[1] == 503
+    assert client.complete_multipart_upload(**call)["ETag"].endswith('-1"')
     assert upload.read() == b"x"
-    assert records(site, bucket, UPLOADS) == records(site, bucket, PARTS) == []
+    assert record_names(site, bucket, UPLOADS) == record_names(site, bucket, PARTS) == []
 
 
 def test_abort_after_interrupted_completion_creates_no_object(fragile, site, s3, bucket):
@@ -362,11 +366,11 @@ def test_abort_after_interrupted_completion_creates_no_object(fragile, site, s3,
         "UploadId": upload.id,
         "MultipartUpload": {"Parts": upload.list[:1]},
     }
-    assert refusal(client.complete_multipart_upload, **call)[1] == 503
+    assert client_error(client.complete_multipart_upload, **call)[1] == 503
     client.abort_multipart_upload(**upload.where, UploadId=upload.id)
-    assert records(site, bucket, UPLOADS) == records(site, bucket, PARTS) == []
-    assert refusal(client.complete_multipart_upload, **call) == ("NoSuchUpload", 404)
-    assert refusal(client.get_object, **upload.where)[0] == "NoSuchKey"
+    assert record_names(site, bucket, UPLOADS) == record_names(site, bucket, PARTS) == []
+    assert client_error(client.complete_multipart_upload, **call) == ("NoSuchUpload", 404)
+    assert client_error(client.get_object, **upload.where)[0] == "NoSuchKey"
 
 
 def test_completion_with_too_many_pieces_is_rejected(site, s3, bucket, monkeypatch):
@@ -377,7 +381,7 @@ def test_completion_with_too_many_pieces_is_rejected(site, s3, bucket, monkeypat
     upload = Upload(s3, bucket)
     upload.put(1, BIG)
     upload.put(2, b"x")
-    assert refusal(upload.complete) == ("EntityTooLarge", 400)
+    assert client_error(upload.complete) == ("EntityTooLarge", 400)
     upload.complete(upload.list[:1])
     assert upload.read() == BIG
 
@@ -401,4 +405,4 @@ def test_part_arriving_after_abort_is_deleted(site, s3, bucket):
     response = connection.getresponse()
     assert (response.status, b"NoSuchUpload" in response.read()) == (404, True)
     connection.close()
-    assert records(site, bucket, PARTS) == []
+    assert record_names(site, bucket, PARTS) == []

@@ -13,7 +13,7 @@ from store.record import ObjectName
 from tests.unit.proxy_s3.s3_harness import CREDENTIALS
 
 
-def refusal(call, **options) -> tuple[str, int]:
+def client_error(call, **options) -> tuple[str, int]:
     with pytest.raises(ClientError) as caught:
         call(**options)
     response = caught.value.response
@@ -81,7 +81,7 @@ def test_a_large_body_streams_both_ways(s3, bucket):
 def test_empty_object_can_be_stored_and_read(s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"")
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b""
-    assert refusal(s3.get_object, Bucket=bucket, Key="k", Range="bytes=0-0") == (
+    assert client_error(s3.get_object, Bucket=bucket, Key="k", Range="bytes=0-0") == (
         "InvalidRange",
         416,
     )
@@ -89,12 +89,12 @@ def test_empty_object_can_be_stored_and_read(s3, bucket):
 
 def test_missing_keys_and_buckets_give_specific_errors(s3, bucket):
     """HEAD returns only a status, and deleting a missing key succeeds."""
-    assert refusal(s3.get_object, Bucket=bucket, Key="k") == ("NoSuchKey", 404)
-    assert refusal(s3.get_object, Bucket="missing-bucket", Key="k") == ("NoSuchBucket", 404)
-    assert refusal(s3.put_object, Bucket="missing-bucket", Key="k") == ("NoSuchBucket", 404)
-    assert refusal(s3.head_object, Bucket=bucket, Key="k") == ("404", 404)
+    assert client_error(s3.get_object, Bucket=bucket, Key="k") == ("NoSuchKey", 404)
+    assert client_error(s3.get_object, Bucket="missing-bucket", Key="k") == ("NoSuchBucket", 404)
+    assert client_error(s3.put_object, Bucket="missing-bucket", Key="k") == ("NoSuchBucket", 404)
+    assert client_error(s3.head_object, Bucket=bucket, Key="k") == ("404", 404)
     assert s3.delete_object(Bucket=bucket, Key="k")["ResponseMetadata"]["HTTPStatusCode"] == 204
-    assert refusal(s3.delete_object, Bucket="missing-bucket", Key="k") == ("NoSuchBucket", 404)
+    assert client_error(s3.delete_object, Bucket="missing-bucket", Key="k") == ("NoSuchBucket", 404)
 
 
 @pytest.mark.parametrize(
@@ -172,7 +172,7 @@ def test_conditional_reads_follow_rfc_9110(s3, bucket):
             ({"IfModifiedSince": when}, 304),
             ({"IfNoneMatch": etag, "IfModifiedSince": before}, 304),
         ):
-            assert refusal(call, Bucket=bucket, Key="k", **failing)[1] == status
+            assert client_error(call, Bucket=bucket, Key="k", **failing)[1] == status
 
 
 def test_conditional_writes_check_the_current_object(s3, bucket):
@@ -181,17 +181,17 @@ def test_conditional_writes_check_the_current_object(s3, bucket):
     If-Match replaces only that version, or gives 404 without an object.
     """
     put = s3.put_object
-    assert refusal(put, Bucket=bucket, Key="k", Body=b"", IfMatch="*") == ("NoSuchKey", 404)
-    assert refusal(put, Bucket=bucket, Key="k", Body=b"", IfMatch='"x"') == ("NoSuchKey", 404)
+    assert client_error(put, Bucket=bucket, Key="k", Body=b"", IfMatch="*") == ("NoSuchKey", 404)
+    assert client_error(put, Bucket=bucket, Key="k", Body=b"", IfMatch='"x"') == ("NoSuchKey", 404)
     first = put(Bucket=bucket, Key="k", Body=b"1", IfNoneMatch="*")["ETag"]
-    assert refusal(put, Bucket=bucket, Key="k", Body=b"2", IfNoneMatch="*") == (
+    assert client_error(put, Bucket=bucket, Key="k", Body=b"2", IfNoneMatch="*") == (
         "PreconditionFailed",
         412,
     )
     second = put(Bucket=bucket, Key="k", Body=b"2", IfMatch=first)["ETag"]
-    assert refusal(put, Bucket=bucket, Key="k", Body=b"3", IfMatch=first)[1] == 412
+    assert client_error(put, Bucket=bucket, Key="k", Body=b"3", IfMatch=first)[1] == 412
     put(Bucket=bucket, Key="k", Body=b"3", IfMatch="*")
-    assert refusal(put, Bucket=bucket, Key="k", Body=b"4", IfMatch=second)[1] == 412
+    assert client_error(put, Bucket=bucket, Key="k", Body=b"4", IfMatch=second)[1] == 412
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"3"
 
 
@@ -205,14 +205,14 @@ def test_conditional_deletes_check_the_current_object(s3, bucket):
         {"IfMatchLastModifiedTime": when - timedelta(seconds=1)},
         {"IfMatch": etag, "IfMatchSize": 4},
     ):
-        assert refusal(s3.delete_object, Bucket=bucket, Key="k", **wrong) == (
+        assert client_error(s3.delete_object, Bucket=bucket, Key="k", **wrong) == (
             "PreconditionFailed",
             412,
         )
     s3.delete_object(
         Bucket=bucket, Key="k", IfMatch=etag, IfMatchSize=3, IfMatchLastModifiedTime=when
     )
-    assert refusal(s3.delete_object, Bucket=bucket, Key="k", IfMatch="*") == ("NoSuchKey", 404)
+    assert client_error(s3.delete_object, Bucket=bucket, Key="k", IfMatch="*") == ("NoSuchKey", 404)
     s3.delete_object(Bucket=bucket, Key="k", IfMatchSize=3, IfMatchLastModifiedTime=when)
 
 
@@ -251,7 +251,7 @@ def test_put_over_five_gibibytes_is_rejected_before_the_body(site, bucket):
 def test_user_metadata_is_limited_to_two_kilobytes(s3, bucket):
     """The limit applies to names and values together."""
     s3.put_object(Bucket=bucket, Key="k", Metadata={"a": "x" * 2047})
-    assert refusal(s3.put_object, Bucket=bucket, Key="k", Metadata={"a": "x" * 2048}) == (
+    assert client_error(s3.put_object, Bucket=bucket, Key="k", Metadata={"a": "x" * 2048}) == (
         "MetadataTooLarge",
         400,
     )
@@ -275,7 +275,9 @@ def test_response_parameters_replace_headers(s3, bucket):
     assert got["ContentEncoding"] == "aaa"
     assert got["CacheControl"] == "no-cache"
     for value in ("a\r\nSet-Cookie: x", "a\nb", "\x00", "a\x7f"):
-        assert refusal(s3.get_object, Bucket=bucket, Key="k", ResponseContentType=value)[1] == 400
+        assert (
+            client_error(s3.get_object, Bucket=bucket, Key="k", ResponseContentType=value)[1] == 400
+        )
 
 
 @pytest.mark.parametrize(
@@ -294,8 +296,11 @@ def test_response_parameters_replace_headers(s3, bucket):
 )
 def test_unsupported_options_are_rejected_not_ignored(s3, bucket, options, code, status):
     """A header that promises encryption, locking, grants or archiving is never silently dropped."""
-    assert refusal(s3.put_object, Bucket=bucket, Key="k", Body=b"", **options) == (code, status)
-    assert refusal(s3.head_object, Bucket=bucket, Key="k")[1] == 404
+    assert client_error(s3.put_object, Bucket=bucket, Key="k", Body=b"", **options) == (
+        code,
+        status,
+    )
+    assert client_error(s3.head_object, Bucket=bucket, Key="k")[1] == 404
 
 
 def test_default_acl_and_storage_class_are_accepted(s3, bucket):
@@ -319,18 +324,18 @@ def test_object_tags_can_be_set_read_and_deleted(s3, bucket):
     s3.delete_object_tagging(Bucket=bucket, Key="k")
     assert s3.get_object_tagging(Bucket=bucket, Key="k")["TagSet"] == []
     assert "TagCount" not in s3.get_object(Bucket=bucket, Key="k")
-    assert refusal(s3.get_object_tagging, Bucket=bucket, Key="none") == ("NoSuchKey", 404)
+    assert client_error(s3.get_object_tagging, Bucket=bucket, Key="none") == ("NoSuchKey", 404)
 
 
 def test_tagging_does_not_change_last_modified(site, s3, bucket):
     """Scanners tag objects, and clients that sync by Last-Modified would download them again."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"")
     where = ObjectName(CREDENTIALS.account, bucket, "k")
-    made_us = site.run(site.store.get_object(where)).record.modified_us
+    modified_us = site.run(site.store.get_object(where)).record.modified_us
     s3.put_object_tagging(Bucket=bucket, Key="k", Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
-    assert site.run(site.store.get_object(where)).record.modified_us == made_us
+    assert site.run(site.store.get_object(where)).record.modified_us == modified_us
     s3.delete_object_tagging(Bucket=bucket, Key="k")
-    assert site.run(site.store.get_object(where)).record.modified_us == made_us
+    assert site.run(site.store.get_object(where)).record.modified_us == modified_us
 
 
 @pytest.mark.parametrize(
@@ -351,7 +356,7 @@ def test_tag_sets_have_documented_limits(s3, bucket, tags):
     """
     s3.put_object(Bucket=bucket, Key="k", Body=b"")
     code = "BadRequest" if len(tags) > 10 else "InvalidTag"
-    error = refusal(s3.put_object_tagging, Bucket=bucket, Key="k", Tagging={"TagSet": tags})
+    error = client_error(s3.put_object_tagging, Bucket=bucket, Key="k", Tagging={"TagSet": tags})
     assert error == (code, 400)
 
 
@@ -360,9 +365,12 @@ def test_without_versioning_there_is_one_version(s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     assert s3.get_object(Bucket=bucket, Key="k", VersionId="null")["Body"].read() == b"x"
     for call in (s3.get_object, s3.delete_object, s3.get_object_tagging):
-        assert refusal(call, Bucket=bucket, Key="k", VersionId="v1") == ("InvalidArgument", 400)
+        assert client_error(call, Bucket=bucket, Key="k", VersionId="v1") == (
+            "InvalidArgument",
+            400,
+        )
     s3.delete_object(Bucket=bucket, Key="k", VersionId="null")
-    assert refusal(s3.get_object, Bucket=bucket, Key="k", VersionId="null") == (
+    assert client_error(s3.get_object, Bucket=bucket, Key="k", VersionId="null") == (
         "NoSuchVersion",
         404,
     )
@@ -402,8 +410,8 @@ def test_delete_objects_reports_each_key(s3, bucket):
         "InvalidArgument",
         "KeyTooLongError",
     ]
-    left = [row["Key"] for row in s3.list_objects_v2(Bucket=bucket)["Contents"]]
-    assert left == [key for key in keys[10:] if key != "k13"]
+    remaining = [row["Key"] for row in s3.list_objects_v2(Bucket=bucket)["Contents"]]
+    assert remaining == [key for key in keys[10:] if key != "k13"]
 
 
 def test_delete_objects_requires_a_digest_and_valid_key_list(site, bucket):

@@ -12,8 +12,8 @@ from proxy.s3.errors import S3Error
 from proxy.s3.xml import parse
 from store.object_lock import BucketLock
 from store.record import Draft
-from tests.unit.proxy_s3.test_large_api import store
-from tests.unit.proxy_s3.test_object_api import refusal
+from tests.unit.proxy_s3.test_large_api import store_object
+from tests.unit.proxy_s3.test_object_api import client_error
 
 LATER = datetime(2090, 1, 1, tzinfo=UTC)
 EARLIER = LATER - timedelta(days=1)
@@ -32,11 +32,11 @@ def put(s3, bucket, **options):
     return s3.put_object(Bucket=bucket, Key="k", Body=b"x", **options)["VersionId"]
 
 
-def retained(mode="GOVERNANCE", until=LATER):
+def retention_options(mode="GOVERNANCE", until=LATER):
     return {"ObjectLockMode": mode, "ObjectLockRetainUntilDate": until}
 
 
-def rule(mode="GOVERNANCE", **period):
+def lock_configuration(mode="GOVERNANCE", **period):
     default = {"Mode": mode, **period}
     return {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": default}}
 
@@ -49,33 +49,35 @@ def test_object_lock_enables_versioning_permanently(s3, locking):
     configuration = s3.get_object_lock_configuration(Bucket=locking)["ObjectLockConfiguration"]
     assert configuration == {"ObjectLockEnabled": "Enabled"}
     suspended = {"Status": "Suspended"}
-    error = refusal(s3.put_bucket_versioning, Bucket=locking, VersioningConfiguration=suspended)
+    error = client_error(
+        s3.put_bucket_versioning, Bucket=locking, VersioningConfiguration=suspended
+    )
     assert error == ("InvalidBucketState", 409)
 
 
 def test_object_lock_on_an_existing_bucket_requires_versioning(s3, bucket):
     again = {"Bucket": bucket, "ObjectLockEnabledForBucket": True}
-    assert refusal(s3.create_bucket, **again) == ("BucketAlreadyOwnedByYou", 409)
-    call = {"Bucket": bucket, "ObjectLockConfiguration": rule(Days=1)}
-    assert refusal(s3.put_object_lock_configuration, **call) == ("InvalidBucketState", 409)
-    missing = refusal(s3.get_object_lock_configuration, Bucket=bucket)
+    assert client_error(s3.create_bucket, **again) == ("BucketAlreadyOwnedByYou", 409)
+    call = {"Bucket": bucket, "ObjectLockConfiguration": lock_configuration(Days=1)}
+    assert client_error(s3.put_object_lock_configuration, **call) == ("InvalidBucketState", 409)
+    missing = client_error(s3.get_object_lock_configuration, Bucket=bucket)
     assert missing == ("ObjectLockConfigurationNotFoundError", 404)
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     s3.put_object_lock_configuration(**call)
     configuration = s3.get_object_lock_configuration(Bucket=bucket)["ObjectLockConfiguration"]
-    assert configuration == rule(Days=1)
+    assert configuration == lock_configuration(Days=1)
 
 
 def test_new_versions_get_the_default_retention(s3, locking):
     s3.put_object_lock_configuration(
-        Bucket=locking, ObjectLockConfiguration=rule("COMPLIANCE", Years=1)
+        Bucket=locking, ObjectLockConfiguration=lock_configuration("COMPLIANCE", Years=1)
     )
     version = put(s3, locking)
     head = s3.head_object(Bucket=locking, Key="k")
     assert head["ObjectLockMode"] == "COMPLIANCE"
     length = head["ObjectLockRetainUntilDate"] - head["LastModified"]
     assert timedelta(days=364) < length < timedelta(days=367)
-    assert refusal(s3.delete_object, Bucket=locking, Key="k", VersionId=version)[1] == 403
+    assert client_error(s3.delete_object, Bucket=locking, Key="k", VersionId=version)[1] == 403
 
 
 @pytest.mark.parametrize(
@@ -98,10 +100,10 @@ def test_invalid_lock_configuration_is_rejected(inner, code, words):
         rule_ = f"<Rule><DefaultRetention>{inner}</DefaultRetention></Rule>"
         inner = f"<ObjectLockEnabled>Enabled</ObjectLockEnabled>{rule_}"
     root = "ObjectLockConfiguration"
-    with pytest.raises(S3Error) as refused:
+    with pytest.raises(S3Error) as rejected:
         lock.parse_configuration(parse(f"<{root}>{inner}</{root}>".encode(), root))
-    assert refused.value.code == code
-    assert words in refused.value.message
+    assert rejected.value.code == code
+    assert words in rejected.value.message
 
 
 def test_default_retention_may_be_100_years():
@@ -117,77 +119,80 @@ def test_default_retention_may_be_100_years():
 
 
 def test_lock_headers_are_stored_and_returned(s3, locking):
-    version = put(s3, locking, **retained(), ObjectLockLegalHoldStatus="ON")
+    version = put(s3, locking, **retention_options(), ObjectLockLegalHoldStatus="ON")
     response = s3.get_object(Bucket=locking, Key="k")
     assert (response["ObjectLockMode"], response["ObjectLockRetainUntilDate"]) == (
         "GOVERNANCE",
         LATER,
     )
     assert response["ObjectLockLegalHoldStatus"] == "ON"
-    about = {"Bucket": locking, "Key": "k", "VersionId": version}
-    retention = s3.get_object_retention(**about)["Retention"]
+    params = {"Bucket": locking, "Key": "k", "VersionId": version}
+    retention = s3.get_object_retention(**params)["Retention"]
     assert retention == {"Mode": "GOVERNANCE", "RetainUntilDate": LATER}
-    assert s3.get_object_legal_hold(**about)["LegalHold"] == {"Status": "ON"}
+    assert s3.get_object_legal_hold(**params)["LegalHold"] == {"Status": "ON"}
 
 
 def test_copy_does_not_inherit_the_source_lock(s3, locking):
-    put(s3, locking, **retained())
+    put(s3, locking, **retention_options())
     source = {"Bucket": locking, "Key": "k"}
     s3.copy_object(Bucket=locking, Key="plain", CopySource=source)
     assert "ObjectLockMode" not in s3.head_object(Bucket=locking, Key="plain")
-    s3.copy_object(Bucket=locking, Key="own", CopySource=source, **retained("COMPLIANCE"))
+    s3.copy_object(Bucket=locking, Key="own", CopySource=source, **retention_options("COMPLIANCE"))
     assert s3.head_object(Bucket=locking, Key="own")["ObjectLockMode"] == "COMPLIANCE"
 
 
 def test_multipart_upload_uses_the_lock_given_at_creation(s3, locking):
-    begun = s3.create_multipart_upload(Bucket=locking, Key="m", **retained())
-    about = {"Bucket": locking, "Key": "m", "UploadId": begun["UploadId"]}
-    part = s3.upload_part(PartNumber=1, Body=b"parts", **about)
+    created = s3.create_multipart_upload(Bucket=locking, Key="m", **retention_options())
+    params = {"Bucket": locking, "Key": "m", "UploadId": created["UploadId"]}
+    part = s3.upload_part(PartNumber=1, Body=b"parts", **params)
     parts = {"Parts": [{"PartNumber": 1, "ETag": part["ETag"]}]}
-    s3.complete_multipart_upload(MultipartUpload=parts, **about)
+    s3.complete_multipart_upload(MultipartUpload=parts, **params)
     assert s3.head_object(Bucket=locking, Key="m")["ObjectLockRetainUntilDate"] == LATER
-    other = s3.create_multipart_upload(Bucket=locking, Key="m", **retained("COMPLIANCE"))
+    other = s3.create_multipart_upload(Bucket=locking, Key="m", **retention_options("COMPLIANCE"))
     s3.abort_multipart_upload(Bucket=locking, Key="m", UploadId=other["UploadId"])
 
 
 def test_governance_can_be_bypassed_but_compliance_cannot(s3, locking):
-    about = {"Bucket": locking, "Key": "k"}
+    params = {"Bucket": locking, "Key": "k"}
     for mode, bypassed in (("GOVERNANCE", True), ("COMPLIANCE", False)):
-        version = put(s3, locking, **retained(mode))
-        assert refusal(s3.delete_object, VersionId=version, **about) == ("AccessDenied", 403)
+        version = put(s3, locking, **retention_options(mode))
+        assert client_error(s3.delete_object, VersionId=version, **params) == ("AccessDenied", 403)
         shorter = {"Retention": {"Mode": mode, "RetainUntilDate": EARLIER}, "VersionId": version}
         longer = {"Retention": {"Mode": mode, "RetainUntilDate": LATER + timedelta(days=1)}}
-        s3.put_object_retention(VersionId=version, **longer, **about)
-        assert refusal(s3.put_object_retention, **shorter, **about) == ("AccessDenied", 403)
-        forced = {"BypassGovernanceRetention": True, **about}
+        s3.put_object_retention(VersionId=version, **longer, **params)
+        assert client_error(s3.put_object_retention, **shorter, **params) == ("AccessDenied", 403)
+        with_bypass = {"BypassGovernanceRetention": True, **params}
         if bypassed:
-            s3.put_object_retention(**shorter, **forced)
-            s3.put_object_retention(Retention={}, VersionId=version, **forced)
-            assert refusal(s3.get_object_retention, **about) == (
+            s3.put_object_retention(**shorter, **with_bypass)
+            s3.put_object_retention(Retention={}, VersionId=version, **with_bypass)
+            assert client_error(s3.get_object_retention, **params) == (
                 "NoSuchObjectLockConfiguration",
                 404,
             )
-            s3.delete_object(VersionId=version, **about)
+            s3.delete_object(VersionId=version, **params)
         else:
-            assert refusal(s3.put_object_retention, **shorter, **forced)[1] == 403
-            assert refusal(s3.delete_object, VersionId=version, **forced)[1] == 403
+            assert client_error(s3.put_object_retention, **shorter, **with_bypass)[1] == 403
+            assert client_error(s3.delete_object, VersionId=version, **with_bypass)[1] == 403
 
 
 def test_a_legal_hold_protects_until_it_is_lifted(s3, locking):
     version = put(s3, locking)
-    about = {"Bucket": locking, "Key": "k", "VersionId": version}
-    assert refusal(s3.get_object_legal_hold, **about)[0] == "NoSuchObjectLockConfiguration"
-    s3.put_object_legal_hold(LegalHold={"Status": "ON"}, **about)
-    assert refusal(s3.delete_object, BypassGovernanceRetention=True, **about)[1] == 403
-    s3.put_object_legal_hold(LegalHold={"Status": "OFF"}, **about)
-    assert s3.get_object_legal_hold(**about)["LegalHold"] == {"Status": "OFF"}
-    s3.delete_object(**about)
+    params = {"Bucket": locking, "Key": "k", "VersionId": version}
+    assert client_error(s3.get_object_legal_hold, **params)[0] == "NoSuchObjectLockConfiguration"
+    s3.put_object_legal_hold(LegalHold={"Status": "ON"}, **params)
+    assert client_error(s3.delete_object, BypassGovernanceRetention=True, **params)[1] == 403
+    s3.put_object_legal_hold(LegalHold={"Status": "OFF"}, **params)
+    assert s3.get_object_legal_hold(**params)["LegalHold"] == {"Status": "OFF"}
+    s3.delete_object(**params)
 
 
 def test_locking_requires_a_bucket_with_object_lock(s3, bucket):
-    assert refusal(s3.put_object, Bucket=bucket, Key="k", **retained())[0] == "InvalidRequest"
+    assert (
+        client_error(s3.put_object, Bucket=bucket, Key="k", **retention_options())[0]
+        == "InvalidRequest"
+    )
     s3.put_object(Bucket=bucket, Key="k")
-    about = {"Bucket": bucket, "Key": "k"}
+    params = {"Bucket": bucket, "Key": "k"}
     retention = {"Mode": "GOVERNANCE", "RetainUntilDate": LATER}
     for call, more in (
         (s3.get_object_retention, {}),
@@ -195,7 +200,7 @@ def test_locking_requires_a_bucket_with_object_lock(s3, bucket):
         (s3.get_object_legal_hold, {}),
         (s3.put_object_legal_hold, {"LegalHold": {"Status": "ON"}}),
     ):
-        assert refusal(call, **about, **more) == ("InvalidRequest", 400)
+        assert client_error(call, **params, **more) == ("InvalidRequest", 400)
 
 
 def test_put_with_lock_headers_requires_a_checksum(site, s3, locking):
@@ -205,8 +210,8 @@ def test_put_with_lock_headers_requires_a_checksum(site, s3, locking):
     """
     headers = {"x-amz-object-lock-legal-hold": "ON"}
     sent = {"headers": headers, "body": b"x"}
-    refused = site.call("PUT", f"/{locking}/k", **sent, mode="UNSIGNED-PAYLOAD")
-    assert (refused.status, refused.code) == (400, "InvalidRequest")
+    rejected = site.call("PUT", f"/{locking}/k", **sent, mode="UNSIGNED-PAYLOAD")
+    assert (rejected.status, rejected.code) == (400, "InvalidRequest")
     headers["content-md5"] = "nd1Pc/0xxTJyhHWSKoTXNA=="
     assert site.call("PUT", f"/{locking}/k", **sent, mode="UNSIGNED-PAYLOAD").code == "BadDigest"
     del headers["content-md5"]
@@ -215,7 +220,9 @@ def test_put_with_lock_headers_requires_a_checksum(site, s3, locking):
 
 def test_default_retention_does_not_require_a_checksum(site, s3, locking):
     """Clients unaware of object lock, such as s3cmd and presigned uploads, keep working."""
-    s3.put_object_lock_configuration(Bucket=locking, ObjectLockConfiguration=rule(Days=1))
+    s3.put_object_lock_configuration(
+        Bucket=locking, ObjectLockConfiguration=lock_configuration(Days=1)
+    )
     assert site.call("PUT", f"/{locking}/k", body=b"x", mode="UNSIGNED-PAYLOAD").status == 200
     assert s3.head_object(Bucket=locking, Key="k")["ObjectLockMode"] == "GOVERNANCE"
 
@@ -235,9 +242,9 @@ def test_default_retention_does_not_require_a_checksum(site, s3, locking):
 )
 def test_invalid_lock_headers_are_rejected(given, words):
     headers = {f"x-amz-object-lock-{name}".encode(): text.encode() for name, text in given.items()}
-    with pytest.raises(S3Error, match=words) as refused:
+    with pytest.raises(S3Error, match=words) as rejected:
         lock.parse_headers(headers, NOW_US)
-    assert refused.value.code == "InvalidArgument"
+    assert rejected.value.code == "InvalidArgument"
 
 
 @pytest.mark.parametrize(
@@ -253,9 +260,9 @@ def test_invalid_lock_headers_are_rejected(given, words):
     ],
 )
 def test_invalid_retention_document_is_rejected(inner, code):
-    with pytest.raises(S3Error) as refused:
+    with pytest.raises(S3Error) as rejected:
         lock.parse_retention(parse(f"<Retention>{inner}</Retention>".encode(), "Retention"), NOW_US)
-    assert refused.value.code == code
+    assert rejected.value.code == code
 
 
 def test_retention_time_respects_time_zone_and_milliseconds():
@@ -270,13 +277,18 @@ def test_retention_time_respects_time_zone_and_milliseconds():
 def test_symlink_cannot_be_locked(site, s3, bucket):
     """The symlink was created before object lock was enabled on the bucket."""
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
-    store(
+    store_object(
         site, bucket, "link", b"", Draft("a/b", {large_objects.LINK: f"{bucket}/k"}, etag="e" * 32)
     )
     put(s3, bucket)
-    s3.put_object_lock_configuration(Bucket=bucket, ObjectLockConfiguration=rule(Days=1))
-    about = {"Bucket": bucket, "Key": "link"}
+    s3.put_object_lock_configuration(
+        Bucket=bucket, ObjectLockConfiguration=lock_configuration(Days=1)
+    )
+    params = {"Bucket": bucket, "Key": "link"}
     until = {"Mode": "COMPLIANCE", "RetainUntilDate": LATER}
-    assert refusal(s3.put_object_retention, Retention=until, **about) == ("InvalidRequest", 400)
+    assert client_error(s3.put_object_retention, Retention=until, **params) == (
+        "InvalidRequest",
+        400,
+    )
     on = {"Status": "ON"}
-    assert refusal(s3.put_object_legal_hold, LegalHold=on, **about) == ("InvalidRequest", 400)
+    assert client_error(s3.put_object_legal_hold, LegalHold=on, **params) == ("InvalidRequest", 400)

@@ -13,10 +13,10 @@ from proxy.caller import AccessKey, IamAttributes, Identity
 from tests.unit.proxy_s3.s3_harness import Site
 
 ACCESS, SECRET = "AKIAEXAMPLE0000BOB00", "secret"
-OPEN = ["arn:aws:s3:::box/open/*", "arn:aws:s3:::new"]
+ALLOWED_RESOURCES = ["arn:aws:s3:::box/open/*", "arn:aws:s3:::new"]
 
 
-def allow(*actions, resource=OPEN, **more):
+def allow(*actions, resource=ALLOWED_RESOURCES, **more):
     return {"Effect": "Allow", "Action": actions, "Resource": resource, **more}
 
 

@@ -16,10 +16,12 @@ from tests.unit.proxy_s3.signer import ACCESS_KEY, NONE, SECRET_KEY, UNSIGNED
 from tests.unit.proxy_s3.test_multipart_api import BIG
 
 BOUNDARY = "----form-boundary-7"
-TYPE = f"multipart/form-data; boundary={BOUNDARY}"
+FORM_CONTENT_TYPE = f"multipart/form-data; boundary={BOUNDARY}"
 
 
-def encode(fields, file=b"content", *, filename="name.txt", tail=(), boundary=BOUNDARY) -> bytes:
+def encode_form(
+    fields, file=b"content", *, filename="name.txt", tail=(), boundary=BOUNDARY
+) -> bytes:
     parts = []
     for name, value in fields:
         data = value if isinstance(value, bytes) else value.encode()
@@ -46,7 +48,7 @@ def encode(fields, file=b"content", *, filename="name.txt", tail=(), boundary=BO
     return b"".join(parts) + f"--{boundary}--\r\n".encode()
 
 
-def signed(
+def signed_fields(
     conditions,
     fields,
     *,
@@ -85,7 +87,7 @@ def signed(
     return [*fields, *extra.items(), ("policy", policy)]
 
 
-def send(site, bucket, body, content_type=TYPE):
+def post_form(site, bucket, body, content_type=FORM_CONTENT_TYPE):
     wire = site.signer.sign(
         "POST",
         f"/{bucket}",
@@ -112,7 +114,9 @@ def outcome(response) -> tuple[int, str]:
 @pytest.mark.parametrize("version", [2, 4])
 def test_a_form_with_a_signed_policy_uploads(site, s3, bucket, version):
     """Both signature versions give 204 with ETag and Location headers."""
-    response = send(site, bucket, encode(signed(conditions_of(bucket), FIELDS, version=version)))
+    response = post_form(
+        site, bucket, encode_form(signed_fields(conditions_of(bucket), FIELDS, version=version))
+    )
     assert response.status == 204
     got = s3.get_object(Bucket=bucket, Key="user/k")
     assert got["Body"].read() == b"content"
@@ -123,14 +127,19 @@ def test_a_form_with_a_signed_policy_uploads(site, s3, bucket, version):
 @pytest.mark.parametrize(("region", "status"), [("", 204), ("auto", 204), ("eu-west-1", 400)])
 def test_form_signature_must_name_this_region_or_none(site, bucket, region, status):
     """The same rule applies to every other signature."""
-    form = signed(conditions_of(bucket), FIELDS, region=region)
-    assert send(site, bucket, encode(form)).status == status
+    form = signed_fields(conditions_of(bucket), FIELDS, region=region)
+    assert post_form(site, bucket, encode_form(form)).status == status
 
 
 def test_large_file_upload_streams_correctly(site, s3, bucket):
     """The five-megabyte file contains text that resembles the boundary."""
     body = BIG + f"\r\n--{BOUNDARY[:-1]}\r\n--".encode() + b"\r\n" * 100
-    assert send(site, bucket, encode(signed(conditions_of(bucket), FIELDS), body)).status == 204
+    assert (
+        post_form(
+            site, bucket, encode_form(signed_fields(conditions_of(bucket), FIELDS), body)
+        ).status
+        == 204
+    )
     assert s3.get_object(Bucket=bucket, Key="user/k")["Body"].read() == body
 
 
@@ -146,7 +155,9 @@ def test_boto3s_presigned_post_works(site, s3, bucket):
             ["content-length-range", 1, 100],
         ],
     )
-    response = send(site, bucket, encode(post["fields"].items(), filename="C:\\x\\näme.txt"))
+    response = post_form(
+        site, bucket, encode_form(post["fields"].items(), filename="C:\\x\\näme.txt")
+    )
     assert response.status == 201
     document = response.xml("PostResponse")
     assert (document.value("Bucket"), document.value("Key")) == (bucket, "user/näme.txt")
@@ -154,7 +165,7 @@ def test_boto3s_presigned_post_works(site, s3, bucket):
     assert (got["ContentType"], got["Metadata"]) == ("text/x", {"a": "b"})
 
 
-def test_success_action_redirect(site, bucket):
+def test_success_action_redirect_returns_303_for_valid_urls(site, bucket):
     """The 303 adds bucket, key and etag to the client's URL. An invalid URL is ignored."""
     for url, status in (
         ("http://localhost/done?x=1", 303),
@@ -163,7 +174,7 @@ def test_success_action_redirect(site, bucket):
     ):
         fields = [*FIELDS, ("success_action_redirect", url)]
         policy = [*conditions_of(bucket), ["starts-with", "$success_action_redirect", ""]]
-        response = send(site, bucket, encode(signed(policy, fields)))
+        response = post_form(site, bucket, encode_form(signed_fields(policy, fields)))
         assert response.status == status
         assert "x" not in response.headers
         if status == 303:
@@ -212,7 +223,7 @@ def test_every_condition_is_enforced(site, bucket, fields, condition, want):
     It violates prefix, exact match, content type and length conditions, and adds unlisted fields.
     """
     conditions = [*conditions_of(bucket), *([] if condition is None else [condition])]
-    assert outcome(send(site, bucket, encode(signed(conditions, fields)))) == want
+    assert outcome(post_form(site, bucket, encode_form(signed_fields(conditions, fields)))) == want
     if want[0] >= 400:
         assert site.call("GET", f"/{bucket}/user/k").status == 404
 
@@ -220,19 +231,25 @@ def test_every_condition_is_enforced(site, bucket, fields, condition, want):
 def test_forged_or_expired_policy_is_rejected(site, bucket):
     conditions = conditions_of(bucket)
     for version in (2, 4):
-        forged = signed(conditions, FIELDS, secret="wrong", version=version)
-        assert outcome(send(site, bucket, encode(forged))) == (403, "SignatureDoesNotMatch")
-        good = signed(conditions, FIELDS, version=version)
-        other = dict(signed([{"bucket": bucket}], FIELDS, version=version))["policy"]
+        forged = signed_fields(conditions, FIELDS, secret="wrong", version=version)
+        assert outcome(post_form(site, bucket, encode_form(forged))) == (
+            403,
+            "SignatureDoesNotMatch",
+        )
+        good = signed_fields(conditions, FIELDS, version=version)
+        other = dict(signed_fields([{"bucket": bucket}], FIELDS, version=version))["policy"]
         changed = [(n, other if n == "policy" else v) for n, v in good]
-        assert outcome(send(site, bucket, encode(changed))) == (403, "SignatureDoesNotMatch")
+        assert outcome(post_form(site, bucket, encode_form(changed))) == (
+            403,
+            "SignatureDoesNotMatch",
+        )
         unknown = [(n, v.replace(ACCESS_KEY, "AKIDUNKNOWN")) for n, v in good]
-        assert outcome(send(site, bucket, encode(unknown))) == (403, "InvalidAccessKeyId")
+        assert outcome(post_form(site, bucket, encode_form(unknown))) == (403, "InvalidAccessKeyId")
         unsigned = [(n, v) for n, v in good if "signature" not in n]
-        assert send(site, bucket, encode(unsigned)).status == 400
-    late = signed(conditions, FIELDS, expires=-1)
-    assert outcome(send(site, bucket, encode(late))) == (403, "AccessDenied")
-    assert outcome(send(site, bucket, encode(FIELDS))) == (403, "AccessDenied")
+        assert post_form(site, bucket, encode_form(unsigned)).status == 400
+    late = signed_fields(conditions, FIELDS, expires=-1)
+    assert outcome(post_form(site, bucket, encode_form(late))) == (403, "AccessDenied")
+    assert outcome(post_form(site, bucket, encode_form(FIELDS))) == (403, "AccessDenied")
     assert site.call("GET", f"/{bucket}/user/k").status == 404
 
 
@@ -256,27 +273,27 @@ def test_forged_or_expired_policy_is_rejected(site, bucket):
 )
 def test_malformed_policies_are_rejected(site, bucket, document):
     """A valid signature does not prevent InvalidPolicyDocument."""
-    fields = signed([], FIELDS, document=document)
-    assert outcome(send(site, bucket, encode(fields))) == (400, "InvalidPolicyDocument")
+    fields = signed_fields([], FIELDS, document=document)
+    assert outcome(post_form(site, bucket, encode_form(fields))) == (400, "InvalidPolicyDocument")
 
 
 def test_a_policy_must_name_the_bucket(site, bucket):
     """Otherwise one signed form could upload into every bucket of the account."""
-    fields = signed([{"key": "k"}], [("key", "k")])
-    assert outcome(send(site, bucket, encode(fields))) == (403, "AccessDenied")
-    fields = signed([{"key": "k"}, {"bucket": bucket}], [("key", "k")])
-    assert send(site, bucket, encode(fields)).status == 204
+    fields = signed_fields([{"key": "k"}], [("key", "k")])
+    assert outcome(post_form(site, bucket, encode_form(fields))) == (403, "AccessDenied")
+    fields = signed_fields([{"key": "k"}, {"bucket": bucket}], [("key", "k")])
+    assert post_form(site, bucket, encode_form(fields)).status == 204
 
 
 def test_form_keys_are_opaque(site, s3, bucket):
     """Path traversal has no effect. Empty, overlong and NUL keys are rejected."""
     for key in ("../../etc/passwd", "%2e%2e/x", "a\\b", "//x"):
-        fields = signed([{"bucket": bucket}, ["starts-with", "$key", ""]], [("key", key)])
-        assert send(site, bucket, encode(fields)).status == 204
+        fields = signed_fields([{"bucket": bucket}, ["starts-with", "$key", ""]], [("key", key)])
+        assert post_form(site, bucket, encode_form(fields)).status == 204
         assert s3.get_object(Bucket=bucket, Key=key)["Body"].read() == b"content"
     for key, code in (("a\0b", 400), ("", 400), ("k" * 1025, 400)):
-        fields = signed([["starts-with", "$key", ""]], [("key", key)])
-        assert send(site, bucket, encode(fields)).status == code
+        fields = signed_fields([["starts-with", "$key", ""]], [("key", key)])
+        assert post_form(site, bucket, encode_form(fields)).status == code
 
 
 def test_fields_cannot_smuggle_headers(site, bucket):
@@ -284,10 +301,12 @@ def test_fields_cannot_smuggle_headers(site, bucket):
     for name in ("Content-Type", "Cache-Control", "x-amz-meta-a"):
         fields = [*FIELDS, (name, "a\r\nSet-Cookie: x")]
         conditions = [*conditions_of(bucket), ["starts-with", f"${name}", ""]]
-        response = send(site, bucket, encode(signed(conditions, fields)))
+        response = post_form(site, bucket, encode_form(signed_fields(conditions, fields)))
         assert outcome(response) == (400, "InvalidArgument")
     conditions = [*conditions_of(bucket), ["starts-with", "$x-amz-meta-a: b", ""]]
-    response = send(site, bucket, encode(signed(conditions, [*FIELDS, ("x-amz-meta-a: b", "c")])))
+    response = post_form(
+        site, bucket, encode_form(signed_fields(conditions, [*FIELDS, ("x-amz-meta-a: b", "c")]))
+    )
     assert outcome(response) == (400, "InvalidArgument")
 
 
@@ -295,24 +314,29 @@ def test_form_size_and_field_limits_are_enforced(site, bucket):
     """Fields before the file may total 20 KiB. The file is required and the key must be unique."""
     conditions = [*conditions_of(bucket), ["starts-with", "$x-amz-meta-a", ""]]
     big = [*FIELDS, ("x-amz-meta-a", "x" * 21_000)]
-    response = send(site, bucket, encode(signed(conditions, big)))
+    response = post_form(site, bucket, encode_form(signed_fields(conditions, big)))
     assert response.code == "MaxPostPreDataLengthExceededError"
-    assert send(site, bucket, encode(signed(conditions, FIELDS), None)).status == 400
+    assert (
+        post_form(site, bucket, encode_form(signed_fields(conditions, FIELDS), None)).status == 400
+    )
     twice = [*FIELDS, ("key", "user/l")]
-    assert send(site, bucket, encode(signed(conditions_of(bucket), twice))).status == 400
+    assert (
+        post_form(site, bucket, encode_form(signed_fields(conditions_of(bucket), twice))).status
+        == 400
+    )
 
 
 def test_fields_after_the_file_are_ignored(site, s3, bucket):
     """AWS documents that the file must be the last field."""
-    body = encode(signed(conditions_of(bucket), FIELDS), tail=[("submit", "Upload")])
-    assert send(site, bucket, body).status == 204
+    body = encode_form(signed_fields(conditions_of(bucket), FIELDS), tail=[("submit", "Upload")])
+    assert post_form(site, bucket, body).status == 204
     assert s3.get_object(Bucket=bucket, Key="user/k")["Body"].read() == b"content"
 
 
 def test_a_form_to_a_missing_bucket_is_no_such_bucket(site):
     """The bucket is checked after the policy has been validated."""
-    fields = signed([{"bucket": "missing"}, {"key": "k"}], [("key", "k")])
-    assert outcome(send(site, "missing", encode(fields))) == (404, "NoSuchBucket")
+    fields = signed_fields([{"bucket": "missing"}, {"key": "k"}], [("key", "k")])
+    assert outcome(post_form(site, "missing", encode_form(fields))) == (404, "NoSuchBucket")
 
 
 def test_form_digest_fields_are_verified(site, bucket):
@@ -322,22 +346,24 @@ def test_form_digest_fields_are_verified(site, bucket):
         ("x-amz-checksum-sha256", base64.b64encode(hashlib.sha256(b"x").digest()).decode(), 400),
     ):
         conditions = [*conditions_of(bucket), {name: value}]
-        response = send(site, bucket, encode(signed(conditions, [*FIELDS, (name, value)])))
+        response = post_form(
+            site, bucket, encode_form(signed_fields(conditions, [*FIELDS, (name, value)]))
+        )
         assert response.status == want
 
 
 def test_a_form_cut_at_any_byte_stores_nothing(site, bucket):
     """The cuts fall inside the fields, the file and the boundary."""
-    full_body = encode(signed(conditions_of(bucket), FIELDS))
+    full_body = encode_form(signed_fields(conditions_of(bucket), FIELDS))
     for cut in range(0, len(full_body) - 2, 13):
-        response = send(site, bucket, full_body[:cut])
+        response = post_form(site, bucket, full_body[:cut])
         assert 400 <= response.status < 500
         assert site.call("GET", f"/{bucket}/user/k").status == 404
 
 
 @pytest.mark.parametrize("size", [1, 2, 5, 64, 1000])
 def test_form_parsing_is_independent_of_chunk_size(size):
-    body = encode([("a", "1"), ("b", ""), ("c", "x\r\ny")], b"\r\n--almost\r\n--")
+    body = encode_form([("a", "1"), ("b", ""), ("c", "x\r\ny")], b"\r\n--almost\r\n--")
     form = FormParser(BOUNDARY.encode())
     file = b""
     for at in range(0, len(body), size):

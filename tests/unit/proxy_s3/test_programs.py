@@ -21,8 +21,8 @@ from tests.unit.proxy_s3.signer import (
     SIGNED_TRAILER,
     UNSIGNED,
     UNSIGNED_TRAILER,
+    RawRequest,
     Signer,
-    Wire,
 )
 
 UPGRADE = {
@@ -37,13 +37,15 @@ def test_amz_headers_in_a_presigned_query_are_applied(site, s3, bucket):
 
     A checksum there is not that of the body.
     """
-    moved = [
+    query_headers = [
         ("x-amz-meta-owner", "me"),
         ("X-Amz-Tagging", "team=blue"),
         ("x-amz-checksum-crc32", "AAAAAA=="),
         ("x-amz-sdk-checksum-algorithm", "CRC32"),
     ]
-    wire = site.signer.sign("PUT", f"/{bucket}/k", moved, {}, b"hello", mode=UNSIGNED, place=QUERY)
+    wire = site.signer.sign(
+        "PUT", f"/{bucket}/k", query_headers, {}, b"hello", mode=UNSIGNED, place=QUERY
+    )
     assert site.send(wire).status == 200
     assert s3.head_object(Bucket=bucket, Key="k")["Metadata"] == {"owner": "me"}
     tags = s3.get_object_tagging(Bucket=bucket, Key="k")["TagSet"]
@@ -134,8 +136,8 @@ def test_a_trailer_line_may_end_in_lf(site, s3, bucket, mode):
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"hello"
     if mode == SIGNED_TRAILER:
         unsigned = body[: body.index(b"x-amz-trailer-signature")]
-        lacking = {**wire.headers, "content-length": str(len(unsigned))}
-        assert site.send(wire._replace(body=unsigned, headers=lacking)).code == (
+        unsigned_headers = {**wire.headers, "content-length": str(len(unsigned))}
+        assert site.send(wire._replace(body=unsigned, headers=unsigned_headers)).code == (
             "SignatureDoesNotMatch"
         )
 
@@ -247,13 +249,13 @@ def test_stalled_upload_gets_request_timeout(site, bucket):
     connection.close()
 
 
-FAR = "Mon, 01 Jan 2000 00:00:00 +99999999999999"
+OUT_OF_RANGE_DATE = "Mon, 01 Jan 2000 00:00:00 +99999999999999"
 
 
 @pytest.mark.parametrize(
     ("query", "headers", "code"),
     [
-        ("", {"Authorization": "AWS a:b", "Date": FAR}, "AccessDenied"),
+        ("", {"Authorization": "AWS a:b", "Date": OUT_OF_RANGE_DATE}, "AccessDenied"),
         (
             "",
             {"Authorization": "AWS a:b", "Date": "Mon, 01 Jan 99999 00:00:00 GMT"},
@@ -273,13 +275,16 @@ def test_malformed_unauthenticated_input_gets_an_s3_error(site, query, headers, 
             f"&X-Amz-Signature=x&X-Amz-Date={now:%Y%m%dT%H%M%SZ}"
         )
         query += f"/{now:%Y%m%d}/us-east-1/s3/aws4_request" + rest
-    wire = Wire("GET", f"/?{query}", {"host": site.host, **headers}, b"")
+    wire = RawRequest("GET", f"/?{query}", {"host": site.host, **headers}, b"")
     assert site.send(wire).code == code
 
 
 def test_out_of_range_date_condition_is_ignored(site, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
-    assert site.call("GET", f"/{bucket}/k", headers={"If-Modified-Since": FAR}).status == 200
+    assert (
+        site.call("GET", f"/{bucket}/k", headers={"If-Modified-Since": OUT_OF_RANGE_DATE}).status
+        == 200
+    )
 
 
 def test_range_may_end_at_the_maximum_64_bit_value(s3, bucket):

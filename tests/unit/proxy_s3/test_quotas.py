@@ -14,19 +14,19 @@ from tests.support.local_cluster import POLICIES
 from tests.unit.proxy_s3.s3_harness import CREDENTIALS, Site
 from tests.unit.proxy_s3.signer import UNSIGNED
 from tests.unit.proxy_s3.test_multipart_api import BIG
-from tests.unit.proxy_s3.test_post_api import encode, send, signed
+from tests.unit.proxy_s3.test_post_api import encode_form, post_form, signed_fields
 
 ACCOUNT = CREDENTIALS.account
 
 
-def limit(site, bucket, **quotas):
+def set_quotas(site, bucket, **quotas):
     change = {f"meta:quota-{name}": str(value) for name, value in quotas.items()}
     site.run(site.store.update_container(ACCOUNT, bucket, change))
 
 
-def refused(work, **options):
+def assert_quota_exceeded(call, **options):
     with pytest.raises(ClientError) as caught:
-        work(**options)
+        call(**options)
     assert caught.value.response["Error"]["Code"] == "QuotaExceeded"
     assert caught.value.response["ResponseMetadata"]["HTTPStatusCode"] == 403
 
@@ -35,10 +35,10 @@ def test_quota_applies_to_puts_and_copies(site, s3, bucket):
     other = bucket + "-source"
     s3.create_bucket(Bucket=other)
     s3.put_object(Bucket=other, Key="six", Body=b"123456")
-    limit(site, bucket, bytes=10, count=3)
+    set_quotas(site, bucket, bytes=10, count=3)
     s3.put_object(Bucket=bucket, Key="a", Body=b"12345")
-    refused(s3.put_object, Bucket=bucket, Key="b", Body=b"123456")
-    refused(s3.copy_object, Bucket=bucket, Key="b", CopySource=f"{other}/six")
+    assert_quota_exceeded(s3.put_object, Bucket=bucket, Key="b", Body=b"123456")
+    assert_quota_exceeded(s3.copy_object, Bucket=bucket, Key="b", CopySource=f"{other}/six")
     s3.put_object(Bucket=bucket, Key="b", Body=b"1234")
     s3.copy_object(  # Only the metadata changes.
         Bucket=bucket,
@@ -48,34 +48,36 @@ def test_quota_applies_to_puts_and_copies(site, s3, bucket):
         MetadataDirective="REPLACE",
     )
     s3.put_object(Bucket=bucket, Key="c", Body=b"")
-    refused(s3.put_object, Bucket=bucket, Key="d", Body=b"")
+    assert_quota_exceeded(s3.put_object, Bucket=bucket, Key="d", Body=b"")
 
 
 def test_quota_applies_to_form_uploads(site, bucket):
-    limit(site, bucket, bytes=10)
+    set_quotas(site, bucket, bytes=10)
     fields = [("key", "a")]
     conditions = [{"bucket": bucket}, {"key": "a"}]
-    form = signed(conditions, fields)
-    assert send(site, bucket, encode(form, b"x" * 11)).code == "EntityTooLarge"
-    assert send(site, bucket, encode(form, b"x" * 10)).status == 204
-    assert send(site, bucket, encode(form, b"x")).code == "EntityTooLarge"
+    form = signed_fields(conditions, fields)
+    assert post_form(site, bucket, encode_form(form, b"x" * 11)).code == "EntityTooLarge"
+    assert post_form(site, bucket, encode_form(form, b"x" * 10)).status == 204
+    assert post_form(site, bucket, encode_form(form, b"x")).code == "EntityTooLarge"
 
 
 def test_pending_parts_count_towards_the_quota(site, s3, bucket):
-    limit(site, bucket, bytes=len(BIG) + 10)
+    set_quotas(site, bucket, bytes=len(BIG) + 10)
     ids = [s3.create_multipart_upload(Bucket=bucket, Key="big")["UploadId"] for _ in range(2)]
     where = {"Bucket": bucket, "Key": "big"}
     first = s3.upload_part(**where, UploadId=ids[0], PartNumber=1, Body=BIG)
-    refused(s3.upload_part, **where, UploadId=ids[0], PartNumber=2, Body=b"x" * 11)
-    refused(s3.upload_part, **where, UploadId=ids[1], PartNumber=1, Body=b"x" * 11)
+    assert_quota_exceeded(s3.upload_part, **where, UploadId=ids[0], PartNumber=2, Body=b"x" * 11)
+    assert_quota_exceeded(s3.upload_part, **where, UploadId=ids[1], PartNumber=1, Body=b"x" * 11)
     s3.put_object(Bucket=bucket, Key="small", Body=b"x" * 11)
     parts = {"Parts": [{"PartNumber": 1, "ETag": first["ETag"]}]}
-    refused(s3.complete_multipart_upload, **where, UploadId=ids[0], MultipartUpload=parts)
+    assert_quota_exceeded(
+        s3.complete_multipart_upload, **where, UploadId=ids[0], MultipartUpload=parts
+    )
     s3.delete_object(Bucket=bucket, Key="small")
     s3.complete_multipart_upload(**where, UploadId=ids[0], MultipartUpload=parts)
     # A retried completion still succeeds.
     s3.complete_multipart_upload(**where, UploadId=ids[0], MultipartUpload=parts)
-    refused(
+    assert_quota_exceeded(
         s3.upload_part_copy,
         **where,
         UploadId=ids[1],
@@ -90,7 +92,7 @@ def test_account_quota_is_enforced():
         s3 = site.client()
         s3.create_bucket(Bucket="one")
         site.run(site.store.update_account(ACCOUNT, {"swift:quota-bytes": "10"}))
-        refused(s3.put_object, Bucket="one", Key="a", Body=b"x" * 11)
+        assert_quota_exceeded(s3.put_object, Bucket="one", Key="a", Body=b"x" * 11)
         s3.put_object(Bucket="one", Key="a", Body=b"x" * 10)
         assert site.call("PUT", "/one/b", body=b"x", mode=UNSIGNED).code == "QuotaExceeded"
     finally:
@@ -105,15 +107,17 @@ def test_pending_parts_in_all_buckets_count_towards_account_quota():
         for number, size in enumerate((6, 4)):
             bucket = f"bucket-{number}"
             s3.create_bucket(Bucket=bucket)
-            started = s3.create_multipart_upload(Bucket=bucket, Key="a")["UploadId"]
-            where = {"Bucket": bucket, "Key": "a", "UploadId": started, "PartNumber": 1}
-            refused(s3.upload_part, **where, Body=b"x" * (size + 1 + 4 * (not number)))
+            upload_id = s3.create_multipart_upload(Bucket=bucket, Key="a")["UploadId"]
+            where = {"Bucket": bucket, "Key": "a", "UploadId": upload_id, "PartNumber": 1}
+            assert_quota_exceeded(
+                s3.upload_part, **where, Body=b"x" * (size + 1 + 4 * (not number))
+            )
             s3.upload_part(**where, Body=b"x" * size)
     finally:
         site.stop()
 
 
-class Uncounted(MemoryStore):
+class NoCountingStore(MemoryStore):
     """Store that fails the test if a container is counted."""
 
     async def count_container(self, account, container):
@@ -123,9 +127,9 @@ class Uncounted(MemoryStore):
 def test_containers_without_a_quota_are_not_counted():
     """Otherwise each writer would scan a busy container at least once a second."""
 
-    async def work():
-        store = Uncounted(RealEnv().wall_us, POLICIES)
+    async def scenario():
+        store = NoCountingStore(RealEnv().wall_us, POLICIES)
         await store.create_container("a", "c", policy=None, change={})
         return await Quotas(store).remaining_bytes("a", "c", 5, now_us=1)
 
-    assert asyncio.run(work()) is None
+    assert asyncio.run(scenario()) is None

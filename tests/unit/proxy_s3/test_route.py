@@ -146,8 +146,8 @@ def test_routing_table_covers_the_aws_service_model():
         "PutBucketNotification",
     }
     # These use other endpoints.
-    elsewhere = {"ListDirectoryBuckets", "WriteGetObjectResponse"}
-    for name in set(model.operation_names) - set(OPERATIONS) - deprecated - elsewhere:
+    other_endpoints = {"ListDirectoryBuckets", "WriteGetObjectResponse"}
+    for name in set(model.operation_names) - set(OPERATIONS) - deprecated - other_endpoints:
         http = model.operation_model(name).http
         level = OBJECT if "{Key" in http["requestUri"] else BUCKET
         query = http["requestUri"].partition("?")[2]
@@ -160,4 +160,4 @@ def test_routing_table_covers_the_aws_service_model():
 def test_conformance_page_matches_the_routing_table():
     """Regenerate the page with `python -m tests.unit.proxy_s3.conformance`."""
     page = conformance.PAGE.read_text()
-    assert conformance.renewed(page) == page
+    assert conformance.regenerate_page(page) == page

@@ -26,17 +26,17 @@ from tests.unit.proxy_s3.s3_harness import POLICIES, Site
 MODEL = botocore.session.get_session().get_service_model("s3")
 ROUNDS = 8
 # Operations of other endpoints, and aliases of supported operations.
-ELSEWHERE = {"ListDirectoryBuckets", "WriteGetObjectResponse"}
-SAME_AS = {
+OTHER_ENDPOINTS = {"ListDirectoryBuckets", "WriteGetObjectResponse"}
+ALIASES = {
     "GetBucketLifecycle": "GetBucketLifecycleConfiguration",
     "PutBucketLifecycle": "PutBucketLifecycleConfiguration",
     "GetBucketNotification": "GetBucketNotificationConfiguration",
     "PutBucketNotification": "PutBucketNotificationConfiguration",
 }
 # HEAD responses have no body, so the status is the error code.
-OF_HEAD = {"304", "400", "403", "404", "405", "412", "416", "501"}
-NAMES = sorted(set(MODEL.operation_names) - ELSEWHERE)
-ABSURD = [
+HEAD_ERROR_CODES = {"304", "400", "403", "404", "405", "412", "416", "501"}
+NAMES = sorted(set(MODEL.operation_names) - OTHER_ENDPOINTS)
+ODD_VALUES = [
     "", " ", "0", "-1", "1e9", "9" * 30, "true", "\u00fc\U0001f600", "<&>\"'", "a" * 3000,
     "2020-13-45T00:00:00Z", "0001-01-01T00:00:00Z", "99999-01-01", "NaN", "%", "../..", "\u0661",
     "null",
@@ -44,7 +44,7 @@ ABSURD = [
 DEPTH_MAX = 6
 
 
-class Maker:
+class ParameterGenerator:
     """Generator of random call parameters from the service model's shapes."""
 
     def __init__(self, seed: str, existing_names: dict[str, str]) -> None:
@@ -114,7 +114,7 @@ class Maker:
 
     def _text(self, name):
         return self.chance.choice(
-            ["a", "logs/", "x" * 20, name or "b", *self.chance.sample(ABSURD, 2)]
+            ["a", "logs/", "x" * 20, name or "b", *self.chance.sample(ODD_VALUES, 2)]
         )
 
     def broken(self, body: bytes) -> bytes:
@@ -136,7 +136,7 @@ class Maker:
                 for child in list(element):
                     element.remove(child)
             case _:
-                element.text = self.chance.choice(ABSURD)
+                element.text = self.chance.choice(ODD_VALUES)
         return etree.tostring(root)
 
 
@@ -202,35 +202,37 @@ def known(s3, bucket):
 
 
 @contextmanager
-def spoiling(client, name: str, spoil: Callable[[bytes], bytes]) -> Iterator[tuple[list, list]]:
+def corrupt_requests(
+    client, name: str, corrupt: Callable[[bytes], bytes]
+) -> Iterator[tuple[list, list]]:
     """Corrupt XML request bodies, and yield the recorded requests and response bodies."""
     sent: list = []
-    answers: list = []
+    response_bodies: list = []
 
     def on_request(params, **_) -> None:
         body = params["body"]
         if isinstance(body, bytes) and body.startswith(b"<"):
-            params["body"] = spoil(body)
+            params["body"] = corrupt(body)
         sent.append([params[part] for part in ("url_path", "query_string", "headers", "body")])
 
     def on_response(response_dict, **_) -> None:
-        answers.append(response_dict["body"])
+        response_bodies.append(response_dict["body"])
 
     events = {f"before-call.s3.{name}": on_request, f"before-parse.s3.{name}": on_response}
-    for event, use in events.items():
-        client.meta.events.register_first(event, use)
+    for event, handler in events.items():
+        client.meta.events.register_first(event, handler)
     try:
-        yield sent, answers
+        yield sent, response_bodies
     finally:
-        for event, use in events.items():
-            client.meta.events.unregister(event, use)
+        for event, handler in events.items():
+            client.meta.events.unregister(event, handler)
 
 
 def check_error(name: str, response: dict, *, built: bool) -> None:
     """Assert that an error response has a documented status and code."""
     status = response["ResponseMetadata"]["HTTPStatusCode"]
     assert status < 500 or status == 501, response
-    assert response["Error"]["Code"] in (OF_HEAD if name.startswith("Head") else MESSAGES)
+    assert response["Error"]["Code"] in (HEAD_ERROR_CODES if name.startswith("Head") else MESSAGES)
     assert built or status in {400, 403, 501}, response
 
 
@@ -240,15 +242,15 @@ def test_every_response_is_a_documented_one(lax, known, name):
 
     Error codes and XML elements must be known ones.
     """
-    entry = OPERATIONS.get(SAME_AS.get(name, name))
+    entry = OPERATIONS.get(ALIASES.get(name, name))
     built = entry is not None and entry.built
     operation = MODEL.operation_model(name)
     method = getattr(lax, re.sub(r"(?<!^)(?=[A-Z])", "_", name).lower())
     for number in range(ROUNDS):
-        make = Maker(f"{name}-{number}", known)
-        parameters = make.value(operation.input_shape) if operation.input_shape else {}
-        spoil = make.broken if number % 3 else bytes
-        with spoiling(lax, name, spoil) as (sent, answers):
+        generator = ParameterGenerator(f"{name}-{number}", known)
+        parameters = generator.value(operation.input_shape) if operation.input_shape else {}
+        corrupt = generator.broken if number % 3 else bytes
+        with corrupt_requests(lax, name, corrupt) as (sent, response_bodies):
             try:
                 method(**parameters)
             except ClientError as error:
@@ -256,11 +258,11 @@ def test_every_response_is_a_documented_one(lax, known, name):
                 continue
             except (BotoCoreError, ValueError, TypeError, AttributeError):
                 # Only a failure to build the request is acceptable here.
-                assert not answers, sent
+                assert not response_bodies, sent
                 continue
         assert built, sent
         shape = operation.output_shape
-        if shape and not operation.has_streaming_output and answers[0].startswith(b"<"):
+        if shape and not operation.has_streaming_output and response_bodies[0].startswith(b"<"):
             payload = shape.serialization.get("payload")
-            root = etree.fromstring(answers[0])
+            root = etree.fromstring(response_bodies[0])
             assert unknown_elements(root, shape.members[payload] if payload else shape) == []

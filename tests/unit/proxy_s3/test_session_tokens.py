@@ -19,9 +19,11 @@ ACCESS, SECRET, TOKEN = "ASIAEXAMPLE00000000A", "temporary/secret+", "sealed+/="
 @pytest.fixture(scope="module")
 def site():
     running = Site()
-    gate = running.front._authenticator
-    gate.keys[f"{ACCESS}/{TOKEN}"] = AccessKey(SECRET, gate._credentials.identity)
-    gate.keys[f"{ACCESS}/old"] = AccessKey(SECRET, gate._credentials.identity, expires_us=1)
+    authenticator = running.front._authenticator
+    authenticator.keys[f"{ACCESS}/{TOKEN}"] = AccessKey(SECRET, authenticator._credentials.identity)
+    authenticator.keys[f"{ACCESS}/old"] = AccessKey(
+        SECRET, authenticator._credentials.identity, expires_us=1
+    )
     running.client().create_bucket(Bucket="box")
     running.client().put_object(Bucket="box", Key="k", Body=b"hello")
     yield running

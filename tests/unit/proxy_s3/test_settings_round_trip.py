@@ -31,7 +31,7 @@ def s3(site):
     return site.client()
 
 
-def encrypted(algorithm="aws:kms", key="", **more):
+def encryption_config(algorithm="aws:kms", key="", **more):
     by_default = {"SSEAlgorithm": algorithm} | ({"KMSMasterKeyID": key} if key else {})
     return {"Rules": [{"ApplyServerSideEncryptionByDefault": by_default, **more}]}
 
@@ -40,20 +40,20 @@ ENCRYPTION = ("bucket_encryption", "ServerSideEncryptionConfiguration")
 CORS = ("bucket_cors", "CORSConfiguration")
 WEBSITE = ("bucket_website", "WebsiteConfiguration")
 BLOCK = ("public_access_block", "PublicAccessBlockConfiguration")
-NAMES = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
+BLOCK_FLAGS = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
 
 
 CASES = pytest.mark.parametrize(
     ("kind", "given"),
     [
-        (ENCRYPTION, encrypted("AES256", BucketKeyEnabled=False)),
-        (ENCRYPTION, encrypted(key=ARN, BucketKeyEnabled=True)),
-        (ENCRYPTION, encrypted(key="alias/aws/s3", BucketKeyEnabled=False)),
-        (ENCRYPTION, encrypted(key="default", BucketKeyEnabled=False)),
+        (ENCRYPTION, encryption_config("AES256", BucketKeyEnabled=False)),
+        (ENCRYPTION, encryption_config(key=ARN, BucketKeyEnabled=True)),
+        (ENCRYPTION, encryption_config(key="alias/aws/s3", BucketKeyEnabled=False)),
+        (ENCRYPTION, encryption_config(key="default", BucketKeyEnabled=False)),
         *(
             (
                 ENCRYPTION,
-                encrypted(
+                encryption_config(
                     "AES256",
                     BucketKeyEnabled=False,
                     BlockedEncryptionTypes={"EncryptionType": [blocked]},
@@ -106,9 +106,9 @@ CASES = pytest.mark.parametrize(
                 ],
             },
         ),
-        (BLOCK, dict.fromkeys(NAMES, True)),
-        (BLOCK, dict.fromkeys(NAMES, False)),
-        (BLOCK, {name: name.startswith("Block") for name in NAMES}),
+        (BLOCK, dict.fromkeys(BLOCK_FLAGS, True)),
+        (BLOCK, dict.fromkeys(BLOCK_FLAGS, False)),
+        (BLOCK, {name: name.startswith("Block") for name in BLOCK_FLAGS}),
         *(
             (
                 ("bucket_ownership_controls", "OwnershipControls"),
@@ -133,18 +133,18 @@ def test_setting_is_returned_as_sent(s3, bucket, kind, given):
 @CASES
 def test_unknown_element_is_not_ignored(s3, bucket, kind, given):
     """An unknown element anywhere invalidates the document, because it may be important."""
-    spoiled = []
+    element_counts = []
 
     def spoil(params, **_):
         root = etree.fromstring(params["body"])
         elements = list(root.iter())
-        etree.SubElement(elements[len(spoiled)], "Absurd").text = "1"
-        spoiled.append(len(elements))
+        etree.SubElement(elements[len(element_counts)], "Absurd").text = "1"
+        element_counts.append(len(elements))
         params["body"] = etree.tostring(root)
 
     s3.meta.events.register("before-call.s3", spoil)
     try:
-        while not spoiled or len(spoiled) < spoiled[0]:
+        while not element_counts or len(element_counts) < element_counts[0]:
             with pytest.raises(ClientError, match="MalformedXML"):
                 getattr(s3, f"put_{kind[0]}")(Bucket=bucket, **{kind[1]: given})
     finally:

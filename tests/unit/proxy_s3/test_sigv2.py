@@ -31,7 +31,7 @@ def verify(message, now_s=NOW_S, *, bucket="", secret=SECRET):
     )
 
 
-def refusal(message, now_s=NOW_S, **options) -> S3Error:
+def verify_error(message, now_s=NOW_S, **options) -> S3Error:
     with pytest.raises(S3Error) as caught:
         verify(message, now_s, **options)
     return caught.value
@@ -100,7 +100,7 @@ def test_amazons_published_examples_verify(message, bucket):
     """These are the User Guide's signatures, in path style and virtual-host style."""
     when = parsedate_to_datetime(message.headers[b"date"].decode())
     assert verify(message, int(when.timestamp()), bucket=bucket)
-    error = refusal(message, int(when.timestamp()), bucket=bucket, secret="x")
+    error = verify_error(message, int(when.timestamp()), bucket=bucket, secret="x")
     assert (error.code, error.status) == ("SignatureDoesNotMatch", 403)
 
 
@@ -132,7 +132,7 @@ def test_botocore_signatures_verify(url, kind):
         message._replace(headers={**signed_headers, b"x-amz-acl": b"private"}),
         message._replace(headers={**signed_headers, b"x-amz-copy-source": b"b/k"}),
     ):
-        assert refusal(changed, now).code == "SignatureDoesNotMatch"
+        assert verify_error(changed, now).code == "SignatureDoesNotMatch"
 
 
 def test_unsigned_parameters_cannot_select_an_operation():
@@ -145,15 +145,15 @@ def test_unsigned_parameters_cannot_select_an_operation():
     assert verify(message, now)
     for name in ("retention", "legal-hold", "attributes", "anything"):
         changed = message._replace(pairs=[*message.pairs, (name, "")])
-        assert refusal(changed, now).code == "InvalidRequest"
+        assert verify_error(changed, now).code == "InvalidRequest"
 
 
 def test_skewed_and_expired_requests_are_rejected():
     """Header signatures allow 15 minutes of skew, and query signatures use Expires."""
     for now_s in (NOW_S + 3600, NOW_S - 3600):
-        assert refusal(GET, now_s, bucket="johnsmith").code == "RequestTimeTooSkewed"
+        assert verify_error(GET, now_s, bucket="johnsmith").code == "RequestTimeTooSkewed"
     fields = [("AWSAccessKeyId", KEY), ("Expires", str(NOW_S)), ("Signature", "x")]
-    error = refusal(Message("GET", "/b/k", fields, {}))
+    error = verify_error(Message("GET", "/b/k", fields, {}))
     assert (error.code, error.message) == ("AccessDenied", "Request has expired")
 
 
@@ -162,7 +162,7 @@ def test_skewed_and_expired_requests_are_rejected():
 )
 def test_malformed_authorization_headers_are_rejected(value):
     message = GET._replace(headers={**GET.headers, b"authorization": value})
-    assert refusal(message).code == "InvalidArgument"
+    assert verify_error(message).code == "InvalidArgument"
 
 
 @pytest.mark.parametrize("date", [None, b"", b"yesterday", b"2007"])
@@ -171,7 +171,7 @@ def test_a_date_is_required(date):
     headers = {name: value for name, value in GET.headers.items() if name != b"date"}
     if date is not None:
         headers[b"date"] = date
-    assert refusal(GET._replace(headers=headers)).code == "AccessDenied"
+    assert verify_error(GET._replace(headers=headers)).code == "AccessDenied"
 
 
 @pytest.mark.parametrize(
@@ -186,14 +186,14 @@ def test_a_date_is_required(date):
 )
 def test_malformed_query_signatures_are_rejected(fields):
     """The Signature Version 2 documentation specifies AccessDenied."""
-    assert refusal(Message("GET", "/b/k", fields, {})).code == "AccessDenied"
+    assert verify_error(Message("GET", "/b/k", fields, {})).code == "AccessDenied"
 
 
 def test_unknown_access_key_is_rejected():
     value = GET.headers[b"authorization"].replace(KEY.encode(), b"AKIAUNKNOWN")
     message = GET._replace(headers={**GET.headers, b"authorization": value})
     when = parsedate_to_datetime(GET.headers[b"date"].decode()).timestamp()
-    assert refusal(message, int(when), bucket="johnsmith").code == "InvalidAccessKeyId"
+    assert verify_error(message, int(when), bucket="johnsmith").code == "InvalidAccessKeyId"
 
 
 def test_signed_chunks_are_rejected_with_sigv2():
@@ -208,7 +208,9 @@ def test_signed_chunks_are_rejected_with_sigv2():
         signed_headers = {
             name.lower().encode(): value.encode() for name, value in request.headers.items()
         }
-        assert refusal(Message("PUT", "/b/k", [], signed_headers), now).code == "InvalidRequest"
+        assert (
+            verify_error(Message("PUT", "/b/k", [], signed_headers), now).code == "InvalidRequest"
+        )
 
 
 def test_presigned_urls_of_boto3s_default_configuration_work(site, s3, bucket):

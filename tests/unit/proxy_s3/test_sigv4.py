@@ -37,7 +37,7 @@ def verify(message, now_s=MAY_24, *, region="us-east-1", secret=SECRET):
     )
 
 
-def refusal(message, now_s=MAY_24, **options) -> S3Error:
+def verify_error(message, now_s=MAY_24, **options) -> S3Error:
     with pytest.raises(S3Error) as caught:
         verify(message, now_s, **options)
     return caught.value
@@ -116,7 +116,7 @@ EXAMPLES = {
 def test_amazons_published_header_examples_verify(name):
     """The API reference's signatures are accepted, but not with another secret."""
     assert verify(EXAMPLES[name]).signed.signature
-    assert refusal(EXAMPLES[name], secret="other").code == "SignatureDoesNotMatch"
+    assert verify_error(EXAMPLES[name], secret="other").code == "SignatureDoesNotMatch"
 
 
 def presigned_example(**change) -> Message:
@@ -136,10 +136,10 @@ def presigned_example(**change) -> Message:
 def test_amazons_published_presigned_example_verifies_until_it_expires():
     """The URL is valid for X-Amz-Expires seconds. It then gives 403 with the times."""
     assert verify(presigned_example(), MAY_24 + 86_399).signed.presigned
-    late = refusal(presigned_example(), MAY_24 + 86_400)
+    late = verify_error(presigned_example(), MAY_24 + 86_400)
     assert (late.code, late.status, late.message) == ("AccessDenied", 403, "Request has expired")
     assert dict(late.fields)["Expires"] == "2013-05-25T00:00:00.000Z"
-    early = refusal(presigned_example(), MAY_24 - 901)
+    early = verify_error(presigned_example(), MAY_24 - 901)
     assert early.message == "Request is not yet valid"
 
 
@@ -166,7 +166,7 @@ def test_amazons_published_presigned_example_verifies_until_it_expires():
 )
 def test_malformed_presigned_parameters_are_named(change, words):
     """Each malformed parameter gives a 400 with a specific message."""
-    error = refusal(presigned_example(**change))
+    error = verify_error(presigned_example(**change))
     assert (error.code, error.status) == ("AuthorizationQueryParametersError", 400)
     assert words in error.message
 
@@ -206,11 +206,13 @@ def test_botocore_signatures_verify(url, place):
     body = b"body" if place == "header" else b""
     message = botocore_message("PUT", url, headers, signer=signer, body=body)
     assert verify(message, now).key
-    assert refusal(message, now, secret="x").code == "SignatureDoesNotMatch"
-    assert refusal(message._replace(method="GET"), now).code == "SignatureDoesNotMatch"
-    assert refusal(message._replace(path=message.path + "x"), now).code == "SignatureDoesNotMatch"
+    assert verify_error(message, now, secret="x").code == "SignatureDoesNotMatch"
+    assert verify_error(message._replace(method="GET"), now).code == "SignatureDoesNotMatch"
+    assert (
+        verify_error(message._replace(path=message.path + "x"), now).code == "SignatureDoesNotMatch"
+    )
     changed = {**message.headers, b"x-amz-meta-words": b"three"}
-    assert refusal(message._replace(headers=changed), now).code == "SignatureDoesNotMatch"
+    assert verify_error(message._replace(headers=changed), now).code == "SignatureDoesNotMatch"
 
 
 def with_authorization(value: bytes | None, **headers: bytes) -> Message:
@@ -263,7 +265,7 @@ def test_the_order_of_the_authorization_components_does_not_matter():
 )
 def test_malformed_authorization_header_is_rejected(value, code, status):
     """Each case gives a documented 400 error, never an uncaught exception."""
-    error = refusal(with_authorization(value))
+    error = verify_error(with_authorization(value))
     assert (error.code, error.status) == (code, status)
 
 
@@ -276,12 +278,12 @@ def test_an_empty_or_missing_authorization_is_anonymous():
 def test_header_and_query_signatures_together_are_rejected():
     """Two signatures would be ambiguous."""
     both = presigned_example()._replace(headers=EXAMPLES["get-object"].headers)
-    assert refusal(both).code == "InvalidArgument"
+    assert verify_error(both).code == "InvalidArgument"
 
 
 def test_wrong_region_error_names_the_correct_region():
     """Clients use the error's Region field to redirect their request."""
-    error = refusal(EXAMPLES["get-object"], region="eu-central-1")
+    error = verify_error(EXAMPLES["get-object"], region="eu-central-1")
     assert error.code == "AuthorizationHeaderMalformed"
     assert dict(error.fields)["Region"] == "eu-central-1"
 
@@ -292,14 +294,14 @@ def test_time_may_differ_by_fifteen_minutes():
     assert verify(message, MAY_24 + 900)
     assert verify(message, MAY_24 - 900)
     for now_s in (MAY_24 + 901, MAY_24 - 901):
-        error = refusal(message, now_s)
+        error = verify_error(message, now_s)
         assert (error.code, error.status) == ("RequestTimeTooSkewed", 403)
         assert dict(error.fields)["MaxAllowedSkewMilliseconds"] == "900000"
 
 
 def test_unsigned_amz_header_is_rejected():
     """Otherwise an intermediary could add metadata, copy sources or conditions."""
-    error = refusal(
+    error = verify_error(
         with_authorization(EXAMPLES["get-object"].headers[b"authorization"], x_amz_acl=b"x")
     )
     assert (error.code, error.status) == ("AccessDenied", 403)
@@ -309,13 +311,13 @@ def test_unsigned_amz_header_is_rejected():
 def test_the_host_must_be_signed():
     """A signature without the host could be replayed on another server."""
     value = EXAMPLES["get-object"].headers[b"authorization"].replace(b"host;", b"")
-    assert dict(refusal(with_authorization(value)).fields)["HeadersNotSigned"] == "host"
+    assert dict(verify_error(with_authorization(value)).fields)["HeadersNotSigned"] == "host"
 
 
 def test_unknown_access_key_is_rejected():
     """The signature is still computed and compared before the key is reported unknown."""
     value = EXAMPLES["get-object"].headers[b"authorization"].replace(KEY.encode(), b"AKIAUNKNOWN")
-    error = refusal(with_authorization(value))
+    error = verify_error(with_authorization(value))
     assert (error.code, error.status) == ("InvalidAccessKeyId", 403)
 
 
@@ -324,7 +326,7 @@ def test_mismatch_error_omits_the_expected_signature():
     message = EXAMPLES["get-object"]
     right = b"f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41"
     value = message.headers[b"authorization"].replace(right, b"0" * 64)
-    error = refusal(with_authorization(value))
+    error = verify_error(with_authorization(value))
     fields = dict(error.fields)
     assert fields["StringToSign"].startswith("AWS4-HMAC-SHA256\n20130524T000000Z\n")
     assert fields["CanonicalRequest"].startswith("GET\n/test.txt\n")
@@ -347,7 +349,7 @@ def test_request_without_a_valid_date_is_rejected(headers):
     all_headers = dict(message.headers)
     if "x_amz_date" not in headers:
         del all_headers[b"x-amz-date"]
-    assert refusal(message._replace(headers=all_headers)).code == "AccessDenied"
+    assert verify_error(message._replace(headers=all_headers)).code == "AccessDenied"
 
 
 def test_date_header_can_replace_x_amz_date():

@@ -21,31 +21,31 @@ CLASSES = {"STANDARD_IA": "erasure-2-1", "GLACIER_IR": "zfec-2-1"}
 LARGE = b"x" * 128 * 1024
 
 
-class Watched(MemoryStore):
+class PolicyRecordingStore(MemoryStore):
     """In-memory store that records the policy to which each body was last written."""
 
     def __init__(self) -> None:
         super().__init__(RealEnv().wall_us, POLICIES)
-        self.lies_in: dict[str, str | None] = {}
+        self.policy_of: dict[str, str | None] = {}
 
     async def put_object(self, where, *args, **options):
         stored = await super().put_object(where, *args, **options)
-        self.lies_in[where.name] = options.get("policy", "")
+        self.policy_of[where.name] = options.get("policy", "")
         return stored
 
     async def copy_object(self, source, where, *args, **options):
         stored = await super().copy_object(source, where, *args, **options)
-        self.lies_in[where.name] = options.get("policy")
+        self.policy_of[where.name] = options.get("policy")
         return stored
 
     async def move_object(self, where, policy, *args, **options):
         await super().move_object(where, policy, *args, **options)
-        self.lies_in[where.name] = policy
+        self.policy_of[where.name] = policy
 
 
 @pytest.fixture(scope="module")
 def site():
-    running = Site(Watched(), classes=CLASSES)
+    running = Site(PolicyRecordingStore(), classes=CLASSES)
     yield running
     running.stop()
 
@@ -60,9 +60,9 @@ def put_rule(s3, bucket: str, **actions: Any) -> None:
     s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
 
 
-def later(site, days: float, classes=CLASSES) -> LifecycleCounts:
-    work = LifecycleWorker(site.env, site.store, classes=classes)
-    return site.run(work.run_pass(site.env.wall_us() + int(days * DAY_US)))
+def run_pass_after_days(site, days: float, classes=CLASSES) -> LifecycleCounts:
+    worker = LifecycleWorker(site.env, site.store, classes=classes)
+    return site.run(worker.run_pass(site.env.wall_us() + int(days * DAY_US)))
 
 
 def class_of(s3, bucket: str, key: str = "k", **options: str) -> str | None:
@@ -73,8 +73,8 @@ def test_responses_report_the_storage_class(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x", StorageClass="STANDARD_IA")
     # This class has no policy.
     s3.put_object(Bucket=bucket, Key="b", Body=b"x", StorageClass="ONEZONE_IA")
-    assert site.store.lies_in["a"] == "erasure-2-1"
-    assert site.store.lies_in["b"] == ""
+    assert site.store.policy_of["a"] == "erasure-2-1"
+    assert site.store.policy_of["b"] == ""
     assert class_of(s3, bucket, "a") == "STANDARD_IA"
     assert class_of(s3, bucket, "b") == "ONEZONE_IA"
     expected = ["STANDARD_IA", "ONEZONE_IA"]
@@ -100,10 +100,10 @@ def test_copy_uses_the_requested_class_or_the_default(site, s3, bucket) -> None:
     ):
         s3.copy_object(Bucket=bucket, Key="b", CopySource=source, **options)
         assert class_of(s3, bucket, "b") == options.get("StorageClass")
-        assert site.store.lies_in["b"] == policy
+        assert site.store.policy_of["b"] == policy
     s3.copy_object(Bucket=bucket, Key="c", CopySource={"Bucket": bucket, "Key": "b"})
     assert class_of(s3, bucket, "c") is None
-    assert site.store.lies_in["c"] == ""  # The bucket's policy, not the source's.
+    assert site.store.policy_of["c"] == ""  # The bucket's policy, not the source's.
 
 
 def test_parts_use_the_storage_class_of_their_upload(site, s3, bucket) -> None:
@@ -112,7 +112,9 @@ def test_parts_use_the_storage_class_of_their_upload(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"copied")
     source = {"Bucket": bucket, "Key": "a"}
     part = s3.upload_part_copy(**upload, PartNumber=1, CopySource=source)["CopyPartResult"]
-    parts = {name: lies for name, lies in site.store.lies_in.items() if created["UploadId"] in name}
+    parts = {
+        name: policy for name, policy in site.store.policy_of.items() if created["UploadId"] in name
+    }
     assert "zfec-2-1" in parts.values()
     assert s3.list_parts(**upload)["StorageClass"] == "GLACIER_IR"
     (row,) = s3.list_multipart_uploads(Bucket=bucket)["Uploads"]
@@ -199,15 +201,15 @@ def test_objects_transition_when_due(site, s3, bucket) -> None:
     )
     s3.put_object(Bucket=bucket, Key="small", Body=LARGE[1:])
     before = s3.head_object(Bucket=bucket, Key="k")
-    two = [{"Days": 30, "StorageClass": "STANDARD_IA"}, {"Days": 60, **GLACIER_IR}]
-    put_rule(s3, bucket, Transitions=two)
-    assert later(site, 20) == LifecycleCounts()
+    transitions = [{"Days": 30, "StorageClass": "STANDARD_IA"}, {"Days": 60, **GLACIER_IR}]
+    put_rule(s3, bucket, Transitions=transitions)
+    assert run_pass_after_days(site, 20) == LifecycleCounts()
     for days, name in ((35, "STANDARD_IA"), (70, "GLACIER_IR")):
-        assert later(site, days) == LifecycleCounts(moved=1)
-        assert later(site, days + 2) == LifecycleCounts()
+        assert run_pass_after_days(site, days) == LifecycleCounts(moved=1)
+        assert run_pass_after_days(site, days + 2) == LifecycleCounts()
         after = s3.head_object(Bucket=bucket, Key="k")
         assert after["StorageClass"] == name
-        assert site.store.lies_in["k"] == CLASSES[name]
+        assert site.store.policy_of["k"] == CLASSES[name]
         for same in ("LastModified", "ETag", "Metadata", "ContentLength"):
             assert after[same] == before[same]
     assert put_response["ETag"] == after["ETag"]
@@ -217,10 +219,10 @@ def test_objects_transition_when_due(site, s3, bucket) -> None:
 def test_transition_respects_size_and_tag_filters(site, s3, bucket) -> None:
     for key, tag in (("a", "move=yes"), ("b", "move=no")):
         s3.put_object(Bucket=bucket, Key=key, Body=b"small", Tagging=tag)
-    both = {"Tags": [{"Key": "move", "Value": "yes"}], "ObjectSizeGreaterThan": 1}
+    and_filter = {"Tags": [{"Key": "move", "Value": "yes"}], "ObjectSizeGreaterThan": 1}
     transition = {"Days": 0, **GLACIER_IR}
-    put_rule(s3, bucket, Filter={"And": both}, Transitions=[transition])
-    assert later(site, 2) == LifecycleCounts(moved=1)
+    put_rule(s3, bucket, Filter={"And": and_filter}, Transitions=[transition])
+    assert run_pass_after_days(site, 2) == LifecycleCounts(moved=1)
     assert [class_of(s3, bucket, key) for key in "ab"] == ["GLACIER_IR", None]
 
 
@@ -233,8 +235,8 @@ def test_noncurrent_versions_transition_even_if_locked(site, s3, bucket) -> None
     ]
     older = {"NoncurrentDays": 3, "NewerNoncurrentVersions": 1, **GLACIER_IR}
     put_rule(s3, where["Bucket"], NoncurrentVersionTransitions=[older])
-    assert later(site, 1) == LifecycleCounts()
-    assert later(site, 9) == LifecycleCounts(moved=2)
+    assert run_pass_after_days(site, 1) == LifecycleCounts()
+    assert run_pass_after_days(site, 9) == LifecycleCounts(moved=2)
     versions = s3.list_object_versions(Bucket=where["Bucket"])["Versions"]
     assert [version["VersionId"] for version in versions] == ids[::-1]
     version_classes = [version["StorageClass"] for version in versions]
@@ -249,19 +251,19 @@ def test_transition_is_throttled_before_moving_data(site, s3, bucket) -> None:
     throttle_calls = []
 
     async def take(byte_count: int) -> None:
-        throttle_calls.append((byte_count, site.store.lies_in["k"]))
+        throttle_calls.append((byte_count, site.store.policy_of["k"]))
 
-    work = LifecycleWorker(site.env, site.store, classes=CLASSES, throttle=take)
-    assert site.run(work.run_pass(site.env.wall_us() + 2 * DAY_US)).moved == 1
+    worker = LifecycleWorker(site.env, site.store, classes=CLASSES, throttle=take)
+    assert site.run(worker.run_pass(site.env.wall_us() + 2 * DAY_US)).moved == 1
     assert throttle_calls == [(len(LARGE), "")]
 
 
 def test_transition_to_an_unmapped_class_moves_no_data(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=LARGE)
     put_rule(s3, bucket, Transitions=[{"Days": 0, **GLACIER_IR}])
-    assert later(site, 3, classes={}) == LifecycleCounts(moved=1)
+    assert run_pass_after_days(site, 3, classes={}) == LifecycleCounts(moved=1)
     assert class_of(s3, bucket) == "GLACIER_IR"
-    assert site.store.lies_in["k"] == ""
+    assert site.store.policy_of["k"] == ""
 
 
 def test_objects_only_transition_to_colder_classes() -> None:

@@ -6,7 +6,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.unit.proxy_s3.s3_harness import CREDENTIALS
-from tests.unit.proxy_s3.test_object_api import refusal
+from tests.unit.proxy_s3.test_object_api import client_error
 
 
 @pytest.fixture
@@ -19,7 +19,7 @@ def put(s3, bucket, body, key="k"):
     return s3.put_object(Bucket=bucket, Key=key, Body=body)["VersionId"]
 
 
-def ids(s3, bucket, kind="Versions"):
+def listed_version_ids(s3, bucket, kind="Versions"):
     return [row["VersionId"] for row in s3.list_object_versions(Bucket=bucket).get(kind, [])]
 
 
@@ -35,7 +35,7 @@ def test_unversioned_bucket_reports_no_status_or_version_ids(s3, bucket):
 def test_every_version_is_read_by_its_id(s3, versioned):
     """Reads, tagging and copies all accept a version ID."""
     first, second = put(s3, versioned, b"one"), put(s3, versioned, b"two")
-    assert ids(s3, versioned) == [second, first]
+    assert listed_version_ids(s3, versioned) == [second, first]
     assert s3.get_object(Bucket=versioned, Key="k")["Body"].read() == b"two"
     response = s3.get_object(Bucket=versioned, Key="k", VersionId=first)
     assert (response["VersionId"], response["Body"].read()) == (first, b"one")
@@ -47,7 +47,7 @@ def test_every_version_is_read_by_its_id(s3, versioned):
     copy = s3.copy_object(Bucket=versioned, Key="k", CopySource=source)
     assert copy["CopySourceVersionId"] == first
     assert s3.get_object(Bucket=versioned, Key="k")["Body"].read() == b"one"
-    assert ids(s3, versioned) == [copy["VersionId"], second, first]
+    assert listed_version_ids(s3, versioned) == [copy["VersionId"], second, first]
 
 
 def test_delete_marker_hides_the_object_until_removed(s3, versioned):
@@ -61,14 +61,14 @@ def test_delete_marker_hides_the_object_until_removed(s3, versioned):
     headers = caught.value.response["ResponseMetadata"]["HTTPHeaders"]
     assert (headers["x-amz-delete-marker"], headers["x-amz-version-id"]) == ("true", marker)
     for call in (s3.get_object, s3.head_object):
-        assert refusal(call, Bucket=versioned, Key="k", VersionId=marker)[1] == 405
-    assert ids(s3, versioned, "DeleteMarkers") == [marker]
+        assert client_error(call, Bucket=versioned, Key="k", VersionId=marker)[1] == 405
+    assert listed_version_ids(s3, versioned, "DeleteMarkers") == [marker]
     assert "Contents" not in s3.list_objects_v2(Bucket=versioned)
     with pytest.raises(ClientError, match="delete all versions") as caught:
         s3.delete_bucket(Bucket=versioned)
     assert caught.value.response["Error"]["Code"] == "BucketNotEmpty"
-    gone = s3.delete_object(Bucket=versioned, Key="k", VersionId=marker)
-    assert (gone["DeleteMarker"], gone["VersionId"]) == (True, marker)
+    removed = s3.delete_object(Bucket=versioned, Key="k", VersionId=marker)
+    assert (removed["DeleteMarker"], removed["VersionId"]) == (True, marker)
     assert s3.head_object(Bucket=versioned, Key="k")["VersionId"] == version
 
 
@@ -85,11 +85,11 @@ def test_batch_delete_reports_markers_and_versions(s3, versioned):
     assert "Errors" not in response
     first, second, third = response["Deleted"]
     assert (first["VersionId"], "DeleteMarker" in first) == (version, False)
-    assert second["DeleteMarkerVersionId"] == ids(s3, versioned, "DeleteMarkers")[0]
+    assert second["DeleteMarkerVersionId"] == listed_version_ids(s3, versioned, "DeleteMarkers")[0]
     assert third["Key"] == "none"
 
 
-def test_missing_and_malformed_version_ids(s3, versioned):
+def test_missing_version_id_is_404_and_malformed_is_400(s3, versioned):
     """A well-formed unknown ID gives 404 and a malformed one 400.
 
     Deleting a missing version succeeds.
@@ -97,8 +97,8 @@ def test_missing_and_malformed_version_ids(s3, versioned):
     put(s3, versioned, b"one")
     missing = "0123456789abcdef" * 2
     call = {"Bucket": versioned, "Key": "k"}
-    assert refusal(s3.get_object, VersionId=missing, **call) == ("NoSuchVersion", 404)
-    assert refusal(s3.get_object, VersionId="v1", **call) == ("InvalidArgument", 400)
+    assert client_error(s3.get_object, VersionId=missing, **call) == ("NoSuchVersion", 404)
+    assert client_error(s3.get_object, VersionId="v1", **call) == ("InvalidArgument", 400)
     assert s3.delete_object(VersionId=missing, **call)["ResponseMetadata"]["HTTPStatusCode"] == 204
 
 
@@ -108,7 +108,7 @@ def test_suspended_versioning_creates_null_versions(s3, versioned):
     s3.put_bucket_versioning(Bucket=versioned, VersioningConfiguration={"Status": "Suspended"})
     for body in (b"two", b"three"):
         assert "VersionId" not in s3.put_object(Bucket=versioned, Key="k", Body=body)
-    assert ids(s3, versioned) == ["null", first_version]
+    assert listed_version_ids(s3, versioned) == ["null", first_version]
     assert s3.delete_object(Bucket=versioned, Key="k")["VersionId"] == "null"
 
 
@@ -122,12 +122,12 @@ def test_invalid_versioning_status_is_rejected(s3, bucket, site):
 
 def test_multipart_upload_creates_a_version(s3, versioned):
     before = put(s3, versioned, b"one")
-    begun = s3.create_multipart_upload(Bucket=versioned, Key="k")
-    about = {"Bucket": versioned, "Key": "k", "UploadId": begun["UploadId"]}
-    part = s3.upload_part(PartNumber=1, Body=b"parts", **about)
+    created = s3.create_multipart_upload(Bucket=versioned, Key="k")
+    params = {"Bucket": versioned, "Key": "k", "UploadId": created["UploadId"]}
+    part = s3.upload_part(PartNumber=1, Body=b"parts", **params)
     parts = {"Parts": [{"PartNumber": 1, "ETag": part["ETag"]}]}
-    completed = s3.complete_multipart_upload(MultipartUpload=parts, **about)
-    assert ids(s3, versioned) == [completed["VersionId"], before]
+    completed = s3.complete_multipart_upload(MultipartUpload=parts, **params)
+    assert listed_version_ids(s3, versioned) == [completed["VersionId"], before]
 
 
 def test_version_listing_can_resume_within_a_key(s3, versioned):
@@ -144,5 +144,5 @@ def test_versioning_is_rejected_with_legacy_swift_archiving(s3, site, bucket):
     change = {"swift:archive": "stack/old"}
     site.run(site.store.update_container(CREDENTIALS.account, bucket, change))
     status = {"Status": "Enabled"}
-    refused = refusal(s3.put_bucket_versioning, Bucket=bucket, VersioningConfiguration=status)
-    assert refused == ("InvalidBucketState", 409)
+    error = client_error(s3.put_bucket_versioning, Bucket=bucket, VersioningConfiguration=status)
+    assert error == ("InvalidBucketState", 409)

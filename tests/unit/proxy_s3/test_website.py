@@ -12,23 +12,25 @@ from proxy.s3 import website
 from proxy.s3.errors import S3Error
 from proxy.s3.website import Redirect, Rule, Website, redirect_url
 from proxy.s3.xml import parse
-from tests.unit.proxy_s3.s3_harness import CREDENTIALS, Answer, Site
-from tests.unit.proxy_s3.signer import Wire
+from tests.unit.proxy_s3.s3_harness import CREDENTIALS, HttpResponse, Site
+from tests.unit.proxy_s3.signer import RawRequest
 
 INDEX = "<IndexDocument><Suffix>index.html</Suffix></IndexDocument>"
 COUNT = itertools.count(1)
 
 
-class Web(NamedTuple):
+class WebsiteClient(NamedTuple):
     """Client for a website that is served from its own bucket."""
 
     site: Site
     name: str
 
-    def get(self, path: str, *, method: str = "GET", host: str = "", **headers: str) -> Answer:
+    def get(
+        self, path: str, *, method: str = "GET", host: str = "", **headers: str
+    ) -> HttpResponse:
         request_headers = {name.replace("_", "-"): value for name, value in headers.items()}
         host = host or f"{self.name}.s3-website.localhost:{self.site.port}"
-        return self.site.send(Wire(method, path, {"host": host, **request_headers}, b""))
+        return self.site.send(RawRequest(method, path, {"host": host, **request_headers}, b""))
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +54,7 @@ def web(host_site, client):
     for key in ("index.html", "docs/index.html", "docs/a.html"):
         client.put_object(Bucket=name, Key=key, Body=key.encode(), ContentType="text/html")
     configure(client, name)
-    return Web(host_site, name)
+    return WebsiteClient(host_site, name)
 
 
 def publish(site, name, acl=".r:*"):
@@ -64,7 +66,7 @@ def configure(client, name, **more):
     client.put_bucket_website(Bucket=name, WebsiteConfiguration=configuration)
 
 
-def of_xml(inner: str) -> Website:
+def parse_website(inner: str) -> Website:
     body = f"<WebsiteConfiguration>{inner}</WebsiteConfiguration>".encode()
     return website.parse_document(parse(body, "WebsiteConfiguration"))
 
@@ -95,8 +97,8 @@ def test_website_configuration_round_trips_and_can_be_deleted(s3, bucket):
         "ErrorDocument": {"Key": "errors/404.html"},
         "RoutingRules": rules,
     }
-    everything = {"RedirectAllRequestsTo": {"HostName": "example.org", "Protocol": "https"}}
-    for configuration in (with_rules, everything):
+    redirect_all = {"RedirectAllRequestsTo": {"HostName": "example.org", "Protocol": "https"}}
+    for configuration in (with_rules, redirect_all):
         s3.put_bucket_website(Bucket=bucket, WebsiteConfiguration=configuration)
         response = s3.get_bucket_website(Bucket=bucket)
         response.pop("ResponseMetadata")
@@ -145,10 +147,10 @@ def test_website_configuration_round_trips_and_can_be_deleted(s3, bucket):
     ],
 )
 def test_invalid_website_configuration_is_rejected(inner, code, words):
-    with pytest.raises(S3Error) as refused:
-        of_xml(inner)
-    assert refused.value.code == code
-    assert words in refused.value.message
+    with pytest.raises(S3Error) as caught:
+        parse_website(inner)
+    assert caught.value.code == code
+    assert words in caught.value.message
 
 
 # -- Pages ----------------------------------------------------------------------------------------
@@ -229,7 +231,7 @@ def test_error_pages_escape_request_data(web):
 def test_missing_bucket_or_configuration_gives_a_404_page(web, client):
     client.create_bucket(Bucket="no-website")
     for name, code in (("nowhere", b"NoSuchBucket"), ("no-website", b"NoSuchWebsiteConfiguration")):
-        response = Web(web.site, name).get("/")
+        response = WebsiteClient(web.site, name).get("/")
         assert response.status == 404
         assert b"<li>Code: " + code in response.body
         assert b"<li>BucketName: " + name.encode() in response.body
@@ -284,15 +286,15 @@ def test_a_redirect_must_be_a_path_or_a_web_address(s3, bucket, target):
 
 
 def test_routing_rules_redirect_by_prefix_or_error_code(web, client):
-    moved = {
+    prefix_rule = {
         "Condition": {"KeyPrefixEquals": "docs/"},
         "Redirect": {"ReplaceKeyPrefixWith": "documents/"},
     }
-    missed = {
+    not_found_rule = {
         "Condition": {"HttpErrorCodeReturnedEquals": "404"},
         "Redirect": {"HostName": "example.org", "Protocol": "https", "HttpRedirectCode": "307"},
     }
-    configure(client, web.name, RoutingRules=[missed, moved])
+    configure(client, web.name, RoutingRules=[not_found_rule, prefix_rule])
     response = web.get("/docs/a.html")
     host = f"http://{web.name}.s3-website.localhost:{web.site.port}"
     assert (response.status, response.headers["location"]) == (301, f"{host}/documents/a.html")
@@ -305,8 +307,8 @@ def test_routing_rules_redirect_by_prefix_or_error_code(web, client):
 
 
 def test_redirect_all_requests_to_another_host(web, client):
-    everything = {"RedirectAllRequestsTo": {"HostName": "example.org"}}
-    client.put_bucket_website(Bucket=web.name, WebsiteConfiguration=everything)
+    redirect_all = {"RedirectAllRequestsTo": {"HostName": "example.org"}}
+    client.put_bucket_website(Bucket=web.name, WebsiteConfiguration=redirect_all)
     response = web.get("/a/b?c=d")
     assert (response.status, response.headers["location"]) == (301, "http://example.org/a/b?c=d")
 

@@ -10,7 +10,7 @@ from lxml import etree
 from proxy.s3 import xml
 from proxy.s3.errors import S3Error
 
-LAUGHS = b"""<?xml version="1.0"?>
+BILLION_LAUGHS = b"""<?xml version="1.0"?>
 <!DOCTYPE lolz [<!ENTITY lol "lol"><!ENTITY lol2 "&lol;&lol;&lol;&lol;&lol;&lol;&lol;&lol;">
 <!ENTITY lol3 "&lol2;&lol2;&lol2;&lol2;&lol2;&lol2;&lol2;&lol2;">]><Delete>&lol3;</Delete>"""
 
@@ -33,7 +33,7 @@ LAUGHS = b"""<?xml version="1.0"?>
         b'<!DOCTYPE Delete SYSTEM "http://127.0.0.1:1/x.dtd"><Delete/>',
         b'<!DOCTYPE d [<!ENTITY x SYSTEM "file:///etc/passwd">]><Delete>&x;</Delete>',
         b'<!DOCTYPE d [<!ENTITY % x SYSTEM "file:///etc/passwd"> %x;]><Delete/>',
-        LAUGHS,
+        BILLION_LAUGHS,
         b'<?xml version="1.0" encoding="no-such-thing"?><Delete/>',
         b"<Delete>" + b"<a>" * 20 + b"</a>" * 20 + b"</Delete>",
         b"<Delete>" + b"<a>" * 5000 + b"</a>" * 5000 + b"</Delete>",
@@ -99,11 +99,11 @@ def test_characters_xml_cannot_carry_become_references():
 def test_element_count_is_limited(encoding):
     """Parsing two megabytes of elements would block all other requests for seconds."""
     body = ("<a>" + "<b/>" * 300_000 + "</a>").encode(encoding)
-    began = time.process_time()
-    with pytest.raises(S3Error) as refused:
+    started_s = time.process_time()
+    with pytest.raises(S3Error) as caught:
         xml.parse(body, "a")
-    assert refused.value.code == "MalformedXML"
-    assert time.process_time() - began < 0.5
+    assert caught.value.code == "MalformedXML"
+    assert time.process_time() - started_s < 0.5
     assert (
         len(xml.parse(("<a>" + "<b/>" * 19_000 + "</a>").encode(encoding), "a").children) == 19_000
     )

@@ -17,7 +17,7 @@ A, C = "AUTH_test", "photos"
 REPLICATED, ERASURE = POLICIES
 
 
-def where(name: str, container: str = C) -> ObjectName:
+def object_name(name: str, container: str = C) -> ObjectName:
     return ObjectName(A, container, name)
 
 
@@ -82,8 +82,8 @@ class Cloud:
         self.cluster.nodes[number].kill(power_loss=False)
 
     def fill(self, number: int, *, leave_bytes: int = 0) -> None:
-        platter = self.cluster.nodes[number].disk_state
-        platter.capacity_bytes = platter.used_bytes() + leave_bytes
+        disk_state = self.cluster.nodes[number].disk_state
+        disk_state.capacity_bytes = disk_state.used_bytes() + leave_bytes
         self.cluster.nodes[number].device().status()
 
     def copies(self, blob: bytes) -> list[int]:
@@ -110,23 +110,23 @@ class Cloud:
     ) -> StoredObject:
         target = store or self.store
         return await target.put_object(
-            where(name, container), pieces(data), lambda _: Draft("a/b", {})
+            object_name(name, container), pieces(data), lambda _: Draft("a/b", {})
         )
 
     async def get(self, name: str, container: str = C, store: Any = None) -> bytes:
         target = store or self.store
-        stored = await target.get_object(where(name, container))
+        stored = await target.get_object(object_name(name, container))
         return b"".join([bytes(piece) async for piece in target.read(stored)])
 
     async def timed(self, work: Awaitable[Any]) -> tuple[Any, float]:
         """Return an awaitable's result and the virtual seconds that it took."""
-        began = self.loop.now
+        started_s = self.loop.now
         result = await work
-        return result, self.loop.now - began
+        return result, self.loop.now - started_s
 
 
 def on_cloud(
-    work: Callable[[Cloud], Awaitable[Any]],
+    scenario: Callable[[Cloud], Awaitable[Any]],
     seed: int = 1,
     broken: frozenset[str] = frozenset(),
     nodes: int = 4,
@@ -137,7 +137,7 @@ def on_cloud(
     try:
 
         async def main() -> Any:
-            return await work(await Cloud(loop, seed, broken, nodes).start())
+            return await scenario(await Cloud(loop, seed, broken, nodes).start())
 
         result = loop.run_until_complete(main())
         assert not loop.failures, loop.failures[0]

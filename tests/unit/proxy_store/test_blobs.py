@@ -19,13 +19,13 @@ from store.device_health import FULL_FOR_S
 from store.hedged_read import HEDGE_S
 from store.record import Draft, ObjectName
 from tests.support.local_cluster import LocalCluster
-from tests.unit.proxy_store.cloud import Cloud, on_cloud, pieces, where
+from tests.unit.proxy_store.cloud import Cloud, object_name, on_cloud, pieces
 
 DATA = random.Random(5).randbytes(STRIPE_BYTES + 300_000)
 CONTAINERS = ("photos", "coded")
 
 
-def extents(stored) -> list[bytes]:
+def blob_ids(stored) -> list[bytes]:
     return [extent.blob for extent in stored.record.manifest]
 
 
@@ -33,7 +33,7 @@ def extents(stored) -> list[bytes]:
 def test_stopped_node_is_invisible_to_clients(container: str) -> None:
     """Pieces go to handoffs, and every body is readable with any one node down."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.put("before", DATA, container)
         for number in range(4):
             cloud.kill(number)
@@ -41,18 +41,18 @@ def test_stopped_node_is_invisible_to_clients(container: str) -> None:
             stored = await cloud.put(f"during {number}", DATA, container)
             assert await cloud.get(f"during {number}", container) == DATA
             await asyncio.sleep(2)
-            assert all(len(cloud.copies(blob)) == 3 for blob in extents(stored))
+            assert all(len(cloud.copies(blob)) == 3 for blob in blob_ids(stored))
             cloud.cluster.nodes[number].start()
             await asyncio.sleep(2)
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 @pytest.mark.parametrize("container", CONTAINERS)
 def test_paused_node_delays_only_the_first_read(container: str) -> None:
     """Its connections stay open, so only a timeout reveals it. Later reads try it last."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.put("o", DATA, container)
         _, normal_s = await cloud.timed(cloud.get("o", container))
         for number in range(4):
@@ -66,33 +66,33 @@ def test_paused_node_delays_only_the_first_read(container: str) -> None:
             cloud.resume()
             await asyncio.sleep(10)
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_paused_node_barely_slows_small_objects() -> None:
     """Register operations should hedge only occasionally, not on two of every three calls."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.put("o", b"small")
         for number in range(4):
             cloud.pause(number)
             await cloud.get("o")
-            began = cloud.loop.now
+            started_s = cloud.loop.now
             for count in range(20):
                 await cloud.put(f"o{count}", b"small")
                 assert await cloud.get(f"o{count}") == b"small"
-            assert cloud.loop.now - began < 1.0
+            assert cloud.loop.now - started_s < 1.0
             cloud.resume()
             await asyncio.sleep(5)
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 @pytest.mark.parametrize("container", CONTAINERS)
 def test_paused_node_does_not_cause_unbounded_buffering(container: str) -> None:
     """Pieces that the node does not accept go to a handoff instead of staying queued."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         cloud.pause(3)
         for number in range(16):
             stored = await cloud.put(f"o{number}", bytes(2 * STRIPE_BYTES), container)
@@ -106,20 +106,20 @@ def test_paused_node_does_not_cause_unbounded_buffering(container: str) -> None:
             if "_perform" in repr(task)
         ]
         assert len(performing) < 12
-        assert all(len(cloud.copies(blob)) >= 3 for blob in extents(stored))
+        assert all(len(cloud.copies(blob)) >= 3 for blob in blob_ids(stored))
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_full_device_uses_a_handoff_and_full_cluster_raises() -> None:
     """If too few devices have free space, writes raise Full while reads continue."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.put("before", DATA)
         cloud.fill(0, leave_bytes=FULL_RESERVE_BYTES)
         stored = await cloud.put("one full", DATA)
-        assert all(0 not in cloud.copies(blob) for blob in extents(stored))
-        assert all(len(cloud.copies(blob)) >= 2 for blob in extents(stored))
+        assert all(0 not in cloud.copies(blob) for blob in blob_ids(stored))
+        assert all(len(cloud.copies(blob)) >= 2 for blob in blob_ids(stored))
         for number in (1, 2, 3):
             cloud.fill(number, leave_bytes=FULL_RESERVE_BYTES)
         for container in CONTAINERS:
@@ -129,19 +129,19 @@ def test_full_device_uses_a_handoff_and_full_cluster_raises() -> None:
             await cloud.put("inline", bytes(5000))
         assert await cloud.get("before") == DATA
         assert await cloud.get("one full") == DATA
-        await cloud.store.delete_object(where("before"))
+        await cloud.store.delete_object(object_name("before"))
         for node in cloud.cluster.nodes:
             node.disk_state.capacity_bytes = 1 << 30
         await cloud.put("room again", DATA)
         assert await cloud.get("room again") == DATA
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_full_device_is_skipped_until_it_has_space() -> None:
     """The device is retried occasionally and used again once it has free space."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         cloud.fill(0, leave_bytes=FULL_RESERVE_BYTES)
         server = cloud.cluster.nodes[0].server
         assert server is not None
@@ -159,18 +159,18 @@ def test_full_device_is_skipped_until_it_has_space() -> None:
             await cloud.put(f"p{number}", bytes(STRIPE_BYTES))
         assert put_count() >= before + 4
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_rejected_body_leaves_no_blobs() -> None:
     """Pieces stored before the rejection are deleted."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         def refuse(_):
             raise Corrupt("BadDigest", "not what was announced")
 
         with pytest.raises(Corrupt):
-            await cloud.store.put_object(where("o"), pieces(DATA), refuse)
+            await cloud.store.put_object(object_name("o"), pieces(DATA), refuse)
         for number in (1, 2, 3):
             cloud.fill(number, leave_bytes=FULL_RESERVE_BYTES)
         with pytest.raises(Full):
@@ -179,17 +179,17 @@ def test_rejected_body_leaves_no_blobs() -> None:
         blob_count = sum(node.device().blob_count for node in cloud.cluster.nodes)
         assert blob_count == 0
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 @pytest.mark.parametrize(("container", "bearable"), [("photos", 2), ("coded", 1)])
 def test_corrupt_pieces_are_never_returned(container: str, bearable: int) -> None:
     """Reads succeed while enough good pieces remain, and raise Corrupt afterwards."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         body = b"".join(random.Random(n).randbytes(1000) for n in range(100))
         stored = await cloud.put("o", body, container)
-        [blob] = extents(stored)
+        [blob] = blob_ids(stored)
         holders = cloud.copies(blob)
         assert len(holders) == 3
         for count, number in enumerate(holders, start=1):
@@ -205,14 +205,14 @@ def test_corrupt_pieces_are_never_returned(container: str, bearable: int) -> Non
                 with pytest.raises(Corrupt):
                     await cloud.get("o", container)
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 @pytest.mark.parametrize("container", CONTAINERS)
 def test_too_few_nodes_are_reported_quickly(container: str) -> None:
     """Requests fail with Unavailable instead of hanging, and recover with the nodes."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.put("o", DATA, container)
         for number in (0, 1, 2):
             cloud.kill(number)
@@ -227,12 +227,12 @@ def test_too_few_nodes_are_reported_quickly(container: str) -> None:
         await asyncio.sleep(3)
         assert await cloud.get("o", container) == DATA
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_bytes_flipped_on_real_disks_never_reach_a_client(tmp_path: Path) -> None:
     """One device's segment files are corrupted repeatedly, including across a restart."""
-    chance = random.Random(11)
+    rng = random.Random(11)
     sizes = (0, 100, 8192, 9000, 70_000, 1_000_000, STRIPE_BYTES + 5)
     bodies = {f"o{size}": random.Random(size).randbytes(size) for size in sizes}
 
@@ -243,7 +243,7 @@ def test_bytes_flipped_on_real_disks_never_reach_a_client(tmp_path: Path) -> Non
                 got = b"".join([bytes(piece) async for piece in local.store.read(stored)])
                 assert got == body, (policy, name)
 
-    async def work() -> None:
+    async def scenario() -> None:
         async with LocalCluster(tmp_path) as local:
             for policy in ("replicated-3", "erasure-2-1", "zfec-2-1"):
                 await local.store.create_container("A", policy, policy=policy, change={})
@@ -254,14 +254,14 @@ def test_bytes_flipped_on_real_disks_never_reach_a_client(tmp_path: Path) -> Non
                 for path in (tmp_path / "d2" / "log").glob("*.seg"):
                     with path.open("r+b") as file:
                         for _ in range(40):
-                            at = chance.randrange(path.stat().st_size)
+                            at = rng.randrange(path.stat().st_size)
                             file.seek(at)
                             byte = file.read(1)[0]
                             file.seek(at)
-                            file.write(bytes((byte ^ 1 << chance.randrange(8),)))
+                            file.write(bytes((byte ^ 1 << rng.randrange(8),)))
                 await read_all(local)
             await local.stop(2)
             await local.start(2)
             await read_all(local)
 
-    asyncio.run(work())
+    asyncio.run(scenario())

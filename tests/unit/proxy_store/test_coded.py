@@ -23,7 +23,7 @@ from tests.support.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.usefixtures("patient_reads")
 
-SHAPES = {
+CODED_POLICIES = {
     "2+1": Policy(1, "two-one", "erasure", data=2, parity=1, codec="isa_l_rs_cauchy"),
     "4+2": Policy(2, "four-two", "erasure", data=4, parity=2, codec="isa_l_rs_cauchy"),
     "8+3": Policy(3, "eight-three", "erasure", data=8, parity=3, codec="isa_l_rs_cauchy"),
@@ -31,16 +31,16 @@ SHAPES = {
 }
 POLICIES = (
     Policy(0, "replicated-3", "replicated", replicas=3, is_default=True),
-    *SHAPES.values(),
+    *CODED_POLICIES.values(),
 )
 OWNER = bytes(16)
 
 
-def on_cluster(root: Path, count: int, work: Callable[[LocalCluster], Awaitable[None]]) -> None:
+def on_cluster(root: Path, count: int, scenario: Callable[[LocalCluster], Awaitable[None]]) -> None:
     async def main() -> None:
         policies = tuple(policy for policy in POLICIES if policy.width <= count)
         async with LocalCluster(root, count, policies) as cluster:
-            await work(cluster)
+            await scenario(cluster)
 
     asyncio.run(main())
 
@@ -76,38 +76,44 @@ async def drop(cluster: LocalCluster, extent: Extent, devices: list[int]) -> Non
         assert (await target.bulk.request(wire.DROP_BLOBS, number, call)).status == wire.OK
 
 
-def reads(cluster: LocalCluster) -> int:
+def blob_read_count(cluster: LocalCluster) -> int:
     return sum(server.calls.get(wire.GET_BLOB, 0) for server in cluster.servers.values())
 
 
 @pytest.mark.parametrize("shape", ["2+1", "4+2", "4+2z"])
 def test_stripe_survives_the_loss_of_any_m_devices(tmp_path: Path, shape: str) -> None:
     """Every set of m primaries is tried, for coded and whole stripes. One more loss fails."""
-    policy = SHAPES[shape]
+    policy = CODED_POLICIES[shape]
 
-    async def work(cluster: LocalCluster) -> None:
+    async def scenario(cluster: LocalCluster) -> None:
         for size in (full_copy_bytes_max(policy), 300_000):
             first = await write(cluster, policy, size)
             pieces = len(layout_of(policy, size).pieces)
-            homes = [t.device for t in cluster.cluster.blob_targets(first.blob, policy)][:pieces]
-            for gone in itertools.combinations(range(pieces), policy.parity):
+            primaries = [t.device for t in cluster.cluster.blob_targets(first.blob, policy)][
+                :pieces
+            ]
+            for lost in itertools.combinations(range(pieces), policy.parity):
                 extent = await write(cluster, policy, size)
-                homes = [t.device for t in cluster.cluster.blob_targets(extent.blob, policy)]
-                await drop(cluster, extent, [homes[position] for position in gone])
+                primaries = [t.device for t in cluster.cluster.blob_targets(extent.blob, policy)]
+                await drop(cluster, extent, [primaries[position] for position in lost])
                 assert bytes(await cluster.store.blobs.read(extent, 0, size)) == data_of(size)
-            left = [home for home in homes[:pieces] if home not in [homes[p] for p in gone]]
-            await drop(cluster, extent, left[:1])
+            remaining = [
+                primary
+                for primary in primaries[:pieces]
+                if primary not in [primaries[p] for p in lost]
+            ]
+            await drop(cluster, extent, remaining[:1])
             with pytest.raises(Unavailable):
                 await cluster.store.blobs.read(extent, 0, size)
 
-    on_cluster(tmp_path, policy.width + 1, work)
+    on_cluster(tmp_path, policy.width + 1, scenario)
 
 
 def test_8_plus_3_works_with_three_devices_stopped(tmp_path: Path) -> None:
     """Reads continue. Writes need k+1 fragments, and handoffs replace missing devices."""
-    policy = SHAPES["8+3"]
+    policy = CODED_POLICIES["8+3"]
 
-    async def work(cluster: LocalCluster) -> None:
+    async def scenario(cluster: LocalCluster) -> None:
         sizes = (20_000, 3 * MIB)
         before = [await write(cluster, policy, size) for size in sizes]
         for number in (1, 5, 9):
@@ -116,67 +122,77 @@ def test_8_plus_3_works_with_three_devices_stopped(tmp_path: Path) -> None:
         for extent, size in zip(before + after, sizes * 2, strict=True):
             assert bytes(await cluster.store.blobs.read(extent, 0, size)) == data_of(size)
 
-    on_cluster(tmp_path, 12, work)
+    on_cluster(tmp_path, 12, scenario)
 
 
-@pytest.mark.parametrize("shape", SHAPES)
+@pytest.mark.parametrize("shape", CODED_POLICIES)
 def test_short_stripes_are_stored_as_whole_copies(tmp_path: Path, shape: str) -> None:
     """Up to k times 8 KiB, a stripe is stored as m+1 copies.
 
     It tolerates the same losses and needs one read.
     """
-    policy = SHAPES[shape]
+    policy = CODED_POLICIES[shape]
 
-    async def work(cluster: LocalCluster) -> None:
+    async def scenario(cluster: LocalCluster) -> None:
         limit = policy.data * FRAGMENT_BYTES_MIN
         for size in (1, 9 * KIB, limit, limit + 1):
             extent = await write(cluster, policy, size)
-            is_whole = size <= limit
+            is_full_copy = size <= limit
             assert len(holders(cluster, extent, {FULL_COPY})) == (
-                policy.parity + 1 if is_whole else 0
+                policy.parity + 1 if is_full_copy else 0
             )
-            before = reads(cluster)
+            before = blob_read_count(cluster)
             assert bytes(await cluster.store.blobs.read(extent, 0, size)) == data_of(size)
-            assert reads(cluster) - before == (1 if is_whole else policy.data)
+            assert blob_read_count(cluster) - before == (1 if is_full_copy else policy.data)
 
-    on_cluster(tmp_path, policy.width, work)
+    on_cluster(tmp_path, policy.width, scenario)
 
 
 @pytest.mark.parametrize("shape", ["4+2", "4+2z"])
 def test_a_range_reads_the_fragments_that_cover_it(tmp_path: Path, shape: str) -> None:
     """No extra fragments are read while all exist. The data is the same if one is lost."""
-    policy = SHAPES[shape]
+    policy = CODED_POLICIES[shape]
     size = 4 * MIB
 
-    async def work(cluster: LocalCluster) -> None:
+    async def scenario(cluster: LocalCluster) -> None:
         extent = await write(cluster, policy, size)
         expected = data_of(size)
-        share = -(-size // policy.data)
-        ranges = [(0, 1, 1), (share - 1, 1, 1), (share - 1, 2, 2), (5, share, 2)]
-        ranges += [(size - 1, 1, 1), (share, 2 * share, 2), (10, 3 * share, 4), (0, size, 4)]
+        fragment_bytes = -(-size // policy.data)
+        ranges = [
+            (0, 1, 1),
+            (fragment_bytes - 1, 1, 1),
+            (fragment_bytes - 1, 2, 2),
+            (5, fragment_bytes, 2),
+        ]
+        ranges += [
+            (size - 1, 1, 1),
+            (fragment_bytes, 2 * fragment_bytes, 2),
+            (10, 3 * fragment_bytes, 4),
+            (0, size, 4),
+        ]
         for start, length, fragments in ranges:
-            before = reads(cluster)
+            before = blob_read_count(cluster)
             data = await cluster.store.blobs.read(extent, start, length)
             assert bytes(data) == expected[start : start + length], (start, length)
-            assert reads(cluster) - before in {fragments, policy.data}
-        before = reads(cluster)
+            assert blob_read_count(cluster) - before in {fragments, policy.data}
+        before = blob_read_count(cluster)
         await cluster.store.blobs.read(extent, 100, 1000)
-        assert reads(cluster) - before == 1
-        home = cluster.cluster.blob_targets(extent.blob, policy)[0].device
-        await drop(cluster, extent, [home])
+        assert blob_read_count(cluster) - before == 1
+        primary = cluster.cluster.blob_targets(extent.blob, policy)[0].device
+        await drop(cluster, extent, [primary])
         for start, length, _ in ranges:
             data = await cluster.store.blobs.read(extent, start, length)
             assert bytes(data) == expected[start : start + length]
 
-    on_cluster(tmp_path, policy.width, work)
+    on_cluster(tmp_path, policy.width, scenario)
 
 
 @pytest.mark.parametrize("shape", ["2+1", "4+2"])
 def test_wiped_devices_are_rebuilt(tmp_path: Path, shape: str) -> None:
     """After m disks are wiped, every fragment and whole copy is restored byte for byte."""
-    policy = SHAPES[shape]
+    policy = CODED_POLICIES[shape]
 
-    async def work(cluster: LocalCluster) -> None:
+    async def scenario(cluster: LocalCluster) -> None:
         sizes = (5_000, 12_000, 100_000, 1_000_000)
         extents = [await write(cluster, policy, size) for size in sizes * 2]
         before = {n: pieces_of(cluster, n) for n in range(policy.parity)}
@@ -184,15 +200,15 @@ def test_wiped_devices_are_rebuilt(tmp_path: Path, shape: str) -> None:
             await cluster.stop(number)
             shutil.rmtree(cluster.root / f"d{number}")
             await cluster.start(number)
-        await until_repaired(cluster)
+        await repair_until_complete(cluster)
         for number in range(policy.parity):
             assert pieces_of(cluster, number) == before[number]
-        for gone in range(policy.parity, 2 * policy.parity):
-            await cluster.stop(gone)
+        for lost in range(policy.parity, 2 * policy.parity):
+            await cluster.stop(lost)
         for extent, size in zip(extents, sizes * 2, strict=True):
             assert bytes(await cluster.store.blobs.read(extent, 0, size)) == data_of(size)
 
-    on_cluster(tmp_path, policy.width, work)
+    on_cluster(tmp_path, policy.width, scenario)
 
 
 def pieces_of(cluster: LocalCluster, number: int) -> dict[bytes, bytes]:
@@ -207,21 +223,21 @@ def pieces_of(cluster: LocalCluster, number: int) -> dict[bytes, bytes]:
     return bodies
 
 
-async def until_repaired(cluster: LocalCluster) -> None:
+async def repair_until_complete(cluster: LocalCluster) -> None:
     await asyncio.sleep(0.2)
     for _ in range(10):
         assert await cluster.cluster.wait_up(5)
-        done = await run_repair_pass(cluster.cluster, cluster.store, Throttle(1e12))
-        if done == PassResult(0, 0, 0, complete=True):
+        result = await run_repair_pass(cluster.cluster, cluster.store, Throttle(1e12))
+        if result == PassResult(0, 0, 0, complete=True):
             return
-    raise AssertionError(f"not repaired: {done}")
+    raise AssertionError(f"not repaired: {result}")
 
 
 def test_write_without_enough_devices_fails_and_leaves_no_pieces(tmp_path: Path) -> None:
     """With 4+2 and three of six devices down, k+1 fragments cannot be stored."""
-    policy = SHAPES["4+2"]
+    policy = CODED_POLICIES["4+2"]
 
-    async def work(cluster: LocalCluster) -> None:
+    async def scenario(cluster: LocalCluster) -> None:
         for number in (0, 2, 4):
             await cluster.stop(number)
         with pytest.raises(RingstackError):
@@ -230,21 +246,21 @@ def test_write_without_enough_devices_fails_and_leaves_no_pieces(tmp_path: Path)
             while any(pieces_of(cluster, number) for number in (1, 3, 5)):
                 await asyncio.sleep(0.001)
 
-    on_cluster(tmp_path, 6, work)
+    on_cluster(tmp_path, 6, scenario)
 
 
 def test_late_fragments_do_not_disturb_the_search_for_others(tmp_path: Path) -> None:
     """Slow primaries, lost fragments and handoffs occur together. The first k fragments suffice."""
-    policy = SHAPES["4+2"]
+    policy = CODED_POLICIES["4+2"]
 
-    async def work(cluster: LocalCluster) -> None:
+    async def scenario(cluster: LocalCluster) -> None:
         extent = await write(cluster, policy, 400_000)
-        homes = cluster.cluster.blob_targets(extent.blob, policy)
-        others = [target for target in cluster.cluster.targets if target not in homes]
+        primaries = cluster.cluster.blob_targets(extent.blob, policy)
+        others = [target for target in cluster.cluster.targets if target not in primaries]
         for piece, other in zip((0, 1), others, strict=True):
-            await cluster.store.blobs.copy_piece(extent, piece, [homes[piece]], other)
-        await drop(cluster, extent, [home.device for home in homes[:3]])
-        slow = cluster.servers[homes[3].device]
+            await cluster.store.blobs.copy_piece(extent, piece, [primaries[piece]], other)
+        await drop(cluster, extent, [primary.device for primary in primaries[:3]])
+        slow = cluster.servers[primaries[3].device]
         handle = slow.frames.handler
         loop = asyncio.get_running_loop()
         slow.frames.handler = lambda connection, call: (
@@ -254,4 +270,4 @@ def test_late_fragments_do_not_disturb_the_search_for_others(tmp_path: Path) -> 
             data = await cluster.store.blobs.read(extent, 0, 400_000)
             assert bytes(data) == data_of(400_000)
 
-    on_cluster(tmp_path, 8, work)
+    on_cluster(tmp_path, 8, scenario)

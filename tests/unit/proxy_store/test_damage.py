@@ -28,7 +28,7 @@ def test_a_damaged_register_is_read_listed_and_healed() -> None:
     Clients are unaffected, and a listing heals it.
     """
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         bodies = {f"o{n}": random.Random(n).randbytes(500) for n in range(20)}
         for name, body in bodies.items():
             await cloud.put(name, body)
@@ -55,40 +55,40 @@ def test_a_damaged_register_is_read_listed_and_healed() -> None:
             await cloud.put(name, body + b"new")
             assert await cloud.get(name) == body + b"new"
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 @pytest.mark.parametrize("container", [C, "coded"])
 def test_corrupt_piece_is_replaced_by_repair(container: str) -> None:
     """A read detects the corruption, and the next repair pass restores the piece."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         body = b"".join(random.Random(n).randbytes(1000) for n in range(60))
         stored = await cloud.put("o", body, container)
         [extent] = stored.record.manifest
         policy = cloud.cluster.epoch.policies[extent.policy]
         layout = layout_of(policy, extent.blob_size)
-        asked_first = next(cloud.store.blobs._candidates(policy, extent.blob, layout)).device
+        first_read = next(cloud.store.blobs._candidates(policy, extent.blob, layout)).device
         if container == "coded":
-            asked_first = cloud.store._cluster.blob_targets(extent.blob, policy)[0].device
-        for data in cloud.cluster.nodes[asked_first].disk_state.segments():
+            first_read = cloud.store._cluster.blob_targets(extent.blob, policy)[0].device
+        for data in cloud.cluster.nodes[first_read].disk_state.segments():
             at = data.find(extent.blob)
             data[at + 3000] ^= 0xFF
         assert await cloud.get("o", container) == body
-        device = cloud.cluster.nodes[asked_first].device()
+        device = cloud.cluster.nodes[first_read].device()
         assert len(device.damage.pieces) == 1
-        done = await cloud.cluster.proxies[0].repair()
-        assert done.blobs == 1
+        result = await cloud.cluster.proxies[0].repair()
+        assert result.blobs == 1
         assert device.damage.pieces == {}
         assert await cloud.get("o", container) == body
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_oversized_container_metadata_is_rejected() -> None:
     """The update fails immediately and leaves the existing metadata intact."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.store.update_container(A, C, {"meta:a": "1"})
         with pytest.raises(Refused) as caught:
             await cloud.store.update_container(A, C, {"meta:b": "x" * 13_000_000})
@@ -96,4 +96,4 @@ def test_oversized_container_metadata_is_rejected() -> None:
         record = await cloud.store.get_container(A, C)
         assert record.attributes == {"meta:a": "1"}
 
-    on_cloud(work)
+    on_cloud(scenario)

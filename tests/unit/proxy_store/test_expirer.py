@@ -13,14 +13,14 @@ from proxy import expirer
 from store import names
 from store.containers import account_range_id
 from store.record import Draft, ListQuery, ObjectName
-from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, on_cloud, pieces, where
+from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud, pieces
 
 
 async def put(cloud: Cloud, name: str, data: bytes, *, lives_s: int) -> None:
     env = cloud.cluster.proxies[0]._links.env  # type: ignore[union-attr]
     expires_s = env.wall_us() // 1_000_000 + lives_s if lives_s else 0
     draft = Draft("a/b", {}, expires_s)
-    await cloud.store.put_object(where(name), pieces(data), lambda _: draft)
+    await cloud.store.put_object(object_name(name), pieces(data), lambda _: draft)
 
 
 async def expire(cloud: Cloud) -> int:
@@ -40,7 +40,7 @@ def test_expired_objects_are_deleted_with_their_blobs() -> None:
     Unexpired objects are untouched.
     """
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         long_name = "n" * 1000
         await put(cloud, "small", b"x", lives_s=10)
         await put(cloud, long_name, bytes(20_000), lives_s=10)
@@ -63,22 +63,22 @@ def test_expired_objects_are_deleted_with_their_blobs() -> None:
         await asyncio.sleep(10)
         assert sum(node.device().blob_count for node in cloud.cluster.nodes) == 0
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 @pytest.mark.parametrize("size", [1, 20_000])
 def test_version_survives_expiry_in_a_versioned_container(size: int) -> None:
     """Expiry adds a delete marker above the version, as a delete does."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.store.update_container(A, C, {"versioning": "enabled"})
         await put(cloud, "o", bytes(size), lives_s=10)
-        version_id = (await cloud.store.get_object(where("o"))).record.version_id
+        version_id = (await cloud.store.get_object(object_name("o"))).record.version_id
         await asyncio.sleep(11)
         for count in (1, 0):
             with pytest.raises(NotFound):
                 await cloud.get("o")
-            stored = await cloud.store.get_object(where("o"), version_id=version_id)
+            stored = await cloud.store.get_object(object_name("o"), version_id=version_id)
             assert b"".join([bytes(piece) async for piece in cloud.store.read(stored)]) == bytes(
                 size
             )
@@ -88,11 +88,11 @@ def test_version_survives_expiry_in_a_versioned_container(size: int) -> None:
         assert marker is not None
         assert version is not None
         assert (marker.marker, version.version_id) == (True, version_id)
-        await cloud.store.delete_version(where("o"), marker.version_id)
+        await cloud.store.delete_version(object_name("o"), marker.version_id)
         assert await cloud.get("o") == bytes(size)
         assert await expire(cloud) == 0
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 @pytest.mark.parametrize("size", [1, 20_000])
@@ -103,24 +103,24 @@ def test_expiry_keeps_the_null_version_while_versioning_is_enabled(
 ) -> None:
     """The object predates versioning; its expiry may have been set before or afterwards."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await put(cloud, "o", bytes(size), lives_s=10 if set_by == "put" else 0)
         await cloud.store.update_container(A, C, {"versioning": "enabled"})
         if set_by == "post":
             draft = Draft("a/b", {}, now_s(cloud) + 10)
-            await cloud.store.update_object(where("o"), lambda _: draft)
+            await cloud.store.update_object(object_name("o"), lambda _: draft)
         await asyncio.sleep(11)
-        await cloud.store.get_object(where("o"), version_id=b"")
+        await cloud.store.get_object(object_name("o"), version_id=b"")
         if overwritten:
             await put(cloud, "o", b"new", lives_s=0)
         assert await expire(cloud) == (0 if overwritten else 1)
         await asyncio.sleep(60)
-        stored = await cloud.store.get_object(where("o"), version_id=b"")
+        stored = await cloud.store.get_object(object_name("o"), version_id=b"")
         assert b"".join([bytes(piece) async for piece in cloud.store.read(stored)]) == bytes(size)
         rows = (await cloud.store.list_versions(A, C, ListQuery())).rows
         assert [row.summary.marker for row in rows if row.summary] == [not overwritten, False]
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 @pytest.mark.parametrize("is_versioned", [False, True])
@@ -136,7 +136,7 @@ def test_an_expiry_from_an_earlier_release_respects_versioning(
                 names, "encode_object", lambda record: encode(replace(record, expires_in=None))
             )
             await put(cloud, "o", b"only copy", lives_s=10)
-        assert (await cloud.store.get_object(where("o"))).record.expires_in is None
+        assert (await cloud.store.get_object(object_name("o"))).record.expires_in is None
         if is_versioned:
             await cloud.store.update_container(A, C, {"versioning": "enabled"})
         await asyncio.sleep(11)
@@ -150,7 +150,7 @@ def test_an_expiry_from_an_earlier_release_respects_versioning(
 def test_stale_expiry_does_not_delete_a_newer_object() -> None:
     """A device that missed the overwrite still has the old expiry, so a majority decides."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await put(cloud, "o", b"old", lives_s=10)
         for number in range(4):
             cloud.pause(number)
@@ -161,13 +161,13 @@ def test_stale_expiry_does_not_delete_a_newer_object() -> None:
             assert await cloud.get("o") == b"new"
             await put(cloud, "o", b"old", lives_s=10)
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_a_device_that_missed_a_fence_does_not_hold_up_expiry() -> None:
     """Its rows have an older container stage, so they are deleted at the majority's stage."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await put(cloud, "a", b"x", lives_s=10)
         await put(cloud, "b", b"x", lives_s=10)
         record = await cloud.store.get_container(A, C)
@@ -183,47 +183,47 @@ def test_a_device_that_missed_a_fence_does_not_hold_up_expiry() -> None:
         assert await expirer.expire_device(links, cloud.store, replicas[0], now_s(cloud)) == 2
         assert (await cloud.store.list_objects(A, C, ListQuery())).rows == []
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_names_without_a_quorum_do_not_block_other_expiries() -> None:
     """One container has lost two of three replicas. Objects in other containers still expire."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         links = cloud.cluster.proxies[0]._links
         assert links is not None
-        gone = {0, 1}
-        by_state: dict[bool, str] = {}
+        down = {0, 1}
+        by_has_quorum: dict[bool, str] = {}
         # Expiry reads the container's versioning state, so the account has to stay available.
         account = next(
             name
             for name in (f"a{number}" for number in range(40))
-            if not gone <= {t.device for t in links.index_replicas(account_range_id(name)).targets}
+            if not down <= {t.device for t in links.index_replicas(account_range_id(name)).targets}
         )
         for number in range(40):
             name = f"c{number}"
             await cloud.store.create_container(account, name, policy=None, change={})
             handle = await cloud.store._containers.read(account, name)
-            places = links.index_replicas(handle.range_id("objects")).targets
-            by_state.setdefault(len(gone & {target.device for target in places}) < 2, name)
-        for lives_s, name in ((10, by_state[False]), (11, by_state[True])):
+            replicas = links.index_replicas(handle.range_id("objects")).targets
+            by_has_quorum.setdefault(len(down & {target.device for target in replicas}) < 2, name)
+        for lives_s, name in ((10, by_has_quorum[False]), (11, by_has_quorum[True])):
             expires_s = links.env.wall_us() // 1_000_000 + lives_s
             draft = Draft("a/b", {}, expires_s)
             await cloud.store.put_object(
                 ObjectName(account, name, "o"), pieces(b"x"), lambda _, d=draft: d
             )
-        for number in gone:
+        for number in down:
             cloud.kill(number)
         await asyncio.sleep(12)
         assert await expire(cloud) == 1
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_background_expirer_survives_node_failures() -> None:
     """It continues while one node is down and another is paused, and catches up later."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         links = cloud.cluster.proxies[0]._links
         assert links is not None
         cloud.as_proxy(0, lambda: expirer.run_forever(links, cloud.store))
@@ -238,7 +238,7 @@ def test_background_expirer_survives_node_failures() -> None:
         await asyncio.sleep(20)
         assert (await cloud.store.list_objects(A, C, ListQuery())).rows == []
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 @pytest.mark.parametrize("from_the_start", [False, True])
@@ -246,7 +246,7 @@ def test_clock_that_is_ahead_expires_only_due_objects(*, from_the_start: bool) -
     """The clock jumps or is wrong at startup, and the cluster time overrides it."""
     day_us = 86_400 * 1_000_000
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await put(cloud, "o", b"x", lives_s=1000)
         await put(cloud, "soon", b"x", lives_s=40)
         first, other = cloud.cluster.proxies
@@ -258,10 +258,10 @@ def test_clock_that_is_ahead_expires_only_due_objects(*, from_the_start: bool) -
             first.kill()
             first._skew_us = day_us
             first.start()
-            wrong = first._links
-            assert wrong is not None
-            assert await wrong.wait_up(5)
-            cloud.as_proxy(0, lambda: expirer.run_forever(wrong, cloud.store))
+            skewed_links = first._links
+            assert skewed_links is not None
+            assert await skewed_links.wait_up(5)
+            cloud.as_proxy(0, lambda: expirer.run_forever(skewed_links, cloud.store))
         else:
             first.env.skew_us = day_us
         await asyncio.sleep(60)
@@ -269,4 +269,4 @@ def test_clock_that_is_ahead_expires_only_due_objects(*, from_the_start: bool) -
         assert [row.name for row in rows] == ["o"]
         assert await cloud.get("o", store=other.store) == b"x"
 
-    on_cloud(work)
+    on_cloud(scenario)

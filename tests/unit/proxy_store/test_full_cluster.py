@@ -15,7 +15,7 @@ from store.capacity import LOW_SPACE_DELAY_S
 from store.cluster_store import ClusterStore
 from store.reaper import DELAY_S
 from store.record import ListQuery
-from tests.unit.proxy_store.cloud import A, C, Cloud, on_cloud, where
+from tests.unit.proxy_store.cloud import A, C, Cloud, object_name, on_cloud
 
 BODY = bytes(2 * STRIPE_BYTES)
 
@@ -25,7 +25,7 @@ def piece_count(cloud: Cloud) -> int:
     return sum(node.device().blob_count for node in cloud.cluster.nodes)
 
 
-def patient_store(cloud: Cloud, proxy: int) -> ClusterStore:
+def store_with_real_delays(cloud: Cloud, proxy: int) -> ClusterStore:
     """Return a store with the production reap delays."""
     links = cloud.cluster.proxies[proxy]._links
     assert links is not None
@@ -36,12 +36,12 @@ def patient_store(cloud: Cloud, proxy: int) -> ClusterStore:
 def test_deleted_bodies_are_reaped_early_when_a_device_is_full(full: bool) -> None:
     """With free space, they stay for the full delay in case they are being read."""
 
-    async def work(cloud: Cloud) -> None:
-        store = patient_store(cloud, 0)
+    async def scenario(cloud: Cloud) -> None:
+        store = store_with_real_delays(cloud, 0)
         await cloud.put("o", BODY, store=store)
         if full:
             cloud.fill(0, leave_bytes=FULL_RESERVE_BYTES)
-        await store.delete_object(where("o"))
+        await store.delete_object(object_name("o"))
         await asyncio.sleep(LOW_SPACE_DELAY_S / 2)
         assert piece_count(cloud) == 6
         await asyncio.sleep(2 * LOW_SPACE_DELAY_S)
@@ -49,21 +49,21 @@ def test_deleted_bodies_are_reaped_early_when_a_device_is_full(full: bool) -> No
         await asyncio.sleep(DELAY_S)
         assert piece_count(cloud) == 0
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_early_reaping_still_waits_for_readers() -> None:
     """The read started on another proxy long before the device became full."""
 
-    async def work(cloud: Cloud) -> None:
-        store, other = patient_store(cloud, 0), patient_store(cloud, 1)
+    async def scenario(cloud: Cloud) -> None:
+        store, other = store_with_real_delays(cloud, 0), store_with_real_delays(cloud, 1)
         await cloud.put("o", BODY, store=store)
-        stream = other.read(await other.get_object(where("o")))
+        stream = other.read(await other.get_object(object_name("o")))
         async with contextlib.aclosing(stream):  # type: ignore[type-var]
             first = await anext(aiter(stream))
             await asyncio.sleep(60)
             cloud.fill(0, leave_bytes=FULL_RESERVE_BYTES)
-            await store.delete_object(where("o"))
+            await store.delete_object(object_name("o"))
             await asyncio.sleep(5 * LOW_SPACE_DELAY_S)
             assert piece_count(cloud) == 6
             rest = [bytes(piece) async for piece in stream]
@@ -71,18 +71,18 @@ def test_early_reaping_still_waits_for_readers() -> None:
         await asyncio.sleep(DELAY_S + LOW_SPACE_DELAY_S)
         assert piece_count(cloud) == 0
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_stopped_proxys_pending_deletes_are_also_reaped_early() -> None:
     """Another proxy's expirer deletes them."""
 
-    async def work(cloud: Cloud) -> None:
-        store, other = patient_store(cloud, 0), patient_store(cloud, 1)
+    async def scenario(cloud: Cloud) -> None:
+        store, other = store_with_real_delays(cloud, 0), store_with_real_delays(cloud, 1)
         links = cloud.cluster.proxies[1]._links
         assert links is not None
         await cloud.put("o", BODY, store=store)
-        await store.delete_object(where("o"))
+        await store.delete_object(object_name("o"))
         await store.reaper.flush(2.0)
         cloud.fill(0, leave_bytes=FULL_RESERVE_BYTES)
         running = asyncio.create_task(expirer.run_forever(links, other))
@@ -90,7 +90,7 @@ def test_stopped_proxys_pending_deletes_are_also_reaped_early() -> None:
         running.cancel()
         assert piece_count(cloud) == 0
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 @pytest.mark.parametrize("with_room", [1, 2])
@@ -99,7 +99,7 @@ def test_name_stays_readable_after_an_overwrite_fails_as_full(
 ) -> None:
     """One replica accepted the overwrite, so a reader must resolve it, which needs a write."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         # Both bodies are stored inline in the register.
         old, new = b"old" * 2000, b"new" * 2000
         await cloud.put("o", old)
@@ -116,4 +116,4 @@ def test_name_stays_readable_after_an_overwrite_fails_as_full(
         listed = await cloud.store.list_objects(A, C, ListQuery())
         assert {row.name for row in listed.rows} >= {"o"}
 
-    on_cloud(work)
+    on_cloud(scenario)

@@ -24,7 +24,7 @@ BODY = random.Random(3).randbytes(700_000)
 NAME = ObjectName("A", "c", "o")
 
 
-async def stored(local: LocalCluster, policy: str | None = None) -> StoredObject:
+async def store_and_cache_location(local: LocalCluster, policy: str | None = None) -> StoredObject:
     """Store an object and read it until the client has cached its location."""
 
     async def pieces() -> AsyncIterator[bytes]:
@@ -33,11 +33,13 @@ async def stored(local: LocalCluster, policy: str | None = None) -> StoredObject
     await local.store.create_container("A", "c", policy=policy, change={})
     stored_object = await local.store.put_object(NAME, pieces(), lambda _: Draft("", {}))
     for _ in range(3):
-        assert await part(local, stored_object, 0, 10) == BODY[:10]
+        assert await read_range(local, stored_object, 0, 10) == BODY[:10]
     return stored_object
 
 
-async def part(local: LocalCluster, stored_object: StoredObject, start: int, length: int) -> bytes:
+async def read_range(
+    local: LocalCluster, stored_object: StoredObject, start: int, length: int
+) -> bytes:
     """Read a byte range of an object."""
     return b"".join(
         [bytes(piece) async for piece in local.store.read(stored_object, start, length)]
@@ -52,9 +54,9 @@ def blob_read_count(local: LocalCluster) -> int:
 def test_cached_local_pieces_are_read_without_an_rpc(tmp_path: Path) -> None:
     """From the third read of a piece on, any range is read directly."""
 
-    async def work() -> None:
+    async def scenario() -> None:
         async with LocalCluster(tmp_path) as local:
-            stored_object = await stored(local)
+            stored_object = await store_and_cache_location(local)
             before = blob_read_count(local)
             for start, length in (
                 (0, 1),
@@ -64,17 +66,18 @@ def test_cached_local_pieces_are_read_without_an_rpc(tmp_path: Path) -> None:
                 (3, 690_000),
             ):
                 assert (
-                    await part(local, stored_object, start, length) == BODY[start : start + length]
+                    await read_range(local, stored_object, start, length)
+                    == BODY[start : start + length]
                 )
             assert blob_read_count(local) == before
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 def test_location_is_cached_for_the_replica_that_was_read(tmp_path: Path) -> None:
     """Only that replica is in the page cache, so another's location would be useless."""
 
-    async def work() -> None:
+    async def scenario() -> None:
         async with LocalCluster(tmp_path) as local:
 
             def calls(operation: int) -> list[int]:
@@ -82,17 +85,17 @@ def test_location_is_cached_for_the_replica_that_was_read(tmp_path: Path) -> Non
 
             # Each blob has a new ID, which decides the replica tried first.
             for _ in range(12):
-                places, reads = calls(wire.LOCATE_BLOB), calls(wire.GET_BLOB)
-                await stored(local)
+                locates, reads = calls(wire.LOCATE_BLOB), calls(wire.GET_BLOB)
+                await store_and_cache_location(local)
                 await local.store.delete_object(NAME)
                 located = [
-                    now > then for now, then in zip(calls(wire.LOCATE_BLOB), places, strict=True)
+                    now > then for now, then in zip(calls(wire.LOCATE_BLOB), locates, strict=True)
                 ]
                 read = [now > then for now, then in zip(calls(wire.GET_BLOB), reads, strict=True)]
                 assert sum(located) == 1
                 assert read[located.index(True)]
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("policy", ["replicated-3", "erasure-2-1", "zfec-2-1"])
@@ -100,9 +103,9 @@ def test_batched_range_reads_are_correct_for_every_policy(tmp_path: Path, policy
     """Erasure-coded ranges give None, because a fragment is not the data itself."""
     ranges = ((0, 100), (65_530, 20), (300_000, 4096))
 
-    async def work() -> None:
+    async def scenario() -> None:
         async with LocalCluster(tmp_path) as local:
-            stored_object = await stored(local, policy)
+            stored_object = await store_and_cache_location(local, policy)
             for _ in range(4):
                 results = await local.store.read_byte_ranges(
                     [(stored_object, *byte_range) for byte_range in ranges]
@@ -111,17 +114,17 @@ def test_batched_range_reads_are_correct_for_every_policy(tmp_path: Path, policy
                     assert data is None or bytes(data) == BODY[start : start + length]
                     assert (data is None) == (policy != "replicated-3")
                 # Pending responses arrive during this read.
-                assert await part(local, stored_object, 0, 10) == BODY[:10]
+                assert await read_range(local, stored_object, 0, 10) == BODY[:10]
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 def test_direct_reads_survive_corruption_and_compaction(tmp_path: Path) -> None:
     """A checksum failure falls back to an RPC. Compacted pieces are located again."""
 
-    async def work() -> None:
+    async def scenario() -> None:
         async with LocalCluster(tmp_path) as local:
-            stored_object = await stored(local)
+            stored_object = await store_and_cache_location(local)
             for number, server in local.servers.items():
                 device = server.devices[number]
                 device.log.roll()
@@ -132,7 +135,7 @@ def test_direct_reads_survive_corruption_and_compaction(tmp_path: Path) -> None:
                     await compact.compact_segment(device, 1)
             before = blob_read_count(local)
             for _ in range(5):
-                assert await part(local, stored_object, 5, 100_000) == BODY[5:100_005]
+                assert await read_range(local, stored_object, 5, 100_000) == BODY[5:100_005]
             assert before <= blob_read_count(local) <= before + 3
             for path in tmp_path.glob("d*/log/*.seg"):
                 data = path.read_bytes()
@@ -140,9 +143,9 @@ def test_direct_reads_survive_corruption_and_compaction(tmp_path: Path) -> None:
                 if at >= 0:
                     path.write_bytes(data[:at] + b"x" + data[at + 1 :])
                     break
-            assert await part(local, stored_object, 0, 100) == BODY[:100]
+            assert await read_range(local, stored_object, 0, 100) == BODY[:100]
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
 def test_a_removed_file_is_closed_soon(tmp_path: Path) -> None:
@@ -150,7 +153,7 @@ def test_a_removed_file_is_closed_soon(tmp_path: Path) -> None:
     for name in ("stays", "goes"):
         (tmp_path / name).write_bytes(b"12345")
 
-    async def work() -> None:
+    async def scenario() -> None:
         files = SharedFiles(RealEnv())
         goes = files.get(str(tmp_path / "goes"))
         stays = files.get(str(tmp_path / "stays"))
@@ -166,4 +169,4 @@ def test_a_removed_file_is_closed_soon(tmp_path: Path) -> None:
         assert files.get(str(tmp_path / "stays")) is stays
         files.close()
 
-    run_virtually(lambda _: work())
+    run_virtually(lambda _: scenario())

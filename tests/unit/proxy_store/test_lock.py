@@ -32,7 +32,7 @@ def is_removable(attributes: dict[str, str], now_us: int = NOW_US, *, bypass: bo
     return True
 
 
-def may_become(old: dict[str, str], new: dict[str, str], *, bypass: bool = False) -> bool:
+def is_change_allowed(old: dict[str, str], new: dict[str, str], *, bypass: bool = False) -> bool:
     try:
         check_change(old, new, NOW_US, bypass=bypass)
     except Refused as error:
@@ -63,28 +63,30 @@ def test_legal_hold_overrides_expired_retention_and_bypass() -> None:
 
 def test_compliance_retention_can_only_be_extended() -> None:
     old = retention(COMPLIANCE, LATER_US)
-    assert may_become(old, old)
-    assert may_become(old, retention(COMPLIANCE, LATER_US + DAY_US))
+    assert is_change_allowed(old, old)
+    assert is_change_allowed(old, retention(COMPLIANCE, LATER_US + DAY_US))
     for new in (retention(COMPLIANCE, LATER_US - 1000), retention(GOVERNANCE, LATER_US), {}):
-        assert not may_become(old, new, bypass=True)
+        assert not is_change_allowed(old, new, bypass=True)
 
 
 def test_governance_changes_other_than_extension_need_a_bypass() -> None:
     old = retention(GOVERNANCE, LATER_US)
-    assert may_become(old, retention(GOVERNANCE, LATER_US + DAY_US))
+    assert is_change_allowed(old, retention(GOVERNANCE, LATER_US + DAY_US))
     for new in (retention(GOVERNANCE, LATER_US - 1000), retention(COMPLIANCE, LATER_US), {}):
-        assert not may_become(old, new)
-        assert may_become(old, new, bypass=True)
+        assert not is_change_allowed(old, new)
+        assert is_change_allowed(old, new, bypass=True)
 
 
 def test_expired_retention_can_be_changed_freely() -> None:
-    assert may_become(retention(COMPLIANCE, NOW_US), {})
-    assert may_become({}, retention(COMPLIANCE, LATER_US))
+    assert is_change_allowed(retention(COMPLIANCE, NOW_US), {})
+    assert is_change_allowed({}, retention(COMPLIANCE, LATER_US))
 
 
 def test_legal_hold_does_not_block_retention_changes() -> None:
-    assert may_become(ON_HOLD, retention(GOVERNANCE, LATER_US))
-    assert may_become(retention(COMPLIANCE, LATER_US) | ON_HOLD, retention(COMPLIANCE, LATER_US))
+    assert is_change_allowed(ON_HOLD, retention(GOVERNANCE, LATER_US))
+    assert is_change_allowed(
+        retention(COMPLIANCE, LATER_US) | ON_HOLD, retention(COMPLIANCE, LATER_US)
+    )
 
 
 def test_new_versions_get_the_buckets_default_retention() -> None:

@@ -12,7 +12,7 @@ from core.limits import STRIPE_BYTES
 from proxy import expirer
 from store.reader_leases import LEASE_RANGE
 from store.record import ListQuery, Summary
-from tests.unit.proxy_store.cloud import Cloud, now_s, on_cloud, where
+from tests.unit.proxy_store.cloud import Cloud, now_s, object_name, on_cloud
 
 BODY = bytes(2 * STRIPE_BYTES)
 DELAY_S = 5.0  # Reap delay of the simulated proxies.
@@ -23,7 +23,7 @@ def piece_count(cloud: Cloud) -> int:
     return sum(node.device().blob_count for node in cloud.cluster.nodes)
 
 
-async def notes(cloud: Cloud) -> int:
+async def reader_lease_count(cloud: Cloud) -> int:
     """Count the reader leases."""
     page = await cloud.store._ranges.page(LEASE_RANGE, 0, ListQuery(limit=100), Summary)
     return len(page.rows)
@@ -32,7 +32,7 @@ async def notes(cloud: Cloud) -> int:
 async def read_slowly(cloud: Cloud, proxy: int, pause_s: float) -> bytes:
     """Read an object through a proxy, with a long pause after the first piece."""
     store = cloud.store_of(proxy)
-    stream = store.read(await store.get_object(where("o")))
+    stream = store.read(await store.get_object(object_name("o")))
     async with contextlib.aclosing(stream):  # type: ignore[type-var]
         first = await anext(aiter(stream))
         await asyncio.sleep(pause_s)
@@ -45,7 +45,7 @@ def test_replaced_body_survives_while_it_is_being_read() -> None:
     Afterwards the body and the reader lease are deleted.
     """
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.put("o", BODY)
         reading = asyncio.create_task(read_slowly(cloud, 1, 20 * DELAY_S))
         await asyncio.sleep(0.1)
@@ -54,9 +54,9 @@ def test_replaced_body_survives_while_it_is_being_read() -> None:
         assert piece_count(cloud) == 6
         assert await reading == BODY
         await asyncio.sleep(3 * DELAY_S)
-        assert (piece_count(cloud), await notes(cloud)) == (0, 0)
+        assert (piece_count(cloud), await reader_lease_count(cloud)) == (0, 0)
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 @pytest.mark.parametrize("told", [False, True])
@@ -66,7 +66,7 @@ def test_reader_is_protected_after_the_overwriting_proxy_exits(told: bool) -> No
     Both wait for the reader.
     """
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.put("o", BODY)
         reading = asyncio.create_task(read_slowly(cloud, 1, 20 * DELAY_S))
         await asyncio.sleep(0.1)
@@ -88,13 +88,13 @@ def test_reader_is_protected_after_the_overwriting_proxy_exits(told: bool) -> No
             await other.sweep()
         assert piece_count(cloud) == 0
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_flushed_deletes_wait_for_readers_individually() -> None:
     """An exiting proxy records many bodies together. Only the one being read is retained."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         for name in ("before", "o", "after"):
             await cloud.put(name, BODY)
         reading = asyncio.create_task(read_slowly(cloud, 1, 20 * DELAY_S))
@@ -112,30 +112,30 @@ def test_flushed_deletes_wait_for_readers_individually() -> None:
         assert piece_count(cloud) == 6
         assert await reading == BODY
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_dead_reader_does_not_retain_a_body() -> None:
     """Its reader lease is no longer renewed."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.put("o", BODY)
         reading = cloud.as_proxy(1, lambda: read_slowly(cloud, 1, 20 * DELAY_S))
         await asyncio.sleep(DELAY_S)
-        assert await notes(cloud) == 1
+        assert await reader_lease_count(cloud) == 1
         await cloud.put("o", b"new")
         cloud.cluster.proxies[1].kill()
         await asyncio.sleep(4 * DELAY_S)
         assert reading.cancelled()
-        assert (piece_count(cloud), await notes(cloud)) == (0, 0)
+        assert (piece_count(cloud), await reader_lease_count(cloud)) == (0, 0)
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_unread_stream_retains_its_body_until_released() -> None:
     """A large object's next segment is opened like this while the previous one is sent."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         stored = await cloud.put("o", BODY)
         streams = [cloud.store.read(stored), cloud.store.read(stored)]
         await cloud.put("o", b"new")
@@ -145,6 +145,6 @@ def test_unread_stream_retains_its_body_until_released() -> None:
         await asyncio.sleep(3 * DELAY_S)
         with pytest.raises((Corrupt, Unavailable)):
             await anext(aiter(cloud.store.read(stored)))
-        assert (piece_count(cloud), await notes(cloud)) == (0, 0)
+        assert (piece_count(cloud), await reader_lease_count(cloud)) == (0, 0)
 
-    on_cloud(work)
+    on_cloud(scenario)

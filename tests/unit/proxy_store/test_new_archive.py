@@ -7,18 +7,18 @@ from proxy.archive_names import ARCHIVE
 from proxy.archiving_store import ArchivingStore
 from store.containers import CACHE_S
 from store.record import Draft, ListQuery
-from tests.unit.proxy_store.cloud import A, C, Cloud, on_cloud, pieces, where
+from tests.unit.proxy_store.cloud import A, C, Cloud, object_name, on_cloud, pieces
 
 
 def test_proxies_with_a_cached_container_archive_immediately() -> None:
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         here, other = (
             ArchivingStore(cloud.store_of(number), RealEnv(), propagation_s=CACHE_S)
             for number in range(2)
         )
 
         async def put(body: bytes) -> None:
-            await other.put_object(where("o"), pieces(body), lambda _: Draft("", {}))
+            await other.put_object(object_name("o"), pieces(body), lambda _: Draft("", {}))
 
         await here.create_container(A, "old", policy=None, change={})
         await put(b"1")
@@ -26,4 +26,4 @@ def test_proxies_with_a_cached_container_archive_immediately() -> None:
         await put(b"2")
         assert len((await here.list_objects(A, "old", ListQuery())).rows) == 1
 
-    on_cloud(work)
+    on_cloud(scenario)

@@ -18,42 +18,42 @@ from store.reaper import DELAY_S
 from store.record import STORAGE_CLASS, Draft, ObjectRecord, StoredObject, Versions
 from store.register_types import StoredRecord
 from store.versions import ATTRIBUTE, ENABLED, NULL
-from tests.unit.proxy_store.cloud import ERASURE, A, C, Cloud, on_cloud, pieces, where
+from tests.unit.proxy_store.cloud import ERASURE, A, C, Cloud, object_name, on_cloud, pieces
 
 BODY = bytes(range(256)) * 80
-K = where("key")
+K = object_name("key")
 # Long enough to be stored separately for old versions.
-LONG = {f"meta:{number}": "y" * 600 for number in range(12)}
+LONG_METADATA = {f"meta:{number}": "y" * 600 for number in range(12)}
 CHANGE = {STORAGE_CLASS: "GLACIER_IR"}
 
 
 async def move(cloud: Cloud, name: str = "key", **options: Any) -> None:
-    await cloud.store.move_object(where(name), ERASURE.name, CHANGE, **options)
+    await cloud.store.move_object(object_name(name), ERASURE.name, CHANGE, **options)
 
 
 async def blob_of(cloud: Cloud, name: str = "key", **options: Any) -> bytes:
-    return (await cloud.store.get_object(where(name), **options)).record.manifest[0].blob
+    return (await cloud.store.get_object(object_name(name), **options)).record.manifest[0].blob
 
 
 async def body_of(cloud: Cloud, stored: StoredObject) -> bytes:
     return b"".join([bytes(piece) async for piece in cloud.store.read(stored)])
 
 
-def at_commit(work: Any) -> Check:
-    """Return a check that calls `work` after the body is rewritten, before the commit."""
+def at_commit(action: Any) -> Check:
+    """Return a check that calls `action` after the body is rewritten, before the commit."""
     calls: list[bool] = []
 
     def check(record: ObjectRecord | None) -> None:
         del record
         calls.append(True)
         if len(calls) == 2:
-            work()
+            action()
 
     return check
 
 
 def test_old_blobs_are_deleted_after_the_reap_delay() -> None:
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.put("key", BODY)
         old = await blob_of(cloud)
         await move(cloud)
@@ -62,25 +62,25 @@ def test_old_blobs_are_deleted_after_the_reap_delay() -> None:
         assert not cloud.copies(old)
         assert await cloud.get("key") == BODY
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_moving_the_source_preserves_a_copys_blobs() -> None:
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         source = await cloud.put("key", BODY)
-        await cloud.store.copy_object(source, where("copy"), Draft("a/b", {}))
+        await cloud.store.copy_object(source, object_name("copy"), Draft("a/b", {}))
         await move(cloud)
         await asyncio.sleep(2 * DELAY_S)
         assert await cloud.get("copy") == await cloud.get("key") == BODY
         assert await blob_of(cloud) != await blob_of(cloud, "copy")
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_a_copy_onto_itself_changes_the_policy() -> None:
     """Clients change the storage class of an existing object this way."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         stored = await cloud.put("key", BODY)
         old = await blob_of(cloud)
         await cloud.store.copy_object(stored, K, Draft("a/b", CHANGE), policy=ERASURE.name)
@@ -93,15 +93,15 @@ def test_a_copy_onto_itself_changes_the_policy() -> None:
         assert not cloud.copies(old)
         assert await cloud.get("key") == BODY
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
-@pytest.mark.parametrize("attributes", [{}, LONG], ids=["short", "long"])
+@pytest.mark.parametrize("attributes", [{}, LONG_METADATA], ids=["short", "long"])
 @pytest.mark.parametrize("size", [100, len(BODY)])
 def test_versions_move_individually(attributes: dict[str, str], size: int) -> None:
     """This includes versions with a separate manifest and those that were stored inline."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.store.update_container(A, C, {ATTRIBUTE: ENABLED})
         bodies = [BODY[number : number + size] for number in range(3)]
         draft = Draft("a/b", attributes)
@@ -118,16 +118,16 @@ def test_versions_move_individually(attributes: dict[str, str], size: int) -> No
             assert await body_of(cloud, stored) == bodies[number]
             is_moved = number == 1
             assert stored.record.attributes == attributes | (CHANGE if is_moved else {})
-            lies_in = {extent.policy for extent in stored.record.manifest}
-            assert (lies_in == {ERASURE.id}) == is_moved
+            policy_ids = {extent.policy for extent in stored.record.manifest}
+            assert (policy_ids == {ERASURE.id}) == is_moved
         await cloud.store.delete_version(K, ids[2])
         assert await cloud.get("key") == bodies[1]
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_concurrent_overwrite_wins_over_a_move() -> None:
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.put("key", BODY)
         moving = asyncio.ensure_future(move(cloud))
         await cloud.put("key", b"new", store=cloud.store_of(1))
@@ -136,11 +136,11 @@ def test_concurrent_overwrite_wins_over_a_move() -> None:
             await moving
         assert await cloud.get("key") == b"new"
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_crash_before_commit_leaves_new_blobs_for_the_sweep() -> None:
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.put("key", BODY)
         old, proxy = await blob_of(cloud), cloud.cluster.proxies[0]
         moving = cloud.as_proxy(0, lambda: move(cloud, check=at_commit(proxy.kill)))
@@ -153,7 +153,7 @@ def test_crash_before_commit_leaves_new_blobs_for_the_sweep() -> None:
         assert sum(dropped) == 1
         assert await cloud.get("key", store=other) == BODY
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_move_does_not_apply_to_a_marker_replacing_the_object() -> None:

@@ -56,33 +56,33 @@ class FakeLink:
         self.open.discard(number)
 
 
-def rounds(answers: list[tuple[float | None, int]], **options: Any):
+def run_round(behaviours: list[tuple[float | None, int]], **options: Any):
     """Run a round over replicas with these (delay, status) pairs.
 
     Returns:
         The replies, the times at which each link was called, and the total duration.
     """
 
-    async def work(world: World):
-        links = [FakeLink(world.loop, *behaviour) for behaviour in answers]
+    async def scenario(world: World):
+        links = [FakeLink(world.loop, *behaviour) for behaviour in behaviours]
         targets: Any = [Target(n, link, link) for n, link in enumerate(links)]  # type: ignore[arg-type]
-        began = world.loop.time()
+        started_s = world.loop.time()
         replies = await Round(
             targets, 1, lambda position: b"%d" % position, enough=simple_majority(3).granted
         ).run(timeout_s=3.0, **options)
         await asyncio.sleep(0)
-        call_times = [[round(at - began, 4) for at in link.asked_at] for link in links]
+        call_times = [[round(at - started_s, 4) for at in link.asked_at] for link in links]
         assert all(not link.open for link in links), "a call was left open"
-        return replies, call_times, round(world.loop.time() - began, 4)
+        return replies, call_times, round(world.loop.time() - started_s, 4)
 
-    return run(work)
+    return run(scenario)
 
 
 OK, FAILED = wire.OK, wire.FAILED
 
 
 def test_only_first_replicas_are_called_if_they_reply() -> None:
-    replies, call_times, took_s = rounds([(0.01, OK), (0.01, OK), (0.01, OK)], first=[0, 1])
+    replies, call_times, took_s = run_round([(0.01, OK), (0.01, OK), (0.01, OK)], first=[0, 1])
     assert sorted(replies) == [0, 1]
     assert call_times == [[0.0], [0.0], []]
     assert took_s == 0.01
@@ -90,7 +90,7 @@ def test_only_first_replicas_are_called_if_they_reply() -> None:
 
 def test_other_replicas_are_called_after_the_hedge_delay() -> None:
     """An unresponsive replica costs the hedge delay, not the full timeout."""
-    replies, call_times, took_s = rounds(
+    replies, call_times, took_s = run_round(
         [(None, OK), (0.01, OK), (0.01, OK)], first=[0, 1], hedge_s=0.05
     )
     assert sorted(replies) == [1, 2]
@@ -101,28 +101,28 @@ def test_other_replicas_are_called_after_the_hedge_delay() -> None:
 def test_other_replicas_are_called_immediately_after_a_failure() -> None:
     """A known failure needs no hedge delay."""
     for delay in (0, 0.01):
-        _, call_times, took_s = rounds([(delay, FAILED), (0.01, OK), (0.01, OK)], first=[0, 1])
+        _, call_times, took_s = run_round([(delay, FAILED), (0.01, OK), (0.01, OK)], first=[0, 1])
         assert call_times[2] == [delay]
         assert took_s == round(delay + 0.01, 4)
 
 
 def test_round_ends_when_all_replicas_have_replied() -> None:
     """No further reply could change the outcome."""
-    replies, _, took_s = rounds([(0.01, FAILED), (0.02, FAILED), (0.03, OK)])
+    replies, _, took_s = run_round([(0.01, FAILED), (0.02, FAILED), (0.03, OK)])
     assert sorted(replies) == [0, 1, 2]
     assert took_s == 0.03
 
 
 def test_round_ends_at_its_timeout_with_partial_replies() -> None:
     """Outstanding calls are cancelled, so late replies are dropped."""
-    replies, _, took_s = rounds([(None, OK), (None, OK), (0.5, OK)])
+    replies, _, took_s = run_round([(None, OK), (None, OK), (0.5, OK)])
     assert sorted(replies) == [2]
     assert took_s == 3.0
 
 
 def test_round_ends_immediately_if_all_links_are_down() -> None:
     """The client gets its 503 without waiting."""
-    replies, _, took_s = rounds([(0, LOST)] * 3, first=[0, 1])
+    replies, _, took_s = run_round([(0, LOST)] * 3, first=[0, 1])
     assert [frame.status for frame in replies.values()] == [LOST] * 3
     assert took_s == 0
 
@@ -130,7 +130,7 @@ def test_round_ends_immediately_if_all_links_are_down() -> None:
 def test_connected_replicas_are_preferred_in_rotation() -> None:
     """Rotation spreads the load. A disconnected replica is used only if too few are up."""
 
-    async def work(world: World) -> None:
+    async def scenario(world: World) -> None:
         def targets(*up: bool) -> Any:
             links = [FakeLink(world.loop, 0, OK if is_up else LOST) for is_up in up]
             return [Target(n, link, link) for n, link in enumerate(links)]  # type: ignore[arg-type]
@@ -147,27 +147,27 @@ def test_connected_replicas_are_preferred_in_rotation() -> None:
         assert preferred_replicas(targets(False, False, True), simple_majority(3), 0) == [2, 0]
         assert len(preferred_replicas(targets(False, False, False), simple_majority(3), 1)) == 2
 
-    run(work)
+    run(scenario)
 
 
 def test_slow_replicas_are_temporarily_called_last() -> None:
     """A slow replica costs one hedge delay, not one per round. It is retried later."""
 
-    async def work(world: World) -> None:
+    async def scenario(world: World) -> None:
         links = [FakeLink(world.loop, None if n == 0 else 0.001, OK) for n in range(3)]
         targets: Any = [Target(n, link, link) for n, link in enumerate(links)]  # type: ignore[arg-type]
         for expected_s in (0.051, 0.001):
-            began = world.loop.time()
+            started_s = world.loop.time()
             first = preferred_replicas(targets, simple_majority(3), 0)
             await Round(targets, 1, lambda _: b"", enough=simple_majority(3).granted).run(
                 first=first, timeout_s=3.0
             )
-            assert round(world.loop.time() - began, 4) == expected_s
+            assert round(world.loop.time() - started_s, 4) == expected_s
         assert preferred_replicas(targets, simple_majority(3), 0) == [1, 2]
         await asyncio.sleep(SLOW_FOR_S)
         assert preferred_replicas(targets, simple_majority(3), 0) == [0, 1]
 
-    run(work)
+    run(scenario)
 
 
 def test_uncalled_replicas_can_be_notified_afterwards() -> None:
@@ -176,7 +176,7 @@ def test_uncalled_replicas_can_be_notified_afterwards() -> None:
     Urgent calls are not batched, and completion is reported immediately.
     """
 
-    async def work(world: World) -> list[FakeLink]:
+    async def scenario(world: World) -> list[FakeLink]:
         links = [FakeLink(world.loop, 0.01, OK) for _ in range(3)]
         targets: Any = [Target(n, link, link) for n, link in enumerate(links)]  # type: ignore[arg-type]
         quorum_round = Round(
@@ -194,6 +194,6 @@ def test_uncalled_replicas_can_be_notified_afterwards() -> None:
         quorum_round.notify_rest()
         return links
 
-    links = run(work)
+    links = run(scenario)
     assert [link.told for link in links] == [[], [b"1"], []]
     assert [link.immediate for link in links] == [1, 0, 1]

@@ -10,16 +10,16 @@ from tests.model import rings
 from tests.unit.proxy_store.cloud import Cloud, on_cloud
 
 
-def test_reach_requires_a_majority_of_replicas() -> None:
+def test_availability_requires_a_majority_of_replicas() -> None:
     """One unreachable device changes nothing, but a single reachable one serves nothing."""
     epoch = build(rings.draft(rings.devices(1, 3, 1), part_power=9), None).epoch
     assert [available_fraction(epoch, range(count)) for count in range(4)] == [0.0, 0.0, 1.0, 1.0]
 
 
-def test_isolated_proxy_reports_no_reach_until_nodes_return() -> None:
+def test_isolated_proxy_reports_cluster_unreachable_until_nodes_return() -> None:
     """The proxy detects this from its connections, without a client request."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         links = cloud.cluster.proxies[0]._links
         assert links is not None
         assert links.is_mostly_reachable()
@@ -35,4 +35,4 @@ def test_isolated_proxy_reports_no_reach_until_nodes_return() -> None:
         await asyncio.sleep(2)
         assert links.is_mostly_reachable()
 
-    on_cloud(work)
+    on_cloud(scenario)

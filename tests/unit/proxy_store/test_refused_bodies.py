@@ -15,23 +15,23 @@ import pytest
 from core.errors import RingstackError
 from core.limits import MIB, STRIPE_BYTES
 from store.record import Draft
-from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
+from tests.unit.proxy_store.cloud import Cloud, object_name, on_cloud
 
-TIMES = 4
-LEFT_BYTES_MAX = STRIPE_BYTES // 2
+REPEATS = 4
+LEAKED_BYTES_MAX = STRIPE_BYTES // 2
 
 
-def full(cloud: Cloud) -> None:
+def fill_devices(cloud: Cloud) -> None:
     for number in range(4):
         cloud.fill(number)
 
 
-def lost(cloud: Cloud) -> None:
+def kill_nodes(cloud: Cloud) -> None:
     for number in range(3):
         cloud.kill(number)
 
 
-def silent(cloud: Cloud) -> None:
+def pause_nodes(cloud: Cloud) -> None:
     for number in range(3):
         cloud.pause(number)
 
@@ -42,19 +42,19 @@ async def body() -> AsyncIterator[bytes]:
 
 
 async def put(cloud: Cloud, container: str) -> None:
-    await cloud.store.put_object(where("o", container), body(), lambda _: Draft("a/b", {}))
+    await cloud.store.put_object(object_name("o", container), body(), lambda _: Draft("a/b", {}))
 
 
-async def left_bytes(work: Callable[[], Awaitable[None]]) -> int:
-    """Return the memory growth from repeating `work` with garbage collection off."""
+async def leaked_bytes(operation: Callable[[], Awaitable[None]]) -> int:
+    """Return the memory growth from repeating `operation` with garbage collection off."""
     for _ in range(2):  # Warm up one-time allocations.
-        await work()
+        await operation()
     gc.collect()
     gc.disable()
     tracemalloc.start()
     try:
-        for _ in range(TIMES):
-            await work()
+        for _ in range(REPEATS):
+            await operation()
         return tracemalloc.get_traced_memory()[0]
     finally:
         tracemalloc.stop()
@@ -62,17 +62,17 @@ async def left_bytes(work: Callable[[], Awaitable[None]]) -> int:
 
 
 @pytest.mark.parametrize("container", ["photos", "coded"])
-@pytest.mark.parametrize("trouble", [full, lost, silent])
+@pytest.mark.parametrize("trouble", [fill_devices, kill_nodes, pause_nodes])
 def test_body_that_cannot_be_stored_is_freed(
     container: str, trouble: Callable[[Cloud], None]
 ) -> None:
     """The devices are full, down or unresponsive."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await put(cloud, container)
         trouble(cloud)
 
-        async def refused() -> None:
+        async def failing_put() -> None:
             try:
                 await put(cloud, container)
             except RingstackError:
@@ -80,6 +80,6 @@ def test_body_that_cannot_be_stored_is_freed(
             else:
                 raise AssertionError("it was stored")
 
-        assert await left_bytes(refused) < LEFT_BYTES_MAX
+        assert await leaked_bytes(failing_put) < LEAKED_BYTES_MAX
 
-    on_cloud(work)
+    on_cloud(scenario)

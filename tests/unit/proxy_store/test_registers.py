@@ -16,26 +16,26 @@ from tests.unit.proxy_store.cloud import Cloud, on_cloud
 def test_without_a_majority_only_the_first_request_waits() -> None:
     """The first request waits for restarting replicas. Later requests fail immediately."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.put("o", b"x")
         for number in range(4):
             cloud.kill(number)
         waits = []
-        for again in range(3):
-            began = cloud.loop.now
+        for attempt in range(3):
+            started_s = cloud.loop.now
             with pytest.raises(Unavailable, match="no majority"):
-                await (cloud.get("o") if again != 1 else cloud.put("o", b"y"))
-            waits.append(cloud.loop.now - began)
+                await (cloud.get("o") if attempt != 1 else cloud.put("o", b"y"))
+            waits.append(cloud.loop.now - started_s)
         assert NO_MAJORITY_S <= waits[0] < NO_MAJORITY_S + 1
         assert max(waits[1:]) < 0.1
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_change_rejected_as_too_large_never_becomes_visible() -> None:
     """Its first attempt reached one replica, but that value must never be read."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         registers, nodes = cloud.store.registers, cloud.cluster.nodes
         register = Register(b"r" * 16, b"name", 0)
         await registers.mutate(register, lambda _: NewRecord(b"\x01"))
@@ -61,9 +61,9 @@ def test_change_rejected_as_too_large_never_becomes_visible() -> None:
         assert tries > 1
         nodes[0].start()
         await asyncio.sleep(3)
-        for away in (2, 1, 0):
+        for paused in (2, 1, 0):
             cloud.resume()
-            cloud.pause(away)
+            cloud.pause(paused)
             assert (await cloud.store_of(1).registers.read(register)).record == b"\x01"
 
-    on_cloud(work, nodes=3)
+    on_cloud(scenario, nodes=3)

@@ -18,10 +18,10 @@ from store import object_lock, versions
 from store.names import PART_CHECK_S
 from store.propose import QuorumValue
 from store.record import VERSIONS, Draft, ListQuery, ObjectName, ObjectRecord, StoredObject
-from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, on_cloud, pieces, where
+from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud, pieces
 
-K = where("o")
-LONG = {f"meta:{number}": "y" * 600 for number in range(12)}
+K = object_name("o")
+LONG_METADATA = {f"meta:{number}": "y" * 600 for number in range(12)}
 
 
 async def put(
@@ -32,11 +32,11 @@ async def put(
     return (await cloud.store.put_object(K, pieces(data), lambda _: draft)).record.version_id
 
 
-async def versioning(cloud: Cloud, state: str = "enabled") -> None:
+async def set_versioning(cloud: Cloud, state: str = "enabled") -> None:
     await cloud.store.update_container(A, C, {"versioning": state})
 
 
-async def body(cloud: Cloud, stored: StoredObject) -> bytes:
+async def read_body(cloud: Cloud, stored: StoredObject) -> bytes:
     return b"".join([bytes(piece) async for piece in cloud.store.read(stored)])
 
 
@@ -50,26 +50,26 @@ async def expire(cloud: Cloud, later_s: int = 0) -> None:
 def test_long_version_survives_its_expiry_time() -> None:
     """Its separately stored metadata survives too."""
 
-    async def work(cloud: Cloud) -> None:
-        await versioning(cloud)
-        old = await put(cloud, b"1" * 20_000, lives_s=10, attributes=LONG)
+    async def scenario(cloud: Cloud) -> None:
+        await set_versioning(cloud)
+        old = await put(cloud, b"1" * 20_000, lives_s=10, attributes=LONG_METADATA)
         await put(cloud, b"2")
         await asyncio.sleep(11)
         for later_s in (0, 2 * PART_CHECK_S):
             await expire(cloud, later_s)
             stored = await cloud.store.get_object(K, version_id=old)
-            assert await body(cloud, stored) == b"1" * 20_000
-            assert stored.record.attributes == LONG
+            assert await read_body(cloud, stored) == b"1" * 20_000
+            assert stored.record.attributes == LONG_METADATA
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_expired_old_version_can_be_read_and_copied() -> None:
     """A listed version must be readable, whether it has an ID or is the null version."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await put(cloud, b"0" * 20_000, lives_s=10)
-        await versioning(cloud)
+        await set_versioning(cloud)
         await put(cloud, b"1" * 20_000, lives_s=10)
         await put(cloud, b"2")
         await asyncio.sleep(11)
@@ -79,44 +79,44 @@ def test_expired_old_version_can_be_read_and_copied() -> None:
         assert len(ids) == 3
         for number, version_id in enumerate(reversed(ids[1:])):
             stored = await cloud.store.get_object(K, version_id=version_id)
-            await cloud.store.copy_object(stored, where("copy"), Draft("", {}))
+            await cloud.store.copy_object(stored, object_name("copy"), Draft("", {}))
             assert await cloud.get("copy") == b"%d" % number * 20_000
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_long_metadata_can_be_removed_from_an_old_version() -> None:
     """An ACL is one example. The change persists when the version becomes current again."""
 
-    async def work(cloud: Cloud) -> None:
-        await versioning(cloud)
-        old = await put(cloud, b"1" * 20_000, attributes=LONG)
+    async def scenario(cloud: Cloud) -> None:
+        await set_versioning(cloud)
+        old = await put(cloud, b"1" * 20_000, attributes=LONG_METADATA)
         new = await put(cloud, b"2")
-        left = {**LONG, "meta:5": "z" * 700}
-        del left["meta:3"]
+        remaining = {**LONG_METADATA, "meta:5": "z" * 700}
+        del remaining["meta:3"]
 
         def change(record: ObjectRecord) -> Draft:
-            assert record.attributes == LONG
-            return Draft(record.content_type, left, etag=record.etag, parts=record.parts)
+            assert record.attributes == LONG_METADATA
+            return Draft(record.content_type, remaining, etag=record.etag, parts=record.parts)
 
         changed = await cloud.store.update_object(K, change, touch=False, version_id=old)
-        assert (changed.record.version_id, changed.record.attributes) == (old, left)
+        assert (changed.record.version_id, changed.record.attributes) == (old, remaining)
         stored = await cloud.store.get_object(K, version_id=old)
-        assert stored.record.attributes == left
+        assert stored.record.attributes == remaining
         await cloud.store.delete_version(K, new)
         stored = await cloud.store.get_object(K)
-        assert stored.record.attributes == left
-        assert await body(cloud, stored) == b"1" * 20_000
+        assert stored.record.attributes == remaining
+        assert await read_body(cloud, stored) == b"1" * 20_000
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_adjacent_versions_can_be_deleted_concurrently(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every acknowledged delete must take effect when all versions are deleted at once."""
 
-    async def work(cloud: Cloud) -> None:
-        await versioning(cloud)
-        ids = [await put(cloud, b"%d" % n * 20_000, attributes=LONG) for n in range(3)]
+    async def scenario(cloud: Cloud) -> None:
+        await set_versioning(cloud)
+        ids = [await put(cloud, b"%d" % n * 20_000, attributes=LONG_METADATA) for n in range(3)]
         fetch = cloud.store.records._load_overflow
 
         async def late(*arguments: Any) -> None:
@@ -130,15 +130,17 @@ def test_adjacent_versions_can_be_deleted_concurrently(monkeypatch: pytest.Monke
         assert [row.summary and row.summary.version_id for row in rows] == ids[:1]
         assert await cloud.get("o") == b"0" * 20_000
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_version_can_be_read_while_it_becomes_current(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its separately stored metadata moves back into the record during the read."""
 
-    async def work(cloud: Cloud) -> None:
-        await versioning(cloud)
-        old, new = [await put(cloud, b"%d" % n * 20_000, attributes=LONG) for n in range(2)]
+    async def scenario(cloud: Cloud) -> None:
+        await set_versioning(cloud)
+        old, new = [
+            await put(cloud, b"%d" % n * 20_000, attributes=LONG_METADATA) for n in range(2)
+        ]
         get = cloud.store.get_object
 
         async def late(name: ObjectName, **options: Any) -> StoredObject:
@@ -149,52 +151,52 @@ def test_version_can_be_read_while_it_becomes_current(monkeypatch: pytest.Monkey
 
         monkeypatch.setattr(cloud.store.records, "get_object", late)
         stored = await get(K, version_id=old)
-        assert stored.record.attributes == LONG
+        assert stored.record.attributes == LONG_METADATA
         with pytest.raises(NotFound):
             await get(K, version_id=new)
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_long_metadata_of_empty_versions_is_stored_separately() -> None:
     """Reading the newest version must not fetch the metadata of all older ones."""
 
-    async def work(cloud: Cloud) -> None:
-        await versioning(cloud)
-        ids = [await put(cloud, b"", attributes=LONG) for _ in range(5)]
+    async def scenario(cloud: Cloud) -> None:
+        await set_versioning(cloud)
+        ids = [await put(cloud, b"", attributes=LONG_METADATA) for _ in range(5)]
         versions = (await cloud.store.get_object(K)).record.versions
         assert versions is not None
         assert len(versions.older) < 4 * 600
         for version_id in ids:
             stored = await cloud.store.get_object(K, version_id=version_id)
-            assert stored.record.attributes == LONG
+            assert stored.record.attributes == LONG_METADATA
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_default_retention_applies_on_every_proxy_immediately() -> None:
     """This must hold although proxies cache container attributes."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         async def put_elsewhere() -> dict[str, str]:
             stored = await cloud.store_of(1).put_object(K, pieces(b"1"), lambda _: Draft("", {}))
             return stored.record.attributes
 
-        await versioning(cloud)
+        await set_versioning(cloud)
         assert not await put_elsewhere()
         bucket_lock = object_lock.BucketLock(object_lock.COMPLIANCE, days=1)
         change = {object_lock.BUCKET: object_lock.bucket_attribute(bucket_lock)}
         await cloud.store.update_container(A, C, change)
         assert object_lock.is_locked(await put_elsewhere(), now_s(cloud) * 1_000_000)
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_versions_can_be_deleted_on_a_full_cluster() -> None:
     """Each deletion rewrites the long record, which must work for any number of versions."""
 
-    async def work(cloud: Cloud) -> None:
-        await versioning(cloud)
+    async def scenario(cloud: Cloud) -> None:
+        await set_versioning(cloud)
         ids = [await put(cloud, b"1" * 20_000) for _ in range(50)]
         for number in range(4):
             cloud.fill(number, leave_bytes=FULL_RESERVE_BYTES // 4)
@@ -203,7 +205,7 @@ def test_versions_can_be_deleted_on_a_full_cluster() -> None:
         for version_id in reversed(ids):
             await cloud.store.delete_version(K, version_id)
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_clock_jump_does_not_end_an_object_lock(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -212,7 +214,7 @@ def test_clock_jump_does_not_end_an_object_lock(monkeypatch: pytest.MonkeyPatch)
     A lasting clock change is eventually accepted.
     """
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         def shorter(record: ObjectRecord) -> Draft:
             return Draft("", {}, etag=record.etag)
 
@@ -224,8 +226,8 @@ def test_clock_jump_does_not_end_an_object_lock(monkeypatch: pytest.MonkeyPatch)
         store, env = cloud.store, cloud.cluster.proxies[0].env
         await store.time.now_us()
         wall_us = env.wall_us
-        await versioning(cloud)
-        await versioning(cloud, "suspended")
+        await set_versioning(cloud)
+        await set_versioning(cloud, "suspended")
         locked = object_lock.retention(object_lock.COMPLIANCE, wall_us() + 20 * object_lock.DAY_US)
         assert await put(cloud, b"1", attributes=locked) == b""
         monkeypatch.setattr(type(env), "wall_us", lambda _: wall_us() + 30 * object_lock.DAY_US)
@@ -236,7 +238,7 @@ def test_clock_jump_does_not_end_an_object_lock(monkeypatch: pytest.MonkeyPatch)
         await asyncio.sleep(3700)
         await store.delete_version(K, b"")
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 @pytest.mark.parametrize("state", ["enabled", "suspended"])
@@ -246,13 +248,13 @@ def test_locked_version_is_never_treated_as_expired(
 ) -> None:
     """A null version has an expiry and a retention, and a proxy's clock jumps past both."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         store, env = cloud.store, cloud.cluster.proxies[0].env
         await store.time.now_us()
         wall_us = env.wall_us
         locked = object_lock.retention(object_lock.COMPLIANCE, wall_us() + 20 * object_lock.DAY_US)
         await put(cloud, b"1" * 20_000, lives_s=86_400, attributes=locked)
-        await versioning(cloud, state)
+        await set_versioning(cloud, state)
         monkeypatch.setattr(type(env), "wall_us", lambda _: wall_us() + 30 * object_lock.DAY_US)
         # A new null version cannot replace the locked one.
         with contextlib.suppress(Refused):
@@ -260,9 +262,9 @@ def test_locked_version_is_never_treated_as_expired(
         await store.prune_versions(K, lambda candidates: candidates)
         monkeypatch.setattr(type(env), "wall_us", lambda _: wall_us())
         stored = await store.get_object(K, version_id=b"")
-        assert await body(cloud, stored) == b"1" * 20_000
+        assert await read_body(cloud, stored) == b"1" * 20_000
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_removing_one_of_50000_versions_is_fast() -> None:
@@ -270,12 +272,12 @@ def test_removing_one_of_50000_versions_is_fast() -> None:
     version = ObjectRecord(1, 1, "e" * 32, "", {}, (), 0)
     record = versions.combine([version] * 50_000)
     assert record is not None
-    began_s = time.process_time()
-    left = versions.combine(versions.history(record)[1:])
-    assert time.process_time() - began_s < 5
-    assert left is not None
-    assert left.versions is not None
-    assert left.versions.older_count == 49_998
+    started_s = time.process_time()
+    remaining = versions.combine(versions.history(record)[1:])
+    assert time.process_time() - started_s < 5
+    assert remaining is not None
+    assert remaining.versions is not None
+    assert remaining.versions.older_count == 49_998
 
 
 def test_quorum_reads_are_freed_without_garbage_collection() -> None:
@@ -284,8 +286,8 @@ def test_quorum_reads_are_freed_without_garbage_collection() -> None:
     The collector counts objects, not bytes, so it would run too late.
     """
 
-    async def work(cloud: Cloud) -> None:
-        await versioning(cloud)
+    async def scenario(cloud: Cloud) -> None:
+        await set_versioning(cloud)
         gc.collect()
         gc.disable()
         try:
@@ -295,13 +297,13 @@ def test_quorum_reads_are_freed_without_garbage_collection() -> None:
         finally:
             gc.enable()
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_slow_clock_does_not_shorten_default_retention(monkeypatch: pytest.MonkeyPatch) -> None:
     """The machine's clock is a month behind, so the cluster time must be used."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         store, env = cloud.store, cloud.cluster.proxies[0].env
         await store.time.now_us()
         rule = object_lock.bucket_attribute(object_lock.BucketLock(object_lock.COMPLIANCE, days=20))
@@ -314,22 +316,22 @@ def test_slow_clock_does_not_shorten_default_retention(monkeypatch: pytest.Monke
             await cloud.store_of(1).delete_version(K, version_id)
         assert caught.value.code == "ObjectLocked"
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_version_listing_skips_pages_of_deleted_versions() -> None:
     """An empty truncated page would give the client no marker to continue from."""
 
-    async def work(cloud: Cloud) -> None:
-        await versioning(cloud)
+    async def scenario(cloud: Cloud) -> None:
+        await set_versioning(cloud)
         for name in "abc":
             for _ in range(2):
                 await cloud.put(name, b"x")
         query = ListQuery(limit=1)
-        looking = asyncio.ensure_future(cloud.store.list_versions(A, C, query))
-        while not looking.done():
-            await cloud.store.prune_versions(where("a"), lambda candidates: candidates)
-        page = await looking
+        listing = asyncio.ensure_future(cloud.store.list_versions(A, C, query))
+        while not listing.done():
+            await cloud.store.prune_versions(object_name("a"), lambda candidates: candidates)
+        page = await listing
         assert page.rows
 
-    on_cloud(work)
+    on_cloud(scenario)

@@ -12,18 +12,18 @@ from sim.workload import require_absent
 from store.propose import QuorumValue
 from store.range_prepare import NAMES_MAX, SERIES_RETRY_S, SERIES_S, Series, prefix_end
 from store.record import Draft
-from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
+from tests.unit.proxy_store.cloud import Cloud, object_name, on_cloud
 
 GRANT = QuorumValue(wire.ReplicaState(), b"", confirmed=True, complete=True)
 
 
 async def add(cloud: Cloud, number: int, body: bytes = b"x", store: int = 0) -> None:
     draft = Draft("a/b", {}, etag=body.hex())
-    name = where(f"log/{number:04d}")
+    name = object_name(f"log/{number:04d}")
     await cloud.store_of(store).put_bytes(name, body, draft, check=require_absent, series="log/")
 
 
-def prepares(cloud: Cloud) -> tuple[int, int]:
+def prepare_counts(cloud: Cloud) -> tuple[int, int]:
     """Return the numbers of PREPARE and PREPARE_SERIES calls so far."""
     calls = [node.server.calls for node in cloud.cluster.nodes if node.server is not None]
     return sum(counts.get(wire.PREPARE, 0) for counts in calls), sum(
@@ -34,24 +34,24 @@ def prepares(cloud: Cloud) -> tuple[int, int]:
 def test_a_series_is_prepared_once_for_many_names() -> None:
     """Three replicas get a series prepare and no single prepares. It is renewed when it expires."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await add(cloud, 0)
-        before = prepares(cloud)
+        before = prepare_counts(cloud)
         for number in range(1, 20):
             await add(cloud, number)
-        assert prepares(cloud) == before
+        assert prepare_counts(cloud) == before
         await asyncio.sleep(SERIES_S)
         await add(cloud, 20)
-        assert prepares(cloud) == (before[0], before[1] + 3)
+        assert prepare_counts(cloud) == (before[0], before[1] + 3)
         assert (await cloud.get("log/0007")) == b"x"
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_timed_out_series_prepare_is_retried_soon() -> None:
     """Briefly slow replicas cost an extra round only briefly, not for seconds."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await cloud.put("warm", b"x")
         for number in range(3):
             cloud.pause(number)
@@ -61,12 +61,12 @@ def test_timed_out_series_prepare_is_retried_soon() -> None:
         await late
         await asyncio.sleep(SERIES_RETRY_S)
         await add(cloud, 1)
-        singles, _ = prepares(cloud)
+        singles, _ = prepare_counts(cloud)
         for number in range(2, 20):
             await add(cloud, number)
-        assert prepares(cloud)[0] == singles
+        assert prepare_counts(cloud)[0] == singles
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_name_added_by_another_writer_fails_but_the_next_works() -> None:
@@ -75,7 +75,7 @@ def test_name_added_by_another_writer_fails_but_the_next_works() -> None:
     Its higher prepare makes the old writer's accept fail.
     """
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         await add(cloud, 0)
         await add(cloud, 1, b"theirs", store=1)
         with pytest.raises(PreconditionFailed):
@@ -84,7 +84,7 @@ def test_name_added_by_another_writer_fails_but_the_next_works() -> None:
         await add(cloud, 2, b"ours")
         assert (await cloud.get("log/0002")) == b"ours"
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 def test_series_ballot_is_used_at_most_once_per_name() -> None:

@@ -23,14 +23,14 @@ BODY = random.Random(5).randbytes(9_000_000)
 PUT = wire.PutBlob(b"b" * 16, 0, b"r" * 16, SHARED_BYTES_MIN, b"")
 
 
-class BlindEnv(RealEnv):
+class NoSharedMemoryEnv(RealEnv):
     """Environment that cannot open shared memory, as with separate containers."""
 
     def open_memory(self, handle: str) -> None:
         del handle
 
 
-async def stored_and_read(local: LocalCluster) -> bool:
+async def round_trip_object(local: LocalCluster) -> bool:
     """Store a three-stripe object and return True if it reads back intact."""
 
     async def pieces() -> AsyncIterator[bytes]:
@@ -48,23 +48,23 @@ async def stored_and_read(local: LocalCluster) -> bool:
 def test_replicas_read_stripes_from_shared_memory_if_possible(tmp_path: Path) -> None:
     """A replica that cannot open the memory reports this once and then uses the socket."""
 
-    async def work(env: RealEnv, root: Path) -> tuple[set[str], int]:
+    async def scenario(env: RealEnv, root: Path) -> tuple[set[str], int]:
         root.mkdir()
         async with LocalCluster(root, env=env) as local:
-            assert await stored_and_read(local)
+            assert await round_trip_object(local)
             return (
                 local.cluster.shared_buffers.unsupported,
                 local.cluster.shared_buffers.buffer_count,
             )
 
-    blind, held_count = asyncio.run(work(RealEnv(), tmp_path / "seen"))
-    assert not blind
-    assert 1 <= held_count <= 3
-    blind, _ = asyncio.run(work(BlindEnv(), tmp_path / "unseen"))
-    assert len(blind) >= 3
+    unsupported, buffer_count = asyncio.run(scenario(RealEnv(), tmp_path / "seen"))
+    assert not unsupported
+    assert 1 <= buffer_count <= 3
+    unsupported, _ = asyncio.run(scenario(NoSharedMemoryEnv(), tmp_path / "unseen"))
+    assert len(unsupported) >= 3
 
 
-def test_lent_memory_is_not_reused_while_a_replica_may_read_it(tmp_path: Path) -> None:
+def test_shared_buffer_is_not_reused_while_a_replica_may_read_it(tmp_path: Path) -> None:
     """A replica that replied is done with it, but one that disconnected may still read it."""
     address = f"unix:{tmp_path}/s"
 
@@ -74,23 +74,23 @@ def test_lent_memory_is_not_reused_while_a_replica_may_read_it(tmp_path: Path) -
         else:
             connection.abort()
 
-    async def work() -> None:
+    async def scenario() -> None:
         env = RealEnv()
         server = FrameServer(env, KEY, handle)
         await server.listen(address)
         link = Link(env, address, KEY)
-        loans = SharedBufferPool(env)
+        pool = SharedBufferPool(env)
         try:
-            for device, expected_held in ((1, 1), (1, 1), (0, 0), (1, 1)):
+            for device, expected_count in ((1, 1), (1, 1), (0, 0), (1, 1)):
                 assert await link.wait_up(5)
-                loan = loans.acquire(PUT, BODY[:SHARED_BYTES_MIN], [link])
-                assert loan is not None
-                mapping = open_memory(wire.decode_put_blob(loan.head).memory)
-                assert await loan.send_put(link, device) is not None
-                loan.end()
-                assert loans.buffer_count == expected_held
+                buffer = pool.acquire(PUT, BODY[:SHARED_BYTES_MIN], [link])
+                assert buffer is not None
+                mapping = open_memory(wire.decode_put_blob(buffer.head).memory)
+                assert await buffer.send_put(link, device) is not None
+                buffer.end()
+                assert pool.buffer_count == expected_count
                 assert mapping is not None
-                loans.close()
+                pool.close()
                 assert bytes(mapping[:SHARED_BYTES_MIN]) == (
                     bytes(SHARED_BYTES_MIN) if device else BODY[:SHARED_BYTES_MIN]
                 )
@@ -98,31 +98,33 @@ def test_lent_memory_is_not_reused_while_a_replica_may_read_it(tmp_path: Path) -
             link.close()
             server.close()
 
-    asyncio.run(work())
+    asyncio.run(scenario())
 
 
-def test_number_of_concurrent_loans_is_limited(tmp_path: Path) -> None:
+def test_number_of_shared_buffers_is_limited(tmp_path: Path) -> None:
     """Excess stripes, small stripes and those for remote devices go through sockets."""
 
-    async def work() -> None:
+    async def scenario() -> None:
         async with LocalCluster(tmp_path) as local:
-            links, loans = (
+            links, pool = (
                 [target.bulk for target in local.cluster.targets],
                 local.cluster.shared_buffers,
             )
-            away = [
+            remote_links = [
                 Link(local.env, "tcp:127.0.0.1:1", KEY),
                 Link(local.env, f"unix:{tmp_path}/x", KEY),
             ]
-            assert loans.acquire(PUT, BODY[:SHARED_BYTES_MIN], away) is None
-            assert loans.acquire(PUT, BODY[: SHARED_BYTES_MIN - 1], links) is None
-            lent = [loans.acquire(PUT, BODY[:SHARED_BYTES_MIN], links) for _ in range(BUFFERS_MAX)]
-            assert loans.acquire(PUT, BODY[:SHARED_BYTES_MIN], links) is None
-            for loan in lent:
-                assert loan is not None
-                loan.end()
-            assert loans.buffer_count == BUFFERS_MAX
-            loans.close()
-            assert loans.buffer_count == 0
+            assert pool.acquire(PUT, BODY[:SHARED_BYTES_MIN], remote_links) is None
+            assert pool.acquire(PUT, BODY[: SHARED_BYTES_MIN - 1], links) is None
+            buffers = [
+                pool.acquire(PUT, BODY[:SHARED_BYTES_MIN], links) for _ in range(BUFFERS_MAX)
+            ]
+            assert pool.acquire(PUT, BODY[:SHARED_BYTES_MIN], links) is None
+            for buffer in buffers:
+                assert buffer is not None
+                buffer.end()
+            assert pool.buffer_count == BUFFERS_MAX
+            pool.close()
+            assert pool.buffer_count == 0
 
-    asyncio.run(work())
+    asyncio.run(scenario())

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from store.record import Draft, ListQuery
-from tests.unit.proxy_store.cloud import A, Cloud, on_cloud, where
+from tests.unit.proxy_store.cloud import A, Cloud, object_name, on_cloud
 from volume.context import create_context
 from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys
@@ -18,7 +18,7 @@ from volume.manager import StoreVolumes
 from volume.objects import StoreObjects
 from volume.tuning import DEFAULT_TUNING
 
-MOST_S = 0.3
+LATENCY_MAX_S = 0.3
 NAMES = range(4)
 CONTAINERS = ("photos", "coded")
 BIG = bytes(40_000)  # Large enough to be stored as fragments.
@@ -27,9 +27,9 @@ BIG = bytes(40_000)  # Large enough to be stored as fragments.
 def test_every_request_completes_without_the_unresponsive_node() -> None:
     """Each node in turn is paused while another node has missed the latest writes."""
 
-    async def work(cloud: Cloud) -> None:
-        for silent in range(4):
-            lagging = (silent + 1) % 4
+    async def scenario(cloud: Cloud) -> None:
+        for paused in range(4):
+            lagging = (paused + 1) % 4
             cloud.kill(lagging)
             await asyncio.sleep(0.2)
             for container in CONTAINERS:
@@ -38,18 +38,18 @@ def test_every_request_completes_without_the_unresponsive_node() -> None:
                     await cloud.put(f"small{number}", b"x", container)
             cloud.cluster.nodes[lagging].start()
             await asyncio.sleep(5)
-            cloud.pause(silent)
-            for verb in (read, list_all, copy, compose, write, delete):
+            cloud.pause(paused)
+            for operation in (read, list_all, copy, compose, write, delete):
                 for container in CONTAINERS:
                     for number in NAMES:
-                        _, took_s = await cloud.timed(verb(cloud, container, number))
-                        assert took_s < MOST_S, (verb.__name__, container, silent)
+                        _, took_s = await cloud.timed(operation(cloud, container, number))
+                        assert took_s < LATENCY_MAX_S, (operation.__name__, container, paused)
                         # Let the node's slow status expire.
                         await asyncio.sleep(2.5 * (number % 2))
             cloud.resume()
             await asyncio.sleep(5)
 
-    on_cloud(work)
+    on_cloud(scenario)
 
 
 async def read(cloud: Cloud, container: str, number: int) -> None:
@@ -72,32 +72,32 @@ async def list_all(cloud: Cloud, container: str, number: int) -> None:
 
 
 async def copy(cloud: Cloud, container: str, number: int) -> None:
-    stored = await cloud.store.get_object(where(f"big{number}", container))
-    await cloud.store.copy_object(stored, where(f"copy{number}", container), Draft("a/b", {}))
+    stored = await cloud.store.get_object(object_name(f"big{number}", container))
+    await cloud.store.copy_object(stored, object_name(f"copy{number}", container), Draft("a/b", {}))
 
 
 async def compose(cloud: Cloud, container: str, number: int) -> None:
-    stored = await cloud.store.get_object(where(f"big{number}", container))
+    stored = await cloud.store.get_object(object_name(f"big{number}", container))
     draft = Draft("a/b", {}, etag="e")
-    to = where(f"both{number}", container)
-    await cloud.store.compose_object(to, [(stored, 0, 30_000), (stored, 0, 9000)], draft)
+    destination = object_name(f"both{number}", container)
+    await cloud.store.compose_object(destination, [(stored, 0, 30_000), (stored, 0, 9000)], draft)
 
 
 async def delete(cloud: Cloud, container: str, number: int) -> None:
-    await cloud.store.delete_object(where(f"copy{number}", container))
+    await cloud.store.delete_object(object_name(f"copy{number}", container))
 
 
 def test_volume_is_taken_over_quickly_when_its_machine_dies() -> None:
     """The last writes reached one live replica and the paused one, which must not be awaited."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         def volumes(number: int) -> StoreVolumes:
             env = cloud.cluster.proxies[number].env
             objects = StoreObjects(cloud.store_of(number))
             return StoreVolumes(create_context(env, objects, MemoryKeys(env), DEFAULT_TUNING))
 
-        for silent in range(4):
-            name = f"v{silent}"
+        for paused in range(4):
+            name = f"v{paused}"
             await volumes(0).create(name, 1000 * BLOCK_BYTES)
             disk = await volumes(0).attach(name, "first")
 
@@ -107,13 +107,13 @@ def test_volume_is_taken_over_quickly_when_its_machine_dies() -> None:
 
             cloud.as_proxy(0, write_on)
             await asyncio.sleep(1)
-            cloud.pause(silent)
+            cloud.pause(paused)
             cloud.cluster.proxies[0].kill()
             new_disk, took_s = await cloud.timed(volumes(1).attach(name, "second"))
-            assert took_s < 2 * MOST_S
+            assert took_s < 2 * LATENCY_MAX_S
             cloud.resume()
             await new_disk.close()
             cloud.cluster.proxies[0].start()
             await asyncio.sleep(5)
 
-    on_cloud(work)
+    on_cloud(scenario)

@@ -17,13 +17,13 @@ from store.names import PART_CHECK_S
 from store.record import VERSIONS, Draft, ListQuery, ObjectRecord
 from store.repair.throttle import Throttle
 from store.sweep.orphans import OrphanSweep
-from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, on_cloud, pieces, where
+from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud, pieces
 from tests.unit.proxy_store.test_retained_versions import expire
 
 KEYS = ("a", "b")
 WRITES = ("put",) * 6 + ("copy",) * 4 + ("compose",) * 2
 CHANGES = ("delete",) * 2 + ("remove",) * 4 + ("update",) * 3 + ("prune", "switch", "wait", "sweep")
-LIVES_S = 10
+TTL_S = 10
 
 
 @dataclass(eq=False)
@@ -91,33 +91,33 @@ class History:
     async def put(self, key: str) -> None:
         self.count += 1
         body = b"%d," % self.count * self.rng.choice([0, 1, 3000, 8000])
-        expires_s = self.rng.choice([0, 0, 0, now_s(self.cloud) + LIVES_S])
+        expires_s = self.rng.choice([0, 0, 0, now_s(self.cloud) + TTL_S])
         draft = Draft("", self.attributes(), expires_s)
-        stored = await self.store.put_object(where(key), pieces(body), lambda _: draft)
+        stored = await self.store.put_object(object_name(key), pieces(body), lambda _: draft)
         self.add(key, Version(stored.record.version_id, body, draft.attributes, expires_s))
 
     async def copy(self, key: str) -> None:
-        version, to = self.some(key), self.rng.choice(KEYS)
+        version, destination = self.some(key), self.rng.choice(KEYS)
         if version is not None:
-            source = await self.store.get_object(where(key), version_id=version.version_id)
+            source = await self.store.get_object(object_name(key), version_id=version.version_id)
             draft = Draft("", self.attributes())
-            stored = await self.store.copy_object(source, where(to), draft)
-            self.add(to, Version(stored.record.version_id, version.body, draft.attributes))
+            stored = await self.store.copy_object(source, object_name(destination), draft)
+            self.add(destination, Version(stored.record.version_id, version.body, draft.attributes))
 
     async def compose(self, key: str) -> None:
-        version, to = self.some(key), self.rng.choice(KEYS)
+        version, destination = self.some(key), self.rng.choice(KEYS)
         if version is not None:
-            source = await self.store.get_object(where(key), version_id=version.version_id)
+            source = await self.store.get_object(object_name(key), version_id=version.version_id)
             cut = self.rng.randrange(len(version.body) + 1)
             parts = [(source, cut, len(version.body) - cut), (source, 0, cut)]
             draft = Draft("", self.attributes(), etag="e")
-            stored = await self.store.compose_object(where(to), parts, draft)
+            stored = await self.store.compose_object(object_name(destination), parts, draft)
             body = version.body[cut:] + version.body[:cut]
-            self.add(to, Version(stored.record.version_id, body, draft.attributes))
+            self.add(destination, Version(stored.record.version_id, body, draft.attributes))
 
     async def delete(self, key: str) -> None:
         try:
-            marker = await self.store.delete_object(where(key))
+            marker = await self.store.delete_object(object_name(key))
         except NotFound:
             assert not self.state
             assert not self.kept[key]
@@ -127,7 +127,7 @@ class History:
     async def remove(self, key: str) -> None:
         if self.kept[key]:
             version = self.rng.choice(self.kept[key])
-            await self.store.delete_version(where(key), version.version_id or b"")
+            await self.store.delete_version(object_name(key), version.version_id or b"")
             self.kept[key].remove(version)
 
     async def update(self, key: str) -> None:
@@ -138,14 +138,14 @@ class History:
             def change(record: ObjectRecord) -> Draft:
                 return Draft("", new, record.expires_s, etag=record.etag, parts=record.parts)
 
-            await self.store.update_object(where(key), change, version_id=version.version_id)
+            await self.store.update_object(object_name(key), change, version_id=version.version_id)
             version.attributes = new
 
     async def prune(self, key: str) -> None:
         chosen = [version for version in self.kept[key] if self.rng.random() < 0.5]
         ids = {version.version_id for version in chosen}
         await self.store.prune_versions(
-            where(key),
+            object_name(key),
             lambda candidates: [
                 candidate for candidate in candidates if candidate.version_id in ids
             ],
@@ -161,7 +161,7 @@ class History:
 
     async def wait(self, key: str) -> None:
         del key
-        await asyncio.sleep(self.rng.choice([LIVES_S + 1, 100]))
+        await asyncio.sleep(self.rng.choice([TTL_S + 1, 100]))
 
     async def sweep(self, key: str = "") -> None:
         del key
@@ -182,7 +182,9 @@ class History:
                 )
                 assert (row.version_id, row.marker) == (version.version_id, version.is_marker)
                 if not version.is_marker:
-                    stored = await self.store.get_object(where(key), version_id=version.version_id)
+                    stored = await self.store.get_object(
+                        object_name(key), version_id=version.version_id
+                    )
                     body = b"".join([bytes(piece) async for piece in self.cloud.store.read(stored)])
                     assert (body, stored.record.attributes) == (version.body, version.attributes)
         listed = await self.store.list_objects(A, C, ListQuery())
@@ -199,7 +201,7 @@ class History:
         for key, versions in self.kept.items():
             ids = [version.version_id or b"" for version in versions]
             await asyncio.gather(
-                *(self.store.delete_version(where(key), version_id) for version_id in ids)
+                *(self.store.delete_version(object_name(key), version_id) for version_id in ids)
             )
             versions.clear()
         await self.compare()
@@ -215,7 +217,7 @@ class History:
 def test_random_history_matches_the_version_model(seed: int) -> None:
     """The steps include suspended versioning, expiry, copies, pruning and the sweep."""
 
-    async def work(cloud: Cloud) -> None:
+    async def scenario(cloud: Cloud) -> None:
         if seed % 2:  # Store every older version separately.
             for number in range(2):
                 cloud.store_of(number).records._long_version_bytes = 0
@@ -224,4 +226,4 @@ def test_random_history_matches_the_version_model(seed: int) -> None:
             await history.step()
         await history.end()
 
-    on_cloud(work)
+    on_cloud(scenario)

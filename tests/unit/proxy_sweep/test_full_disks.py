@@ -12,8 +12,8 @@ from core.limits import STRIPE_BYTES
 from objectd.device import FULL_RESERVE_BYTES
 from store.record import Draft
 from store.sweep import agent
-from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
-from tests.unit.proxy_store.test_full_cluster import BODY, patient_store, piece_count
+from tests.unit.proxy_store.cloud import Cloud, object_name, on_cloud
+from tests.unit.proxy_store.test_full_cluster import BODY, piece_count, store_with_real_delays
 
 PROMPT_S = 80
 SLOW_S = 200
@@ -33,8 +33,8 @@ async def garbage_collector(cloud: Cloud, *, is_low: bool = True) -> AsyncIterat
 
 async def store_and_rename(cloud: Cloud) -> None:
     source = await cloud.put("uploaded", BODY)
-    await cloud.store.copy_object(source, where("renamed"), Draft("a/b", {}))
-    await cloud.store.delete_object(where("uploaded"))
+    await cloud.store.copy_object(source, object_name("renamed"), Draft("a/b", {}))
+    await cloud.store.delete_object(object_name("uploaded"))
 
 
 @pytest.mark.parametrize("is_low", [False, True])
@@ -44,7 +44,7 @@ def test_deleting_a_renamed_object_frees_its_blobs_when_space_is_low(is_low: boo
         async with garbage_collector(cloud, is_low=is_low):
             await asyncio.sleep(SLOW_S)
             assert await cloud.get("renamed") == BODY
-            await cloud.store.delete_object(where("renamed"))
+            await cloud.store.delete_object(object_name("renamed"))
             await asyncio.sleep(PROMPT_S)
             assert piece_count(cloud) == (0 if is_low else 6)
 
@@ -59,8 +59,8 @@ def test_a_slow_upload_survives_many_passes() -> None:
 
     async def scenario(cloud: Cloud) -> None:
         async with garbage_collector(cloud):
-            store = patient_store(cloud, 0)
-            await store.put_object(where("slow"), slow_body(), lambda _: Draft("a/b", {}))
+            store = store_with_real_delays(cloud, 0)
+            await store.put_object(object_name("slow"), slow_body(), lambda _: Draft("a/b", {}))
             await asyncio.sleep(SLOW_S)
             assert await cloud.get("slow") == BODY
 
@@ -75,11 +75,11 @@ def test_a_download_outlives_the_deletion_of_a_shared_object(start_s: int) -> No
         await store_and_rename(cloud)
         async with garbage_collector(cloud):
             await asyncio.sleep(start_s)
-            store = patient_store(cloud, 0)
+            store = store_with_real_delays(cloud, 0)
             async with contextlib.aclosing(
-                store.read(await store.get_object(where("renamed")))
+                store.read(await store.get_object(object_name("renamed")))
             ) as stream:
-                await store.delete_object(where("renamed"))
+                await store.delete_object(object_name("renamed"))
                 await asyncio.sleep(SLOW_S)
                 assert b"".join([bytes(piece) async for piece in stream]) == BODY
             await asyncio.sleep(PROMPT_S)

@@ -28,7 +28,7 @@ BODY = bytes(range(256)) * 80
 CONTAINERS = ("plain", "coded")
 
 
-def blobs(cluster: LocalCluster) -> set[bytes]:
+def stored_blob_ids(cluster: LocalCluster) -> set[bytes]:
     blob_ids = set()
     for number, server in cluster.servers.items():
         index = server.devices[number].index
@@ -36,7 +36,7 @@ def blobs(cluster: LocalCluster) -> set[bytes]:
     return blob_ids
 
 
-def replaced(device: Device) -> list[tuple[bytes, bytes]]:
+def replaced_records(device: Device) -> list[tuple[bytes, bytes]]:
     """Return the replaced records that a device retains until the next pass."""
     return list(device.index.scan(b"W", b"X"))
 
@@ -46,8 +46,8 @@ async def sweep(cluster: LocalCluster, slice_blobs: int = 1000) -> SweepResult:
 
 
 async def put(cluster: LocalCluster, container: str, name: str) -> None:
-    where = ObjectName(ACCOUNT, container, name)
-    await cluster.store.put_object(where, pieces(BODY + name.encode()), draft)
+    object_name = ObjectName(ACCOUNT, container, name)
+    await cluster.store.put_object(object_name, pieces(BODY + name.encode()), draft)
 
 
 async def read(cluster: LocalCluster, container: str, name: str) -> bytes:
@@ -55,7 +55,7 @@ async def read(cluster: LocalCluster, container: str, name: str) -> bytes:
     return b"".join([bytes(piece) async for piece in cluster.store.read(stored)])
 
 
-async def orphan(cluster: LocalCluster, count: int) -> None:
+async def write_orphans(cluster: LocalCluster, count: int) -> None:
     """Write blobs without records, as if the proxy died during the uploads."""
     for policy in cluster.epoch.policies[:2]:
         for _ in range(count):
@@ -83,12 +83,12 @@ def test_only_orphans_are_deleted_after_two_passes(tmp_path: Path, slice_blobs: 
             copy = ObjectName(ACCOUNT, container, "copy")
             await cluster.store.copy_object(source, copy, Draft("text/plain", {}))
             await cluster.store.delete_object(source.where)
-        referenced = blobs(cluster)
-        await orphan(cluster, 6)
-        assert len(blobs(cluster)) == len(referenced) + 12
+        referenced = stored_blob_ids(cluster)
+        await write_orphans(cluster, 6)
+        assert len(stored_blob_ids(cluster)) == len(referenced) + 12
         first, second = await sweep(cluster, slice_blobs), await sweep(cluster, slice_blobs)
         assert (first.problem, first.dropped, second.problem, second.dropped) == ("", 0, "", 12)
-        assert blobs(cluster) == referenced
+        assert stored_blob_ids(cluster) == referenced
         for _ in range(2):
             assert (await sweep(cluster, slice_blobs)).dropped == 0
         for container in CONTAINERS:
@@ -108,10 +108,10 @@ def test_shared_blobs_are_swept_after_the_last_copy_is_deleted(tmp_path: Path) -
         await cluster.store.copy_object(source, copy, Draft("text/plain", {}))
         await cluster.store.delete_object(source.where)
         await cluster.store.delete_object(copy)
-        assert len(blobs(cluster)) == 1
+        assert len(stored_blob_ids(cluster)) == 1
         for _ in range(2):
             assert (await sweep(cluster)).problem == ""
-        assert blobs(cluster) == set()
+        assert stored_blob_ids(cluster) == set()
 
     run(tmp_path, scenario)
 
@@ -121,16 +121,16 @@ def test_unavailable_device_postpones_the_sweep(tmp_path: Path) -> None:
 
     async def scenario(cluster: LocalCluster) -> None:
         await put(cluster, "plain", "o")
-        await orphan(cluster, 3)
-        blobs_before = blobs(cluster)
+        await write_orphans(cluster, 3)
+        blobs_before = stored_blob_ids(cluster)
         assert (await sweep(cluster)).generation == 1
         await cluster.stop(2)
         assert (await sweep(cluster)).problem
         await cluster.start(2)
         assert await cluster.cluster.wait_up(5)
-        assert blobs(cluster) == blobs_before
-        done = await sweep(cluster)
-        assert (done.generation, done.dropped) == (2, 6)
+        assert stored_blob_ids(cluster) == blobs_before
+        result = await sweep(cluster)
+        assert (result.generation, result.dropped) == (2, 6)
         assert await read(cluster, "plain", "o") == BODY + b"o"
 
     run(tmp_path, scenario)
@@ -141,27 +141,27 @@ def test_pass_with_a_corrupt_replaced_record_is_abandoned(tmp_path: Path) -> Non
 
     async def scenario(cluster: LocalCluster) -> None:
         await put(cluster, "plain", "o")
-        await orphan(cluster, 2)
+        await write_orphans(cluster, 2)
         await sweep(cluster)
         await OrphanSweep(cluster.cluster, Throttle(1e12))._begin()
         await put(cluster, "plain", "o")
-        blobs_before = blobs(cluster)
+        blobs_before = stored_blob_ids(cluster)
         devices = [
             device for server in cluster.servers.values() for device in server.devices.values()
         ]
         # A put returns after a majority, so the third replica may still be writing.
         async with asyncio.timeout(5):
-            while sum(len(replaced(device)) for device in devices) < 3:
+            while sum(len(replaced_records(device)) for device in devices) < 3:
                 await asyncio.sleep(0)
         for device in devices:
-            for key, value in replaced(device):
+            for key, value in replaced_records(device):
                 row = rows.unpack_register(value)
                 bad = row._replace(flags=row.flags | rows.DAMAGED)
                 device.index.put(key, rows.pack_register(bad))
         first = await sweep(cluster)
         assert (first.generation, first.dropped) == (2, 0)
         assert "replaced" in first.problem
-        assert blobs(cluster) == blobs_before
+        assert stored_blob_ids(cluster) == blobs_before
         second = await sweep(cluster)
         assert (second.generation, second.problem, second.dropped) == (3, "", 5)
 
@@ -180,15 +180,15 @@ def test_upload_outliving_two_passes_fails_and_leaves_no_blobs(tmp_path: Path) -
             yield b"end"
 
         await sweep(cluster)
-        where = ObjectName(ACCOUNT, "plain", "slow")
-        await cluster.store.put_object(where, slow(1), draft)
+        object_name = ObjectName(ACCOUNT, "plain", "slow")
+        await cluster.store.put_object(object_name, slow(1), draft)
         assert len(await read(cluster, "plain", "slow")) == (4 << 20) + 3
         with pytest.raises(UnknownOutcome):
-            await cluster.store.put_object(where, slow(2), draft)
+            await cluster.store.put_object(object_name, slow(2), draft)
         assert len(await read(cluster, "plain", "slow")) == (4 << 20) + 3
         for _ in range(3):
             await sweep(cluster)
-        assert len(blobs(cluster)) == 2
+        assert len(stored_blob_ids(cluster)) == 2
 
     run(tmp_path, scenario)
 
@@ -198,12 +198,12 @@ def test_repaired_piece_keeps_the_generation_stamp_of_its_source(tmp_path: Path)
 
     async def scenario(cluster: LocalCluster) -> None:
         await cluster.stop(1)
-        await orphan(cluster, 8)
+        await write_orphans(cluster, 8)
         await cluster.start(1)
         assert await cluster.cluster.wait_up(5)
         for _ in range(3):
             await sweep(cluster)
-        assert blobs(cluster) == set()
+        assert stored_blob_ids(cluster) == set()
         await cluster.stop(1)
         await put(cluster, "plain", "o")
         await put(cluster, "coded", "o")
@@ -211,7 +211,7 @@ def test_repaired_piece_keeps_the_generation_stamp_of_its_source(tmp_path: Path)
         await repair(cluster)
         for server in cluster.servers.values():
             for device in server.devices.values():
-                for blob in blobs(cluster):
+                for blob in stored_blob_ids(cluster):
                     assert all(row.stamp == 3 for _, row in device.pieces(blob))
 
     run(tmp_path, scenario)
@@ -282,8 +282,8 @@ def test_record_replaced_on_its_only_holder_can_still_be_chosen(
         first = await rounds.accept(a, 1, record_of(old), basis=0, stamp=old.stamp)
         assert first.status == wire.OK
         await sweep(cluster)
-        conductor = OrphanSweep(cluster.cluster, Throttle(1e12), broken=frozenset({broken}))
-        await conductor._begin()
+        orphan_sweep = OrphanSweep(cluster.cluster, Throttle(1e12), broken=frozenset({broken}))
+        await orphan_sweep._begin()
         promises = [await rounds.prepare(target, 5) for target in (a, c)]
         new = await cluster.store.blobs.write(policy, bytes(16), BODY)
         for target in (a, b):
@@ -291,14 +291,14 @@ def test_record_replaced_on_its_only_holder_can_still_be_chosen(
         basis = cluster.cluster.generation
         replaced = await rounds.accept(a, 9, record_of(new), basis=basis, stamp=new.stamp)
         assert replaced.status == wire.OK
-        await conductor._sweep()
-        await conductor._end()
+        await orphan_sweep._sweep()
+        await orphan_sweep._end()
         late = await rounds.accept(
             c, 5, record_of(old), basis=promises[0].generation, stamp=wire.NOTHING_NEW
         )
         assert late.status == wire.OK
         await cluster.stop(a.device)
-        assert (old.extent.blob in blobs(cluster)) == (not broken)
+        assert (old.extent.blob in stored_blob_ids(cluster)) == (not broken)
         if not broken:
             assert await read(cluster, "plain", "name") == BODY
 

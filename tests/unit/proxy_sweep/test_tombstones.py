@@ -19,7 +19,7 @@ from tests.support.local_cluster import LocalCluster
 from tests.unit.proxy_repair.test_repair import create_containers, draft, pieces, repair
 
 ACCOUNT = "AUTH_repair"
-FUTURE_US = -60_000_000  # A negative age also selects new tombstones.
+ANY_AGE_US = -60_000_000  # A negative age also selects new tombstones.
 NAMES = [f"o{number}" for number in range(20)]
 
 
@@ -37,15 +37,15 @@ def tombstone_count(cluster: LocalCluster) -> int:
     return count
 
 
-async def fill(cluster: LocalCluster, *, keep: int = 5) -> None:
+async def write_and_delete(cluster: LocalCluster, *, keep: int = 5) -> None:
     for name in NAMES:
-        where = ObjectName(ACCOUNT, "plain", name)
-        await cluster.store.put_object(where, pieces(b"body of " + name.encode()), draft)
+        object_name = ObjectName(ACCOUNT, "plain", name)
+        await cluster.store.put_object(object_name, pieces(b"body of " + name.encode()), draft)
     for name in NAMES[keep:]:
         await cluster.store.delete_object(ObjectName(ACCOUNT, "plain", name))
 
 
-async def sweep(cluster: LocalCluster, older_than_us: int = FUTURE_US) -> ReclaimResult:
+async def sweep(cluster: LocalCluster, older_than_us: int = ANY_AGE_US) -> ReclaimResult:
     return await TombstoneSweep(
         cluster.cluster, Throttle(1e12), older_than_us=older_than_us
     ).run_pass()
@@ -64,7 +64,7 @@ def test_old_tombstones_are_reclaimed_and_names_are_reusable(tmp_path: Path) -> 
     """Reclamation survives a restart of every device. Young tombstones stay."""
 
     async def scenario(cluster: LocalCluster) -> None:
-        await fill(cluster)
+        await write_and_delete(cluster)
         await repair(cluster)
         assert await sweep(cluster, 3_600_000_000) == ReclaimResult(0, complete=True)
         assert tombstone_count(cluster) == 45
@@ -79,9 +79,9 @@ def test_old_tombstones_are_reclaimed_and_names_are_reusable(tmp_path: Path) -> 
         assert info.object_count == 5
         with pytest.raises(NotFound):
             await cluster.store.get_object(ObjectName(ACCOUNT, "plain", NAMES[-1]))
-        where = ObjectName(ACCOUNT, "plain", NAMES[-1])
-        await cluster.store.put_object(where, pieces(b"again"), draft)
-        assert (await cluster.store.get_object(where)).record.size == 5
+        object_name = ObjectName(ACCOUNT, "plain", NAMES[-1])
+        await cluster.store.put_object(object_name, pieces(b"again"), draft)
+        assert (await cluster.store.get_object(object_name)).record.size == 5
         await repair(cluster)
         assert (await repair(cluster)).registers == 0
 
@@ -93,12 +93,12 @@ def test_unavailable_or_lagging_replica_blocks_reclamation(tmp_path: Path) -> No
 
     async def scenario(cluster: LocalCluster) -> None:
         handle = await cluster.store._containers.read(ACCOUNT, "plain")
-        away = cluster.cluster.index_replicas(handle.range_id("objects")).targets[1].device
-        await cluster.stop(away)
-        await fill(cluster)
+        stopped = cluster.cluster.index_replicas(handle.range_id("objects")).targets[1].device
+        await cluster.stop(stopped)
+        await write_and_delete(cluster)
         assert await sweep(cluster) == ReclaimResult(0, complete=False)
         assert tombstone_count(cluster) == 30
-        await cluster.start(away)
+        await cluster.start(stopped)
         assert await cluster.cluster.wait_up(5)
         await repair(cluster)
         assert (await sweep(cluster)).names == 15
@@ -127,7 +127,7 @@ def test_request_outcome_is_unknown_below_the_tombstone_floor(tmp_path: Path) ->
     """Its record may have existed and been reclaimed, even if the name was written since."""
 
     async def scenario(cluster: LocalCluster) -> None:
-        await fill(cluster)
+        await write_and_delete(cluster)
         await repair(cluster)
         await sweep(cluster)
         devices = [server.devices[number] for number, server in cluster.servers.items()]

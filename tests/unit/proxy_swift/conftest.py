@@ -43,11 +43,11 @@ class Site:
         self.env = RealEnv()
         self.store = MemoryStore(self.env.wall_us, POLICIES)
         self.is_healthy = True
-        gate = StaticAuthenticator(self.env, CREDENTIALS)
+        authenticator = StaticAuthenticator(self.env, CREDENTIALS)
         self.front = SwiftApi(
             over(ArchivingStore(self.store, self.env), self.env),
             self.env,
-            gate,
+            authenticator,
             is_healthy=lambda: self.is_healthy,
         )
         self.credentials = CREDENTIALS
@@ -57,8 +57,8 @@ class Site:
         self.thread.start()
         self.port = self.run(self.server.listen("127.0.0.1", 0))
 
-    def run(self, work):
-        return asyncio.run_coroutine_threadsafe(work, self.loop).result(30)
+    def run(self, coroutine):
+        return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(30)
 
     def stop(self) -> None:
         self.run(self.server.stop(0.2))

@@ -14,13 +14,13 @@ def mode(request):
     return request.param
 
 
-def archived(swift, mode):
+def enable_archiving(swift, mode):
     swift("PUT", "old")
     assert swift("PUT", "c", headers={f"X-{mode}-Location": "old"}).status == 201
     return swift
 
 
-def older(swift):
+def archived_objects(swift):
     """Return the archived objects' bodies and content types, oldest first."""
     rows = swift("GET", "old", query="format=json").json()
     return [(swift("GET", "old", row["name"]).body, row["content_type"]) for row in rows]
@@ -32,26 +32,26 @@ def put(swift, *bodies, name="o"):
 
 
 def test_replaced_object_is_archived_by_length_name_and_time(swift, mode):
-    archived(swift, mode)
+    enable_archiving(swift, mode)
     assert swift("HEAD", "c").header(f"x-{mode}-location") == "old"
     put(swift, b"1", b"2", b"3", name="näme")
-    assert older(swift) == [(b"1", "a/b"), (b"2", "a/b")]
+    assert archived_objects(swift) == [(b"1", "a/b"), (b"2", "a/b")]
     assert all(
         name.startswith("005näme/1") for name in swift("GET", "old").text.splitlines()
     )  # The length prefix counts bytes, not characters.
     swift("COPY", "c", "näme", headers={"Destination": "c/other"})
     swift("COPY", "c", "näme", headers={"Destination": "c/other"})
-    assert len(older(swift)) == 3
+    assert len(archived_objects(swift)) == 3
 
 
 def test_stack_mode_delete_restores_the_previous_version(swift):
-    archived(swift, "Versions")
+    enable_archiving(swift, "Versions")
     put(swift, b"1", b"2", b"3")
-    for left in (b"2", b"1"):
+    for restored in (b"2", b"1"):
         assert swift("DELETE", "c", "o").status == 204
-        assert swift("GET", "c", "o").body == left
+        assert swift("GET", "c", "o").body == restored
         assert swift("GET", "c", "o").header("content-type") == "a/b"
-    assert older(swift) == []
+    assert archived_objects(swift) == []
     assert [swift(method, "c", "o").status for method in ("DELETE", "GET", "DELETE")] == [
         204,
         404,
@@ -60,17 +60,17 @@ def test_stack_mode_delete_restores_the_previous_version(swift):
 
 
 def test_history_mode_delete_archives_a_marker(swift):
-    archived(swift, "History")
+    enable_archiving(swift, "History")
     put(swift, b"1", b"2")
     assert swift("DELETE", "c", "o").status == 204
     assert swift("GET", "c", "o").status == 404
-    assert older(swift) == [(b"1", "a/b"), (b"2", "a/b"), (b"", MARKER)]
+    assert archived_objects(swift) == [(b"1", "a/b"), (b"2", "a/b"), (b"", MARKER)]
     assert swift("DELETE", "c", "o").status == 404
-    assert len(older(swift)) == 3
+    assert len(archived_objects(swift)) == 3
 
 
 def test_stack_mode_restores_past_a_history_delete_marker(swift):
-    archived(swift, "History")
+    enable_archiving(swift, "History")
     put(swift, b"1")
     swift("DELETE", "c", "o")
     swift("POST", "c", headers={"X-Versions-Location": "old"})
@@ -79,7 +79,7 @@ def test_stack_mode_restores_past_a_history_delete_marker(swift):
     assert swift("GET", "c", "o").status == 404
     assert swift("DELETE", "c", "o").status == 204
     assert swift("GET", "c", "o").body == b"1"
-    assert older(swift) == []
+    assert archived_objects(swift) == []
 
 
 def test_overwrite_fails_if_the_archive_container_is_missing(swift, mode):
@@ -90,34 +90,34 @@ def test_overwrite_fails_if_the_archive_container_is_missing(swift, mode):
 
 
 def test_failed_precondition_archives_nothing(swift, mode):
-    archived(swift, mode)
+    enable_archiving(swift, mode)
     put(swift, b"1")
     assert swift("PUT", "c", "o", body=b"2", headers={"If-None-Match": "*"}).status == 412
     assert swift("DELETE", "c", "o", headers={"If-Match": "other"}).status == 412
-    assert older(swift) == []
+    assert archived_objects(swift) == []
 
 
 def test_put_rejected_after_its_body_leaves_no_restorable_version(swift):
-    archived(swift, "Versions")
+    enable_archiving(swift, "Versions")
     put(swift, b"1")
     assert swift("PUT", "c", "o", body=b"2", headers={"Etag": "0" * 32}).status == 422
     assert swift("DELETE", "c", "o").status == 204
     assert swift("GET", "c", "o").status == 404
-    assert older(swift) == []
+    assert archived_objects(swift) == []
 
 
 def test_writer_needs_no_permission_on_the_archive(swift, site):
-    archived(swift, "Versions")
+    enable_archiving(swift, "Versions")
     swift("POST", "c", headers={"X-Container-Write": "*:*", "X-Container-Read": "*:*"})
     put(swift, b"1")
-    bob = token(site, "AUTH_bob")
+    bob = token_header(site, "AUTH_bob")
     assert swift("PUT", "c", "o", body=b"2", headers=bob).status == 201
     assert swift("GET", "old", headers=bob).status == 403
     assert swift("DELETE", "c", "o", headers=bob).status == 204
     assert swift("GET", "c", "o", headers=bob).body == b"1"
 
 
-def token(site, account):
+def token_header(site, account):
 
     expires_s = site.env.wall_us() // 1_000_000 + 1000
     return {
@@ -146,8 +146,8 @@ def test_versioning_modes_are_mutually_exclusive(swift):
     [{"X-Remove-Versions-Location": "x"}, {"X-Versions-Location": ""}, {"X-History-Location": ""}],
 )
 def test_archiving_can_be_disabled(swift, headers):
-    archived(swift, "Versions")
+    enable_archiving(swift, "Versions")
     assert swift("POST", "c", headers=headers).status == 204
     assert swift("HEAD", "c").header("x-versions-location") is None
     put(swift, b"1", b"2")
-    assert older(swift) == []
+    assert archived_objects(swift) == []

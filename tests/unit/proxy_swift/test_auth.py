@@ -13,14 +13,14 @@ LOGIN = {"X-Auth-User": "admin:admin", "X-Auth-Key": "correct horse"}
 def token_of(site):
     """Return a function that issues tokens for any identity."""
 
-    def make(user, account, *, admin=False, life_s=1000):
+    def issue_token(user, account, *, admin=False, life_s=1000):
         expires_s = site.env.wall_us() // 1_000_000 + life_s
         return seal(site.credentials.token_key, Claims(user, account, admin, expires_s))
 
-    return make
+    return issue_token
 
 
-def test_log_in_gives_a_token_and_a_url(swift):
+def test_login_returns_token_and_storage_url(swift):
     response = swift.request("GET", "/auth/v1.0", LOGIN)
     assert response.status == 200
     assert response.header("x-storage-url") == f"http://127.0.0.1:{swift.port}/v1/AUTH_admin"
@@ -34,12 +34,12 @@ def test_log_in_gives_a_token_and_a_url(swift):
         swift.request("GET", url, {"X-Storage-Token": response.header("x-auth-token")}).status
         == 204
     )
-    old = {"X-Storage-User": LOGIN["X-Auth-User"], "X-Storage-Pass": LOGIN["X-Auth-Key"]}
-    assert swift.request("GET", "/auth/v1", old).status == 200
+    legacy_headers = {"X-Storage-User": LOGIN["X-Auth-User"], "X-Storage-Pass": LOGIN["X-Auth-Key"]}
+    assert swift.request("GET", "/auth/v1", legacy_headers).status == 200
     assert swift.request("GET", "/auth/v1.0/", LOGIN).status == 200
     assert swift.request("POST", "/auth/v1.0", LOGIN).status == 405
-    hosted = swift.request("GET", "/auth/v1.0", {**LOGIN, "Host": "store.example:99"})
-    assert hosted.header("x-storage-url") == "http://store.example:99/v1/AUTH_admin"
+    with_host = swift.request("GET", "/auth/v1.0", {**LOGIN, "Host": "store.example:99"})
+    assert with_host.header("x-storage-url") == "http://store.example:99/v1/AUTH_admin"
 
 
 def test_unknown_user_and_wrong_key_get_the_same_response(swift):
@@ -50,12 +50,13 @@ def test_unknown_user_and_wrong_key_get_the_same_response(swift):
         {**LOGIN, "X-Auth-User": "nobody"},
         {**LOGIN, "X-Auth-Key": "correct horse " + "x" * 5000},
     ]
-    answers = [swift.request("GET", "/auth/v1.0", case) for case in cases]
-    assert {a.status for a in answers} == {401}
-    assert len({a.body for a in answers}) == 1
+    responses = [swift.request("GET", "/auth/v1.0", case) for case in cases]
+    assert {a.status for a in responses} == {401}
+    assert len({a.body for a in responses}) == 1
     varying = ("date", "x-trans-id", "x-openstack-request-id")
     assert (
-        len({tuple((k, v) for k, v in a.headers if k.lower() not in varying) for a in answers}) == 1
+        len({tuple((k, v) for k, v in a.headers if k.lower() not in varying) for a in responses})
+        == 1
     )
 
 
@@ -103,13 +104,13 @@ def test_an_owner_is_not_an_administrator(swift, token_of):
     assert swift("POST", headers={**owner, "X-Account-Quota-Bytes": "1"}).status == 403
     assert swift("POST", headers={**owner, "X-Account-Meta-Quota-Bytes": "1"}).status == 403
     assert swift("POST", headers={**owner, "X-Account-Meta-A": "1"}).status == 204
-    chief = {"X-Auth-Token": token_of("bob", swift.account, admin=True)}
-    assert swift("POST", headers={**chief, "X-Account-Quota-Bytes": "1"}).status == 403
+    account_admin = {"X-Auth-Token": token_of("bob", swift.account, admin=True)}
+    assert swift("POST", headers={**account_admin, "X-Account-Quota-Bytes": "1"}).status == 403
     other = {"X-Auth-Token": token_of("root", "AUTH_root", admin=True)}
     assert swift("POST", headers={**other, "X-Account-Quota-Bytes": "1"}).status == 204
 
 
-def test_an_administrator_enters_only_accounts_of_the_prefix(swift, token_of):
+def test_administrator_can_access_only_accounts_with_auth_prefix(swift, token_of):
     root = {"X-Auth-Token": token_of("root", "AUTH_root", admin=True)}
     assert swift.request("GET", "/v1/AUTH_other", root).status == 204
     for account in ("other", "AUTH_", "auth_x", ".hidden"):
@@ -188,10 +189,10 @@ def test_both_ends_of_a_copy_are_authorised(swift, token_of):
     bob = {"X-Auth-Token": token_of("bob", "AUTH_bob")}
 
     def copy(source, target):
-        here = swift("COPY", source, "o", headers={**bob, "Destination": f"{target}/p"}).status
-        back = {**bob, "X-Copy-From": f"{source}/o", "Content-Length": "0"}
-        assert swift("PUT", target, "p", headers=back).status == here
-        return here
+        status = swift("COPY", source, "o", headers={**bob, "Destination": f"{target}/p"}).status
+        copy_from_headers = {**bob, "X-Copy-From": f"{source}/o", "Content-Length": "0"}
+        assert swift("PUT", target, "p", headers=copy_from_headers).status == status
+        return status
 
     assert copy("read", "write") == 201
     assert copy("mine", "write") == 403

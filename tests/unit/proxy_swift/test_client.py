@@ -78,11 +78,11 @@ def test_segmented_upload_can_be_downloaded_and_deleted(site, tmp_path, use_slo)
         results = list(service.upload(container, [SwiftUploadObject(str(path), object_name="big")]))
         assert all(r["success"] for r in results), results
         out = tmp_path / "out"
-        done = list(service.download(container, ["big"], options={"out_file": str(out)}))
-        assert all(r["success"] for r in done), done
+        downloads = list(service.download(container, ["big"], options={"out_file": str(out)}))
+        assert all(r["success"] for r in downloads), downloads
         assert out.read_bytes() == data
-        gone = list(service.delete(container, ["big"]))
-        assert all(r["success"] for r in gone), gone
+        deletions = list(service.delete(container, ["big"]))
+        assert all(r["success"] for r in deletions), deletions
         assert list(service.list(container=f"{container}_segments")) == []
 
 

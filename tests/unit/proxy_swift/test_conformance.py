@@ -14,7 +14,7 @@ TABLES = {
 }
 
 
-def rows():
+def conformance_rows():
     for line in PAGE.read_text().splitlines():
         cells = [cell.strip() for cell in line.strip("|").split("|")]
         if len(cells) == 3 and cells[1].startswith(("yes", "no")):
@@ -22,20 +22,20 @@ def rows():
 
 
 def test_page_lists_exactly_the_routed_operations_as_implemented():
-    listed = dict(rows())
+    listed = dict(conformance_rows())
     for level, table in TABLES.items():
         for method in table:
             assert f"{method} {level}" in listed
-        for operation, built in listed.items():
+        for operation, support in listed.items():
             method, _, target = operation.partition(" ")
-            if target == level and method != "OPTIONS" and built == "yes":
+            if target == level and method != "OPTIONS" and support == "yes":
                 assert method in table
     for path in ("GET /info", "GET /healthcheck", "GET /auth/v1.0"):
         assert listed[path] == "yes"
 
 
 def test_page_lists_info_features_as_implemented(swift):
-    listed = dict(rows())
+    listed = dict(conformance_rows())
     feature_titles = {
         "slo": "Static large objects",
         "dlo": "Dynamic large objects",

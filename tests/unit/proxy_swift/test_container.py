@@ -22,7 +22,7 @@ def full(box):
     return box
 
 
-def names(response):
+def listed_names(response):
     return response.text.splitlines()
 
 
@@ -40,7 +40,7 @@ def test_non_empty_container_cannot_be_deleted(full):
     assert b"There was a conflict" in response.body
 
 
-def test_policies(swift):
+def test_storage_policy_is_chosen_at_creation_and_immutable(swift):
     assert swift("PUT", "s", headers={"X-Storage-Policy": "Silver"}).status == 201
     assert swift("HEAD", "s").header("x-storage-policy") == "silver"
     assert swift("PUT", "s", headers={"X-Storage-Policy": "gold"}).status == 409
@@ -51,7 +51,7 @@ def test_policies(swift):
     assert swift("HEAD", "t").header("x-storage-policy") == "gold"
 
 
-def test_statistics(full):
+def test_head_reports_object_count_and_bytes_used(full):
     head = full("HEAD", "c")
     assert head.status == 204
     assert head.header("x-container-object-count") == str(len(NAMES))
@@ -61,7 +61,7 @@ def test_statistics(full):
 
 
 def test_listing_in_text_json_and_xml(full):
-    assert names(full("GET", "c")) == list(NAMES)
+    assert listed_names(full("GET", "c")) == list(NAMES)
     row = full("GET", "c", query="format=json").json()[0]
     assert row["name"] == "a"
     assert row["bytes"] == 2
@@ -95,7 +95,7 @@ def test_listing_in_text_json_and_xml(full):
     ],
 )
 def test_listing_query_parameters(full, query, expected):
-    assert names(full("GET", "c", query=query)) == expected
+    assert listed_names(full("GET", "c", query=query)) == expected
 
 
 def test_subdirs_in_json_and_xml(full):
@@ -168,7 +168,7 @@ def test_unknown_methods_are_405(box):
     assert "COPY" in box("PATCH", "c", "o").header("allow")
 
 
-def test_quotas(box):
+def test_container_quotas_are_enforced(box):
     box(
         "POST",
         "c",

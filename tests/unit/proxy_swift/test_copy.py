@@ -84,8 +84,12 @@ def test_copy_across_accounts(box):
     box.request("PUT", f"/v1/{other_account}/d", token)
     assert box("COPY", "c", "ü 1", headers=headers).status == 201
     assert box.request("GET", f"/v1/{other_account}/d/o", token).body == b"hello"
-    back = {"X-Copy-From": "d/o", "X-Copy-From-Account": other_account, "Content-Length": "0"}
-    assert box("PUT", "c", "back", headers=back).status == 201
+    copy_from_headers = {
+        "X-Copy-From": "d/o",
+        "X-Copy-From-Account": other_account,
+        "Content-Length": "0",
+    }
+    assert box("PUT", "c", "back", headers=copy_from_headers).status == 201
 
 
 @pytest.mark.parametrize(
@@ -107,12 +111,12 @@ def test_copy_across_accounts(box):
         ({"Destination": "d/o", "X-Object-Meta-A": "v" * 257}, 400),
     ],
 )
-def test_bad_copies(box, headers, status):
+def test_invalid_copy_is_rejected_and_writes_nothing(box, headers, status):
     assert box("COPY", "c", "ü 1", headers=headers).status == status
     assert box("GET", "d", "o").status == 404
 
 
-def test_missing_sources_and_bodies(box):
+def test_copy_validates_source_body_and_if_none_match(box):
     assert box("COPY", "c", "nope", headers={"Destination": "d/o"}).status == 404
     assert box("COPY", "nope", "o", headers={"Destination": "d/o"}).status == 404
     source = {"X-Copy-From": COPY_FROM["X-Copy-From"]}
@@ -129,18 +133,18 @@ def test_copy_preserves_s3_tags_and_checksum(box, site):
         "s3:checksum-crc32": "NhCmhg==",
         "s3:checksum-type": "FULL_OBJECT",
     }
-    plan = Draft("t/x", {**preserved, "s3:upload-id": "0" * 32})
+    draft = Draft("t/x", {**preserved, "s3:upload-id": "0" * 32})
 
     async def body():
         yield b"hello"
 
     source = ObjectName(box.account, "c", "s3")
-    site.run(site.store.put_object(source, body(), lambda _: plan))
+    site.run(site.store.put_object(source, body(), lambda _: draft))
 
-    def copied(**headers):
+    def copy_and_get_attributes(**headers):
         box("COPY", "c", "s3", headers={"Destination": "d/o", **headers})
         stored = site.run(site.store.get_object(ObjectName(box.account, "d", "o")))
         return dict(stored.record.attributes)
 
-    assert copied() == preserved
-    assert "s3:tags" not in copied(**{"X-Fresh-Metadata": "true"})
+    assert copy_and_get_attributes() == preserved
+    assert "s3:tags" not in copy_and_get_attributes(**{"X-Fresh-Metadata": "true"})

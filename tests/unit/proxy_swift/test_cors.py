@@ -26,7 +26,7 @@ def test_options_without_origin_lists_allowed_methods(box):
     assert box("OPTIONS", token=False).status == 200
 
 
-def test_preflights(box):
+def test_preflight_requires_allowed_origin_and_method(box):
     preflight = {
         **ORIGIN,
         "Access-Control-Request-Method": "PUT",

@@ -19,8 +19,8 @@ from store.record import Draft, ObjectName
 from tests.support.encrypted_store import encrypted
 from tests.unit.proxy_swift.conftest import Site
 
-TEXT = b"plain text"
-MD5 = hashlib.md5(TEXT).hexdigest()
+PLAINTEXT = b"plain text"
+MD5 = hashlib.md5(PLAINTEXT).hexdigest()
 
 
 @pytest.fixture(scope="module")
@@ -43,65 +43,65 @@ def box(swift, site, request):
     return swift
 
 
-def put_by_s3(site, account: str, method: Method) -> None:
+def put_as_s3(site, account: str, method: Method) -> None:
     """Write the encrypted object `c/o` in the same way as the S3 API."""
 
     async def body():
-        yield TEXT
+        yield PLAINTEXT
 
-    front: SwiftApi = site.front
-    store = front._context.store
+    swift_api: SwiftApi = site.front
+    store = swift_api._context.store
     assert isinstance(store, EncryptedStore)
     view = store.with_opaque_tags().for_request(SseParameters(method))
-    where = ObjectName(account, "c", "o")
-    site.run(view.put_object(where, body(), lambda _: Draft("text/plain", {})))
+    object_name = ObjectName(account, "c", "o")
+    site.run(view.put_object(object_name, body(), lambda _: Draft("text/plain", {})))
 
 
 def test_put_uses_container_default_encryption(box, site) -> None:
     """Responses, ranges and listings describe the plaintext, because clients compare its MD5."""
-    assert box("PUT", "c", "o", body=TEXT).header("etag") == MD5
-    assert site.run(site.store.get_object(ObjectName(box.account, "c", "o"))).inline != TEXT
-    got = box("GET", "c", "o")
-    assert (got.body, got.header("etag")) == (TEXT, MD5)
-    assert box("GET", "c", "o", headers={"Range": "bytes=2-4"}).body == TEXT[2:5]
+    assert box("PUT", "c", "o", body=PLAINTEXT).header("etag") == MD5
+    assert site.run(site.store.get_object(ObjectName(box.account, "c", "o"))).inline != PLAINTEXT
+    response = box("GET", "c", "o")
+    assert (response.body, response.header("etag")) == (PLAINTEXT, MD5)
+    assert box("GET", "c", "o", headers={"Range": "bytes=2-4"}).body == PLAINTEXT[2:5]
     (row,) = box("GET", "c", query="format=json").json()
-    assert (row["bytes"], row["hash"]) == (len(TEXT), MD5)
+    assert (row["bytes"], row["hash"]) == (len(PLAINTEXT), MD5)
 
 
 def test_post_and_copy_preserve_plaintext(box) -> None:
     """The object stays readable after a POST, a copy onto itself and a copy to a new name."""
-    box("PUT", "c", "o", body=TEXT)
+    box("PUT", "c", "o", body=PLAINTEXT)
     assert box("POST", "c", "o", headers={"X-Object-Meta-A": "1"}).status == 202
     for name in ("o", "p"):
         response = box("COPY", "c", "o", headers={"Destination": f"c/{name}"})
         assert response.status == 201
-        assert box("GET", "c", name).body == TEXT
+        assert box("GET", "c", name).body == PLAINTEXT
 
 
 def test_large_object_with_encrypted_segments_is_readable(box) -> None:
     """Both the segments and the manifest are encrypted."""
     for name in ("s1", "s2"):
-        box("PUT", "c", name, body=TEXT)
+        box("PUT", "c", name, body=PLAINTEXT)
     segments = [{"path": f"c/{name}", "etag": MD5} for name in ("s1", "s2")]
     manifest = json.dumps(segments).encode()
     assert box("PUT", "c", "big", query="multipart-manifest=put", body=manifest).status == 201
-    assert box("GET", "c", "big").body == TEXT * 2
-    assert box("GET", "c", "big", headers={"Range": "bytes=8-11"}).body == (TEXT * 2)[8:12]
+    assert box("GET", "c", "big").body == PLAINTEXT * 2
+    assert box("GET", "c", "big", headers={"Range": "bytes=8-11"}).body == (PLAINTEXT * 2)[8:12]
 
 
 def test_s3_encrypted_object_has_plaintext_md5_as_etag(box, site) -> None:
     """Swift clients compare the plaintext MD5, although S3 reports a different ETag."""
-    put_by_s3(site, box.account, Method(KMS))
-    got = box("GET", "c", "o")
-    assert (got.body, got.header("etag")) == (TEXT, MD5)
+    put_as_s3(site, box.account, Method(KMS))
+    response = box("GET", "c", "o")
+    assert (response.body, response.header("etag")) == (PLAINTEXT, MD5)
     assert box("COPY", "c", "o", headers={"Destination": "c/o"}).status == 201
 
 
 def test_customer_key_object_allows_only_head_and_delete(box, site) -> None:
     """Swift has no header for the customer key, so GET and COPY return 400."""
-    put_by_s3(site, box.account, Method(CUSTOMER, customer_key=b"c" * 32))
-    assert box("HEAD", "c", "o").header("content-length") == str(len(TEXT))
+    put_as_s3(site, box.account, Method(CUSTOMER, customer_key=b"c" * 32))
+    assert box("HEAD", "c", "o").header("content-length") == str(len(PLAINTEXT))
     response = box("GET", "c", "o")
-    assert (response.status, TEXT in response.body) == (400, False)
+    assert (response.status, PLAINTEXT in response.body) == (400, False)
     assert box("COPY", "c", "o", headers={"Destination": "c/p"}).status == 400
     assert box("DELETE", "c", "o").status == 204

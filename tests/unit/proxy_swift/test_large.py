@@ -31,23 +31,23 @@ def put_manifest(box, name, items, query="multipart-manifest=put", **headers):
     return box("PUT", "c", name, query=query, body=json.dumps(items).encode(), headers=headers)
 
 
-def abe(box, name="big"):
+def put_static_large_object(box, name="big"):
     items = [{"path": f"/s/{n}", "etag": md5(d), "size_bytes": len(d)} for n, d in SEGMENTS.items()]
     return put_manifest(box, name, items)
 
 
-WHOLE = b"".join(SEGMENTS.values())
+FULL_BODY = b"".join(SEGMENTS.values())
 ETAG = md5("".join(md5(d) for d in SEGMENTS.values()).encode())
 
 
 def test_static_large_object_concatenates_segments(box):
-    response = abe(box)
+    response = put_static_large_object(box)
     assert (response.status, response.header("etag")) == (201, f'"{ETAG}"')
     response = box("GET", "c", "big")
     assert response.status == 200
-    assert response.body == WHOLE
+    assert response.body == FULL_BODY
     head = box("HEAD", "c", "big")
-    assert head.header("content-length") == str(len(WHOLE))
+    assert head.header("content-length") == str(len(FULL_BODY))
     assert head.header("etag") == f'"{ETAG}"'
     assert head.header("x-static-large-object") == "True"
     raw = box("GET", "c", "big", query="multipart-manifest=get")
@@ -58,13 +58,13 @@ def test_static_large_object_concatenates_segments(box):
     assert first["hash"] == md5(SEGMENTS["a"])
     assert first["bytes"] == 100_000
     listed = [row for row in box("GET", "c", query="format=json").json() if row["name"] == "big"]
-    assert listed[0]["bytes"] == len(WHOLE)
+    assert listed[0]["bytes"] == len(FULL_BODY)
     assert listed[0]["slo_etag"] == f'"{ETAG}"'
     assert listed[0]["hash"] == md5(raw.body)
 
 
 def test_the_raw_manifest_can_be_put_again(box):
-    abe(box)
+    put_static_large_object(box)
     raw = box("GET", "c", "big", query="multipart-manifest=get&format=raw")
     assert put_manifest(box, "again", raw.json()).header("etag") == f'"{ETAG}"'
 
@@ -79,15 +79,15 @@ def test_the_raw_manifest_can_be_put_again(box):
     ],
 )
 def test_ranges_cross_segments(box, span, start, end):
-    abe(box)
+    put_static_large_object(box)
     response = box("GET", "c", "big", headers={"Range": f"bytes={span}"})
     assert response.status == 206
-    assert response.body == WHOLE[start:end]
-    assert response.header("content-range") == f"bytes {start}-{end - 1}/{len(WHOLE)}"
+    assert response.body == FULL_BODY[start:end]
+    assert response.header("content-range") == f"bytes {start}-{end - 1}/{len(FULL_BODY)}"
 
 
 def test_multiple_ranges_of_static_large_object(box):
-    abe(box)
+    put_static_large_object(box)
     response = box("GET", "c", "big", headers={"Range": "bytes=99999-100000,170000-170000"})
     assert response.status == 206
     assert b"\r\n\r\nab\r\n" in response.body
@@ -95,8 +95,8 @@ def test_multiple_ranges_of_static_large_object(box):
     assert len(response.body) == int(response.header("content-length"))
 
 
-def test_ranged_data_and_nested_segments(box):
-    abe(box)
+def test_manifest_supports_ranges_inline_data_and_nesting(box):
+    put_static_large_object(box)
     items = [
         {"data": base64.b64encode(b"<<").decode()},
         {"path": "/c/big", "range": "99998-100001"},
@@ -187,7 +187,7 @@ def test_heartbeat_upload_returns_202_with_report(box):
 
 
 def test_changed_segment_returns_409_or_aborts_a_started_response(box):
-    abe(box)
+    put_static_large_object(box)
     box("PUT", "s", "a", body=b"x" * 100_000)
     assert box("GET", "c", "big").status == 409
     box("PUT", "s", "a", body=SEGMENTS["a"])
@@ -197,18 +197,18 @@ def test_changed_segment_returns_409_or_aborts_a_started_response(box):
 
 
 def test_conditions_use_the_static_objects_etag(box):
-    abe(box)
+    put_static_large_object(box)
     assert box("GET", "c", "big", headers={"If-None-Match": f'"{ETAG}"'}).status == 304
     assert box("GET", "c", "big", headers={"If-Match": ETAG}).status == 200
     assert box("HEAD", "c", "big", headers={"If-Match": "nope"}).status == 412
 
 
 def test_parts_can_be_read_by_number(box):
-    abe(box)
+    put_static_large_object(box)
     response = box("GET", "c", "big", query="part-number=2")
     assert (response.status, response.body) == (206, SEGMENTS["b"])
     assert response.header("x-parts-count") == "3"
-    assert response.header("content-range") == f"bytes 100000-169999/{len(WHOLE)}"
+    assert response.header("content-range") == f"bytes 100000-169999/{len(FULL_BODY)}"
     head = box("HEAD", "c", "big", query="part-number=3")
     assert (head.status, head.header("content-length")) == (206, "1")
     assert box("GET", "c", "big", query="part-number=4").status == 416
@@ -219,7 +219,7 @@ def test_parts_can_be_read_by_number(box):
 
 
 def test_deleting_a_manifest_with_its_segments(box):
-    abe(box)
+    put_static_large_object(box)
     put_manifest(box, "outer", [{"path": "/c/big"}, {"path": "/s/e"}])
     response = box(
         "DELETE",
@@ -257,18 +257,18 @@ def test_deleting_a_manifest_with_its_segments(box):
 
 
 def test_deleting_only_the_manifest_keeps_the_segments(box):
-    abe(box)
+    put_static_large_object(box)
     assert box("DELETE", "c", "big").status == 204
     assert box("GET", "s", "a").status == 200
 
 
 def test_a_post_keeps_a_static_manifest(box):
-    abe(box)
+    put_static_large_object(box)
     assert box("POST", "c", "big", headers={"X-Object-Meta-A": "1"}).status == 202
     head = box("HEAD", "c", "big")
     assert head.header("etag") == f'"{ETAG}"'
     assert head.header("x-object-meta-a") == "1"
-    assert box("GET", "c", "big").body == WHOLE
+    assert box("GET", "c", "big").body == FULL_BODY
 
 
 def test_nested_manifest_size_overflow_returns_413(box):
@@ -335,10 +335,10 @@ def test_bad_dynamic_manifests_are_400(box, value):
 
 def test_nested_large_objects(box):
     put_dynamic(box, target="s/a")
-    abe(box)
+    put_static_large_object(box)
     response = put_manifest(box, "outer", [{"path": "/c/dyn"}, {"path": "/c/big"}])
     assert response.status == 201
-    assert box("GET", "c", "outer").body == SEGMENTS["a"] + WHOLE
+    assert box("GET", "c", "outer").body == SEGMENTS["a"] + FULL_BODY
 
 
 def test_cyclic_manifests_return_409(box):
@@ -356,13 +356,13 @@ def test_missing_segment_container_returns_404(box):
 # -- Copies ---------------------------------------------------------------------------------------
 
 
-def test_a_copy_of_a_large_object_is_plain(box):
-    abe(box)
+def test_copy_of_large_object_is_a_plain_object(box):
+    put_static_large_object(box)
     response = box("COPY", "c", "big", headers={"Destination": "c/plain"})
     assert response.status == 201
-    assert response.header("etag") == md5(WHOLE)
+    assert response.header("etag") == md5(FULL_BODY)
     copied = box("GET", "c", "plain")
-    assert copied.body == WHOLE
+    assert copied.body == FULL_BODY
     assert copied.header("x-static-large-object") is None
     put_dynamic(box, target="s/a")
     box("COPY", "c", "dyn", headers={"Destination": "c/plain"})
@@ -371,13 +371,13 @@ def test_a_copy_of_a_large_object_is_plain(box):
 
 
 def test_a_copy_of_the_manifest_is_a_large_object(box):
-    abe(box)
+    put_static_large_object(box)
     source = box("GET", "c", "big", query="multipart-manifest=get")
     query = "multipart-manifest=get"
     headers = {"Destination": "c/twin", "X-Object-Meta-A": "1"}
     assert box("COPY", "c", "big", query=query, headers=headers).status == 201
     assert box("GET", "c", "twin", query="multipart-manifest=get").body == source.body
-    assert box("GET", "c", "twin").body == WHOLE
+    assert box("GET", "c", "twin").body == FULL_BODY
     put_dynamic(box, target="s/a")
     assert box("COPY", "c", "dyn", query=query, headers={"Destination": "c/dyn2"}).status == 201
     assert box("HEAD", "c", "dyn2").header("x-object-manifest") == "s/a"
@@ -385,7 +385,7 @@ def test_a_copy_of_the_manifest_is_a_large_object(box):
 
 
 def test_one_part_or_range_can_be_copied(box):
-    abe(box)
+    put_static_large_object(box)
     box("COPY", "c", "big", query="part-number=2", headers={"Destination": "c/part"})
     assert box("GET", "c", "part").body == SEGMENTS["b"]
     headers = {"X-Copy-From": "c/big", "Range": "bytes=99999-100000", "Content-Length": "0"}
@@ -418,27 +418,27 @@ def test_old_version_reads_its_original_segments(box, is_kept_from_the_start):
     This includes segments written before versioning was enabled.
     """
     if not is_kept_from_the_start:
-        abe(box)
+        put_static_large_object(box)
     for container in "cs":
         box("POST", container, headers={"X-Versions-Enabled": "true"})
     if is_kept_from_the_start:
         for name, data in SEGMENTS.items():
             box("PUT", "s", name, body=data)
-        abe(box)
+        put_static_large_object(box)
     old = box("HEAD", "c", "big").header("x-object-version-id")
     box("PUT", "s", "a", body=b"new")
     box("DELETE", "s", "b")
-    assert box("GET", "c", "big").body == WHOLE
+    assert box("GET", "c", "big").body == FULL_BODY
     put_manifest(box, "big", [{"path": "/s/a"}])
     assert box("GET", "c", "big").body == b"new"
-    assert box("GET", "c", "big", query=f"version-id={old}").body == WHOLE
+    assert box("GET", "c", "big", query=f"version-id={old}").body == FULL_BODY
     assert box("PUT", "c", "big", query=f"version-id={old}").status == 201
-    assert box("GET", "c", "big").body == WHOLE
+    assert box("GET", "c", "big").body == FULL_BODY
 
 
 def test_replacing_unversioned_segment_breaks_versioned_manifest(box):
     box("POST", "c", headers={"X-Versions-Enabled": "true"})
-    abe(box)
+    put_static_large_object(box)
     box("PUT", "s", "a", body=b"new")
     assert box("GET", "c", "big").status == 409
 
@@ -448,7 +448,7 @@ def test_object_lock_container_rejects_manifests_and_symlinks(box, site):
 
     A full copy of the data is accepted.
     """
-    abe(box)
+    put_static_large_object(box)
     box("PUT", "c", "link", headers={"X-Symlink-Target": "s/a"})
     box("PUT", "c", "many", headers={"X-Object-Manifest": "s/a"})
     box("PUT", "l", headers={"X-Versions-Enabled": "true"})
@@ -456,7 +456,7 @@ def test_object_lock_container_rejects_manifests_and_symlinks(box, site):
     site.run(site.store.update_container(box.account, "l", lock))
     box("PUT", "l", "plain", body=b"1")
     body = json.dumps([{"path": "/s/a"}]).encode()
-    refused = [
+    rejected = [
         box("PUT", "l", "o", query="multipart-manifest=put", body=body),
         box("PUT", "l", "o", headers={"X-Object-Manifest": "s/a"}),
         box("PUT", "l", "o", headers={"X-Symlink-Target": "s/a"}),
@@ -465,11 +465,11 @@ def test_object_lock_container_rejects_manifests_and_symlinks(box, site):
         box("COPY", "c", "many", query="multipart-manifest=get", headers={"Destination": "l/o"}),
         box("COPY", "c", "link", query="symlink=get", headers={"Destination": "l/o"}),
     ]
-    assert {response.status for response in refused} == {409}
-    assert {response.body.partition(b":")[0] for response in refused} == {
+    assert {response.status for response in rejected} == {409}
+    assert {response.body.partition(b":")[0] for response in rejected} == {
         b"Segmented objects and links cannot be locked"
     }
     for name in ("big", "many", "link"):
         assert box("COPY", "c", name, headers={"Destination": f"l/{name}"}).status == 201
     box("DELETE", "s", "a")
-    assert box("GET", "l", "big").body == WHOLE
+    assert box("GET", "l", "big").body == FULL_BODY

@@ -101,7 +101,7 @@ def test_missing_object_or_container_returns_404(box):
     assert box("GET", "nope", "o").status == 404
 
 
-def test_a_post_replaces_metadata_and_keeps_the_type(box):
+def test_post_replaces_metadata_and_keeps_content_type(box):
     box(
         "PUT",
         "c",
@@ -156,8 +156,8 @@ def test_multiple_ranges_return_multipart_response(box):
     box("PUT", "c", "o", body=b"0123456789", headers={"Content-Type": "text/x"})
     response = box("GET", "c", "o", headers={"Range": "bytes=0-1,4-5"})
     assert response.status == 206
-    kind, _, boundary = response.header("content-type").partition(";boundary=")
-    assert kind == "multipart/byteranges"
+    media_type, _, boundary = response.header("content-type").partition(";boundary=")
+    assert media_type == "multipart/byteranges"
     expected = "".join(
         f"--{boundary}\r\nContent-Type: text/x\r\nContent-Range: bytes {span}/10\r\n\r\n{data}\r\n"
         for span, data in (("0-1", "01"), ("4-5", "45"))
@@ -201,14 +201,17 @@ def test_bad_expiry_is_400(box):
 
 
 def test_content_types_are_guessed(box):
-    def kind(name, **headers):
+    def stored_content_type(name, **headers):
         box("PUT", "c", name, body=b"", headers=headers)
         return box("HEAD", "c", name).header("content-type")
 
-    assert kind("a.json") == "application/json"
-    assert kind("a") == "application/octet-stream"
-    assert kind("a.txt", **{"Content-Type": "x/y"}) == "x/y"
-    assert kind("b.txt", **{"Content-Type": "x/y", "X-Detect-Content-Type": "true"}) == "text/plain"
+    assert stored_content_type("a.json") == "application/json"
+    assert stored_content_type("a") == "application/octet-stream"
+    assert stored_content_type("a.txt", **{"Content-Type": "x/y"}) == "x/y"
+    assert (
+        stored_content_type("b.txt", **{"Content-Type": "x/y", "X-Detect-Content-Type": "true"})
+        == "text/plain"
+    )
 
 
 def test_names_are_opaque(box):
@@ -255,12 +258,12 @@ def test_metadata_update_does_not_remove_legal_hold(site, swift):
     swift("PUT", "c")
     site.run(site.store.update_container(swift.account, "c", {"versioning": "enabled"}))
     swift("PUT", "c", "o", body=b"x")
-    where = ObjectName(swift.account, "c", "o")
+    object_name = ObjectName(swift.account, "c", "o")
 
-    def hold(record):
+    def add_legal_hold(record):
         return Draft(record.content_type, {"lock:hold": "ON"}, etag=record.etag)
 
-    site.run(site.store.update_object(where, hold))
+    site.run(site.store.update_object(object_name, add_legal_hold))
     assert swift("POST", "c", "o", headers={"X-Object-Meta-A": "1"}).status == 403
-    attributes = site.run(site.store.get_object(where)).record.attributes
+    attributes = site.run(site.store.get_object(object_name)).record.attributes
     assert attributes == {"lock:hold": "ON"}

@@ -46,7 +46,7 @@ def bob(site):
     return {"X-Auth-Token": seal(site.credentials.token_key, claims)}
 
 
-def signed(box, method, name="o", container="c"):
+def temp_url_query(box, method, name="o", container="c"):
     expires = int(time.time()) + 60
     text = f"{method}\n{expires}\n/v1/{box.account}/{container}/{name}"
     mac = hmac.new(b"k", text.encode(), "sha256").hexdigest()
@@ -55,12 +55,18 @@ def signed(box, method, name="o", container="c"):
 
 def test_deny_applies_to_temporary_urls(box, rule):
     """A temporary URL acts as the creator of the key and does not bypass the policy."""
-    assert box("GET", "c", "o", query=signed(box, "GET"), token=False).body == b"x"
+    assert box("GET", "c", "o", query=temp_url_query(box, "GET"), token=False).body == b"x"
     rule("Deny", "*", "GetObject")
-    assert box("GET", "c", "o", query=signed(box, "GET"), token=False).status == 401
-    assert box("PUT", "c", "p", query=signed(box, "PUT", "p"), token=False, body=b"").status == 201
+    assert box("GET", "c", "o", query=temp_url_query(box, "GET"), token=False).status == 401
+    assert (
+        box("PUT", "c", "p", query=temp_url_query(box, "PUT", "p"), token=False, body=b"").status
+        == 201
+    )
     rule("Deny", "*", "PutObject")
-    assert box("PUT", "c", "p", query=signed(box, "PUT", "p"), token=False, body=b"").status == 401
+    assert (
+        box("PUT", "c", "p", query=temp_url_query(box, "PUT", "p"), token=False, body=b"").status
+        == 401
+    )
 
 
 def test_deny_applies_to_form_uploads(box, rule):
@@ -73,11 +79,11 @@ def test_deny_applies_to_form_uploads(box, rule):
     parts.append(
         '--b\r\nContent-Disposition: form-data; name="f"; filename="f"\r\n\r\nhi\r\n--b--\r\n'
     )
-    kind = {"Content-Type": "multipart/form-data; boundary=b"}
+    headers = {"Content-Type": "multipart/form-data; boundary=b"}
     body = "\r\n".join(parts).encode()
-    assert box("POST", "c", headers=kind, body=body, token=False).status == 201
+    assert box("POST", "c", headers=headers, body=body, token=False).status == 201
     rule("Deny", "*", "PutObject")
-    assert box("POST", "c", headers=kind, body=body, token=False).status == 401
+    assert box("POST", "c", headers=headers, body=body, token=False).status == 401
 
 
 def test_deny_applies_to_copies_segments_symlinks_and_bulk_deletes(box, rule):
@@ -169,9 +175,11 @@ def test_write_grant_allows_only_new_objects(box, site, bob):
 def test_version_condition_applies_to_segment_not_manifest(box, site, bob):
     """A policy denies one version of a segment that a manifest still references."""
 
-    def policy(container, *statements):
-        about = [f"arn:aws:s3:::{container}", f"arn:aws:s3:::{container}/*"]
-        rules = [{"Principal": "*", "Resource": about, **statement} for statement in statements]
+    def set_policy(container, *statements):
+        resource_arns = [f"arn:aws:s3:::{container}", f"arn:aws:s3:::{container}/*"]
+        rules = [
+            {"Principal": "*", "Resource": resource_arns, **statement} for statement in statements
+        ]
         text = json.dumps({"Version": "2012-10-17", "Statement": rules})
         site.run(site.store.update_container(box.account, container, {"s3:policy": text}))
 
@@ -181,10 +189,14 @@ def test_version_condition_applies_to_segment_not_manifest(box, site, bob):
     segments = json.dumps([{"path": "/s/a"}]).encode()
     assert box("PUT", "open", "big", query="multipart-manifest=put", body=segments).status == 201
     box("PUT", "s", "a", body=b"public")
-    reads = {"Effect": "Allow", "Action": "s3:GetObject*"}
-    is_old = {"StringEquals": {"s3:VersionId": old}}
-    policy("open", reads)
-    policy("s", reads)
+    allow_reads = {"Effect": "Allow", "Action": "s3:GetObject*"}
+    old_version_condition = {"StringEquals": {"s3:VersionId": old}}
+    set_policy("open", allow_reads)
+    set_policy("s", allow_reads)
     assert box("GET", "open", "big", headers=bob).body == b"secret"
-    policy("s", reads, {"Effect": "Deny", "Action": "s3:GetObjectVersion", "Condition": is_old})
+    set_policy(
+        "s",
+        allow_reads,
+        {"Effect": "Deny", "Action": "s3:GetObjectVersion", "Condition": old_version_condition},
+    )
     assert box("GET", "open", "big", headers=bob).status == 403

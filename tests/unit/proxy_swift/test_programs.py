@@ -66,8 +66,8 @@ def test_form_post_rejects_content_type_invalid_as_header(box):
         f'--b\r\nContent-Disposition: form-data; name="{n}"\r\n\r\n{v}' for n, v in fields.items()
     ]
     body = "\r\n".join([*lines, "--b--\r\n"]).encode()
-    kind = {"Content-Type": "multipart/form-data; boundary=b"}
-    assert box.request("POST", path, kind, body).status == 400
+    headers = {"Content-Type": "multipart/form-data; boundary=b"}
+    assert box.request("POST", path, headers, body).status == 400
     assert box("GET", "c", "pf").status == 404
 
 
@@ -86,9 +86,9 @@ def test_part_of_s3_multipart_object_can_be_copied(box, site):
     async def body():
         yield b"hello"
 
-    where = ObjectName(box.account, "c", "parts")
-    plan = Draft("t/x", {}, etag="c" * 32 + "-2", parts=marks)
-    site.run(site.store.put_object(where, body(), lambda _: plan))
+    object_name = ObjectName(box.account, "c", "parts")
+    draft = Draft("t/x", {}, etag="c" * 32 + "-2", parts=marks)
+    site.run(site.store.put_object(object_name, body(), lambda _: draft))
     headers = {"Destination": "c/second"}
     assert box("COPY", "c", "parts", query="part-number=2", headers=headers).status == 201
     assert box("GET", "c", "second").body == b"llo"

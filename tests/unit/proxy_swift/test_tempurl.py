@@ -26,7 +26,7 @@ def box(swift):
     return swift
 
 
-def query(
+def temp_url_query(
     box,
     method="GET",
     name="dir/ü x",
@@ -58,14 +58,14 @@ def query(
     return "&".join(f"{k}={quote(str(v), safe='')}" for k, v in fields.items() if v is not None)
 
 
-def get(box, q, method="GET", name="dir/ü x", **options):
+def temp_url_request(box, q, method="GET", name="dir/ü x", **options):
     return box(method, "c", name, query=q, token=False, **options)
 
 
 @pytest.mark.parametrize("digest", ["sha1", "sha256", "sha512"])
 def test_signature_grants_one_method_on_one_object(box, digest):
-    q = query(box, digest=digest)
-    response = get(box, q)
+    q = temp_url_query(box, digest=digest)
+    response = temp_url_request(box, q)
     assert (response.status, response.body) == (200, b"hello")
     assert (
         response.header("content-disposition")
@@ -74,67 +74,75 @@ def test_signature_grants_one_method_on_one_object(box, digest):
     assert response.header("expires").endswith("GMT")
     assert response.header("x-object-meta-a") is None
     assert response.header("x-object-meta-public-b") == "2"
-    assert get(box, q, "HEAD").status == 200
-    assert get(box, q, "PUT", body=b"x").status == 401
-    assert get(box, q, "DELETE").status == 401
-    assert get(box, q, name="other").status == 401
-    assert get(box, query(box, spell=base64.b64encode, digest=digest)).status == 200
-    assert get(box, query(box, spell=base64.urlsafe_b64encode, digest=digest)).status == 200
+    assert temp_url_request(box, q, "HEAD").status == 200
+    assert temp_url_request(box, q, "PUT", body=b"x").status == 401
+    assert temp_url_request(box, q, "DELETE").status == 401
+    assert temp_url_request(box, q, name="other").status == 401
+    assert (
+        temp_url_request(box, temp_url_query(box, spell=base64.b64encode, digest=digest)).status
+        == 200
+    )
+    assert (
+        temp_url_request(
+            box, temp_url_query(box, spell=base64.urlsafe_b64encode, digest=digest)
+        ).status
+        == 200
+    )
 
 
 def test_invalid_temp_urls_return_401(box):
-    late = query(box, expires=int(time.time()) - 1)
-    good = query(box)
+    expired = temp_url_query(box, expires=int(time.time()) - 1)
+    valid = temp_url_query(box)
     bad = [
-        late,
-        query(box, key="wrong"),
-        good.replace("temp_url_sig=", "temp_url_sig=0"),
-        good.partition("&")[0],
-        good.partition("&")[2],
+        expired,
+        temp_url_query(box, key="wrong"),
+        valid.replace("temp_url_sig=", "temp_url_sig=0"),
+        valid.partition("&")[0],
+        valid.partition("&")[2],
         "temp_url_sig=&temp_url_expires=",
         "temp_url_sig=zz&temp_url_expires=99999999999",
         "temp_url_sig=md5:AAAA&temp_url_expires=99999999999",
-        good + "9",
+        valid + "9",
     ]
     for q in bad:
-        response = get(box, q)
+        response = temp_url_request(box, q)
         assert (response.status, response.text) == (401, "401 Unauthorized: Temp URL invalid\n"), q
-    assert box("GET", "c", query=good, token=False).status == 401
-    assert box("GET", query=good, token=False).status == 401
+    assert box("GET", "c", query=valid, token=False).status == 401
+    assert box("GET", query=valid, token=False).status == 401
     # A valid token does not compensate for a bad signature.
-    assert box("GET", "c", "dir/ü x", query=late).status == 401
+    assert box("GET", "c", "dir/ü x", query=expired).status == 401
 
 
 def test_expiry_accepts_iso_8601(box):
-    stamp = int(time.time()) + 3600
-    text = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(stamp))
-    q = query(box, expires=stamp).replace(
-        f"temp_url_expires={stamp}", f"temp_url_expires={quote(text)}"
+    expires_s = int(time.time()) + 3600
+    text = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(expires_s))
+    q = temp_url_query(box, expires=expires_s).replace(
+        f"temp_url_expires={expires_s}", f"temp_url_expires={quote(text)}"
     )
-    assert get(box, q).status == 200
+    assert temp_url_request(box, q).status == 200
 
 
 def test_prefix_signature_covers_matching_objects(box):
-    q = query(box, prefix="dir/")
-    assert get(box, q).body == b"hello"
-    assert get(box, q, name="else").status == 401
-    assert get(box, query(box, prefix="")).status == 200
+    q = temp_url_query(box, prefix="dir/")
+    assert temp_url_request(box, q).body == b"hello"
+    assert temp_url_request(box, q, name="else").status == 401
+    assert temp_url_request(box, temp_url_query(box, prefix="")).status == 200
 
 
 def test_ip_range_restricts_clients(box):
-    assert get(box, query(box, ip="127.0.0.0/8")).status == 200
-    assert get(box, query(box, ip="127.0.0.1")).status == 200
-    assert get(box, query(box, ip="10.0.0.0/8")).status == 401
-    assert get(box, query(box, ip="nonsense")).status == 401
+    assert temp_url_request(box, temp_url_query(box, ip="127.0.0.0/8")).status == 200
+    assert temp_url_request(box, temp_url_query(box, ip="127.0.0.1")).status == 200
+    assert temp_url_request(box, temp_url_query(box, ip="10.0.0.0/8")).status == 401
+    assert temp_url_request(box, temp_url_query(box, ip="nonsense")).status == 401
     forged = {"X-Forwarded-For": "10.0.0.1"}
-    assert get(box, query(box, ip="10.0.0.0/8"), headers=forged).status == 401
+    assert temp_url_request(box, temp_url_query(box, ip="10.0.0.0/8"), headers=forged).status == 401
 
 
 def test_content_disposition_filename(box):
-    q = query(box)
+    q = temp_url_query(box)
 
     def disposition(extra):
-        return get(box, q + extra).header("content-disposition")
+        return temp_url_request(box, q + extra).header("content-disposition")
 
     assert (
         disposition("&filename=a%22b") == "attachment; filename=\"a%22b\"; filename*=UTF-8''a%22b"
@@ -145,12 +153,14 @@ def test_content_disposition_filename(box):
 
 
 def test_put_url_allows_only_plain_uploads(box):
-    q = query(box, "PUT", "new")
-    assert get(box, q, "PUT", "new", body=b"data").status == 201
+    q = temp_url_query(box, "PUT", "new")
+    assert temp_url_request(box, q, "PUT", "new", body=b"data").status == 201
     assert box("GET", "c", "new").body == b"data"
-    assert get(box, q, "GET", "new").status == 401
+    assert temp_url_request(box, q, "GET", "new").status == 401
     for header in ("X-Object-Manifest", "X-Symlink-Target"):
-        assert get(box, q, "PUT", "new", body=b"", headers={header: "c/x"}).status == 400
+        assert (
+            temp_url_request(box, q, "PUT", "new", body=b"", headers={header: "c/x"}).status == 400
+        )
 
 
 def test_container_key_grants_only_its_container(box):
@@ -159,18 +169,21 @@ def test_container_key_grants_only_its_container(box):
     box("PUT", "c", "dyn", body=b"", headers={"X-Object-Manifest": "d/s"})
     box("PUT", "c", "link", body=b"", headers={"X-Symlink-Target": "d/s"})
     box("POST", "c", headers={"X-Container-Meta-Temp-Url-Key-2": "inner"})
-    assert get(box, query(box, key="inner")).status == 200
+    assert temp_url_request(box, temp_url_query(box, key="inner")).status == 200
     for name in ("dyn", "link"):
-        assert get(box, query(box, name=name), name=name).body == b"there"
-        assert get(box, query(box, name=name, key="inner"), name=name).status == 401
-    q = query(box, "PUT", "new", key="inner")
+        assert temp_url_request(box, temp_url_query(box, name=name), name=name).body == b"there"
+        assert (
+            temp_url_request(box, temp_url_query(box, name=name, key="inner"), name=name).status
+            == 401
+        )
+    q = temp_url_query(box, "PUT", "new", key="inner")
     copy = {"X-Copy-From": "d/s", "Content-Length": "0"}
-    assert get(box, q, "PUT", "new", headers=copy).status == 401
+    assert temp_url_request(box, q, "PUT", "new", headers=copy).status == 401
 
 
 def test_other_parameters_are_ignored(box):
     """Extra query parameters cannot widen the scope of a signature."""
     box("PUT", "c", "slo", query="multipart-manifest=put", body=b'[{"path": "/c/dir/\xc3\xbc x"}]')
-    q = query(box, "DELETE", "slo") + "&multipart-manifest=delete"
-    assert get(box, q, "DELETE", "slo").status == 204
+    q = temp_url_query(box, "DELETE", "slo") + "&multipart-manifest=delete"
+    assert temp_url_request(box, q, "DELETE", "slo").status == 204
     assert box("GET", "c", "dir/ü x").status == 200

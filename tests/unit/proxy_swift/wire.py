@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 
-class Answer(NamedTuple):
+class HttpResponse(NamedTuple):
     status: int
     headers: list[tuple[str, str]]
     body: bytes
@@ -36,17 +36,19 @@ class Client:
         self.token: str | None = None
         self.account = ""
 
-    def request(self, method, path, headers=None, body=None, **options) -> Answer:
+    def request(self, method, path, headers=None, body=None, **options) -> HttpResponse:
         self._connection.request(method, path, body=body, headers=headers or {}, **options)
         response = self._connection.getresponse()
         body = response.read()
         headers = [(k, v.encode("latin-1").decode()) for k, v in response.getheaders()]
-        return Answer(response.status, headers, body)
+        return HttpResponse(response.status, headers, body)
 
     def at(self, *names: str) -> str:
         return "/".join(["/v1", quote(self.account), *(quote(name) for name in names)])
 
-    def __call__(self, method, *names, query="", headers=None, body=None, token=True) -> Answer:
+    def __call__(
+        self, method, *names, query="", headers=None, body=None, token=True
+    ) -> HttpResponse:
         encoded = {k: v if isinstance(v, bytes) else v.encode() for k, v in (headers or {}).items()}
         if token and self.token and "X-Auth-Token" not in encoded:
             encoded["X-Auth-Token"] = self.token.encode()

@@ -21,12 +21,17 @@ def with_devices(draft: Draft, *devices: Device) -> Draft:
     return dataclasses.replace(draft, devices=devices)
 
 
-def least_moves(before: Epoch, after: Epoch, width: int) -> int:
-    had, has = rings.partition_counts(before, width), rings.partition_counts(after, width)
-    return sum(max(0, count - had[device_id]) for device_id, count in has.items())
+def minimum_moves(before: Epoch, after: Epoch, width: int) -> int:
+    counts_before, counts_after = (
+        rings.partition_counts(before, width),
+        rings.partition_counts(after, width),
+    )
+    return sum(
+        max(0, count - counts_before[device_id]) for device_id, count in counts_after.items()
+    )
 
 
-def test_width_needs_as_many_devices() -> None:
+def test_build_rejects_fewer_devices_than_replicas() -> None:
     """The error states the shortfall and the fix. Devices of weight 0 do not count."""
     devices = (*rings.devices(1, 2, 1), rings.device(9, weight=0.0))
     with pytest.raises(Refused, match=r"3 replicas need 3 devices.*there are 2.*Add devices"):
@@ -37,9 +42,9 @@ def test_returned_lost_devices_do_not_count_towards_width() -> None:
     """A lost device that returns must first be emptied onto other devices, as the error says."""
     draft = rings.draft(rings.devices(1, 3, 1))
     epoch = build(draft, None).epoch
-    alone = epoch.with_lost_devices({device.id for device in draft.devices[1:]})
+    degraded = epoch.with_lost_devices({device.id for device in draft.devices[1:]})
     with pytest.raises(Refused, match=r"there are 1\..*come back.*ring replace"):
-        build(draft, alone)
+        build(draft, degraded)
 
 
 @pytest.mark.parametrize("field", ["part_power", "seed", "index_replicas"])
@@ -58,7 +63,7 @@ def test_added_device_is_the_only_move_target() -> None:
     epoch = build(draft, None).epoch
     change = build(with_devices(draft, *draft.devices, rings.device(500, zone=0, node=9)), epoch)
     assert {move.target for move in change.moves} == {500}
-    assert len(change.moves) == least_moves(epoch, change.epoch, 3)
+    assert len(change.moves) == minimum_moves(epoch, change.epoch, 3)
     assert change.pending == 0
 
 
@@ -105,16 +110,16 @@ def test_joint_epoch_has_both_replica_sets_and_stable_only_the_new() -> None:
         }
         assert (joint.since[partition], stable.since[partition]) == (2, 3)
         assert next(stable.handoffs(partition, 3)).id == move.source
-    back = joint.reverted()
-    assert (back.number, back.joint, back.aborted) == (3, False, True)
+    reverted = joint.reverted()
+    assert (reverted.number, reverted.joint, reverted.aborted) == (3, False, True)
     for partition in range(first.part_count):
-        assert [device.id for device in back.primaries(partition, 3)] == [
+        assert [device.id for device in reverted.primaries(partition, 3)] == [
             device.id for device in first.primaries(partition, 3)
         ]
-        assert back.since[partition] == (3 if partition in moved else 1)
+        assert reverted.since[partition] == (3 if partition in moved else 1)
         if partition in moved:
-            assert next(back.handoffs(partition, 3)).id == moved[partition].target
-    for epoch in (stable, back):
+            assert next(reverted.handoffs(partition, 3)).id == moved[partition].target
+    for epoch in (stable, reverted):
         with pytest.raises(Refused):
             epoch.settled()
         with pytest.raises(Refused):
@@ -127,13 +132,13 @@ def test_ring_without_lost_devices_keeps_pending_move_sources() -> None:
     change = build(draft.without_device(0), build(draft, None).epoch)
     assert change.joint is not None
     for epoch in (change.epoch, change.joint.reverted()):
-        alone = decode_epoch(encode_epoch(epoch.with_lost_devices({1, 2})), "a ring")
+        degraded = decode_epoch(encode_epoch(epoch.with_lost_devices({1, 2})), "a ring")
         for partition in range(epoch.part_count):
             source = epoch.source(partition, 3)
             if source is None or source.device.id in {1, 2}:
-                assert alone.source(partition, 3) is None
+                assert degraded.source(partition, 3) is None
             else:
-                assert next(alone.handoffs(partition, 3)) == source.device
+                assert next(degraded.handoffs(partition, 3)) == source.device
 
 
 def test_weight_zero_empties_a_device_but_keeps_it_listed() -> None:
@@ -173,7 +178,7 @@ def test_a_third_node_takes_one_replica_of_every_partition() -> None:
     node_of = {device.id: device.node for device in last.devices}
     assert all(len({node_of[n] for n in row}) == 3 for row in rings.rows(last, 3))
     moved = sum(len(change.moves) for change in changes)
-    assert moved <= 1.02 * least_moves(epoch, last, 3)
+    assert moved <= 1.02 * minimum_moves(epoch, last, 3)
 
 
 def test_fragments_keep_their_position() -> None:
@@ -202,17 +207,20 @@ def test_policy_with_new_width_adds_a_table_without_moves() -> None:
 def test_replicas_are_added_one_at_a_time_keeping_existing_ones(few: int, devices: int) -> None:
     """Each joint epoch adds one member to the old set. The final ring is fully dispersed."""
     first = rings.devices(1, few, 1)
-    begun = rings.draft(first, widths=(few,))
-    more = (*first, *(rings.device(50 + n, zone=0, node=60 + n) for n in range(devices - few)))
-    policies = (dataclasses.replace(begun.policies[0], name=f"replicated-{few}"),)
-    begun = dataclasses.replace(begun, policies=policies)
-    target_draft = with_devices(begun, *more).with_max_replicas()
+    initial_draft = rings.draft(first, widths=(few,))
+    all_devices = (
+        *first,
+        *(rings.device(50 + n, zone=0, node=60 + n) for n in range(devices - few)),
+    )
+    policies = (dataclasses.replace(initial_draft.policies[0], name=f"replicated-{few}"),)
+    initial_draft = dataclasses.replace(initial_draft, policies=policies)
+    target_draft = with_devices(initial_draft, *all_devices).with_max_replicas()
     assert target_draft.settings.index_replicas == target_draft.policies[0].replicas == 3
     assert (target_draft.policies[0].name, target_draft.policies[0].aliases) == (
         "replicated-3",
         (f"replicated-{few}",),
     )
-    epoch = build(begun, None).epoch
+    epoch = build(initial_draft, None).epoch
     changes = build_all(target_draft, epoch)
     assert sum(len(change.moves) for change in changes) >= (3 - few) * epoch.part_count
     for width in range(few + 1, 4):
@@ -225,17 +233,17 @@ def test_replicas_are_added_one_at_a_time_keeping_existing_ones(few: int, device
             assert [device.id for device in old] == [
                 device.id for device in epoch.index_sets(partition)[0]
             ]
-        back = joint.reverted()
-        assert back.index_replicas == back.policies[0].replicas == width - 1
-        assert rings.rows(back, width - 1) == rings.rows(epoch, width - 1)
+        reverted = joint.reverted()
+        assert reverted.index_replicas == reverted.policies[0].replicas == width - 1
+        assert rings.rows(reverted, width - 1) == rings.rows(epoch, width - 1)
         epoch = joint.settled()
     while (following := next_epoch(target_draft, epoch)) is not None:
         epoch = following.settled() if following.joint else following
     assert epoch.devices == target_draft.devices
-    assert all(rings.is_farthest(row, more) for row in rings.rows(epoch, 3))
+    assert all(rings.is_maximally_dispersed(row, all_devices) for row in rings.rows(epoch, 3))
 
 
-def test_with_all_copies_raises_replicas_up_to_three() -> None:
+def test_with_max_replicas_raises_replicas_up_to_three() -> None:
     """Policies whose names and widths the operator chose are left unchanged."""
     two = rings.draft(rings.devices(1, 2, 1), widths=(2,))
     assert two.with_max_replicas() == two
@@ -297,11 +305,11 @@ def test_thousand_device_ring_is_balanced_and_grows_with_few_moves() -> None:
     report = report_table(epoch, 3)
     assert max(abs(row.assigned - row.share) for row in report.rows) < 1
     assert report.dispersion_percent == 0
-    server = tuple(rings.device(2000 + n, zone=0, node=999) for n in range(10))
-    spread = tuple(rings.device(2000 + n, zone=n % 5, node=n % 5 * 100) for n in range(10))
-    for added in (server, spread):
+    one_node = tuple(rings.device(2000 + n, zone=0, node=999) for n in range(10))
+    across_zones = tuple(rings.device(2000 + n, zone=n % 5, node=n % 5 * 100) for n in range(10))
+    for added in (one_node, across_zones):
         change = build(with_devices(draft, *devices, *added), epoch)
-        least = 10 * 3 * epoch.part_count / 1010
-        assert abs(len(change.moves) - least) <= 0.01 * least
+        minimum = 10 * 3 * epoch.part_count / 1010
+        assert abs(len(change.moves) - minimum) <= 0.01 * minimum
         assert report_table(change.epoch, 3).dispersion_percent == 0
         assert change.pending == 0

@@ -9,7 +9,7 @@ from core.errors import Refused
 from ring.device import DEVICES_MAX, Device, check_devices
 from tests.model import rings
 
-GOOD = Device(1, "disk-1", 1, 2, "host-1", "tcp:127.0.0.1:7001", "/srv/1", 100)
+VALID_DEVICE = Device(1, "disk-1", 1, 2, "host-1", "tcp:127.0.0.1:7001", "/srv/1", 100)
 
 
 @pytest.mark.parametrize(
@@ -46,7 +46,7 @@ GOOD = Device(1, "disk-1", 1, 2, "host-1", "tcp:127.0.0.1:7001", "/srv/1", 100)
 )
 def test_invalid_field_is_rejected_with_its_value(field: str, value: object) -> None:
     with pytest.raises(Refused) as caught:
-        dataclasses.replace(GOOD, **{field: value})
+        dataclasses.replace(VALID_DEVICE, **{field: value})
     assert caught.value.code == "InvalidDevice"
     assert repr(value) in caught.value.message
 
@@ -56,20 +56,20 @@ def test_invalid_field_is_rejected_with_its_value(field: str, value: object) -> 
 )
 def test_all_address_types_are_accepted(address: str) -> None:
     """The cases cover local and remote addresses, with IPv6 in brackets."""
-    assert dataclasses.replace(GOOD, address=address).address == address
+    assert dataclasses.replace(VALID_DEVICE, address=address).address == address
 
 
 def test_integer_weight_becomes_a_float() -> None:
     """Equal devices must encode to equal bytes."""
-    assert isinstance(GOOD.weight, float)
+    assert isinstance(VALID_DEVICE.weight, float)
 
 
 def test_two_devices_may_not_share_an_id_or_a_name() -> None:
     """Tables and moves identify a device by its ID."""
     with pytest.raises(Refused, match="id 1"):
-        check_devices((GOOD, dataclasses.replace(GOOD, name="other")))
+        check_devices((VALID_DEVICE, dataclasses.replace(VALID_DEVICE, name="other")))
     with pytest.raises(Refused, match="disk-1"):
-        check_devices((GOOD, dataclasses.replace(GOOD, id=2)))
+        check_devices((VALID_DEVICE, dataclasses.replace(VALID_DEVICE, id=2)))
 
 
 def test_device_count_is_limited_to_16_bits() -> None:

@@ -137,10 +137,10 @@ def test_lookup_with_old_width_finds_original_replicas() -> None:
 
     Its replicas are the first of the current ones, and the other devices are handoffs.
     """
-    begun = rings.draft(rings.devices(1, 4, 1), widths=(2,))
-    first = build(begun, None).epoch
-    settings = dataclasses.replace(begun.settings, index_replicas=3)
-    target_draft = dataclasses.replace(begun, settings=settings, policies=rings.policies(3))
+    initial_draft = rings.draft(rings.devices(1, 4, 1), widths=(2,))
+    first = build(initial_draft, None).epoch
+    settings = dataclasses.replace(initial_draft.settings, index_replicas=3)
+    target_draft = dataclasses.replace(initial_draft, settings=settings, policies=rings.policies(3))
     grown = build(target_draft, first).epoch
     for partition in range(first.part_count):
         before = first.primaries(partition, 2)

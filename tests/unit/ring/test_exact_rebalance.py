@@ -21,7 +21,7 @@ def grid_for(devices: tuple[Device, ...], width: int, part_count: int) -> Grid:
 
 @pytest.mark.parametrize("width", [1, 2, 3, 4])
 @pytest.mark.parametrize("shape", [(1, 1, 6), (1, 5, 1), (2, 2, 2), (3, 2, 1)])
-def test_any_table_is_settled_exactly(width: int, shape: tuple[int, int, int]) -> None:
+def test_any_table_is_rebalanced_exactly(width: int, shape: tuple[int, int, int]) -> None:
     """All totals and bounds are met from the worst start and from a random one."""
     grid = grid_for(rings.devices(*shape), width, 16)
     device_count = len(grid.member[-1])
@@ -36,12 +36,12 @@ def test_any_table_is_settled_exactly(width: int, shape: tuple[int, int, int]) -
         assert not grid.violation(goal).any()
 
 
-def test_settled_table_is_unchanged() -> None:
+def test_balanced_table_is_unchanged() -> None:
     grid = grid_for(rings.devices(3, 2, 1), 3, 16)
     start = np.zeros((3, 16), dtype=np.int32)
     unmoved = np.zeros(start.shape, dtype=np.bool_)
-    settled = rebalance_exactly(grid, start, unmoved, SeededRandom(4))
-    assert (rebalance_exactly(grid, settled, unmoved, SeededRandom(5)) == settled).all()
+    balanced = rebalance_exactly(grid, start, unmoved, SeededRandom(4))
+    assert (rebalance_exactly(grid, balanced, unmoved, SeededRandom(5)) == balanced).all()
 
 
 def test_totals_are_met_through_the_only_eligible_partition() -> None:

@@ -14,7 +14,9 @@ from tests.model import rings
 PART_COUNT = 512
 
 
-def grids(before: tuple[Device, ...], added: tuple[Device, ...]) -> tuple[Grid, Grid]:
+def grids_before_and_after(
+    before: tuple[Device, ...], added: tuple[Device, ...]
+) -> tuple[Grid, Grid]:
     """Return two grids over all devices: without and with weight on `added`."""
     devices = before + added
     tree = build_tree(devices)
@@ -30,7 +32,7 @@ def grids(before: tuple[Device, ...], added: tuple[Device, ...]) -> tuple[Grid, 
 
 def test_new_devices_are_filled_with_fewest_moves_one_per_partition() -> None:
     """Every move goes from an overfull device to an underfull one."""
-    old, new = grids(rings.devices(4, 3, 2), rings.devices(4, 1, 1, first_id=100))
+    old, new = grids_before_and_after(rings.devices(4, 3, 2), rings.devices(4, 1, 1, first_id=100))
     before = initial_table(old, PART_COUNT, 3, SeededRandom(1))
     exchange = Exchange(new, before.copy(), SeededRandom(2))
     exchange.run(again=False)
@@ -45,7 +47,7 @@ def test_new_devices_are_filled_with_fewest_moves_one_per_partition() -> None:
 def test_partition_moves_twice_only_with_again() -> None:
     """Empty nodes replace two of three full nodes, one replica per run."""
     nodes = [rings.device(n, node=n) for n in range(5)]
-    old, new = grids(tuple(nodes[:3]), tuple(nodes[3:]))
+    old, new = grids_before_and_after(tuple(nodes[:3]), tuple(nodes[3:]))
     tree = build_tree(nodes)
     shares = device_shares(tree, [1.0, 0.0, 0.0, 1.0, 1.0], 3, overload=None)
     new = build_grid(tree, partition_goal(tree, shares, PART_COUNT, [0] * 5))

@@ -14,7 +14,7 @@ EPOCH = build(rings.draft(rings.devices(1, 4, 1), widths=(3, 2), overload=0.5), 
 DATA = encode_epoch(EPOCH)
 
 
-def forge(position: int, patch: bytes) -> bytes:
+def patched_file(position: int, patch: bytes) -> bytes:
     """Return the ring file with `patch` applied and a matching checksum."""
     body = bytearray(DATA[:-16])
     body[position : position + len(patch)] = patch
@@ -67,7 +67,7 @@ def test_each_field_is_checked_even_under_a_valid_checksum(
 ) -> None:
     """The error names the file and the problem."""
     with pytest.raises(Corrupt, match=f"ring-7.*{message}") as caught:
-        decode_epoch(forge(position, patch), "ring-7")
+        decode_epoch(patched_file(position, patch), "ring-7")
     assert caught.value.code == "CorruptRing"
 
 
@@ -77,12 +77,12 @@ def test_move_sources_round_trip_through_the_file() -> None:
     change = build(draft.without_device(2), build(draft, None).epoch)
     assert change.joint is not None
     for epoch in (change.joint, change.epoch):
-        again = decode_epoch(encode_epoch(epoch), "ring")
-        assert again.joint == epoch.joint
-        assert again.since.tolist() == epoch.since.tolist()
-        assert again.sources.keys() == epoch.sources.keys() == {2, 3}
+        decoded = decode_epoch(encode_epoch(epoch), "ring")
+        assert decoded.joint == epoch.joint
+        assert decoded.since.tolist() == epoch.since.tolist()
+        assert decoded.sources.keys() == epoch.sources.keys() == {2, 3}
         for move in change.moves:
-            source = again.source(move.partition, move.width)
+            source = decoded.source(move.partition, move.width)
             assert source is not None
             assert (source.replica, source.device.id) == (move.replica, move.source)
 

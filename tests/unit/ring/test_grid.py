@@ -21,7 +21,7 @@ def table(*rows: tuple[int, ...]) -> np.ndarray:
     return np.array(rows, dtype=np.int32).T
 
 
-def test_violation_counts_excess_and_lack_over_all_levels() -> None:
+def test_violation_counts_surplus_and_deficit_over_all_levels() -> None:
     """A repeated zone counts 2: one surplus and one deficit. A repeated device adds 2 more."""
     grid = grid_of_two_zones()
     assert grid.violation(table((0, 2), (0, 1), (0, 0))).tolist() == [0, 2, 4]

@@ -20,7 +20,7 @@ def grid_for(devices: tuple[Device, ...], width: int, part_count: int) -> Grid:
 
 @pytest.mark.parametrize("width", [1, 2, 3, 5, 8])
 @pytest.mark.parametrize("shape", [(1, 1, 8), (1, 9, 1), (2, 2, 2), (3, 3, 1), (5, 2, 3)])
-def test_dealt_table_meets_every_total_and_bound(width: int, shape: tuple[int, int, int]) -> None:
+def test_initial_table_meets_every_total_and_bound(width: int, shape: tuple[int, int, int]) -> None:
     """This holds for any topology, even where one domain takes several replicas."""
     grid = grid_for(rings.devices(*shape), width, 64)
     table = initial_table(grid, 64, width, SeededRandom(5))

@@ -54,7 +54,7 @@ def test_the_json_form_has_a_row_for_each_device() -> None:
     ),
     st.data(),
 )
-def test_crowded_partitions_match_a_naive_checker(
+def test_undispersed_count_matches_a_naive_checker(
     places: list[tuple[int, int, int, int]], data: st.DataObject
 ) -> None:
     """The generated rows include repeated devices and devices of weight zero."""
@@ -66,7 +66,7 @@ def test_crowded_partitions_match_a_naive_checker(
     row = data.draw(st.lists(st.integers(0, len(devices) - 1), min_size=width, max_size=width))
     if sum(device.weight > 0 for device in devices) < width:
         return
-    crowded = count_undispersed(
+    undispersed = count_undispersed(
         row, width, build_tree(devices), [device.weight for device in devices]
     )
-    assert crowded == (not rings.is_farthest(row, devices))
+    assert undispersed == (not rings.is_maximally_dispersed(row, devices))

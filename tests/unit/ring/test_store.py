@@ -53,21 +53,21 @@ def test_concurrent_different_epochs_with_one_number_conflict(
 ) -> None:
     """The conductor publishes an epoch just as an operator accepts a device loss."""
 
-    def slow(path: Path, data: bytes, mode: int) -> None:
+    def slow_write(path: Path, data: bytes, mode: int) -> None:
         time.sleep(0.2)
         write_durably(path, data, mode)
 
-    def write(epoch: Epoch) -> bool:
+    def try_publish(epoch: Epoch) -> bool:
         try:
             RingStore(tmp_path).publish(epoch)
         except Conflict:
             return False
         return True
 
-    monkeypatch.setattr("ring.store.write_durably", slow)
-    others = [FIRST, build(rings.draft(DRAFT.devices, seed=8), None).epoch]
+    monkeypatch.setattr("ring.store.write_durably", slow_write)
+    epochs = [FIRST, build(rings.draft(DRAFT.devices, seed=8), None).epoch]
     with ThreadPoolExecutor(2) as pool:
-        assert sorted(pool.map(write, others)) == [False, True]
+        assert sorted(pool.map(try_publish, epochs)) == [False, True]
 
 
 def test_long_ring_change_can_be_reverted(tmp_path: Path) -> None:

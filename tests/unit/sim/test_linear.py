@@ -102,19 +102,19 @@ operations = st.builds(
 )
 
 
-def brute_force(history: list[Operation]) -> bool:
+def is_linearizable_by_brute_force(history: list[Operation]) -> bool:
     """Try every order of every subset that includes all completed operations."""
     completed = [o for o in history if o.outcome != h.UNKNOWN]
     unanswered = [o for o in history if o.outcome == h.UNKNOWN and o.kind != h.GET]
     for size in range(len(unanswered) + 1):
         for chosen in itertools.combinations(unanswered, size):
             for order in itertools.permutations([*completed, *chosen]):
-                if _in_time(order) and _replays(order):
+                if _respects_real_time(order) and _is_valid_sequence(order):
                     return True
     return False
 
 
-def _in_time(order: tuple[Operation, ...]) -> bool:
+def _respects_real_time(order: tuple[Operation, ...]) -> bool:
     return all(
         not later.returned_at < earlier.called_at
         for index, earlier in enumerate(order)
@@ -122,7 +122,7 @@ def _in_time(order: tuple[Operation, ...]) -> bool:
     )
 
 
-def _replays(order: tuple[Operation, ...]) -> bool:
+def _is_valid_sequence(order: tuple[Operation, ...]) -> bool:
     value: str | None = None
     for operation in order:
         is_valid, value = apply(operation, value)
@@ -135,4 +135,6 @@ def _replays(order: tuple[Operation, ...]) -> bool:
 def test_checker_agrees_with_brute_force(history: list[Operation]) -> None:
     """The histories are small and random, and use every kind of operation."""
     history = [o for o in history if not (o.outcome == h.REFUSED and o.kind in {h.GET, h.PUT})]
-    assert (check_key(sorted(history, key=lambda o: o.called_at)) is None) == brute_force(history)
+    assert (
+        check_key(sorted(history, key=lambda o: o.called_at)) is None
+    ) == is_linearizable_by_brute_force(history)

@@ -48,8 +48,8 @@ def identity(site: OrchestrationHarness, tmp_path: Path) -> OrchestrationHarness
             "policy_file": tmp_path / "identity.yaml",
             "federation_file": tmp_path / "federation.yaml",
         }
-        authority = site.run(open_service(site.env, site.database, site.keyring, **files))
-        site.authority = authority
-        site.run(bootstrap(authority, plan))
-        site.service.apps.add(create_app(authority, ADDRESS))
+        identity_service = site.run(open_service(site.env, site.database, site.keyring, **files))
+        site.authority = identity_service
+        site.run(bootstrap(identity_service, plan))
+        site.service.apps.add(create_app(identity_service, ADDRESS))
     return site

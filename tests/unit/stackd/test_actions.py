@@ -11,7 +11,7 @@ from tests.support.orchestration_harness import (
 )
 
 
-def act(site: OrchestrationHarness, action: str, name: str = "one") -> str:
+def run_action(site: OrchestrationHarness, action: str, name: str = "one") -> str:
     """Run an action and return the stack's resulting status."""
     reply = site.stack("POST", f"{site.path(name)}/actions", {action: None})
     assert reply.status == 200, reply
@@ -24,11 +24,11 @@ def test_servers_are_suspended_and_resumed(site: OrchestrationHarness) -> None:
     group = resource("OS::Heat::ResourceGroup", count=1, resource_def=server)
     template = template_of(group=group, after=heat_test_resource("group"))
     site.make(template)
-    assert act(site, "suspend") == "SUSPEND_COMPLETE"
+    assert run_action(site, "suspend") == "SUSPEND_COMPLETE"
     (server_detail,) = site.call("GET", "/servers/detail").body["servers"]
     assert server_detail["status"] == "SUSPENDED"
     assert site.stack("PUT", site.path(), {"template": template}).status == 400
-    assert act(site, "resume") == "RESUME_COMPLETE"
+    assert run_action(site, "resume") == "RESUME_COMPLETE"
     assert site.status(server_detail["id"]) == "ACTIVE"
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
     assert [row["id"] for row in site.call("GET", "/servers").body["servers"]] == [
@@ -43,9 +43,9 @@ def test_suspended_stack_cannot_be_restored(site: OrchestrationHarness) -> None:
     snapshot_id = site.stack("POST", f"{site.path()}/snapshots", {"name": "first"}).body["id"]
     assert site.made()["stack_status"] == "SNAPSHOT_COMPLETE"
     path = f"{site.path()}/snapshots/{snapshot_id}/restore"
-    assert act(site, "suspend") == "SUSPEND_COMPLETE"
+    assert run_action(site, "suspend") == "SUSPEND_COMPLETE"
     assert site.stack("POST", path).status == 400
-    assert act(site, "resume") == "RESUME_COMPLETE"
+    assert run_action(site, "resume") == "RESUME_COMPLETE"
     assert site.stack("POST", path).status == 202
     assert site.made()["stack_status"] == "RESTORE_COMPLETE"
 
@@ -80,11 +80,11 @@ def test_check_finds_deleted_resource_and_update_recreates_it(
 ) -> None:
     template = template_of(disk=resource("OS::Cinder::Volume", size=1), other=heat_test_resource())
     site.make(template)
-    assert act(site, "check") == "CHECK_COMPLETE"
+    assert run_action(site, "check") == "CHECK_COMPLETE"
     before = site.resources()
     site.call("DELETE", f"/volumes/{before['disk']['physical_resource_id']}", prefix="/volume/v3")
     site.run_until_idle()
-    assert act(site, "check") == "CHECK_FAILED"
+    assert run_action(site, "check") == "CHECK_FAILED"
     assert "resources.disk" in site.show_stack()["stack_status_reason"]
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
     after = site.resources()

@@ -15,8 +15,8 @@ from tests.support.orchestration_harness import (
     template_of,
 )
 
-HOME, ADMIN = PROJECTS["demo"], "demo:admin"
-PEOPLE = {
+DEMO_PROJECT, ADMIN = PROJECTS["demo"], "demo:admin"
+IDENTITY_RESOURCES = {
     "team": resource("OS::Keystone::Project", name="team", description="of two"),
     "staff": resource("OS::Keystone::Group", name="staff"),
     "ada": resource(
@@ -40,7 +40,7 @@ def test_project_user_and_group_are_created_updated_and_deleted(
     identity: OrchestrationHarness,
 ) -> None:
     site = identity
-    stack = site.make(template_of(**PEOPLE), who=ADMIN)
+    stack = site.make(template_of(**IDENTITY_RESOURCES), who=ADMIN)
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     ada = call_service(site, "GET", "/identity/v3/users?name=ada")["users"][0]
     team = call_service(site, "GET", "/identity/v3/projects?name=team")["projects"][0]
@@ -67,11 +67,11 @@ def test_project_user_and_group_are_created_updated_and_deleted(
         ["reader"],
         ["ada"],
     )
-    changed = {**PEOPLE["ada"]["properties"], "groups": [], "email": "ada@example.org"}
+    changed = {**IDENTITY_RESOURCES["ada"]["properties"], "groups": [], "email": "ada@example.org"}
     changed["roles"] = [{"role": "reader", "project": {"get_resource": "team"}}]
-    less = {**PEOPLE, "ada": resource("OS::Keystone::User", **changed)}
-    del less["more"]
-    stack = site.change(template_of(**less), who=ADMIN)
+    reduced = {**IDENTITY_RESOURCES, "ada": resource("OS::Keystone::User", **changed)}
+    del reduced["more"]
+    stack = site.change(template_of(**reduced), who=ADMIN)
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
     assert (
         call_service(site, "GET", f"/identity/v3/users/{ada['id']}")["user"]["email"]
@@ -105,14 +105,16 @@ def test_member_cannot_create_users(identity: OrchestrationHarness) -> None:
 def test_demoted_administrator_loses_rights(identity: OrchestrationHarness) -> None:
     """The current roles apply, not those at stack creation."""
     site = identity
-    site.make(template_of(team=PEOPLE["team"]), who=ADMIN)
+    site.make(template_of(team=IDENTITY_RESOURCES["team"]), who=ADMIN)
     site.demoted = {site.row()["user_id"]}
     assert site.delete(who=ADMIN) == "DELETE_FAILED"
     site.demoted.clear()
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
 
 
-def test_flavors_provider_networks_and_volume_types(identity: OrchestrationHarness) -> None:
+def test_flavors_provider_networks_and_volume_types_are_managed(
+    identity: OrchestrationHarness,
+) -> None:
     site = identity
     definitions = {
         "small": resource("OS::Nova::Flavor", ram=64, vcpus=1, extra_specs={"hw:a": "1"}),
@@ -134,7 +136,7 @@ def test_flavors_provider_networks_and_volume_types(identity: OrchestrationHarne
     hidden = call_service(
         site, "GET", f"/compute/v2.1/flavors/{physical_ids['hidden']}/os-flavor-access"
     )
-    assert [access["tenant_id"] for access in hidden["flavor_access"]] == [HOME]
+    assert [access["tenant_id"] for access in hidden["flavor_access"]] == [DEMO_PROJECT]
     assert call_service(site, "GET", f"/network/v2.0/networks/{physical_ids['out']}")["network"][
         "router:external"
     ]
@@ -147,11 +149,11 @@ def test_flavors_provider_networks_and_volume_types(identity: OrchestrationHarne
         site, "GET", f"/compute/v2.1/flavors/{physical_ids['small']}/os-extra_specs"
     )
     assert specs == {"extra_specs": {"hw:b": "2"}}
-    kind = f"/volume/v3/types/{physical_ids['kind']}"
-    assert call_service(site, "GET", kind)["volume_type"]["extra_specs"] == {"b": "3"}
-    assert call_service(site, "GET", f"{kind}/encryption")["key_size"] == 256
+    type_path = f"/volume/v3/types/{physical_ids['kind']}"
+    assert call_service(site, "GET", type_path)["volume_type"]["extra_specs"] == {"b": "3"}
+    assert call_service(site, "GET", f"{type_path}/encryption")["key_size"] == 256
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
-    assert call_service(site, "GET", kind) == 404
+    assert call_service(site, "GET", type_path) == 404
 
 
 def test_admin_stack_can_change_admin_only_properties(
@@ -185,12 +187,12 @@ def test_shared_and_external_networks_require_an_administrator(
     def template(**properties: Any) -> dict[str, Any]:
         return template_of(out=resource("OS::Neutron::Net", **properties))
 
-    outside = template(value_specs={"router:external": "True"})
-    stack = site.make(outside, who=ADMIN)
+    external = template(value_specs={"router:external": "True"})
+    stack = site.make(external, who=ADMIN)
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     stack = site.change(template(value_specs={"router:external": "True"}, shared=True), who=ADMIN)
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-    for name, member_template in (("two", outside), ("three", template(shared=True))):
+    for name, member_template in (("two", external), ("three", template(shared=True))):
         assert "only an administrator" in site.make(member_template, name)["stack_status_reason"]
 
 
@@ -206,10 +208,10 @@ def test_quota_resources_set_project_quotas(identity: OrchestrationHarness) -> N
     def template(**limits: int) -> dict[str, Any]:
         team = {"get_resource": "team"}
         quotas = {
-            name: resource(f"OS::{name}::Quota", project=team, **{limit: most})
-            for (limit, most), name in zip(limits.items(), paths, strict=True)
+            name: resource(f"OS::{name}::Quota", project=team, **{limit: maximum})
+            for (limit, maximum), name in zip(limits.items(), paths, strict=True)
         }
-        return template_of(team=PEOPLE["team"], **quotas)
+        return template_of(team=IDENTITY_RESOURCES["team"], **quotas)
 
     def current_limits(team: str, *limits: str) -> list[int]:
         responses = [call_service(site, "GET", path.format(team)) for path in paths.values()]
@@ -224,10 +226,10 @@ def test_quota_resources_set_project_quotas(identity: OrchestrationHarness) -> N
     assert current_limits(team, "cores", "volumes", "router") == [3, 4, 5]
     site.change(template(ram=512, volumes=6, router=7), who=ADMIN)
     assert current_limits(team, "ram", "volumes", "router") == [512, 6, 7]
-    usual = current_limits(HOME, "cores", "volumes", "router")
-    assert current_limits(team, "cores", "volumes", "router") == [usual[0], 6, 7]
+    defaults = current_limits(DEMO_PROJECT, "cores", "volumes", "router")
+    assert current_limits(team, "cores", "volumes", "router") == [defaults[0], 6, 7]
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
-    assert current_limits(team, "cores", "volumes", "router") == usual
+    assert current_limits(team, "cores", "volumes", "router") == defaults
 
 
 def test_regions_services_and_endpoints_are_managed(identity: OrchestrationHarness) -> None:

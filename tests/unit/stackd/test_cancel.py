@@ -16,13 +16,25 @@ from tests.support.orchestration_harness import (
     template_of,
 )
 from tests.unit.stackd import test_deployments
-from tests.unit.stackd.test_actions import act
-from tests.unit.stackd.test_restoration import cancel, server_of, volumes_of
-from tests.unit.stackd.test_rollback_restores import around, begin, everywhere, version
-from tests.unit.stackd.test_snapshots import DISK, SERVER, _disks, _taken, _words, _write
+from tests.unit.stackd.test_actions import run_action
+from tests.unit.stackd.test_restoration import cancel, server_state, volume_ids
+from tests.unit.stackd.test_rollback_restores import (
+    disk_template,
+    nested_stack,
+    root_and_nested,
+    start_update,
+)
+from tests.unit.stackd.test_snapshots import (
+    DISK,
+    SERVER,
+    _disk_ids,
+    _read_volumes,
+    _take_snapshot,
+    _write_volumes,
+)
 
-WAYS = ("cancel_update", "cancel_without_rollback")
-OTHER: dict[str, Any] = {"Resources": {"a": {"Type": "OS::Heat::None"}}}
+CANCEL_ACTIONS = ("cancel_update", "cancel_without_rollback")
+OTHER_TEMPLATE: dict[str, Any] = {"Resources": {"a": {"Type": "OS::Heat::None"}}}
 
 
 def start_action(site: OrchestrationHarness, action: str) -> None:
@@ -36,15 +48,17 @@ def start_action(site: OrchestrationHarness, action: str) -> None:
     assert reply.status < 300, reply
 
 
-def stop(site: OrchestrationHarness, action: str, how: str = WAYS[0]) -> None:
+def cancel_action(
+    site: OrchestrationHarness, action: str, cancellation: str = CANCEL_ACTIONS[0]
+) -> None:
     """Cancel an action, and assert that it failed with no nested stack in progress."""
     site.look()
-    start_action(site, how)
+    start_action(site, cancellation)
     assert site.show_stack()["stack_status"] == f"{action.upper()}_FAILED"
     assert site.stack("GET", "/stacks?show_nested=1&status=IN_PROGRESS").body["stacks"] == []
 
 
-def all_in(site: OrchestrationHarness, column: str) -> dict[str, str]:
+def field_by_resource(site: OrchestrationHarness, column: str) -> dict[str, str]:
     """Return one field of every resource, including nested ones, by name."""
     resource_rows = site.stack("GET", f"{site.path()}/resources?nested_depth=2").body["resources"]
     return {row["resource_name"]: row[column] for row in resource_rows}
@@ -55,32 +69,39 @@ def all_in(site: OrchestrationHarness, column: str) -> dict[str, str]:
 def test_cancelled_action_leaves_resources_healthy(
     site: OrchestrationHarness, action: str, then: str
 ) -> None:
-    waits = slow_resource(5, action=action)
-    template = template_of(outer=waits, it=around(inner=waits, after=heat_test_resource("inner")))
+    slow = slow_resource(5, action=action)
+    template = template_of(
+        outer=slow, it=nested_stack(inner=slow, after=heat_test_resource("inner"))
+    )
     site.make(template)
-    before = all_in(site, "physical_resource_id")
+    before = field_by_resource(site, "physical_resource_id")
     start_action(site, action)
-    stop(site, action, WAYS[len(then) % 2])
+    cancel_action(site, action, CANCEL_ACTIONS[len(then) % 2])
     if then == "update":
         site.change(template)
     else:
         start_action(site, then)
     assert site.made()["stack_status"] == f"{then.upper()}_COMPLETE"
     if then != "delete":
-        assert all_in(site, "physical_resource_id") == before
+        assert field_by_resource(site, "physical_resource_id") == before
     if then not in {"update", "delete"}:
-        assert set(all_in(site, "resource_status").values()) == {f"{then.upper()}_COMPLETE"}
+        assert set(field_by_resource(site, "resource_status").values()) == {
+            f"{then.upper()}_COMPLETE"
+        }
 
 
 def test_unhealthy_mark_cleared_by_check_does_not_return(site: OrchestrationHarness) -> None:
-    template = template_of(it=around(disk=DISK, waits=slow_resource(5, action="check")))
+    template = template_of(it=nested_stack(disk=DISK, waits=slow_resource(5, action="check")))
     site.make(template)
-    contents = _write(site, "used")
+    contents = _write_volumes(site, "used")
     site.stack("PATCH", f"{site.path()}/resources/it", {"mark_unhealthy": True})
-    assert act(site, "check") == "CHECK_COMPLETE"
+    assert run_action(site, "check") == "CHECK_COMPLETE"
     start_action(site, "check")
-    stop(site, "check")
-    assert (site.change(template)["stack_status"], _words(site)) == ("UPDATE_COMPLETE", contents)
+    cancel_action(site, "check")
+    assert (site.change(template)["stack_status"], _read_volumes(site)) == (
+        "UPDATE_COMPLETE",
+        contents,
+    )
 
 
 @pytest.mark.parametrize("action", ["suspend", "snapshot"])
@@ -89,12 +110,12 @@ def test_next_action_waits_for_operation_still_running_in_service(
 ) -> None:
     site.make(template_of(server=SERVER, disk=DISK))
     start_action(site, action)
-    stop(site, action)
-    then = "resume" if action == "suspend" else action
-    start_action(site, then)
-    assert site.made()["stack_status"] == f"{then.upper()}_COMPLETE"
+    cancel_action(site, action)
+    next_action = "resume" if action == "suspend" else action
+    start_action(site, next_action)
+    assert site.made()["stack_status"] == f"{next_action.upper()}_COMPLETE"
     site.run_until_idle()
-    assert site.status(server_of(site)[0]) == "ACTIVE"
+    assert site.status(server_state(site)[0]) == "ACTIVE"
 
 
 @pytest.mark.parametrize("then", ["resume", "update"])
@@ -102,66 +123,72 @@ def test_cancelled_wait_for_guest_does_not_fail_the_deployment(
     site: OrchestrationHarness, then: str
 ) -> None:
     template = test_deployments.template(actions=["CREATE", "SUSPEND"])
-    test_deployments.begun(site, template).answer(result="a")
+    test_deployments.start_deployment(site, template).answer(result="a")
     site.finish()
     start_action(site, "suspend")
-    stop(site, "suspend")
-    status = site.change(template)["stack_status"] if then == "update" else act(site, then)
+    cancel_action(site, "suspend")
+    status = site.change(template)["stack_status"] if then == "update" else run_action(site, then)
     assert status == f"{then.upper()}_COMPLETE"
 
 
 @pytest.mark.parametrize("then", ["update", "delete"])
 def test_cancelled_delete_keeps_remaining_resources(site: OrchestrationHarness, then: str) -> None:
-    waits = heat_test_resource("disk", action_wait_secs={"delete": 5})
-    template = template_of(it=around(disk=DISK, waits=waits), other=resource("OS::Neutron::Net"))
+    slow = heat_test_resource("disk", action_wait_secs={"delete": 5})
+    template = template_of(
+        it=nested_stack(disk=DISK, waits=slow), other=resource("OS::Neutron::Net")
+    )
     site.make(template)
-    contents = _write(site, "used")
+    contents = _write_volumes(site, "used")
     start_action(site, "delete")
-    stop(site, "delete")
+    cancel_action(site, "delete")
     site.advance_clock(10)
     site.finish()
     if then == "update":
-        assert "Error" in site.aws("UpdateStack", StackName="one", TemplateBody=json.dumps(OTHER))
-        assert (site.change(template)["stack_status"], _words(site)) == (
+        assert "Error" in site.aws(
+            "UpdateStack", StackName="one", TemplateBody=json.dumps(OTHER_TEMPLATE)
+        )
+        assert (site.change(template)["stack_status"], _read_volumes(site)) == (
             "UPDATE_COMPLETE",
             contents,
         )
-    assert (site.delete(), volumes_of(site)) == ("DELETE_COMPLETE", set())
+    assert (site.delete(), volume_ids(site)) == ("DELETE_COMPLETE", set())
 
 
-@everywhere
+@root_and_nested
 def test_update_completes_a_cancelled_rollback(site: OrchestrationHarness, is_within: bool) -> None:
-    template = version(0, is_within, waits=slow_resource(5, action="update", value="a"))
+    template = disk_template(0, is_within, waits=slow_resource(5, action="update", value="a"))
     site.make(template)
-    contents, disks = _write(site, "used"), _disks(site)
-    begin(site, version(1, is_within, waits=slow_resource(5, action="update", value="b")))
+    contents, disks = _write_volumes(site, "used"), _disk_ids(site)
+    start_update(
+        site, disk_template(1, is_within, waits=slow_resource(5, action="update", value="b"))
+    )
     assert "Error" not in site.aws("CancelUpdateStack", StackName="one")
     # AWS also rejects a second cancellation.
     assert "Error" in site.aws("CancelUpdateStack", StackName="one")
-    stop(site, "rollback")
+    cancel_action(site, "rollback")
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
-    assert (_words(site), volumes_of(site)) == (contents, disks)
+    assert (_read_volumes(site), volume_ids(site)) == (contents, disks)
 
 
-@everywhere
+@root_and_nested
 def test_update_completes_a_cancelled_adoption(site: OrchestrationHarness, is_within: bool) -> None:
     """Resources not yet adopted cannot be snapshotted and are adopted later."""
-    template = version(0, is_within)
+    template = disk_template(0, is_within)
     site.make(template)
-    contents, disks = _write(site, "used"), _disks(site)
+    contents, disks = _write_volumes(site, "used"), _disk_ids(site)
     abandon_data = json.dumps(site.stack("DELETE", f"{site.path()}/abandon").body)
     site.advance_clock(1)
     site.stack("POST", "/stacks", {"stack_name": "one", "adopt_stack_data": abandon_data})
     assert cancel(site, "cancel_update") == "ADOPT_FAILED"
-    assert act(site, "check") == "CHECK_FAILED"
-    _taken(site, "first", "FAILED")
+    assert run_action(site, "check") == "CHECK_FAILED"
+    _take_snapshot(site, "first", "FAILED")
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
-    assert (_words(site), volumes_of(site)) == (contents, disks)
+    assert (_read_volumes(site), volume_ids(site)) == (contents, disks)
 
 
 def test_just_deleted_nested_stack_is_recreated(site: OrchestrationHarness) -> None:
     """The parent stack has not yet observed the deletion."""
-    template = template_of(it=around(waits=slow_resource(5, action="delete")))
+    template = template_of(it=nested_stack(waits=slow_resource(5, action="delete")))
     site.make(template)
     inner = site.stack("GET", f"/stacks?owner_id={site.row()['id']}").body["stacks"][0]
     start_action(site, "delete")
@@ -173,12 +200,12 @@ def test_just_deleted_nested_stack_is_recreated(site: OrchestrationHarness) -> N
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
 
 
-@everywhere
+@root_and_nested
 def test_volume_whose_deletion_was_rejected_is_kept(
     site: OrchestrationHarness, is_within: bool
 ) -> None:
-    site.make(version(0, is_within))
-    contents, (disk,) = _write(site, "used"), _disks(site)
+    site.make(disk_template(0, is_within))
+    contents, (disk,) = _write_volumes(site, "used"), _disk_ids(site)
     response = site.call(
         "POST", "/snapshots", {"snapshot": {"volume_id": disk}}, prefix="/volume/v3"
     )
@@ -186,25 +213,25 @@ def test_volume_whose_deletion_was_rejected_is_kept(
     assert site.delete() == "DELETE_FAILED"
     site.call("DELETE", f"/snapshots/{response.body['snapshot']['id']}", prefix="/volume/v3")
     site.run_until_idle()
-    status = site.change(version(0, is_within))["stack_status"]
-    assert (status, _words(site)) == ("UPDATE_COMPLETE", contents)
+    status = site.change(disk_template(0, is_within))["stack_status"]
+    assert (status, _read_volumes(site)) == ("UPDATE_COMPLETE", contents)
 
 
 @pytest.mark.parametrize("action", ["suspend", "resume"])
 def test_action_fails_if_it_skips_a_failed_resource(
     site: OrchestrationHarness, action: str
 ) -> None:
-    site.make(template_of(it=around(server=SERVER)))
-    site.change(template_of(it=around(server=SERVER, bad=heat_test_resource(fail=True))))
-    assert act(site, action) == f"{action.upper()}_FAILED"
+    site.make(template_of(it=nested_stack(server=SERVER)))
+    site.change(template_of(it=nested_stack(server=SERVER, bad=heat_test_resource(fail=True))))
+    assert run_action(site, action) == f"{action.upper()}_FAILED"
 
 
 def test_resource_deleted_after_failed_update_is_recreated(site: OrchestrationHarness) -> None:
     site.make(template_of(disk=DISK))
-    (disk,) = _disks(site)
+    (disk,) = _disk_ids(site)
     too_large = template_of(disk=resource(DISK["type"], size=100_000))
     assert site.change(too_large)["stack_status"] == "UPDATE_FAILED"
     assert site.call("DELETE", f"/volumes/{disk}", prefix="/volume/v3").status == 202
     site.run_until_idle()
     assert site.change(template_of(disk=DISK))["stack_status"] == "UPDATE_COMPLETE"
-    assert _disks(site) - {disk}
+    assert _disk_ids(site) - {disk}

@@ -11,20 +11,20 @@ from tests.support.orchestration_harness import (
     resource,
     template_of,
 )
-from tests.unit.stackd.test_restoration import volumes_of
-from tests.unit.stackd.test_rollback_restores import around, version
-from tests.unit.stackd.test_schemas import ids, server
-from tests.unit.stackd.test_snapshots import DISK, _words, _write
+from tests.unit.stackd.test_restoration import volume_ids
+from tests.unit.stackd.test_rollback_restores import disk_template, nested_stack
+from tests.unit.stackd.test_schemas import completed_ids, server
+from tests.unit.stackd.test_snapshots import DISK, _read_volumes, _write_volumes
 
 
 def test_returning_to_the_old_template_reinstates_the_volume(site: OrchestrationHarness) -> None:
-    site.make(version(0, is_within=True))
-    contents, volumes = _write(site, "used"), volumes_of(site)
-    failing = version(2, is_within=True)
+    site.make(disk_template(0, is_within=True))
+    contents, volumes = _write_volumes(site, "used"), volume_ids(site)
+    failing = disk_template(2, is_within=True)
     failing["resources"]["bad"] = heat_test_resource("it", fail=True)
     assert site.change(failing)["stack_status"] == "UPDATE_FAILED"
-    assert site.change(version(0, is_within=True))["stack_status"] == "UPDATE_COMPLETE"
-    assert (_words(site), volumes_of(site)) == (contents, volumes)
+    assert site.change(disk_template(0, is_within=True))["stack_status"] == "UPDATE_COMPLETE"
+    assert (_read_volumes(site), volume_ids(site)) == (contents, volumes)
 
 
 def test_rollback_restores_a_member_named_in_a_removal_policy(site: OrchestrationHarness) -> None:
@@ -32,20 +32,22 @@ def test_rollback_restores_a_member_named_in_a_removal_policy(site: Orchestratio
         return resource("OS::Heat::ResourceGroup", count=2, resource_def=DISK, **more)
 
     site.make(template_of(group=group()), disable_rollback=False)
-    contents, volumes = _write(site, "used"), volumes_of(site)
+    contents, volumes = _write_volumes(site, "used"), volume_ids(site)
     smaller = group(removal_policies=[{"resource_list": ["0"]}])
     failing = template_of(group=smaller, bad=heat_test_resource("group", fail=True))
     assert site.change(failing)["stack_status"] == "ROLLBACK_COMPLETE"
-    assert (_words(site), volumes_of(site)) == (contents, volumes)
+    assert (_read_volumes(site), volume_ids(site)) == (contents, volumes)
 
 
 def test_rollback_is_rejected_once_a_volume_is_being_deleted(site: OrchestrationHarness) -> None:
-    site.make(template_of(it=around(disk=DISK)))
-    assert site.stack("PUT", site.path(), {"template": template_of(it=around())}).status == 202
+    site.make(template_of(it=nested_stack(disk=DISK)))
+    assert (
+        site.stack("PUT", site.path(), {"template": template_of(it=nested_stack())}).status == 202
+    )
     site.look()
     reply = site.stack("POST", f"{site.path()}/actions", {"cancel_update": None})
     assert (reply.status, "Cannot roll back" in str(reply.body)) == (400, True)
-    assert (site.made()["stack_status"], volumes_of(site)) == ("UPDATE_COMPLETE", set())
+    assert (site.made()["stack_status"], volume_ids(site)) == ("UPDATE_COMPLETE", set())
 
 
 def test_nested_attachment_is_deleted_before_the_volume_of_its_parent(
@@ -62,35 +64,37 @@ def test_nested_attachment_is_deleted_before_the_volume_of_its_parent(
         group = resource("OS::Heat::ResourceGroup", count=count, resource_def=member)
         return template_of(**({"disk": DISK} if count else {}), server=server(), group=group)
 
-    ids(site, site.make(template(1)))
-    ids(site, site.change(template(0)))
-    assert volumes_of(site) == set()
+    completed_ids(site, site.make(template(1)))
+    completed_ids(site, site.change(template(0)))
+    assert volume_ids(site) == set()
 
 
 def test_failed_cleanup_of_a_nested_stack_fails_the_update(site: OrchestrationHarness) -> None:
-    site.make(template_of(it=around(disk=DISK)), disable_rollback=False)
-    (volume_id,) = volumes_of(site)
+    site.make(template_of(it=nested_stack(disk=DISK)), disable_rollback=False)
+    (volume_id,) = volume_ids(site)
     body = {"snapshot": {"volume_id": volume_id}}
     snapshot = site.call("POST", "/snapshots", body, prefix="/volume/v3").body["snapshot"]
     site.run_until_idle()
-    stack = site.change(template_of(it=around()))
+    stack = site.change(template_of(it=nested_stack()))
     site.call("DELETE", f"/snapshots/{snapshot['id']}", prefix="/volume/v3")
     assert stack["stack_status"] == "UPDATE_FAILED"
     assert "resources.it: Resource DELETE failed: resources.disk" in stack["stack_status_reason"]
-    assert site.change(template_of(it=around()))["stack_status"] == "UPDATE_COMPLETE"
-    assert volumes_of(site) == set()
+    assert site.change(template_of(it=nested_stack()))["stack_status"] == "UPDATE_COMPLETE"
+    assert volume_ids(site) == set()
 
 
 def test_volume_that_is_already_being_deleted_does_not_fail_the_stack(
     site: OrchestrationHarness,
 ) -> None:
     site.make(template_of(disk=DISK))
-    (volume_id,) = volumes_of(site)
+    (volume_id,) = volume_ids(site)
     assert site.call("DELETE", f"/volumes/{volume_id}", prefix="/volume/v3").status == 202
     assert site.delete() == "DELETE_COMPLETE"
 
 
-def test_attachment_and_server_that_are_already_being_deleted(site: OrchestrationHarness) -> None:
+def test_delete_tolerates_attachment_and_server_already_being_deleted(
+    site: OrchestrationHarness,
+) -> None:
     attachment = resource(
         "OS::Cinder::VolumeAttachment",
         instance_uuid={"get_resource": "first"},
@@ -98,7 +102,7 @@ def test_attachment_and_server_that_are_already_being_deleted(site: Orchestratio
     )
     instance = resource("AWS::EC2::Instance", ImageId=IMAGE, InstanceType="f1")
     template = template_of(disk=DISK, first=server(), second=instance, attachment=attachment)
-    created = ids(site, site.make(template))
+    created = completed_ids(site, site.make(template))
     path = f"/servers/{created['first']}/os-volume_attachments/{created['disk']}"
     assert site.call("DELETE", path).status == 202
     assert site.call("DELETE", f"/servers/{created['second']}").status == 204
@@ -121,7 +125,7 @@ def test_attachment_moves_from_one_nested_stack_to_another(site: OrchestrationHa
             second=resource(group, "first", count=second, resource_def=attachment),
         )
 
-    created = ids(site, site.make(template(1, 0)))
-    assert ids(site, site.change(template(0, 1))) == created
+    created = completed_ids(site, site.make(template(1, 0)))
+    assert completed_ids(site, site.change(template(0, 1))) == created
     path = f"/servers/{created['server']}/os-volume_attachments/{created['disk']}"
     assert site.call("GET", path).status == 200

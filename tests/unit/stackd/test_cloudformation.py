@@ -27,10 +27,10 @@ from stackd.template.resolver import UNKNOWN
 from tests.support.compute_harness import IMAGE, PROJECTS
 from tests.support.orchestration_harness import OrchestrationHarness, store_template
 
-FACTS = {"OS::stack_name": "s", "OS::stack_id": "i", "OS::project_id": "p"}
-ONE = {"One": {"Type": "OS::Heat::TestResource"}}
+PSEUDO_PARAMETERS = {"OS::stack_name": "s", "OS::stack_id": "i", "OS::project_id": "p"}
+ONE_RESOURCE = {"One": {"Type": "OS::Heat::TestResource"}}
 
-CLOUD = f"""
+VPC_TEMPLATE = f"""
 AWSTemplateFormatVersion: 2010-09-09
 Description: a server in a network of its own
 Parameters:
@@ -102,12 +102,14 @@ def site(tmp_path: Path) -> Iterator[OrchestrationHarness]:
     harness.close()
 
 
-def resolved(value: Any, **template: Any) -> Any:
+def resolve(value: Any, **template: Any) -> Any:
     """Resolve a value, or a YAML string, in a minimal CloudFormation template."""
     if isinstance(value, str):
         value = load_document(f"value: {value}")["value"]
-    raw = {"AWSTemplateFormatVersion": "2010-09-09", "Resources": ONE, **template}
-    return ResolvedTemplate(StackDefinition(raw, region="here"), FACTS).value(value, "here")
+    raw = {"AWSTemplateFormatVersion": "2010-09-09", "Resources": ONE_RESOURCE, **template}
+    return ResolvedTemplate(StackDefinition(raw, region="here"), PSEUDO_PARAMETERS).value(
+        value, "here"
+    )
 
 
 @pytest.mark.parametrize(
@@ -139,7 +141,7 @@ def test_functions_match_aws_documentation(value: str, answer: Any) -> None:
         "No": {"Fn::Not": [{"Condition": "Yes"}]},
     }
     mappings = {"Map": {"here": {"size": 3}}}
-    assert resolved(value, Conditions=conditions, Mappings=mappings) == answer
+    assert resolve(value, Conditions=conditions, Mappings=mappings) == answer
 
 
 @pytest.mark.parametrize(
@@ -155,7 +157,7 @@ def test_functions_match_aws_documentation(value: str, answer: Any) -> None:
 )
 def test_invalid_function_calls_are_rejected(value: str, error: str) -> None:
     with pytest.raises(TemplateFault, match=error):
-        resolved(value)
+        resolve(value)
 
 
 @pytest.mark.parametrize(
@@ -164,33 +166,35 @@ def test_invalid_function_calls_are_rejected(value: str, error: str) -> None:
         ({"Resources": {}}, "At least one Resources member"),
         ({"Resources": {"a-b": {"Type": "x"}}}, "non alphanumeric"),
         (
-            {"Resources": ONE, "Transform": "AWS::Serverless-2016-10-31"},
+            {"Resources": ONE_RESOURCE, "Transform": "AWS::Serverless-2016-10-31"},
             "Transform is not supported",
         ),
-        ({"Resources": ONE, "Resource": {}}, "did you mean Resources"),
+        ({"Resources": ONE_RESOURCE, "Resource": {}}, "did you mean Resources"),
         ({"Resources": {"A": {"Type": "x", "Properties": {"a": {"Ref": "B"}}}}}, '"B"'),
         ({"Resources": {"A": {"Type": "x", "CreationPolicy": {"a": 1}}}}, "CreationPolicy"),
     ],
 )
 def test_invalid_template_error_gives_the_reason(template: dict[str, Any], error: str) -> None:
     with pytest.raises(TemplateFault, match=error):
-        ResolvedTemplate(StackDefinition(template), FACTS)
+        ResolvedTemplate(StackDefinition(template), PSEUDO_PARAMETERS)
 
 
 def test_openstack_resources_accept_heat_style_names() -> None:
     """AWS allows only letters and digits in resource names."""
     template = {"AWSTemplateFormatVersion": "2010-09-09"}
     template |= {"Resources": {"the_net": {"Type": "OS::Neutron::Net"}}}
-    assert list(ResolvedTemplate(StackDefinition(template), FACTS).resources) == ["the_net"]
+    assert list(ResolvedTemplate(StackDefinition(template), PSEUDO_PARAMETERS).resources) == [
+        "the_net"
+    ]
 
 
 def test_instance_with_vpc_and_volume_lifecycle(site: OrchestrationHarness) -> None:
     """The stack is created, updated and deleted, and leaves nothing behind."""
-    outer = {"name": "outer", "router:external": True}
-    network = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0").body
+    external = {"name": "outer", "router:external": True}
+    network = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0").body
     subnet = {"network_id": network["network"]["id"], "cidr": "203.0.113.0/24", "ip_version": 4}
     site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
-    created = site.aws("CreateStack", StackName="web", TemplateBody=CLOUD)
+    created = site.aws("CreateStack", StackName="web", TemplateBody=VPC_TEMPLATE)
     assert created["StackId"].startswith("arn:aws:cloudformation:"), created
     site.finish()
     (stack,) = site.aws("DescribeStacks", StackName="web")["Stacks"]
@@ -203,18 +207,18 @@ def test_instance_with_vpc_and_volume_lifecycle(site: OrchestrationHarness) -> N
     grown = [{"ParameterKey": "Size", "ParameterValue": "2"}]
     site.aws("UpdateStack", StackName="web", UsePreviousTemplate=True, Parameters=grown)
     site.finish()
-    now = site.resources("web")
-    assert {row["resource_status"] for row in now.values()} <= {
+    after = site.resources("web")
+    assert {row["resource_status"] for row in after.values()} <= {
         "CREATE_COMPLETE",
         "UPDATE_COMPLETE",
     }
-    assert now["Disk"]["physical_resource_id"] == before["Disk"]["physical_resource_id"]
+    assert after["Disk"]["physical_resource_id"] == before["Disk"]["physical_resource_id"]
     again = site.aws("UpdateStack", StackName="web", UsePreviousTemplate=True, Parameters=grown)
     assert again["Error"]["Message"] == "No updates are to be performed."
     site.aws("DeleteStack", StackName=created["StackId"])
     site.finish()
-    (gone,) = site.aws("DescribeStacks", StackName=created["StackId"])["Stacks"]
-    assert gone["StackStatus"] == "DELETE_COMPLETE", gone
+    (deleted,) = site.aws("DescribeStacks", StackName=created["StackId"])["Stacks"]
+    assert deleted["StackStatus"] == "DELETE_COMPLETE", deleted
     error = site.aws("DescribeStacks", StackName="web")["Error"]
     assert error["Message"] == "Stack with id web does not exist"
     for path, key in (
@@ -222,8 +226,10 @@ def test_instance_with_vpc_and_volume_lifecycle(site: OrchestrationHarness) -> N
         ("/routers", "routers"),
         ("/floatingips", "floatingips"),
     ):
-        left = site.call("GET", path, prefix="/network/v2.0").body[key]
-        assert [item for item in left if item["name" if key != "floatingips" else "id"] != ""] == []
+        remaining = site.call("GET", path, prefix="/network/v2.0").body[key]
+        assert [
+            item for item in remaining if item["name" if key != "floatingips" else "id"] != ""
+        ] == []
 
 
 def test_scaling_policy_grows_instance_group(site: OrchestrationHarness) -> None:
@@ -284,7 +290,7 @@ def test_aws_instance_types_map_to_flavors() -> None:
             matching_flavor(flavors, name)
 
 
-def simple(value: str, **resources: Any) -> str:
+def simple_template(value: str, **resources: Any) -> str:
     """Return a template with a single test resource."""
     definition = {"Type": "OS::Heat::TestResource", "Properties": {"value": value}}
     return str({"Resources": {"One": definition, **resources}}).replace("'", '"')
@@ -304,7 +310,7 @@ def test_deploy_with_and_without_changes(site: OrchestrationHarness) -> None:
         )
         return site.aws("DescribeChangeSet", ChangeSetName="set", StackName="one")
 
-    first = deploy("CREATE", simple("a"))
+    first = deploy("CREATE", simple_template("a"))
     assert (first["Status"], first["ExecutionStatus"]) == ("CREATE_COMPLETE", "AVAILABLE")
     assert first["Changes"][0]["ResourceChange"]["Action"] == "Add"
     (stack,) = site.aws("DescribeStacks")["Stacks"]
@@ -312,12 +318,12 @@ def test_deploy_with_and_without_changes(site: OrchestrationHarness) -> None:
     site.aws("ExecuteChangeSet", ChangeSetName=first["ChangeSetId"])
     site.finish()
     assert site.aws("DescribeStacks")["Stacks"][0]["StackStatus"] == "CREATE_COMPLETE"
-    same = deploy("UPDATE", simple("a"))
+    same = deploy("UPDATE", simple_template("a"))
     assert same["Status"] == "FAILED"
     assert "didn't contain changes" in same["StatusReason"]
-    refused = site.aws("ExecuteChangeSet", ChangeSetName="set", StackName="one")
-    assert refused["Error"]["Code"] == "InvalidChangeSetStatus"
-    other = deploy("UPDATE", simple("b"))["Changes"][0]["ResourceChange"]
+    rejected = site.aws("ExecuteChangeSet", ChangeSetName="set", StackName="one")
+    assert rejected["Error"]["Code"] == "InvalidChangeSetStatus"
+    other = deploy("UPDATE", simple_template("b"))["Changes"][0]["ResourceChange"]
     assert (other["Action"], other["Replacement"]) == ("Modify", "False")
     site.aws("ExecuteChangeSet", ChangeSetName="set", StackName="one")
     site.finish()
@@ -328,17 +334,17 @@ def test_deploy_with_and_without_changes(site: OrchestrationHarness) -> None:
 
 def test_stacks_import_exports_of_other_stacks(site: OrchestrationHarness) -> None:
     """An export name has one owner and cannot be removed while it is imported."""
-    export = """
+    exporting = """
 Resources: {One: {Type: "OS::Heat::TestResource", Properties: {value: x}}}
 Outputs: {Told: {Value: !GetAtt One.output, Export: {Name: shared}}}
 """
-    use = """
+    importing = """
 Resources: {One: {Type: "OS::Heat::TestResource", Properties: {value: !ImportValue shared}}}
 Outputs: {Got: {Value: !GetAtt One.output}}
 """
-    missing = site.aws("CreateStack", StackName="early", TemplateBody=use)
+    missing = site.aws("CreateStack", StackName="early", TemplateBody=importing)
     assert "No export named shared found." in missing["Error"]["Message"]
-    for name, template in (("owner", export), ("user", use), ("rival", export)):
+    for name, template in (("owner", exporting), ("user", importing), ("rival", exporting)):
         site.aws("CreateStack", StackName=name, TemplateBody=template, DisableRollback=True)
         site.finish()
     stacks_by_name = {stack["StackName"]: stack for stack in site.aws("DescribeStacks")["Stacks"]}
@@ -347,10 +353,10 @@ Outputs: {Got: {Value: !GetAtt One.output}}
     assert "already exported" in stacks_by_name["rival"]["StackStatusReason"]
     assert site.aws("ListExports")["Exports"][0]["Name"] == "shared"
     assert site.aws("ListImports", ExportName="shared")["Imports"] == ["user"]
-    looked = {"StackName": "looked", "ChangeSetName": "set", "ChangeSetType": "CREATE"}
-    assert "Error" not in site.aws("CreateChangeSet", **looked, TemplateBody=use)
+    change_set = {"StackName": "looked", "ChangeSetName": "set", "ChangeSetType": "CREATE"}
+    assert "Error" not in site.aws("CreateChangeSet", **change_set, TemplateBody=importing)
     assert "in use by user" in site.aws("DeleteStack", StackName="owner")["Error"]["Message"]
-    changed = site.aws("UpdateStack", StackName="owner", TemplateBody=simple("y"))
+    changed = site.aws("UpdateStack", StackName="owner", TemplateBody=simple_template("y"))
     assert "in use by user" in changed["Error"]["Message"]
     site.aws("DeleteStack", StackName="user")
     site.finish()
@@ -358,8 +364,8 @@ Outputs: {Got: {Value: !GetAtt One.output}}
 
 
 # Actions that return an empty list to another tenant.
-LISTS = {"DescribeStacks", "ListExports", "ListStacks"}
-OWN = {
+LIST_ACTIONS = {"DescribeStacks", "ListExports", "ListStacks"}
+TENANT_LOCAL_ACTIONS = {
     "CreateStack",
     "GetTemplateSummary",
     "ListImports",
@@ -369,11 +375,13 @@ OWN = {
 
 def test_other_tenants_cannot_access_a_stack(site: OrchestrationHarness) -> None:
     """No action finds the stack by name or ID, and readers cannot change it."""
-    export = simple("a")[:-1] + ', "Outputs": {"O": {"Value": "x", "Export": {"Name": "e"}}}}'
-    stack_id = site.aws("CreateStack", StackName="one", TemplateBody=export)["StackId"]
+    exporting = (
+        simple_template("a")[:-1] + ', "Outputs": {"O": {"Value": "x", "Export": {"Name": "e"}}}}'
+    )
+    stack_id = site.aws("CreateStack", StackName="one", TemplateBody=exporting)["StackId"]
     site.finish()
-    owned = site.resources()["One"]["physical_resource_id"]
-    change = {"ChangeSetName": "set", "TemplateBody": simple("b")}
+    physical_id = site.resources()["One"]["physical_resource_id"]
+    change = {"ChangeSetName": "set", "TemplateBody": simple_template("b")}
     change_set_id = site.aws("CreateChangeSet", StackName="one", **change)["Id"]
     foreign: dict[str, dict[str, Any]] = {
         "CancelUpdateStack": {"StackName": stack_id},
@@ -383,34 +391,34 @@ def test_other_tenants_cannot_access_a_stack(site: OrchestrationHarness) -> None
         "DescribeChangeSet": {"ChangeSetName": change_set_id},
         "DescribeStackEvents": {"StackName": stack_id},
         "DescribeStackResource": {"StackName": stack_id, "LogicalResourceId": "One"},
-        "DescribeStackResources": {"PhysicalResourceId": owned},
+        "DescribeStackResources": {"PhysicalResourceId": physical_id},
         "DescribeStacks": {"StackName": stack_id},
         "ExecuteChangeSet": {"ChangeSetName": change_set_id},
         "GetTemplate": {"ChangeSetName": change_set_id},
         "GetTemplateSummary": {"StackName": stack_id},
         "ListChangeSets": {"StackName": stack_id},
         "ListStackResources": {"StackName": stack_id},
-        "UpdateStack": {"StackName": stack_id, "TemplateBody": simple("c")},
+        "UpdateStack": {"StackName": stack_id, "TemplateBody": simple_template("c")},
     }
     operations = CloudFormation(site.stackd).operations
-    assert operations.keys() == foreign.keys() | LISTS | OWN
+    assert operations.keys() == foreign.keys() | LIST_ACTIONS | TENANT_LOCAL_ACTIONS
     for action, arguments in foreign.items():
         response = site.aws(action, who="other", **arguments)
         assert "Error" in response or action == "DeleteStack", (
             action
         )  # Deleting a stack that is not found succeeds.
-    for action in LISTS:
+    for action in LIST_ACTIONS:
         response = site.aws(action, who="other")
         assert not any(response.get(name) for name in ("Exports", "Stacks", "StackSummaries"))
     assert site.show_stack()["stack_status"] == "CREATE_COMPLETE"
     secret = "http://169.254.169.254/signal/x/rsw1.c2VjcmV0"
-    site.aws("CreateStack", StackName="two", TemplateBody=simple(secret))
-    for caller, is_told in (("demo", True), ("demo:reader", False)):
-        assert (secret in str(site.aws("GetTemplate", who=caller, StackName="two"))) == is_told
+    site.aws("CreateStack", StackName="two", TemplateBody=simple_template(secret))
+    for caller, is_visible in (("demo", True), ("demo:reader", False)):
+        assert (secret in str(site.aws("GetTemplate", who=caller, StackName="two"))) == is_visible
     for action, arguments in foreign.items():
         if action.startswith(("Cancel", "Create", "Delete", "Execute", "Update")):
-            refused = site.aws(action, who="demo:reader", **arguments)
-            assert refused["Error"]["Code"] == "AccessDenied", action
+            rejected = site.aws(action, who="demo:reader", **arguments)
+            assert rejected["Error"]["Code"] == "AccessDenied", action
 
 
 @pytest.mark.parametrize(
@@ -432,7 +440,7 @@ def test_malformed_query_parameters_are_rejected(text: str) -> None:
         nested(fields(text))
 
 
-class SignedAt(SigV4Auth):
+class FixedClockSigner(SigV4Auth):
     """Botocore's SigV4 signer, using the harness's clock."""
 
     def add_auth(self, request: AWSRequest) -> None:
@@ -441,15 +449,15 @@ class SignedAt(SigV4Auth):
         self._inject_signature_to_request(request, self.signature(text, request))
 
 
-def signed(
+def send_signed(
     site: OrchestrationHarness, access: str, secret: str, body: bytes, query: str = ""
 ) -> int:
     """Send a request signed by botocore and return the response status."""
     url = "http://cloud.test:5000/cloudformation/"
     aws_request = AWSRequest("POST", url, {"Host": "cloud.test:5000"}, body)
-    now = dt.datetime.fromtimestamp(site.env.wall_us() // 1_000_000, dt.UTC)
-    aws_request.context["timestamp"] = now.strftime("%Y%m%dT%H%M%SZ")
-    SignedAt(Credentials(access, secret), "cloudformation", "here").add_auth(aws_request)
+    after = dt.datetime.fromtimestamp(site.env.wall_us() // 1_000_000, dt.UTC)
+    aws_request.context["timestamp"] = after.strftime("%Y%m%dT%H%M%SZ")
+    FixedClockSigner(Credentials(access, secret), "cloudformation", "here").add_auth(aws_request)
     headers = {
         name.lower().encode(): str(value).encode() for name, value in aws_request.headers.items()
     }
@@ -465,11 +473,11 @@ def test_sigv4_signature_grants_the_same_access_as_a_token(site: OrchestrationHa
     site.signers["KEY"] = ("secret", owner)
     site.signers["NARROW"] = ("secret", msgspec.structs.replace(owner, access_limited=True))
     body = b"Action=ListStacks&Version=2010-05-15"
-    assert signed(site, "KEY", "secret", body) == 200
+    assert send_signed(site, "KEY", "secret", body) == 200
     # The query string is not signed.
-    assert signed(site, "KEY", "secret", body, "NextToken=x") == 400
+    assert send_signed(site, "KEY", "secret", body, "NextToken=x") == 400
     for access, secret in (("KEY", "other"), ("AWAY", "secret"), ("NARROW", "secret")):
-        assert signed(site, access, secret, body) == 403
+        assert send_signed(site, access, secret, body) == 403
 
 
 def test_nested_stack_loads_its_template_from_url(site: OrchestrationHarness) -> None:
@@ -483,10 +491,10 @@ def test_nested_stack_loads_its_template_from_url(site: OrchestrationHarness) ->
 
     def outer(name: str) -> dict[str, Any]:
         properties = {"TemplateURL": f"http://cloud.test:8080/demo-box/{name}"}
-        within = {"Type": "AWS::CloudFormation::Stack", "Properties": properties}
+        nested_stack = {"Type": "AWS::CloudFormation::Stack", "Properties": properties}
         properties |= {"Parameters": {"More": "!"}, "TimeoutInMinutes": 5}
         outputs = {"Told": {"Value": {"Fn::GetAtt": ["Inner", "Outputs.Word"]}}}
-        return {"Resources": {"Inner": within}, "Outputs": outputs}
+        return {"Resources": {"Inner": nested_stack}, "Outputs": outputs}
 
     names = ("first", "second")
     for name in names:
@@ -505,8 +513,8 @@ def test_nested_stack_loads_its_template_from_url(site: OrchestrationHarness) ->
 
 def test_template_url_must_be_an_object_of_the_project(site: OrchestrationHarness) -> None:
     """Long templates need a URL. External URLs and other projects' objects are rejected."""
-    store_template(site, "demo", simple("x").encode() + b"\n#" + b"x" * 60_000)
-    store_template(site, "other", simple("x").encode())
+    store_template(site, "demo", simple_template("x").encode() + b"\n#" + b"x" * 60_000)
+    store_template(site, "other", simple_template("x").encode())
     store = "http://cloud.test:8080"
     response = site.aws("CreateStack", StackName="far", TemplateURL=f"{store}/demo-box/a%20b.yaml")
     assert "StackId" in response, response
@@ -520,8 +528,8 @@ def test_template_url_must_be_an_object_of_the_project(site: OrchestrationHarnes
         f"{store}/demo-box/a%0d%0aX: b",
         "http://[::1/demo-box/a%20b.yaml",
     ):
-        refused = site.aws("ValidateTemplate", TemplateURL=url)
-        assert refused["Error"]["Code"] == "ValidationError", url
+        rejected = site.aws("ValidateTemplate", TemplateURL=url)
+        assert rejected["Error"]["Code"] == "ValidationError", url
     for project, name in (("demo", "demo-box"), ("other", "other-box")):
         site.run(site.objects.call_as_member(PROJECTS[project], "DELETE", f"/{name}/a%20b.yaml"))
         site.run(site.objects.call_as_member(PROJECTS[project], "DELETE", f"/{name}"))

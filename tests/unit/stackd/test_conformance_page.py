@@ -19,7 +19,7 @@ def test_the_page_lists_every_operation_and_type(tmp_path: Path) -> None:
     expected = sorted(
         (
             f"{route.method} {route.path}",
-            "nobody: public" if route.rule == PUBLIC else f"`{route.rule}`",
+            "none (public)" if route.rule == PUBLIC else f"`{route.rule}`",
         )
         for route in site.apps["/orchestration"].table.routes
     )

@@ -12,7 +12,7 @@ from tests.support.compute_harness import PROJECTS
 from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
 
 DEMO = PROJECTS["demo"]
-KIND = "OS::Swift::Container"
+CONTAINER_TYPE = "OS::Swift::Container"
 
 
 def object_request(
@@ -25,15 +25,19 @@ def object_request(
 def test_container_is_created_updated_and_deleted(site: OrchestrationHarness) -> None:
     properties = {"X-Container-Read": ".r:*", "X-Container-Meta": {"Colour": "blå", "Size": 1}}
     root = {"get_attr": ["box", "RootURL"]}
-    stack = site.make(template_of({"url": root}, box=resource(KIND, name="box", **properties)))
+    stack = site.make(
+        template_of({"url": root}, box=resource(CONTAINER_TYPE, name="box", **properties))
+    )
     assert stack["stack_status"] == "CREATE_COMPLETE", stack
     assert site.told() == {"url": f"http://cloud.test:8080/v1/AUTH_{DEMO}/box"}
     status, headers = object_request(site, "/box", "HEAD")
     assert (status, headers["x-container-read"]) == (204, ".r:*")
     assert headers["x-container-meta-size"] == "1"
 
-    less = template_of(box=resource(KIND, name="box", **{"X-Container-Meta": {"Size": 2}}))
-    assert site.change(less)["stack_status"] == "UPDATE_COMPLETE"
+    reduced = template_of(
+        box=resource(CONTAINER_TYPE, name="box", **{"X-Container-Meta": {"Size": 2}})
+    )
+    assert site.change(reduced)["stack_status"] == "UPDATE_COMPLETE"
     _, headers = object_request(site, "/box", "HEAD")
     assert headers["x-container-meta-size"] == "2"
     assert {"x-container-read", "x-container-meta-colour"}.isdisjoint(headers)
@@ -44,7 +48,7 @@ def test_container_is_created_updated_and_deleted(site: OrchestrationHarness) ->
 
 def test_existing_container_is_neither_adopted_nor_deleted(site: OrchestrationHarness) -> None:
     object_request(site, "/mine", "PUT", X_Container_Meta_Of="me")
-    stack = site.make(template_of(box=resource(KIND, name="mine", PurgeOnDelete=True)))
+    stack = site.make(template_of(box=resource(CONTAINER_TYPE, name="mine", PurgeOnDelete=True)))
     assert stack["stack_status"] == "CREATE_FAILED"
     assert "container mine already exists" in stack["stack_status_reason"]
     assert site.delete() == "DELETE_COMPLETE"
@@ -69,7 +73,8 @@ def test_concurrently_created_container_is_left_unchanged(
     monkeypatch.setattr(site.objects, "call", interleaved)
     properties = {"name": "fast", "X-Container-Read": ".r:*", "X-Container-Meta": {"Of": "stack"}}
     assert (
-        site.make(template_of(box=resource(KIND, **properties)))["stack_status"] == "CREATE_FAILED"
+        site.make(template_of(box=resource(CONTAINER_TYPE, **properties)))["stack_status"]
+        == "CREATE_FAILED"
     )
     _, headers = object_request(site, "/fast", "HEAD")
     assert headers["x-container-read"] == "a:b"
@@ -82,7 +87,7 @@ def test_concurrently_created_container_is_left_unchanged(
 def test_objects_are_deleted_only_with_purge_on_delete(
     site: OrchestrationHarness, purge: bool
 ) -> None:
-    site.make(template_of(box=resource(KIND, name="full", PurgeOnDelete=purge)))
+    site.make(template_of(box=resource(CONTAINER_TYPE, name="full", PurgeOnDelete=purge)))
     assert object_request(site, "/full/a%0Ab%20%25", "PUT")[0] == 201
     assert site.delete() == ("DELETE_COMPLETE" if purge else "DELETE_FAILED")
     if not purge:
@@ -93,8 +98,8 @@ def test_objects_are_deleted_only_with_purge_on_delete(
 
 
 def test_check_fails_for_externally_deleted_container(site: OrchestrationHarness) -> None:
-    for kind in (KIND, "AWS::S3::Bucket"):
-        site.make(template_of({"name": {"get_resource": "box"}}, box=resource(kind)))
+    for type_name in (CONTAINER_TYPE, "AWS::S3::Bucket"):
+        site.make(template_of({"name": {"get_resource": "box"}}, box=resource(type_name)))
         object_request(site, f"/{site.told()['name']}", "DELETE")
         assert site.stack("POST", f"{site.path()}/actions", {"check": None}).status < 300
         assert site.made()["stack_status"] == "CHECK_FAILED"
@@ -115,14 +120,17 @@ def test_check_fails_for_externally_deleted_container(site: OrchestrationHarness
 def test_values_invalid_in_headers_are_rejected(
     site: OrchestrationHarness, properties: dict[str, object]
 ) -> None:
-    body = {"stack_name": "one", "template": template_of(box=resource(KIND, **properties))}
+    body = {
+        "stack_name": "one",
+        "template": template_of(box=resource(CONTAINER_TYPE, **properties)),
+    }
     assert site.stack("POST", "/stacks", body).status == 400
 
 
 def test_bucket_is_a_container_with_an_s3_compatible_name(site: OrchestrationHarness) -> None:
-    closed = {"PublicAccessBlockConfiguration": {"BlockPublicAcls": True}}
+    block_public = {"PublicAccessBlockConfiguration": {"BlockPublicAcls": True}}
     arn = {"get_attr": ["Logs_1", "Arn"]}
-    bucket = resource("AWS::S3::Bucket", **closed)
+    bucket = resource("AWS::S3::Bucket", **block_public)
     site.make(template_of({"arn": arn}, Logs_1=bucket), "Web_Site")
     (name,) = site.run(site.objects.names(DEMO))
     assert name.startswith("web-site-logs-1-")
@@ -153,7 +161,7 @@ def test_unsupported_bucket_properties_are_rejected(
 
 def test_adopting_a_container_requires_its_ownership_mark(site: OrchestrationHarness) -> None:
     """Without the mark, nothing shows that a stack created it, so it is left alone."""
-    site.make(template_of(box=resource(KIND, name="moved")))
+    site.make(template_of(box=resource(CONTAINER_TYPE, name="moved")))
     abandon_data = site.stack("DELETE", f"{site.path()}/abandon").body
     unmarked = {
         **abandon_data,

@@ -29,14 +29,14 @@ def template(word: str) -> dict[str, Any]:
     )
 
 
-def counted(site: OrchestrationHarness) -> tuple[int, int]:
+def count_volumes_and_networks(site: OrchestrationHarness) -> tuple[int, int]:
     """Return the numbers of existing volumes and networks."""
     volumes = site.call("GET", "/volumes", prefix="/volume/v3").body["volumes"]
     networks = site.call("GET", "/networks", prefix="/network/v2.0").body["networks"]
     return len(volumes), len(networks)
 
 
-def lives_through(site: OrchestrationHarness, step: int) -> bool:
+def finishes_before_crash(site: OrchestrationHarness, step: int) -> bool:
     """Run with a crash after write `step`; return True if the run finished first.
 
     The crash may happen inside a transaction or after one.
@@ -57,18 +57,18 @@ def test_stack_operations_survive_crashes(site: OrchestrationHarness, first: int
     """Create, update and delete each crash at every third write."""
     body = {"stack_name": "one", "template": template("a")}
     site.stack("POST", "/stacks", body)
-    bare = counted(site)
+    baseline = count_volumes_and_networks(site)
     for word, status in (("a", "CREATE"), ("b", "UPDATE"), (None, "DELETE")):
         if word == "b":
             site.stack("PUT", site.path(), {"template": template("b")})
         elif word is None:
             site.stack("DELETE", site.path())
         step = first
-        while not lives_through(site, step):
+        while not finishes_before_crash(site, step):
             step += 3
         assert site.show_stack()["stack_status"] == f"{status}_COMPLETE"
-        more = 0 if word is None else 1
-        assert counted(site) == (bare[0] + more, bare[1] + more)
+        added = 0 if word is None else 1
+        assert count_volumes_and_networks(site) == (baseline[0] + added, baseline[1] + added)
 
 
 @pytest.mark.long
@@ -78,7 +78,7 @@ def test_stack_of_200_resources_survives_random_crashes(
 ) -> None:
     """No operation gets stuck, and no volume or network is leaked."""
     random = Random(seed)
-    bare = counted(site)
+    baseline = count_volumes_and_networks(site)
 
     def large(word: str) -> dict[str, Any]:
         disks = {f"disk{n}": resource("OS::Cinder::Volume", size=1) for n in range(5)}
@@ -89,18 +89,18 @@ def test_stack_of_200_resources_survives_random_crashes(
         }
         return template_of(**disks, **nets, **rest)
 
-    for action, target_word in (("CREATE", "a"), ("UPDATE", "b"), ("DELETE", None)):
+    for action, value in (("CREATE", "a"), ("UPDATE", "b"), ("DELETE", None)):
         if action == "CREATE":
             site.stack("POST", "/stacks", {"stack_name": "one", "template": large("a")})
         elif action == "UPDATE":
             site.stack("PUT", site.path(), {"template": large("b")})
         else:
             site.stack("DELETE", site.path())
-        deaths = 0
-        while not lives_through(site, random.randint(1, 60)) and deaths < 40:
-            deaths += 1
+        crashes = 0
+        while not finishes_before_crash(site, random.randint(1, 60)) and crashes < 40:
+            crashes += 1
         site.finish()
-        assert deaths
+        assert crashes
         assert site.show_stack()["stack_status"] == f"{action}_COMPLETE"
-        more = 0 if target_word is None else 5
-        assert counted(site) == (bare[0] + more, bare[1] + more)
+        added = 0 if value is None else 5
+        assert count_volumes_and_networks(site) == (baseline[0] + added, baseline[1] + added)

@@ -24,7 +24,7 @@ from tests.support.orchestration_harness import (
     slow_resource,
     template_of,
 )
-from tests.unit.stackd.test_snapshots import _exchange
+from tests.unit.stackd.test_snapshots import _swap_volume_data
 
 SOURCES: tuple[dict[str, str], ...] = ({}, {"availability_zone": "nova"}, {"image": IMAGE})
 CANCELLATIONS = ("cancel_update", "cancel_without_rollback")
@@ -113,10 +113,10 @@ class Model:
         existing = {(volume["name"], volume["id"]) for volume in volumes}
         assert set(self._expected.items()) <= existing
         for volume_id in self._expected.values():
-            assert _exchange(self._site, volume_id) == volume_id[:16].encode()
+            assert _swap_volume_data(self._site, volume_id) == volume_id[:16].encode()
         for volume in volumes:
             if volume["name"] not in self._expected and volume["status"] == "available":
-                _exchange(self._site, volume["id"], volume["id"][:16].encode())
+                _swap_volume_data(self._site, volume["id"], volume["id"][:16].encode())
                 self._expected[volume["name"]] = volume["id"]
         return sorted(volume["name"] for volume in volumes)
 
@@ -163,7 +163,7 @@ def run_sequence(site: OrchestrationHarness, seed: int, steps: int) -> None:
 
 
 @pytest.fixture
-def roomy_site(site: OrchestrationHarness) -> Iterator[OrchestrationHarness]:
+def site_without_volume_quota(site: OrchestrationHarness) -> Iterator[OrchestrationHarness]:
     """Return the harness without a volume quota. Failed updates accumulate retired volumes."""
     path = f"/volume/v3/os-quota-sets/{PROJECTS['demo']}"
     assert (
@@ -175,13 +175,15 @@ def roomy_site(site: OrchestrationHarness) -> Iterator[OrchestrationHarness]:
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_volumes_survive_random_operations(roomy_site: OrchestrationHarness, seed: int) -> None:
-    run_sequence(roomy_site, seed, steps=5)
+def test_volumes_survive_random_operations(
+    site_without_volume_quota: OrchestrationHarness, seed: int
+) -> None:
+    run_sequence(site_without_volume_quota, seed, steps=5)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(100, 140))
 def test_volumes_survive_many_random_operations(
-    roomy_site: OrchestrationHarness, seed: int
+    site_without_volume_quota: OrchestrationHarness, seed: int
 ) -> None:
-    run_sequence(roomy_site, seed, steps=12)
+    run_sequence(site_without_volume_quota, seed, steps=12)

@@ -9,7 +9,7 @@ from typing import Any
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
 
-ADDRESS = re.compile(r"http://169\.254\.169\.254(/signal/[^\"\\ ]+)")
+SIGNAL_URL = re.compile(r"http://169\.254\.169\.254(/signal/[^\"\\ ]+)")
 
 
 def template(**more: Any) -> dict[str, Any]:
@@ -23,8 +23,8 @@ def template(**more: Any) -> dict[str, Any]:
     )
     properties = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
     server = resource("OS::Nova::Server", user_data_format="SOFTWARE_CONFIG", **properties)
-    names = {"config": {"get_resource": "config"}, "server": {"get_resource": "server"}}
-    deployment = resource("OS::Heat::SoftwareDeployment", **names, **more)
+    references = {"config": {"get_resource": "config"}, "server": {"get_resource": "server"}}
+    deployment = resource("OS::Heat::SoftwareDeployment", **references, **more)
     outputs = {"result": {"get_attr": ["deployment", "result"]}}
     return template_of(outputs, config=config, server=server, deployment=deployment)
 
@@ -36,7 +36,7 @@ class Agent:
         self._site = site
         encoded = site.show(server_id)["OS-EXT-SRV-ATTR:user_data"]
         text = base64.b64decode(encoded).decode()
-        match = ADDRESS.search(text)
+        match = SIGNAL_URL.search(text)
         assert match is not None, text
         self._path = match[1]
 
@@ -50,13 +50,13 @@ class Agent:
 
     def answer(self, **result: Any) -> None:
         """Report the result of the last deployment, as `heat-config-notify` does."""
-        match = ADDRESS.fullmatch(self.work()[-1]["inputs"]["deploy_signal_id"])
+        match = SIGNAL_URL.fullmatch(self.work()[-1]["inputs"]["deploy_signal_id"])
         assert match is not None
         reply = self._site.call("POST", match[1], result, who=None, prefix="/orchestration")
         assert reply.status == 200
 
 
-def begun(site: OrchestrationHarness, stack_template: dict[str, Any]) -> Agent:
+def start_deployment(site: OrchestrationHarness, stack_template: dict[str, Any]) -> Agent:
     """Create a stack, and return its server's agent once a deployment is pending."""
     site.stack("POST", "/stacks", {"stack_name": "one", "template": stack_template})
     for _ in range(50):
@@ -71,24 +71,29 @@ def begun(site: OrchestrationHarness, stack_template: dict[str, Any]) -> Agent:
 
 def test_stack_waits_for_deployment_signal(site: OrchestrationHarness) -> None:
     """The deployment also runs on update and delete if `actions` includes them."""
-    always = {"actions": ["CREATE", "UPDATE", "DELETE"]}
-    agent = begun(site, template(input_values={"word": "b", "more": "c"}, **always))
-    (work,) = agent.work()
-    assert (work["config"], work["group"]) == ("#!/bin/sh\necho $word", "script")
+    all_actions = {"actions": ["CREATE", "UPDATE", "DELETE"]}
+    agent = start_deployment(site, template(input_values={"word": "b", "more": "c"}, **all_actions))
+    (deployment,) = agent.work()
+    assert (deployment["config"], deployment["group"]) == ("#!/bin/sh\necho $word", "script")
     server = site.resources()["server"]["physical_resource_id"]
-    for path in (f"/software_deployments/metadata/{server}", f"/software_configs/{work['id']}"):
+    for path in (
+        f"/software_deployments/metadata/{server}",
+        f"/software_configs/{deployment['id']}",
+    ):
         assert "rsw1." in str(site.stack("GET", path).body)
         assert "rsw1." not in str(site.stack("GET", path, who="demo:reader").body)
     expected = {"word": "b", "more": "c", "deploy_action": "CREATE"}
-    assert expected.items() <= work["inputs"].items()
+    assert expected.items() <= deployment["inputs"].items()
     assert site.row()["status"] == "IN_PROGRESS"
     agent.answer(deploy_stdout="b", deploy_status_code=0, result="yes")
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
     assert site.told() == {"result": "yes"}
-    site.stack("PUT", site.path(), {"template": template(input_values={"word": "d"}, **always)})
+    site.stack(
+        "PUT", site.path(), {"template": template(input_values={"word": "d"}, **all_actions)}
+    )
     site.look()
-    (work,) = agent.work()
-    assert {"word": "d", "deploy_action": "UPDATE"}.items() <= work["inputs"].items()
+    (deployment,) = agent.work()
+    assert {"word": "d", "deploy_action": "UPDATE"}.items() <= deployment["inputs"].items()
     agent.answer(deploy_status_code=0)
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
     site.stack("DELETE", site.path())
@@ -108,7 +113,7 @@ def test_preview_treats_rerun_deployment_outputs_as_unknown(site: OrchestrationH
         stack_template["resources"]["user"] = resource("OS::Heat::SoftwareConfig", config=result)
         return stack_template
 
-    begun(site, build("a")).answer(result="a")
+    start_deployment(site, build("a")).answer(result="a")
     site.finish()
     preview = site.stack("PUT", f"{site.path()}/preview", {"template": build("b")}).body
     assert [change["resource_name"] for change in preview["resource_changes"]["replaced"]] == [
@@ -118,7 +123,7 @@ def test_preview_treats_rerun_deployment_outputs_as_unknown(site: OrchestrationH
 
 def test_failed_deployment_fails_the_stack(site: OrchestrationHarness) -> None:
     """The reason includes the script's exit status."""
-    agent = begun(site, template())
+    agent = start_deployment(site, template())
     agent.answer(deploy_status_code=3, deploy_stderr="no tea")
     stack = site.made()
     assert stack["stack_status"] == "CREATE_FAILED"
@@ -140,10 +145,10 @@ def test_component_is_deployed_only_for_its_actions(site: OrchestrationHarness) 
         )
         return stack_template
 
-    agent = begun(site, build("CREATE", "SUSPEND"))
-    (work,) = agent.work()
-    assert (work["group"], work["inputs"]["deploy_action"]) == ("component", "CREATE")
-    assert [entry["config"] for entry in work["config"]["configs"]] == [
+    agent = start_deployment(site, build("CREATE", "SUSPEND"))
+    (deployment,) = agent.work()
+    assert (deployment["group"], deployment["inputs"]["deploy_action"]) == ("component", "CREATE")
+    assert [entry["config"] for entry in deployment["config"]["configs"]] == [
         "echo CREATE",
         "echo SUSPEND",
     ]
@@ -193,7 +198,7 @@ def test_deployment_group_maps_missing_outputs_to_null(
 
 def test_deployment_fails_when_its_stack_fails(site: OrchestrationHarness) -> None:
     """Until then it appears in the server's metadata, which the agent reads."""
-    begun(site, template())
+    start_deployment(site, template())
     metadata = site.stack("GET", f"{site.path()}/resources/server/metadata").body["metadata"]
     assert [deployment["name"] for deployment in metadata["deployments"]]
     # The stack times out after an hour.

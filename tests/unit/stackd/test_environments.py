@@ -18,13 +18,13 @@ from tests.support.orchestration_harness import (
 )
 
 
-def merged(kind: str, how: str, *values: Any, later: str = "") -> Any:
+def merge_values(kind: str, strategy: str, *values: Any, later: str = "") -> Any:
     """Merge `values` of a nested template's parameter from one environment file each.
 
     Like a real client, the request also sends the last environment inline.
     """
     environments = [{"parameter_defaults": {"p": value}} for value in values]
-    environments[0]["parameter_merge_strategies"] = {"default": how}
+    environments[0]["parameter_merge_strategies"] = {"default": strategy}
     environments[-1]["parameter_merge_strategies"] = {"p": later} if later else {}
     files = {
         f"{number}.yaml": json.dumps(environment) for number, environment in enumerate(environments)
@@ -52,16 +52,16 @@ def merged(kind: str, how: str, *values: Any, later: str = "") -> Any:
     ],
 )
 def test_values_are_merged_by_their_strategy(kind: str, how: str, values: Any, whole: Any) -> None:
-    assert merged(kind, how, *values) == whole
+    assert merge_values(kind, how, *values) == whole
 
 
 def test_invalid_merge_strategies_are_rejected() -> None:
     with pytest.raises(TemplateFault, match="Conflicting"):
-        merged("string", "merge", "a", "b", later="overwrite")
+        merge_values("string", "merge", "a", "b", later="overwrite")
     with pytest.raises(TemplateFault, match="Invalid merge strategy"):
-        merged("boolean", "merge", 1, 0)
+        merge_values("boolean", "merge", 1, 0)
     with pytest.raises(TemplateFault, match="expected one of overwrite"):
-        merged("string", "append", "a", "b")
+        merge_values("string", "append", "a", "b")
 
 
 def test_a_template_is_validated_without_values(site: OrchestrationHarness) -> None:
@@ -76,13 +76,16 @@ def test_a_template_is_validated_without_values(site: OrchestrationHarness) -> N
         part=heat_test_resource(value={"str_split": [",", word, 2]})
         | {"condition": {"equals": [word, "a"]}},
     )
-    long = {"type": "string", "constraints": [{"length": {"min": 8}}, {"allowed_pattern": "a+"}]}
-    template["parameters"] = {"word": long, "size": {"type": "number"}}
+    constrained_string = {
+        "type": "string",
+        "constraints": [{"length": {"min": 8}}, {"allowed_pattern": "a+"}],
+    }
+    template["parameters"] = {"word": constrained_string, "size": {"type": "number"}}
     assert site.stack("POST", "/validate", {"template": template}).status == 200
     body = {"template": template, "environment": {"parameter_defaults": {"word": "short"}}}
     assert "out of range" in site.stack("POST", "/validate", body).body["error"]["message"]
     image = {"Fn::FindInMap": ["Images", {"Ref": "Kind"}, "Id"]}
-    amazon = {
+    cfn_template = {
         "Parameters": {"Kind": {"Type": "String", "MinLength": "1"}},
         "Conditions": {"Big": {"Fn::Equals": [{"Ref": "Kind"}, "big"]}},
         "Mappings": {"Images": {"big": {"Id": "x"}}},
@@ -94,17 +97,17 @@ def test_a_template_is_validated_without_values(site: OrchestrationHarness) -> N
             }
         },
     }
-    assert site.stack("POST", "/validate", {"template": amazon}).status == 200
+    assert site.stack("POST", "/validate", {"template": cfn_template}).status == 200
 
 
 def test_resource_with_false_condition_resolves_to_null(site: OrchestrationHarness) -> None:
-    asks = heat_test_resource(value={"list_join": ["-", ["a", {"get_resource": "off"}]]})
+    dependent = heat_test_resource(value={"list_join": ["-", ["a", {"get_resource": "off"}]]})
     outputs = {"all": [{"get_attr": ["asks", "output"]}, {"get_attr": ["off", "output"]}]}
-    site.make(template_of(outputs, off=heat_test_resource() | {"condition": False}, asks=asks))
+    site.make(template_of(outputs, off=heat_test_resource() | {"condition": False}, asks=dependent))
     assert site.told() == {"all": ["a-", None]}
 
 
-def constrained(kind: str, **more: Any) -> dict[str, Any]:
+def constrained_template(kind: str, **more: Any) -> dict[str, Any]:
     """Return a template with one parameter that has a custom constraint."""
     schema = {"type": "string", "constraints": [{"custom_constraint": kind}], **more}
     return template_of() | {"parameters": {"p": schema}}
@@ -129,8 +132,11 @@ def test_custom_constraint_looks_up_the_value(
     site: OrchestrationHarness, kind: str, good: str, bad: str
 ) -> None:
     """The lookup happens before any resource is created or updated."""
-    body = {"stack_name": "one", "template": constrained(kind), "parameters": {"p": bad}}
-    assert site.make(constrained(kind), parameters={"p": good})["stack_status"] == "CREATE_COMPLETE"
+    body = {"stack_name": "one", "template": constrained_template(kind), "parameters": {"p": bad}}
+    assert (
+        site.make(constrained_template(kind), parameters={"p": good})["stack_status"]
+        == "CREATE_COMPLETE"
+    )
     for method, path in (("POST", "/validate"), ("POST", "/stacks"), ("PUT", site.path())):
         reply = site.stack(method, path, body)
         assert reply.status == 400
@@ -139,7 +145,7 @@ def test_custom_constraint_looks_up_the_value(
 
 def test_default_is_checked_only_when_used(site: OrchestrationHarness) -> None:
     """Validation skips it, nested stacks check it, and a hidden value is not revealed."""
-    inner = constrained("nova.flavor", default="secret-size", hidden=True)
+    inner = constrained_template("nova.flavor", default="secret-size", hidden=True)
     assert site.stack("POST", "/validate", {"template": inner}).status == 200
     stack = site.make(template_of(one={"type": "i.yaml"}), files={"i.yaml": json.dumps(inner)})
     assert stack["stack_status_reason"].endswith("it does not validate nova.flavor")

@@ -17,9 +17,9 @@ from tests.support.orchestration_harness import (
 def test_a_resource_may_have_the_name_of_a_parameter(site: OrchestrationHarness) -> None:
     """A reference to the resource still creates a dependency."""
     net = resource("OS::Neutron::Net", name={"get_param": "net"})
-    asks = heat_test_resource(value={"get_resource": "net"})
+    dependent = heat_test_resource(value={"get_resource": "net"})
     outputs = {"id": {"get_attr": ["asks", "output"]}, "name": {"get_attr": ["net", "name"]}}
-    template: dict[str, Any] = template_of(outputs, asks=asks, net=net)
+    template: dict[str, Any] = template_of(outputs, asks=dependent, net=net)
     template["parameters"] = {"net": {"type": "string", "default": "inner"}}
     stack = site.make(template)
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
@@ -29,7 +29,7 @@ def test_a_resource_may_have_the_name_of_a_parameter(site: OrchestrationHarness)
 
 def test_group_exposes_member_attribute_paths(site: OrchestrationHarness) -> None:
     """All attribute forms work, and the reference of a random string is its value."""
-    tells = heat_test_resource(attributes={"networks": {"inner": ["10.0.0.%index%"]}})
+    member = heat_test_resource(attributes={"networks": {"inner": ["10.0.0.%index%"]}})
     sizes = {"min_size": 2, "max_size": 3, "desired_capacity": 2}
     part = ["networks", "inner", 0]
     outputs = {
@@ -45,8 +45,8 @@ def test_group_exposes_member_attribute_paths(site: OrchestrationHarness) -> Non
     site.make(
         template_of(
             outputs,
-            group=resource("OS::Heat::ResourceGroup", count=2, resource_def=tells),
-            scaled=resource("OS::Heat::AutoScalingGroup", **sizes, resource=tells),
+            group=resource("OS::Heat::ResourceGroup", count=2, resource_def=member),
+            scaled=resource("OS::Heat::AutoScalingGroup", **sizes, resource=member),
             texts=resource(
                 "OS::Heat::ResourceGroup", resource_def={"type": "OS::Heat::RandomString"}
             ),
@@ -77,16 +77,16 @@ def test_removal_policies_remove_members_permanently(site: OrchestrationHarness)
         }
         return template_of(outputs, group=resource("OS::Heat::ResourceGroup", **properties))
 
-    def changed(*names: Any, **more: Any) -> list[str]:
+    def update_and_list_members(*names: Any, **more: Any) -> list[str]:
         site.change(template(*names, **more))
         return sorted(site.told()["refs_map"])
 
     site.make(template())
     second = site.told()["refs_map"]["1"]
-    assert changed(0) == ["1", "2"]
-    assert changed(second) == ["2", "3"]
+    assert update_and_list_members(0) == ["1", "2"]
+    assert update_and_list_members(second) == ["2", "3"]
     assert site.told()["removed_rsrc_list"] == ["0", "1"]
-    assert changed("0", mode="update") == ["1", "2"]
+    assert update_and_list_members("0", mode="update") == ["1", "2"]
 
 
 def test_instance_group_size_follows_template(site: OrchestrationHarness) -> None:
@@ -116,25 +116,25 @@ def test_instance_group_size_follows_template(site: OrchestrationHarness) -> Non
 
 def test_outputs_include_addresses_added_after_server_creation(site: OrchestrationHarness) -> None:
     """The floating IP is associated when the server is already running."""
-    outer = {"name": "outer", "router:external": True}
-    response = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
-    outside = response.body["network"]["id"]
-    subnet = {"network_id": outside, "ip_version": 4, "cidr": "192.0.2.0/24"}
+    external = {"name": "outer", "router:external": True}
+    response = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0")
+    external_id = response.body["network"]["id"]
+    subnet = {"network_id": external_id, "ip_version": 4, "cidr": "192.0.2.0/24"}
     site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
     inside = {"get_resource": "inside"}
-    leg = {"router": {"get_resource": "router"}, "subnet": {"get_resource": "subnet"}}
+    interface = {"router": {"get_resource": "router"}, "subnet": {"get_resource": "subnet"}}
     port = {"get_attr": ["server", "addresses", inside, 0, "port"]}
     site.make(
         template_of(
             {"all": {"get_attr": ["server", "networks", inside]}},
             inside=resource("OS::Neutron::Net"),
             subnet=resource("OS::Neutron::Subnet", network=inside, cidr="10.9.0.0/24"),
-            router=resource("OS::Neutron::Router", external_gateway_info={"network": outside}),
-            leg=resource("OS::Neutron::RouterInterface", **leg),
+            router=resource("OS::Neutron::Router", external_gateway_info={"network": external_id}),
+            leg=resource("OS::Neutron::RouterInterface", **interface),
             server=resource(
                 "OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": inside}]
             ),
-            address=resource("OS::Neutron::FloatingIP", floating_network=outside, port_id=port),
+            address=resource("OS::Neutron::FloatingIP", floating_network=external_id, port_id=port),
         )
     )
     assert [address.rpartition(".")[0] for address in site.told()["all"]] == ["10.9.0", "192.0.2"]
@@ -162,9 +162,9 @@ def test_subnet_takes_its_range_from_a_pool(site: OrchestrationHarness) -> None:
 
 
 def test_delay_waits_on_create_only(site: OrchestrationHarness) -> None:
-    began_us = site.env.wall_us()
+    started_us = site.env.wall_us()
     site.make(template_of(delay=resource("OS::Heat::Delay", min_wait=100, max_jitter=10)))
-    assert site.env.wall_us() - began_us >= 100_000_000
+    assert site.env.wall_us() - started_us >= 100_000_000
     site.stack("DELETE", site.path())
     site.look()
     assert site.show_stack()["stack_status"] == "DELETE_COMPLETE"

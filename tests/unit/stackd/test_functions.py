@@ -16,23 +16,23 @@ from stackd.template.yaql_client import YaqlEvaluator
 CASES = json.loads(Path(__file__).with_name("functions.json").read_text())
 
 
-def resolved(value: Any, version: str = "2018-08-31", **template: Any) -> Any:
+def resolve(value: Any, version: str = "2018-08-31", **template: Any) -> Any:
     """Resolve a value in an otherwise empty template."""
-    design = ResolvedTemplate(
+    resolved_template = ResolvedTemplate(
         StackDefinition({"heat_template_version": version, **template}),
         {"OS::stack_name": "s"},
         evaluate=YaqlEvaluator(),
     )
-    return design.value(value, "here")
+    return resolved_template.value(value, "here")
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case['version']} {case['value']}"[:60])
 def test_function_result_matches_heat(case: dict[str, Any]) -> None:
     if "answer" in case:
-        assert resolved(case["value"], case["version"]) == case["answer"]
+        assert resolve(case["value"], case["version"]) == case["answer"]
     else:
         with pytest.raises(TemplateFault):
-            resolved(case["value"], case["version"])
+            resolve(case["value"], case["version"])
 
 
 def test_exponential_expansion_is_rejected() -> None:
@@ -42,29 +42,31 @@ def test_exponential_expansion_is_rejected() -> None:
     for level in range(9):
         bomb = {"repeat": {"for_each": {f"%{level}%": tens}, "template": bomb}}
     with pytest.raises(TemplateFault, match="too much"):
-        resolved(bomb)
+        resolve(bomb)
     long: Any = "a" * 1000
     for _ in range(5):
         long = {"str_replace": {"template": "b" * 1000, "params": {"b": long}}}
     with pytest.raises(TemplateFault, match="too much"):
-        resolved(long)
+        resolve(long)
 
 
 def test_many_small_values_are_bounded_together() -> None:
     """The budget covers each function's work and the total for a template."""
     words = [f"w{number}" for number in range(3000)]
-    texts: list[Any] = [
+    calls: list[Any] = [
         {"filter": [words, words]},
         {"list_concat_unique": [words, words]},
         {"repeat": {"for_each": {"%a%": ["b" * 10_000] * 500}, "template": "%a%"}},
     ]
-    for value in texts:
+    for value in calls:
         with pytest.raises(TemplateFault, match="too much"):
-            resolved(value, "2018-08-31")
-    design = ResolvedTemplate(StackDefinition({"heat_template_version": "2018-08-31"}), {})
+            resolve(value, "2018-08-31")
+    resolved_template = ResolvedTemplate(
+        StackDefinition({"heat_template_version": "2018-08-31"}), {}
+    )
     joined = {"list_join": ["", ["a" * 50_000]]}
     with pytest.raises(TemplateFault, match="too much"):
-        [design.value(joined, "here") for _ in range(100)]
+        [resolved_template.value(joined, "here") for _ in range(100)]
 
 
 def test_values_of_uncreated_resources_are_unknown() -> None:
@@ -78,33 +80,35 @@ def test_values_of_uncreated_resources_are_unknown() -> None:
         {"repeat": {"for_each": {"x": [{"get_resource": "r"}]}, "template": "a x"}},
         {"make_url": {"query": {"id": {"get_resource": "r"}}}},
     ):
-        assert resolved(value, resources=resources) is UNKNOWN
+        assert resolve(value, resources=resources) is UNKNOWN
     with pytest.raises(TemplateFault, match="did you mean r"):
-        resolved({"get_resource": "rr"}, resources=resources)
+        resolve({"get_resource": "rr"}, resources=resources)
 
 
 def test_if_selects_by_condition() -> None:
     conditions = {"yes": {"equals": ["a", "a"]}, "no": {"not": "yes"}, "loop": {"not": "loop"}}
-    assert resolved({"if": ["yes", 1, 2]}, conditions=conditions) == 1
-    assert resolved({"if": ["no", 1, 2]}, conditions=conditions) == 2
-    assert resolved(["a", {"if": ["no", 1]}], conditions=conditions) == ["a"]
-    assert resolved({"list_join": ["", ["a"], {"if": ["no", ["b"]]}]}, conditions=conditions) == "a"
+    assert resolve({"if": ["yes", 1, 2]}, conditions=conditions) == 1
+    assert resolve({"if": ["no", 1, 2]}, conditions=conditions) == 2
+    assert resolve(["a", {"if": ["no", 1]}], conditions=conditions) == ["a"]
+    assert resolve({"list_join": ["", ["a"], {"if": ["no", ["b"]]}]}, conditions=conditions) == "a"
     with pytest.raises(TemplateFault, match="refers to itself"):
-        resolved({"if": ["loop", 1, 2]}, conditions=conditions)
+        resolve({"if": ["loop", 1, 2]}, conditions=conditions)
 
 
 def test_str_replace_handles_many_parameters() -> None:
     """Substituted text is never searched for other parameters."""
     names = {f"<{number}>": f"<{number + 1}>" for number in range(500)}
     text = " ".join(names)
-    result = resolved({"str_replace": {"template": text, "params": names}})
+    result = resolve({"str_replace": {"template": text, "params": names}})
     assert result == " ".join(names.values())
 
 
 @pytest.mark.parametrize("number", [-1, 1])
 def test_fn_select_rejects_out_of_range_index(number: int) -> None:
     template = {"Resources": {"One": {"Type": "OS::Heat::None"}}}
-    facts = {"OS::stack_name": "s", "OS::stack_id": "i", "OS::project_id": "p"}
-    design = ResolvedTemplate(StackDefinition(template), facts, evaluate=YaqlEvaluator())
+    pseudo_parameters = {"OS::stack_name": "s", "OS::stack_id": "i", "OS::project_id": "p"}
+    resolved_template = ResolvedTemplate(
+        StackDefinition(template), pseudo_parameters, evaluate=YaqlEvaluator()
+    )
     with pytest.raises(TemplateFault, match="no value"):
-        design.value({"Fn::Select": [number, ["a"]]}, "here")
+        resolved_template.value({"Fn::Select": [number, ["a"]]}, "here")

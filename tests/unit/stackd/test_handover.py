@@ -75,8 +75,8 @@ def test_resource_of_another_project_cannot_be_adopted(site: OrchestrationHarnes
 def test_managed_resource_cannot_become_external(site: OrchestrationHarness) -> None:
     """It would otherwise be deleted as a replaced resource."""
     site.make(template_of(one=heat_test_resource()))
-    outside = {**heat_test_resource(), "external_id": "somewhere"}
-    refused = site.stack("PUT", site.path(), {"template": template_of(one=outside)})
-    assert (refused.status, "external_id" in str(refused.body)) == (400, True)
-    site.make(template_of({"told": {"get_resource": "one"}}, one=outside), "two")
+    external = {**heat_test_resource(), "external_id": "somewhere"}
+    rejected = site.stack("PUT", site.path(), {"template": template_of(one=external)})
+    assert (rejected.status, "external_id" in str(rejected.body)) == (400, True)
+    site.make(template_of({"told": {"get_resource": "one"}}, one=external), "two")
     assert site.told("two") == {"told": "somewhere"}

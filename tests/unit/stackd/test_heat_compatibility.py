@@ -14,7 +14,7 @@ from tests.support.orchestration_harness import (
     resource,
     template_of,
 )
-from tests.unit.stackd.test_restoration import volumes_of
+from tests.unit.stackd.test_restoration import volume_ids
 from tests.unit.stackd.test_snapshots import DISK
 
 FILES = {"part.yaml": json.dumps(template_of(disk=DISK))}
@@ -35,8 +35,8 @@ def test_nested_stack_is_adopted_from_heats_format(site: OrchestrationHarness) -
     site.run_until_idle()
     nested = {"name": "part", "resources": {"disk": {"resource_id": volume_id}}}
     stack = adopt(site, template_of(part=resource("part.yaml")), {"part": nested})
-    assert (stack["stack_status"], volumes_of(site)) == ("ADOPT_COMPLETE", {volume_id})
-    assert (site.delete(), volumes_of(site)) == ("DELETE_COMPLETE", set())
+    assert (stack["stack_status"], volume_ids(site)) == ("ADOPT_COMPLETE", {volume_id})
+    assert (site.delete(), volume_ids(site)) == ("DELETE_COMPLETE", set())
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_adoption_never_creates_a_missing_resource(
     site: OrchestrationHarness, definition: dict[str, Any], resources: dict[str, Any]
 ) -> None:
     stack = adopt(site, template_of(it=definition), resources)
-    assert (stack["stack_status"], volumes_of(site)) == ("ADOPT_FAILED", set())
+    assert (stack["stack_status"], volume_ids(site)) == ("ADOPT_FAILED", set())
 
 
 @pytest.mark.parametrize("body", [b"null", b""])
@@ -100,9 +100,11 @@ def test_administrator_addresses_another_projects_stack_by_name_and_id(
 
 
 def test_restricted_resource_keeps_its_status(site: OrchestrationHarness) -> None:
-    guard = {"resource_registry": {"resources": {"a": {"restricted_actions": "replace"}}}}
-    site.make(template_of(a=heat_test_resource()), environment=guard)
-    stack = site.change(template_of(a=heat_test_resource(update_replace=True)), environment=guard)
+    restrictions = {"resource_registry": {"resources": {"a": {"restricted_actions": "replace"}}}}
+    site.make(template_of(a=heat_test_resource()), environment=restrictions)
+    stack = site.change(
+        template_of(a=heat_test_resource(update_replace=True)), environment=restrictions
+    )
     assert stack["stack_status"] == "UPDATE_FAILED"
     assert site.resources()["a"]["resource_status"] == "CREATE_COMPLETE"
 

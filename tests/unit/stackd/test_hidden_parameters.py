@@ -19,21 +19,23 @@ from tests.support.orchestration_harness import (
 )
 
 SECRET = "s3cr3t-of-the-admin"
-HIDDEN = {"type": "string", "hidden": True}
-OPEN = {"type": "string", "default": "somebody"}
-URL = {"type": "string", "constraints": [{"allowed_pattern": "[^ ]*"}]}
+HIDDEN_PARAMETER = {"type": "string", "hidden": True}
+VISIBLE_PARAMETER = {"type": "string", "default": "somebody"}
+URL_PARAMETER = {"type": "string", "constraints": [{"allowed_pattern": "[^ ]*"}]}
 INNER = template_of(it=heat_test_resource(value={"get_param": "url"})) | {
-    "parameters": {"url": URL}
+    "parameters": {"url": URL_PARAMETER}
 }
 
 
 def create_admin_stack(
-    site: OrchestrationHarness, it: Any, hidden: Any = SECRET, kind: str = "string"
+    site: OrchestrationHarness, definition: Any, hidden: Any = SECRET, kind: str = "string"
 ) -> None:
     """Create an administrator's stack with one resource and a hidden parameter."""
-    declared = {"parameters": {"user": OPEN, "secret": HIDDEN | {"type": kind}}}
+    declared = {
+        "parameters": {"user": VISIBLE_PARAMETER, "secret": HIDDEN_PARAMETER | {"type": kind}}
+    }
     request = {"files": {"in.yaml": json.dumps(INNER)}, "parameters": {"secret": hidden}}
-    stack = site.make(template_of(it=it) | declared, "one", "demo:admin", **request)
+    stack = site.make(template_of(it=definition) | declared, "one", "demo:admin", **request)
     assert stack["stack_status"] == "CREATE_COMPLETE"
 
 
@@ -41,14 +43,14 @@ def test_nested_stack_error_does_not_quote_hidden_value(site: OrchestrationHarne
     url = {"list_join": [":", [{"get_param": "user"}, {"get_param": "secret"}]]}
     create_admin_stack(site, resource("in.yaml", url=url))
     body = {"parameters": {"user": "a b"}}
-    refused = site.stack("PATCH", f"{site.path()}/preview", body)
-    assert (refused.status, SECRET.encode() in refused.raw) == (400, False)
+    rejected = site.stack("PATCH", f"{site.path()}/preview", body)
+    assert (rejected.status, SECRET.encode() in rejected.raw) == (400, False)
     assert b"pattern" in site.stack("PATCH", f"{site.path()}/preview", body, "demo:admin").raw
-    refused = site.stack("PATCH", site.path(), body)
-    assert (refused.status, SECRET.encode() in refused.raw) == (400, False)
+    rejected = site.stack("PATCH", site.path(), body)
+    assert (rejected.status, SECRET.encode() in rejected.raw) == (400, False)
     later = resource("in.yaml", url={"get_attr": ["url", "value"]})
     template = template_of(url=resource("OS::Heat::Value", value=url), it=later)
-    declared = {"parameters": {"user": OPEN, "secret": HIDDEN}}
+    declared = {"parameters": {"user": VISIBLE_PARAMETER, "secret": HIDDEN_PARAMETER}}
     site.change(template | declared, who="demo:admin", existing=True)
     assert site.stack("PATCH", site.path(), body).status == 202
     assert site.made()["stack_status"] == "UPDATE_FAILED"
@@ -59,8 +61,8 @@ def test_nested_stack_error_does_not_quote_hidden_value(site: OrchestrationHarne
 def test_rejected_update_does_not_quote_hidden_value(site: OrchestrationHarness, end: str) -> None:
     length = {"if": [{"equals": [{"get_param": "user"}, "x"]}, {"get_param": "secret"}, 5]}
     create_admin_stack(site, resource("OS::Heat::RandomString", length=length))
-    refused = site.stack("PATCH", site.path() + end, {"parameters": {"user": "x"}})
-    assert (refused.status, SECRET.encode() in refused.raw) == (400, False)
+    rejected = site.stack("PATCH", site.path() + end, {"parameters": {"user": "x"}})
+    assert (rejected.status, SECRET.encode() in rejected.raw) == (400, False)
 
 
 @pytest.mark.parametrize(
@@ -99,25 +101,29 @@ def test_deleted_stack_has_no_preview(site: OrchestrationHarness) -> None:
     assert site.stack("PATCH", f"{site.path()}/preview", {}).status == 404
 
 
-def all_that_is_read(
+def read_all_endpoints(
     site: OrchestrationHarness, caller: str, *, configs: bool = True
 ) -> dict[str, str]:
     """Send every read request for all stacks as `caller`, and return the responses by request."""
     paths, responses = ["/stacks?show_nested=1"], {}
     for stack in site.stack("GET", paths[0]).body["stacks"]:
-        top, by_name = f"/stacks/{stack['stack_name']}/{stack['id']}", {"StackName": stack["id"]}
+        stack_path, by_name = (
+            f"/stacks/{stack['stack_name']}/{stack['id']}",
+            {"StackName": stack["id"]},
+        )
         parts = "template", "environment", "files", "export", "events?nested_depth=5"
-        paths += [top, f"{top}/resources?with_detail=1&nested_depth=5"]
-        paths += [f"{top}/{part}" for part in parts]
-        snapshots = site.stack("GET", f"{top}/snapshots").body["snapshots"]
-        paths += [f"{top}/snapshots/{snapshot['id']}" for snapshot in snapshots]
+        paths += [stack_path, f"{stack_path}/resources?with_detail=1&nested_depth=5"]
+        paths += [f"{stack_path}/{part}" for part in parts]
+        snapshots = site.stack("GET", f"{stack_path}/snapshots").body["snapshots"]
+        paths += [f"{stack_path}/snapshots/{snapshot['id']}" for snapshot in snapshots]
         paths += [
-            f"{top}/outputs/{output['output_key']}" for output in list_items(site, top, "outputs")
+            f"{stack_path}/outputs/{output['output_key']}"
+            for output in list_items(site, stack_path, "outputs")
         ]
         for action in ("DescribeStacks", "GetTemplate", "DescribeStackEvents"):
-            responses[f"{action} {top}"] = str(site.aws(action, caller, **by_name))
-        for name in (row["resource_name"] for row in list_items(site, top, "resources")):
-            paths += [f"{top}/resources/{name}", f"{top}/resources/{name}/metadata"]
+            responses[f"{action} {stack_path}"] = str(site.aws(action, caller, **by_name))
+        for name in (row["resource_name"] for row in list_items(site, stack_path, "resources")):
+            paths += [f"{stack_path}/resources/{name}", f"{stack_path}/resources/{name}/metadata"]
             response = site.aws("DescribeStackResource", caller, LogicalResourceId=name, **by_name)
             responses[f"DescribeStackResource {name}"] = str(response)
     for part in ("software_configs", "software_deployments") if configs else ():
@@ -130,13 +136,15 @@ def all_that_is_read(
     return responses
 
 
-def list_items(site: OrchestrationHarness, top: str, part: str) -> list[Any]:
-    return list(site.stack("GET", f"{top}/{part}").body[part])
+def list_items(site: OrchestrationHarness, stack_path: str, part: str) -> list[Any]:
+    return list(site.stack("GET", f"{stack_path}/{part}").body[part])
 
 
-def leaks(site: OrchestrationHarness, caller: str, *words: str, configs: bool = True) -> list[str]:
-    responses = all_that_is_read(site, caller, configs=configs)
-    return [request for request, text in responses.items() if any(word in text for word in words)]
+def leaking_requests(
+    site: OrchestrationHarness, caller: str, *secrets: str, configs: bool = True
+) -> list[str]:
+    responses = read_all_endpoints(site, caller, configs=configs)
+    return [request for request, text in responses.items() if any(word in text for word in secrets)]
 
 
 def resources_using(value: Any) -> dict[str, Any]:
@@ -171,29 +179,29 @@ def test_values_derived_from_hidden_parameter_do_not_leak(
 ) -> None:
     """They reach neither a reader nor, in an administrator's stack, a member."""
     template = template_of(**resources_using(value)) | {
-        "parameters": {"secret": HIDDEN | {"type": kind}}
+        "parameters": {"secret": HIDDEN_PARAMETER | {"type": kind}}
     }
-    more = {"files": {"in.yaml": json.dumps(INNER)}, "parameters": {"secret": given}}
-    assert site.make(template, "one", maker, **more)["stack_status"] == "CREATE_COMPLETE"
-    assert leaks(site, "demo:reader", word) == []
+    options = {"files": {"in.yaml": json.dumps(INNER)}, "parameters": {"secret": given}}
+    assert site.make(template, "one", maker, **options)["stack_status"] == "CREATE_COMPLETE"
+    assert leaking_requests(site, "demo:reader", word) == []
     if maker != "demo":
-        assert leaks(site, "demo", word, configs=False) == []
+        assert leaking_requests(site, "demo", word, configs=False) == []
     assert word in str(site.stack("GET", f"{site.path()}/resources/value", who=maker).body)
 
 
 def test_hidden_defaults_and_nested_hidden_values_do_not_leak(
     site: OrchestrationHarness,
 ) -> None:
-    declared = {"own": HIDDEN | {"default": "in-the-file"}, "lent": HIDDEN}
+    declared = {"own": HIDDEN_PARAMETER | {"default": "in-the-file"}, "lent": HIDDEN_PARAMETER}
     both = {"list_join": ["", [{"get_param": "own"}, {"get_param": "lent"}]]}
     inner = template_of(it=heat_test_resource(value=both)) | {"parameters": declared}
     exposing = resource("OS::Heat::Value", value={"get_attr": ["it", "resource.it.output"]})
-    more: Any = {"environment": {"parameter_defaults": {"lent": SECRET}}}
+    options: Any = {"environment": {"parameter_defaults": {"lent": SECRET}}}
     files = {"in.yaml": json.dumps(inner)}
-    site.make(template_of(it=resource("in.yaml"), told=exposing), files=files, **more)
+    site.make(template_of(it=resource("in.yaml"), told=exposing), files=files, **options)
     site.make(template_of() | {"parameters": {"own": declared["own"]}}, "two")
     assert SECRET in site.resources()["told"]["attributes"]["value"]
-    assert leaks(site, "demo:reader", SECRET, "in-the-file") == []
+    assert leaking_requests(site, "demo:reader", SECRET, "in-the-file") == []
 
 
 def test_hidden_value_dropped_by_an_update_does_not_leak(site: OrchestrationHarness) -> None:
@@ -203,20 +211,20 @@ def test_hidden_value_dropped_by_an_update_does_not_leak(site: OrchestrationHarn
             template_of(bad=heat_test_resource(fail=True), it=heat_test_resource("bad"))
         )
         assert failed["stack_status"] == "UPDATE_FAILED"
-    assert leaks(site, "demo:reader", SECRET) == []
+    assert leaking_requests(site, "demo:reader", SECRET) == []
 
 
 def test_hidden_value_in_a_guest_signal_does_not_leak(site: OrchestrationHarness) -> None:
     handle = resource("OS::Heat::WaitConditionHandle")
     wait = resource("OS::Heat::WaitCondition", handle={"get_resource": "handle"}, timeout=600)
-    template = template_of(handle=handle, wait=wait) | {"parameters": {"secret": HIDDEN}}
+    template = template_of(handle=handle, wait=wait) | {"parameters": {"secret": HIDDEN_PARAMETER}}
     body = {"stack_name": "one", "template": template, "parameters": {"secret": SECRET}}
     site.stack("POST", "/stacks", body)
     site.look()
     signal = {"status": "FAILURE", "reason": f"no log-in with {SECRET}"}
     assert site.stack("POST", f"{site.path()}/resources/handle/signal", signal).status == 200
     assert "no log-in with ******" in site.made()["stack_status_reason"]
-    assert leaks(site, "demo:reader", SECRET) == []
+    assert leaking_requests(site, "demo:reader", SECRET) == []
 
 
 def test_reader_sees_outputs_and_stacks_without_hidden_values(
@@ -224,13 +232,13 @@ def test_reader_sees_outputs_and_stacks_without_hidden_values(
 ) -> None:
     """A nested stack's outputs are only for its parent stack."""
     inner = json.dumps(INNER | {"outputs": {"url": {"value": {"get_param": "url"}}}})
-    it = resource("in.yaml", url={"get_param": "secret"})
-    template = template_of({"asked": {"get_attr": ["it", "url"]}}, it=it)
-    more: Any = {"parameters": {"secret": SECRET}, "files": {"in.yaml": inner}}
-    site.make(template | {"parameters": {"secret": HIDDEN}}, **more)
-    top = site.path()
-    expected = {top, f"{top}/outputs/asked", f"DescribeStacks {top}"}
-    assert set(leaks(site, "demo:reader", SECRET)) == expected
+    definition = resource("in.yaml", url={"get_param": "secret"})
+    template = template_of({"asked": {"get_attr": ["it", "url"]}}, it=definition)
+    options: Any = {"parameters": {"secret": SECRET}, "files": {"in.yaml": inner}}
+    site.make(template | {"parameters": {"secret": HIDDEN_PARAMETER}}, **options)
+    stack_path = site.path()
+    expected = {stack_path, f"{stack_path}/outputs/asked", f"DescribeStacks {stack_path}"}
+    assert set(leaking_requests(site, "demo:reader", SECRET)) == expected
     site.make(template_of(it=heat_test_resource(value="open")), "two")
     response = site.stack("GET", f"{site.path('two')}/resources/it", who="demo:reader").body
     assert response["resource"]["attributes"] == {"output": "open"}
@@ -249,7 +257,7 @@ def test_preview_reveals_no_part_of_hidden_value_to_member(site: OrchestrationHa
 def test_nested_stack_leaks_nothing_via_change_set_or_summary(
     site: OrchestrationHarness,
 ) -> None:
-    text = json.dumps(template_of() | {"parameters": {"url": OPEN}})
+    text = json.dumps(template_of() | {"parameters": {"url": VISIBLE_PARAMETER}})
     inner_template = {
         "str_replace": {"template": text, "params": {"somebody": {"get_param": "secret"}}}
     }
@@ -264,23 +272,29 @@ def test_nested_stack_leaks_nothing_via_change_set_or_summary(
 def test_member_cannot_read_default_hidden_only_in_nested_stack(
     site: OrchestrationHarness,
 ) -> None:
-    it = heat_test_resource() | {"metadata": {"word": {"get_param": "lent"}}}
-    files = {"in.yaml": json.dumps(template_of(it=it) | {"parameters": {"lent": HIDDEN}})}
-    more: Any = {"files": files, "environment": {"parameter_defaults": {"lent": SECRET}}}
-    site.make(template_of(it=resource("in.yaml")), "one", "demo:admin", **more)
+    definition = heat_test_resource() | {"metadata": {"word": {"get_param": "lent"}}}
+    files = {
+        "in.yaml": json.dumps(
+            template_of(it=definition) | {"parameters": {"lent": HIDDEN_PARAMETER}}
+        )
+    }
+    options: Any = {"files": files, "environment": {"parameter_defaults": {"lent": SECRET}}}
+    site.make(template_of(it=resource("in.yaml")), "one", "demo:admin", **options)
     site.stack("POST", f"{site.path()}/snapshots", {})
     site.finish()
-    assert leaks(site, "demo", SECRET) == []
-    revealing = template_of({"told": {"get_param": "lent"}}) | {"parameters": {"lent": OPEN}}
+    assert leaking_requests(site, "demo", SECRET) == []
+    revealing = template_of({"told": {"get_param": "lent"}}) | {
+        "parameters": {"lent": VISIBLE_PARAMETER}
+    }
     site.change(revealing, existing=True)
     assert site.told() == {"told": "somebody"}
 
 
 def test_retained_nested_stack_keeps_its_values_hidden(site: OrchestrationHarness) -> None:
-    it = resource("in.yaml", url={"get_param": "secret"}) | {"deletion_policy": "Retain"}
-    create_admin_stack(site, it, "q!z")
+    definition = resource("in.yaml", url={"get_param": "secret"}) | {"deletion_policy": "Retain"}
+    create_admin_stack(site, definition, "q!z")
     site.delete(who="demo:admin")
-    assert leaks(site, "demo:reader", "q!z") == []
+    assert leaking_requests(site, "demo:reader", "q!z") == []
 
 
 @pytest.mark.parametrize(

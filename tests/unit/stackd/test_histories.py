@@ -22,21 +22,21 @@ NAMES = ("a", "b", "c", "d")
 ACTIONS = ("cancel_update", "cancel_without_rollback", "suspend", "resume", "check")
 
 
-def drawn(rng: random.Random) -> dict[str, Any]:
+def random_template(rng: random.Random) -> dict[str, Any]:
     """Return a random template with dependencies and occasional failing resources."""
     definitions: dict[str, Any] = {}
     for name in rng.sample(NAMES, rng.randint(1, len(NAMES))):
-        needs = rng.sample(list(definitions), rng.randint(0, min(1, len(definitions))))
+        dependencies = rng.sample(list(definitions), rng.randint(0, min(1, len(definitions))))
         properties = {
             "value": str(rng.randint(0, 3)),
             "update_replace": rng.random() < 0.3,
             "fail": rng.random() < 0.1,
             "action_wait_secs": {"create": rng.choice([0, 0, 5]), "delete": rng.choice([0, 3])},
         }
-        definitions[name] = heat_test_resource(needs, **properties)
+        definitions[name] = heat_test_resource(dependencies, **properties)
         if rng.random() < 0.2:
             group = {"count": rng.randint(0, 2), "resource_def": heat_test_resource(**properties)}
-            definitions[name] = resource("OS::Heat::ResourceGroup", needs, **group)
+            definitions[name] = resource("OS::Heat::ResourceGroup", dependencies, **group)
     if rng.random() < 0.5:
         definitions["disk"] = resource("OS::Cinder::Volume", size=rng.randint(1, 2))
     return template_of(**definitions)
@@ -46,7 +46,7 @@ def send_random_request(site: OrchestrationHarness, rng: random.Random) -> dict[
     """Send a random request, and return the new template if an update was accepted."""
     roll = rng.random()
     if roll < 0.4:
-        template = drawn(rng)
+        template = random_template(rng)
         body = {"template": template, "disable_rollback": rng.random() < 0.5}
         return template if site.stack("PUT", site.path(), body).status == 202 else None
     if roll < 0.7:
@@ -59,7 +59,7 @@ def send_random_request(site: OrchestrationHarness, rng: random.Random) -> dict[
     return None
 
 
-def go_on(site: OrchestrationHarness, rng: random.Random) -> None:
+def run_some_passes(site: OrchestrationHarness, rng: random.Random) -> None:
     """Run a few reconcile passes, possibly with a crash."""
     site.steps.count, site.steps.die_at = 0, rng.choice([-1, rng.randint(1, 12)])
     try:
@@ -78,10 +78,10 @@ def go_on(site: OrchestrationHarness, rng: random.Random) -> None:
 def test_stack_converges_to_its_last_template(site: OrchestrationHarness, seed: int) -> None:
     """A complete stack matches the template exactly, and any stack can be deleted."""
     rng = random.Random(seed)
-    template = drawn(rng)
+    template = random_template(rng)
     site.stack("POST", "/stacks", {"stack_name": "one", "template": template})
     for _ in range(8):
-        go_on(site, rng)
+        run_some_passes(site, rng)
         template = send_random_request(site, rng) or template
     stack = site.made()
     if stack["stack_status"] in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}:

@@ -14,7 +14,7 @@ from tests.support.orchestration_harness import (
 )
 
 
-def clear(site: OrchestrationHarness, path: str, hook: str) -> int:
+def clear_hook(site: OrchestrationHarness, path: str, hook: str) -> int:
     """Clear a hook on resource `a` and return the response status."""
     return site.stack("POST", f"{path}/resources/a/signal", {"unset_hook": hook}).status
 
@@ -22,13 +22,13 @@ def clear(site: OrchestrationHarness, path: str, hook: str) -> int:
 def test_pre_hooks_pause_the_resource(site: OrchestrationHarness) -> None:
     """The hooks pause create, update and delete, while other resources proceed."""
     hooks = ["pre-create", "pre-update", "pre-delete"]
-    more: dict[str, Any] = {
+    options: dict[str, Any] = {
         "environment": {"resource_registry": {"resources": {"a": {"hooks": hooks}}}}
     }
     body = {
         "stack_name": "one",
         "template": template_of(a=heat_test_resource(), b=heat_test_resource()),
-        **more,
+        **options,
     }
     assert site.stack("POST", "/stacks", body).status == 201
     site.look()
@@ -36,48 +36,55 @@ def test_pre_hooks_pause_the_resource(site: OrchestrationHarness) -> None:
     assert site.resources()["a"]["resource_status"] == "INIT_COMPLETE"
     events = site.stack("GET", f"{site.path()}/resources/a/events").body["events"]
     assert events[-1]["resource_status_reason"] == "CREATE paused until Hook pre-create is cleared"
-    assert clear(site, site.path(), "pre-update") == 400
-    assert clear(site, site.path(), "pre-create") == 200
+    assert clear_hook(site, site.path(), "pre-update") == 400
+    assert clear_hook(site, site.path(), "pre-create") == 200
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
     changed = template_of(a=heat_test_resource(value="new"), b=heat_test_resource())
-    site.stack("PUT", site.path(), {"template": changed, **more})
+    site.stack("PUT", site.path(), {"template": changed, **options})
     site.look()
     assert site.resources()["a"]["attributes"]["output"] == "test_string"
-    assert clear(site, site.path(), "pre-update") == 200
+    assert clear_hook(site, site.path(), "pre-update") == 200
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
     assert site.resources()["a"]["attributes"]["output"] == "new"
     site.stack("DELETE", site.path())
     site.look()
     assert site.resources().keys() == {"a"}
-    assert clear(site, site.path(), "pre-delete") == 200
+    assert clear_hook(site, site.path(), "pre-delete") == 200
     assert site.made()["stack_status"] == "DELETE_COMPLETE"
 
 
 def test_nested_registry_entries_apply_only_to_the_nested_stack(site: OrchestrationHarness) -> None:
     """A resource with the same name in the parent stack is not affected."""
     inner = json.dumps(template_of(a=heat_test_resource()))
-    below = {"inner": {"a": {"hooks": "pre-create"}}}
-    more = {"environment": {"resource_registry": {"resources": below}}, "files": {"i.yaml": inner}}
+    nested_entries = {"inner": {"a": {"hooks": "pre-create"}}}
+    options = {
+        "environment": {"resource_registry": {"resources": nested_entries}},
+        "files": {"i.yaml": inner},
+    }
     template = template_of(a=heat_test_resource(), inner={"type": "i.yaml"})
-    site.stack("POST", "/stacks", {"stack_name": "one", "template": template, **more})
+    site.stack("POST", "/stacks", {"stack_name": "one", "template": template, **options})
     site.look()
     resource_rows = site.resources()
     assert resource_rows["a"]["resource_status"] == "CREATE_COMPLETE"
-    within = resource_rows["inner"]["physical_resource_id"]
-    assert clear(site, f"/stacks/{within}/{within}", "pre-create") == 200
+    nested_id = resource_rows["inner"]["physical_resource_id"]
+    assert clear_hook(site, f"/stacks/{nested_id}/{nested_id}", "pre-create") == 200
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
 
 
 def test_unknown_hooks_and_restricted_actions_are_rejected(site: OrchestrationHarness) -> None:
-    for odd in ({"hooks": "post-check"}, {"restricted_actions": "delete"}, {"x": {"hooks": "y"}}):
-        environment = {"resource_registry": {"resources": {"a": odd}}}
+    for settings in (
+        {"hooks": "post-check"},
+        {"restricted_actions": "delete"},
+        {"x": {"hooks": "y"}},
+    ):
+        environment = {"resource_registry": {"resources": {"a": settings}}}
         body = {"stack_name": "one", "template": template_of(a=heat_test_resource())}
         assert site.stack("POST", "/stacks", {**body, "environment": environment}).status == 400
 
 
-def environment_for_a(**words: Any) -> dict[str, Any]:
+def environment_for_a(**settings: Any) -> dict[str, Any]:
     """Return an environment with registry settings for the resource `a`."""
-    return {"resource_registry": {"resources": {"a": words}}}
+    return {"resource_registry": {"resources": {"a": settings}}}
 
 
 def test_post_hooks_pause_dependent_resources(site: OrchestrationHarness) -> None:
@@ -96,19 +103,19 @@ def test_post_hooks_pause_dependent_resources(site: OrchestrationHarness) -> Non
     site.look()
     assert site.resources().keys() == {"z", "a"}
     assert site.resources()["a"]["resource_status"] == "CREATE_COMPLETE"
-    assert clear(site, site.path(), "post-create") == 200
+    assert clear_hook(site, site.path(), "post-create") == 200
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
     assert site.change(**body("old"))["stack_status"] == "UPDATE_COMPLETE"
     site.stack("PUT", site.path(), body("new"))
     site.look()
     assert site.resources()["a"]["attributes"]["output"] == "new"
     assert site.show_stack()["stack_status"] == "UPDATE_IN_PROGRESS"
-    assert clear(site, site.path(), "post-update") == 200
+    assert clear_hook(site, site.path(), "post-update") == 200
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
     site.stack("DELETE", site.path())
     site.look()
     assert site.resources().keys() == {"z", "a"}
-    assert clear(site, site.path(), "post-delete") == 200
+    assert clear_hook(site, site.path(), "post-delete") == 200
     assert site.made()["stack_status"] == "DELETE_COMPLETE"
 
 
@@ -145,5 +152,5 @@ def test_hook_blocks_deletion_only_until_the_stack_timeout(
     finally:
         site.stack("DELETE", site.path())
         site.look()
-        clear(site, site.path(), "pre-delete")
+        clear_hook(site, site.path(), "pre-delete")
     assert site.made()["stack_status"] == "DELETE_COMPLETE"

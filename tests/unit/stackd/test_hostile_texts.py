@@ -14,17 +14,19 @@ from stackd.template.hot import load_document
 from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
 
 
-def doubling(first: str, line: str, times: int) -> str:
+def exponential_yaml(first: str, line: str, times: int) -> str:
     """Return YAML in which each line expands the previous one through aliases."""
-    lines = (f"a{at + 1}: &a{at + 1} {line.replace('*', f'*a{at}')}" for at in range(times))
+    lines = (
+        f"a{index + 1}: &a{index + 1} {line.replace('*', f'*a{index}')}" for index in range(times)
+    )
     return "\n".join((f"a0: &a0 {first}", *lines))
 
 
 HOSTILE = {
     "brackets": "[" * 99_000,
     "dashes": "- " * 250_000,
-    "merges": doubling("{k: 1}", "{<<: [*, *]}", 22),
-    "pairs": doubling("x", "!!pairs [a: *, b: *]", 40),
+    "merges": exponential_yaml("{k: 1}", "{<<: [*, *]}", 22),
+    "pairs": exponential_yaml("x", "!!pairs [a: *, b: *]", 40),
     "itself": "a: &a {<<: *a}",
     "base 60": "a: " + "1:" * 60_000 + "1",
     "no number": "a: !!pairs [a: .nan]",
@@ -46,8 +48,8 @@ def test_ordinary_aliases_and_merges_are_accepted() -> None:
 def test_fn_select_rejects_values_the_database_cannot_store(
     site: OrchestrationHarness, text: str
 ) -> None:
-    it = resource("OS::Heat::None", value={"Fn::Select": [0, text]})
-    template = template_of(it=it) | {"heat_template_version": "2013-05-23"}
+    definition = resource("OS::Heat::None", value={"Fn::Select": [0, text]})
+    template = template_of(it=definition) | {"heat_template_version": "2013-05-23"}
     assert site.stack("POST", "/stacks", {"stack_name": "one", "template": template}).status == 400
 
 

@@ -16,7 +16,7 @@ from tests.support.orchestration_harness import (
     resource,
     template_of,
 )
-from tests.unit.stackd.test_schemas import NETWORKS, ids
+from tests.unit.stackd.test_schemas import NEUTRON_PREFIX, completed_ids
 
 
 def ref(name: str) -> dict[str, str]:
@@ -44,12 +44,12 @@ def groups_of(site: OrchestrationHarness, server_id: str) -> list[str]:
 
 
 def addresses_of(site: OrchestrationHarness, server_id: str) -> list[str]:
-    ports = call_service(site, "GET", f"{NETWORKS}/ports?device_id={server_id}")["ports"]
+    ports = call_service(site, "GET", f"{NEUTRON_PREFIX}/ports?device_id={server_id}")["ports"]
     return [address["ip_address"] for port in ports for address in port["fixed_ips"]]
 
 
 def test_groups_user_data_tags_and_type_change_in_place(site: OrchestrationHarness) -> None:
-    created = ids(site, site.make(in_vpc(vm=instance(SecurityGroupIds=[ref("ssh")]))))
+    created = completed_ids(site, site.make(in_vpc(vm=instance(SecurityGroupIds=[ref("ssh")]))))
     addresses = addresses_of(site, created["vm"])
     changed = instance(
         SecurityGroupIds=[ref("web")],
@@ -57,7 +57,7 @@ def test_groups_user_data_tags_and_type_change_in_place(site: OrchestrationHarne
         Tags=[{"Key": "Name", "Value": "renamed"}],
         InstanceType="f2",
     )
-    assert ids(site, site.change(in_vpc(vm=changed))) == created
+    assert completed_ids(site, site.change(in_vpc(vm=changed))) == created
     server = site.show(created["vm"])
     assert base64.b64decode(server["OS-EXT-SRV-ATTR:user_data"]) == b"#!/bin/sh\n"
     assert (server["name"], server["status"]) == ("renamed", "ACTIVE")
@@ -69,7 +69,7 @@ def test_groups_user_data_tags_and_type_change_in_place(site: OrchestrationHarne
         ]
         == "2"
     )
-    assert ids(site, site.change(in_vpc(vm=instance(InstanceType="f2")))) == created
+    assert completed_ids(site, site.change(in_vpc(vm=instance(InstanceType="f2")))) == created
     assert groups_of(site, created["vm"]) == ["default"]
     reply = site.call("PUT", f"/servers/{created['vm']}", {"server": {"user_data": "eA=="}})
     assert reply.status == 400  # Nova's public API has no such field.
@@ -81,33 +81,35 @@ def test_a_volume_is_attached_and_moved_in_place(site: OrchestrationHarness) -> 
         instances = {name: instance(Volumes=volumes.get(name)) for name in "ab"}
         return in_vpc(data=resource("AWS::EC2::Volume", Size=1), **instances)
 
-    created = ids(site, site.make(template("")))
+    created = completed_ids(site, site.make(template("")))
     for owner in ("b", "a"):
-        assert ids(site, site.change(template(owner))) == created
+        assert completed_ids(site, site.change(template(owner))) == created
         volume = call_service(site, "GET", f"/volume/v3/volumes/{created['data']}")["volume"]
         assert [entry["server_id"] for entry in volume["attachments"]] == [created[owner]]
     assert site.stack("PUT", site.path(), {"template": template("a", "/dev/sdg")}).status == 400
 
 
 def test_interfaces_change_in_place(site: OrchestrationHarness) -> None:
-    created = ids(site, site.make(in_vpc(vm=instance())))
+    created = completed_ids(site, site.make(in_vpc(vm=instance())))
     addresses = addresses_of(site, created["vm"])
     interfaces = [{"SubnetId": ref("first"), "GroupSet": [ref("web")], "DeviceIndex": 0}]
     explicit = instance(SubnetId=None, NetworkInterfaces=interfaces)
-    assert ids(site, site.change(in_vpc(vm=explicit))) == created
+    assert completed_ids(site, site.change(in_vpc(vm=explicit))) == created
     assert groups_of(site, created["vm"]) == ["web"]
     assert addresses_of(site, created["vm"]) == addresses
-    assert ids(site, site.change(in_vpc(vm=instance(SubnetId=ref("second"))))) == created
+    assert completed_ids(site, site.change(in_vpc(vm=instance(SubnetId=ref("second"))))) == created
     (address,) = addresses_of(site, created["vm"])
     assert address.startswith("10.60.2.")
 
 
 def test_rollback_keeps_an_instance_that_released_its_address(site: OrchestrationHarness) -> None:
     original = in_vpc(vm=instance(PrivateIpAddress="10.60.1.9"))
-    created = ids(site, site.make(original, disable_rollback=False))
+    created = completed_ids(site, site.make(original, disable_rollback=False))
     replaced = instance(PrivateIpAddress="10.60.1.9", AvailabilityZone="nova")
     assert (
-        ids(site, site.change(in_vpc(vm=replaced, bad=heat_test_resource("vm", fail=True))))
+        completed_ids(
+            site, site.change(in_vpc(vm=replaced, bad=heat_test_resource("vm", fail=True)))
+        )
         == created
     )
     assert addresses_of(site, created["vm"]) == ["10.60.1.9"]
@@ -127,7 +129,7 @@ def instance_group(user_data: str, size: int, *, rolling: bool = False) -> dict[
     return template_of(launch=configuration, group=group)
 
 
-def members(site: OrchestrationHarness, type_name: str) -> set[str]:
+def member_ids(site: OrchestrationHarness, type_name: str) -> set[str]:
     reply = site.stack("GET", f"{site.path()}/resources?nested_depth=3&type={type_name}")
     return {row["physical_resource_id"] for row in reply.body["resources"]}
 
@@ -147,10 +149,10 @@ def test_launch_configuration_replaces_members_only_in_a_rolling_update(
         "environment": {"resource_registry": registry},
     }
     type_name = "OS::Heat::RandomString" if is_mapped else "AWS::AutoScaling::Instance"
-    ids(site, site.make(instance_group("a", 1), **request))
-    (first,) = members(site, type_name)
-    ids(site, site.change(instance_group("b", 2), **request))
-    grown = members(site, type_name)
+    completed_ids(site, site.make(instance_group("a", 1), **request))
+    (first,) = member_ids(site, type_name)
+    completed_ids(site, site.change(instance_group("b", 2), **request))
+    grown = member_ids(site, type_name)
     assert (first in grown, len(grown)) == (True, 2)
-    ids(site, site.change(instance_group("c", 2, rolling=True), **request))
-    assert len(members(site, type_name) - grown) == 2
+    completed_ids(site, site.change(instance_group("c", 2, rolling=True), **request))
+    assert len(member_ids(site, type_name) - grown) == 2

@@ -15,7 +15,7 @@ from tests.support.orchestration_harness import (
 GROUP = "OS::Heat::ResourceGroup"
 
 
-def chain(value: str, count: int = 30) -> dict[str, Any]:
+def dependency_chain(value: str, count: int = 30) -> dict[str, Any]:
     """Return a dependency chain whose resources are replaced when `value` changes."""
     before = [None, *(f"r{n}" for n in range(count - 1))]
     definitions = [
@@ -34,10 +34,10 @@ def count_passes(site: OrchestrationHarness) -> int:
 
 
 def test_dependency_chain_does_not_need_one_pass_per_link(site: OrchestrationHarness) -> None:
-    site.stack("POST", "/stacks", {"stack_name": "one", "template": chain("a")})
+    site.stack("POST", "/stacks", {"stack_name": "one", "template": dependency_chain("a")})
     assert count_passes(site) <= 2
     for method, path, body in (
-        ("PUT", "", {"template": chain("b")}),
+        ("PUT", "", {"template": dependency_chain("b")}),
         ("POST", "/actions", {"suspend": None}),
         ("POST", "/actions", {"resume": None}),
         ("DELETE", "", None),
@@ -47,7 +47,7 @@ def test_dependency_chain_does_not_need_one_pass_per_link(site: OrchestrationHar
 
 
 def test_chain_stops_after_another_resource_fails(site: OrchestrationHarness) -> None:
-    template = chain("a")
+    template = dependency_chain("a")
     template["resources"]["bad"] = heat_test_resource("r0", fail=True)
     assert site.make(template)["stack_status"] == "CREATE_FAILED"
     assert site.resources()["r1"]["physical_resource_id"]

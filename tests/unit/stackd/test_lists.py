@@ -16,14 +16,14 @@ from tests.support.orchestration_harness import (
 )
 
 
-def names(site: OrchestrationHarness, query: str, who: str = "demo") -> list[str]:
+def list_stack_names(site: OrchestrationHarness, query: str, who: str = "demo") -> list[str]:
     """Return the stack names that a list request yields."""
     reply = site.stack("GET", f"/stacks?{query}", who=who)
     assert reply.status == 200, reply
     return [stack["stack_name"] for stack in reply.body["stacks"]]
 
 
-def test_pages_and_filters(site: OrchestrationHarness) -> None:
+def test_stack_list_is_paged_and_filtered(site: OrchestrationHarness) -> None:
     """The newest stack comes first, and filters also apply to the count."""
     for name, tags in (("a", "x"), ("b", "x,y"), ("c", "y")):
         site.env.advance(1)
@@ -32,13 +32,17 @@ def test_pages_and_filters(site: OrchestrationHarness) -> None:
             "description": f"of {name}",
         }
         site.make(template, name, tags=tags)
-    assert names(site, "") == ["c", "b", "a"]
-    assert names(site, "sort_keys=name&sort_dir=asc&limit=2") == ["a", "b"]
+    assert list_stack_names(site, "") == ["c", "b", "a"]
+    assert list_stack_names(site, "sort_keys=name&sort_dir=asc&limit=2") == ["a", "b"]
     marker = site.row("c")["id"]
-    assert names(site, f"marker={marker}&limit=1") == ["b"]
-    assert names(site, "tags=x,y") == ["b"]
-    assert names(site, "not_tags=x") == ["c"]
-    assert names(site, "status=FAILED") == names(site, "status=CREATE_FAILED") == ["c"]
+    assert list_stack_names(site, f"marker={marker}&limit=1") == ["b"]
+    assert list_stack_names(site, "tags=x,y") == ["b"]
+    assert list_stack_names(site, "not_tags=x") == ["c"]
+    assert (
+        list_stack_names(site, "status=FAILED")
+        == list_stack_names(site, "status=CREATE_FAILED")
+        == ["c"]
+    )
     body = site.stack("GET", "/stacks?tags_any=x&limit=1&with_count=1").body
     assert (body["count"], body["stacks"][0]["description"]) == (2, "of b")
     assert site.stack("GET", "/stacks?marker=nobody").status == 400
@@ -55,11 +59,11 @@ def test_listings_do_not_read_templates(site: OrchestrationHarness) -> None:
     )
     statements: list[str] = []
 
-    def note(*args: Any) -> None:
+    def record_statement(*args: Any) -> None:
         statements.append(args[2])
 
     engine = site.database.engine.sync_engine
-    sa.event.listen(engine, "before_cursor_execute", note)
+    sa.event.listen(engine, "before_cursor_execute", record_statement)
     try:
         assert len(site.aws("ListStacks")["StackSummaries"]) >= 2
         assert [export["Name"] for export in site.aws("ListExports")["Exports"]] == ["word"]
@@ -67,7 +71,7 @@ def test_listings_do_not_read_templates(site: OrchestrationHarness) -> None:
         listed = site.stack("GET", "/stacks").body["stacks"]
         assert {stack["description"] for stack in listed} == {"", "It is told"}
     finally:
-        sa.event.remove(engine, "before_cursor_execute", note)
+        sa.event.remove(engine, "before_cursor_execute", record_statement)
     assert statements
     assert not [statement for statement in statements if ".definition" in statement]
     assert site.aws("DeleteStack", StackName="one")["Error"]["Code"] == "ValidationError"
@@ -78,13 +82,13 @@ def test_an_administrator_sees_the_stacks_of_all_projects(site: OrchestrationHar
     """Deleting one needs no role in its project, as it uses the stack owner's rights."""
     site.make(template_of(one=heat_test_resource()))
     assert site.stack("GET", "/stacks?global_tenant=1", who="other").status == 403
-    assert names(site, "", who="admin") == []
-    assert names(site, "global_tenant=1", who="admin") == ["one"]
+    assert list_stack_names(site, "", who="admin") == []
+    assert list_stack_names(site, "global_tenant=1", who="admin") == ["one"]
     row = site.row()
     (listed,) = site.stack("GET", "/stacks?global_tenant=1", who="admin").body["stacks"]
     assert listed["project"] == row["project_id"]
-    led = site.stack("GET", f"/stacks/{row['id']}", who="admin")
-    path = dict(led.headers)["location"].partition("/orchestration")[2]
+    redirect = site.stack("GET", f"/stacks/{row['id']}", who="admin")
+    path = dict(redirect.headers)["location"].partition("/orchestration")[2]
     assert row["project_id"] in path
     response = site.call("GET", path, who="admin", prefix="/orchestration")
     assert response.body["stack"]["id"] == row["id"]
@@ -112,18 +116,20 @@ def test_deleted_stacks_are_purged_eventually(site: OrchestrationHarness) -> Non
             site.delete(name)
         site.env.advance(1)
 
-    async def after(**options: Any) -> list[str]:
+    async def purge_and_list(**options: Any) -> list[str]:
         async with site.database.write() as db:
             await purge_deleted(db, **options)
-            left = await rows.fetch_all(db, stacks.TABLE.select().order_by(stacks.TABLE.c.name))
+            remaining = await rows.fetch_all(
+                db, stacks.TABLE.select().order_by(stacks.TABLE.c.name)
+            )
             events = {row["stack_id"] for row in await rows.fetch_all(db, stacks.EVENTS.select())}
-        assert events == {row["id"] for row in left}
-        return [row["name"] for row in left]
+        assert events == {row["id"] for row in remaining}
+        return [row["name"] for row in remaining]
 
     now_us = site.env.wall_us()
-    assert site.run(after(now_us=now_us)) == ["a", "b", "c"]
-    assert site.run(after(now_us=now_us, kept_max=1)) == ["b", "c"]
-    assert site.run(after(now_us=now_us + 2 * RETENTION_US)) == ["c"]
+    assert site.run(purge_and_list(now_us=now_us)) == ["a", "b", "c"]
+    assert site.run(purge_and_list(now_us=now_us, kept_max=1)) == ["b", "c"]
+    assert site.run(purge_and_list(now_us=now_us + 2 * RETENTION_US)) == ["c"]
 
 
 def test_large_deleted_stack_keeps_only_name_and_events(site: OrchestrationHarness) -> None:
@@ -157,7 +163,7 @@ def test_stacks_are_sorted_by_api_field_names(
         site.env.advance(1)
         site.change(template_of(one=heat_test_resource(fail=name == "a")), name)
     for key in ("updated_time", "stack_status"):
-        assert names(site, f"sort_keys={key}&sort_dir=asc") == ["b", "a"]
+        assert list_stack_names(site, f"sort_keys={key}&sort_dir=asc") == ["b", "a"]
 
 
 def test_resources_and_events_are_filtered(site: OrchestrationHarness) -> None:

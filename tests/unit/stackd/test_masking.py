@@ -10,11 +10,11 @@ import pytest
 from stackd.template.masking import HIDDEN, masked
 
 SECRET = re.compile(r"rsw1\.[\w=-]+")
-ADDRESS = "http://169.254.169.254/signal/x/rsw1.c2VjcmV0"
-LONG = 9 * "a line of a script\n" + f"curl {ADDRESS}\n"
+SIGNAL_URL = "http://169.254.169.254/signal/x/rsw1.c2VjcmV0"
+SCRIPT = 9 * "a line of a script\n" + f"curl {SIGNAL_URL}\n"
 
 
-def in_lines(text: str) -> str:
+def mime_base64(text: str) -> str:
     """Encode text as multi-line base64, as in a MIME part."""
     return base64.encodebytes(text.encode()).decode()
 
@@ -22,16 +22,16 @@ def in_lines(text: str) -> str:
 @pytest.mark.parametrize(
     ("told", "shown"),
     [
-        (ADDRESS, f"http://169.254.169.254/signal/x/{HIDDEN}"),
-        (in_lines(LONG), f"{HIDDEN}\n"),
-        (f"Content: base64\n\n{in_lines(LONG)}.end", f"Content: base64\n\n{HIDDEN}\n.end"),
-        (in_lines("parts: " + in_lines(LONG)), f"{HIDDEN}\n"),
-        (base64.urlsafe_b64encode(b"???>>>" + LONG.encode()).decode(), HIDDEN),
-        (in_lines("nothing in here to hide"), in_lines("nothing in here to hide")),
+        (SIGNAL_URL, f"http://169.254.169.254/signal/x/{HIDDEN}"),
+        (mime_base64(SCRIPT), f"{HIDDEN}\n"),
+        (f"Content: base64\n\n{mime_base64(SCRIPT)}.end", f"Content: base64\n\n{HIDDEN}\n.end"),
+        (mime_base64("parts: " + mime_base64(SCRIPT)), f"{HIDDEN}\n"),
+        (base64.urlsafe_b64encode(b"???>>>" + SCRIPT.encode()).decode(), HIDDEN),
+        (mime_base64("nothing in here to hide"), mime_base64("nothing in here to hide")),
         ("0123456789abcdef 0123456789abcdef", "0123456789abcdef 0123456789abcdef"),
         (
-            [{ADDRESS: (ADDRESS, 1, None)}],
-            [{ADDRESS[:32] + HIDDEN: [ADDRESS[:32] + HIDDEN, 1, None]}],
+            [{SIGNAL_URL: (SIGNAL_URL, 1, None)}],
+            [{SIGNAL_URL[:32] + HIDDEN: [SIGNAL_URL[:32] + HIDDEN, 1, None]}],
         ),
     ],
 )  # fmt: skip

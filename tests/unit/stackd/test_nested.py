@@ -80,15 +80,15 @@ def test_files_are_stored_once(site: OrchestrationHarness) -> None:
 def test_nested_stack_inherits_the_parent_timeout(site: OrchestrationHarness) -> None:
     """Its own `timeout` property takes precedence."""
     inner = json.dumps(template_of(one=slow_resource(90)))
-    usual = resource("OS::Heat::Stack", template=inner)
-    site.make(template_of(inner=usual), timeout_mins=300)
+    without_timeout = resource("OS::Heat::Stack", template=inner)
+    site.make(template_of(inner=without_timeout), timeout_mins=300)
     (path,) = (
         entry["href"] for entry in site.resources()["inner"]["links"] if entry["rel"] == "nested"
     )
     stack = site.stack("GET", "/stacks/" + path.partition("/stacks/")[2]).body["stack"]
     assert stack["timeout_mins"] == 300
-    hasty = resource("OS::Heat::Stack", template=inner, timeout=1)
-    stack = site.make(template_of(inner=hasty), "two", timeout_mins=300)
+    with_timeout = resource("OS::Heat::Stack", template=inner, timeout=1)
+    stack = site.make(template_of(inner=with_timeout), "two", timeout_mins=300)
     assert stack["stack_status_reason"].endswith("resources.inner: Create timed out")
 
 
@@ -159,19 +159,19 @@ def test_rolling_update_changes_members_in_batches(site: OrchestrationHarness, k
         group = resource("OS::Heat::ResourceGroup", count=4, resource_def=member)
         return template_of(group={**group, "update_policy": {"rolling_update": policy}})
 
-    def busy() -> int:
+    def count_in_progress() -> int:
         path = f"{site.path()}/resources?nested_depth=1&status=IN_PROGRESS"
         resource_rows = site.stack("GET", path).body["resources"]
         return sum(row["resource_type"] == "OS::Heat::TestResource" for row in resource_rows)
 
     site.stack("POST", "/stacks", {"stack_name": "one", "template": template("a")})
     site.look()
-    assert busy() == 4
+    assert count_in_progress() == 4
     site.finish()
     site.stack("PUT", site.path(), {"template": template("b")})
     for _ in range(2):
         site.look()
-        assert busy() == 2
+        assert count_in_progress() == 2
         site.env.advance(6)
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
     body = site.stack("GET", f"{site.path()}/resources?nested_depth=1&with_detail=1").body
@@ -235,13 +235,13 @@ def test_retained_nested_stack_becomes_independent(site: OrchestrationHarness) -
     site.make(template_of(kept=retained), files={**files, "word": "a"})
     name = site.resources()["kept"]["physical_resource_id"]
     assert site.delete() == "DELETE_COMPLETE"
-    (left,) = site.stack("GET", "/stacks").body["stacks"]
-    assert (left["id"], left["stack_status"]) == (name, "CREATE_COMPLETE")
+    (remaining,) = site.stack("GET", "/stacks").body["stacks"]
+    assert (remaining["id"], remaining["stack_status"]) == (name, "CREATE_COMPLETE")
     changed = site.change(
-        template_of(group=group, more=heat_test_resource()), left["stack_name"], existing=True
+        template_of(group=group, more=heat_test_resource()), remaining["stack_name"], existing=True
     )
     assert changed["stack_status"] == "UPDATE_COMPLETE", changed
-    assert site.delete(left["stack_name"]) == "DELETE_COMPLETE"
+    assert site.delete(remaining["stack_name"]) == "DELETE_COMPLETE"
     assert site.stack("GET", "/stacks?show_nested=1").body["stacks"] == []
 
 
@@ -283,5 +283,7 @@ def test_preview_includes_updated_nested_stacks(site: OrchestrationHarness) -> N
         "unchanged": [("1", "kept")],
     }
     assert site.change(**body)["stack_status"] == "UPDATE_COMPLETE"
-    stays = {change["physical_resource_id"] for change in changes["updated"] + changes["unchanged"]}
-    assert before.keys() & names_by_id().keys() == stays
+    surviving_ids = {
+        change["physical_resource_id"] for change in changes["updated"] + changes["unchanged"]
+    }
+    assert before.keys() & names_by_id().keys() == surviving_ids

@@ -20,17 +20,19 @@ from tests.support.orchestration_harness import (
     template_of,
 )
 
-LATER = {"get_attr": ["first", "output"]}
-TYPO, NO_TYPE = heat_test_resource(valeu="a"), resource("OS::Heat::TestResorce")
+UNRESOLVED = {"get_attr": ["first", "output"]}
+TYPO, UNKNOWN_TYPE = heat_test_resource(valeu="a"), resource("OS::Heat::TestResorce")
 NUMBER = {"n": {"type": "number", "constraints": [{"range": {"min": 0}}]}}
 LENGTH = resource("OS::Heat::RandomString", length={"get_param": "n"})
-LESS = {"yaql": {"expression": "$.data - 1", "data": {"get_param": "n"}}}
-MORE = {"not": {"equals": [{"get_param": "n"}, 0]}}
+N_MINUS_ONE = {"yaql": {"expression": "$.data - 1", "data": {"get_param": "n"}}}
+N_IS_NONZERO = {"not": {"equals": [{"get_param": "n"}, 0]}}
 TEMPLATES = {
     "typo.yaml": template_of(it=TYPO),
     "n.yaml": template_of(it=LENGTH) | {"parameters": NUMBER},
     "self.yaml": template_of(again=resource("self.yaml")),
-    "down.yaml": template_of(again=resource("down.yaml", n=LESS) | {"condition": MORE})
+    "down.yaml": template_of(
+        again=resource("down.yaml", n=N_MINUS_ONE) | {"condition": N_IS_NONZERO}
+    )
     | {"parameters": NUMBER},
 }
 FILES = {name: json.dumps(template) for name, template in TEMPLATES.items()}
@@ -41,15 +43,15 @@ def group(member: Any, count: Any = 2) -> dict[str, Any]:
     return resource("OS::Heat::ResourceGroup", count=count, resource_def=member)
 
 
-def scaling(member: Any, least: Any = 1) -> dict[str, Any]:
-    return resource("OS::Heat::AutoScalingGroup", min_size=least, max_size=3, resource=member)
+def scaling_group(member: Any, min_size: Any = 1) -> dict[str, Any]:
+    return resource("OS::Heat::AutoScalingGroup", min_size=min_size, max_size=3, resource=member)
 
 
-def chain(kinds: Any, properties: Any) -> dict[str, Any]:
-    return resource("OS::Heat::ResourceChain", resources=kinds, resource_properties=properties)
+def chain(types: Any, properties: Any) -> dict[str, Any]:
+    return resource("OS::Heat::ResourceChain", resources=types, resource_properties=properties)
 
 
-def body(it: Any) -> dict[str, Any]:
+def request_body(it: Any) -> dict[str, Any]:
     first = heat_test_resource(value="1", attributes={"map": {"value": "a"}})
     template = template_of(first=first, net=resource("OS::Neutron::Net"), it=it)
     return {"template": template, "files": FILES}
@@ -59,16 +61,19 @@ def body(it: Any) -> dict[str, Any]:
     ("it", "words"),
     [
         (group(TYPO), f"{IN_GROUP}.properties: Unknown Property valeu (did you mean value?)"),
-        (group(NO_TYPE), f"{IN_GROUP}: The Resource Type (OS::Heat::TestResorce) could not"),
+        (group(UNKNOWN_TYPE), f"{IN_GROUP}: The Resource Type (OS::Heat::TestResorce) could not"),
         (
-            group(heat_test_resource(value=LATER, fial=True)),
+            group(heat_test_resource(value=UNRESOLVED, fial=True)),
             f"{IN_GROUP}.properties: Unknown Property fial",
         ),
-        (scaling(TYPO), f"{IN_GROUP}.properties: Unknown Property valeu"),
-        (scaling({"typ": "a"}), f"{IN_GROUP}: type is missing"),
-        (chain([LATER, "OS::Heat::None", NO_TYPE["type"]], {}), "<nested_stack>.resources.2: The"),
+        (scaling_group(TYPO), f"{IN_GROUP}.properties: Unknown Property valeu"),
+        (scaling_group({"typ": "a"}), f"{IN_GROUP}: type is missing"),
+        (
+            chain([UNRESOLVED, "OS::Heat::None", UNKNOWN_TYPE["type"]], {}),
+            "<nested_stack>.resources.2: The",
+        ),
         (chain([TYPO["type"]], {"valeu": 1}), f"{IN_GROUP}.properties: Unknown Property valeu"),
-        (chain([NO_TYPE["type"]], LATER), f"{IN_GROUP}: The Resource Type"),
+        (chain([UNKNOWN_TYPE["type"]], UNRESOLVED), f"{IN_GROUP}: The Resource Type"),
         (resource("no.yaml"), 'resources.it<no.yaml>: the template "no.yaml" is not among the'),
         (group(resource("no.yaml")), f"{IN_GROUP}<no.yaml>: the template"),
         (group(resource("n.yaml", m=1)), f"{IN_GROUP}<n.yaml>: The Parameter (m) was not defined"),
@@ -84,14 +89,14 @@ def test_nested_error_is_rejected_with_its_path(
     site.make(template_of())
     requests = [("POST", path) for path in ("/stacks/preview", "/stacks")]
     for method, path in (*requests, ("PUT", site.path()), ("PUT", f"{site.path()}/preview")):
-        reply = site.stack(method, path, {"stack_name": "two", **body(it)})
+        reply = site.stack(method, path, {"stack_name": "two", **request_body(it)})
         assert reply.status == 400, (path, reply)
         assert words in reply.body["explanation"]
-    judged = site.stack("POST", "/validate", body(it)).body
+    validation = site.stack("POST", "/validate", request_body(it)).body
     if it["type"] == "no.yaml":
-        assert words in judged["explanation"]
+        assert words in validation["explanation"]
     else:  # Heat's validation does not go this deep.
-        assert judged.keys() == {"Description", "Parameters", "Environment"}
+        assert validation.keys() == {"Description", "Parameters", "Environment"}
 
 
 @pytest.mark.parametrize(
@@ -105,7 +110,7 @@ def test_nested_error_is_rejected_with_its_path(
 def test_validation_reads_referenced_templates(
     site: OrchestrationHarness, it: Any, text: str, words: str
 ) -> None:
-    reply = site.stack("POST", "/validate", {**body(it), "files": {"a.yaml": text}})
+    reply = site.stack("POST", "/validate", {**request_body(it), "files": {"a.yaml": text}})
     assert reply.status == 400
     assert words in reply.body["explanation"]
 
@@ -113,26 +118,28 @@ def test_validation_reads_referenced_templates(
 @pytest.mark.parametrize(
     "it",
     [
-        group(NO_TYPE, 0),
-        scaling(resource("no.yaml"), 0),
-        group(heat_test_resource(), LATER),
-        scaling(heat_test_resource(), LATER),
-        group(heat_test_resource(wait_secs=LATER)),
+        group(UNKNOWN_TYPE, 0),
+        scaling_group(resource("no.yaml"), 0),
+        group(heat_test_resource(), UNRESOLVED),
+        scaling_group(heat_test_resource(), UNRESOLVED),
+        group(heat_test_resource(wait_secs=UNRESOLVED)),
         group(heat_test_resource(wait_secs="%index%")),
         group(resource("OS::Neutron::Port", network={"get_resource": "net"}), 1),
         chain([TYPO["type"]], {"get_attr": ["first", "map"]}),
-        group({"type": {"str_replace": {"template": "OS::Heat::None", "params": {"1": LATER}}}}),
-        group(resource("n.yaml", n=LATER)),
-        chain(["n.yaml", "n.yaml"], {"n": LATER}),
-        resource("OS::Heat::Stack", template=FILES["n.yaml"], parameters={"n": LATER}),
+        group(
+            {"type": {"str_replace": {"template": "OS::Heat::None", "params": {"1": UNRESOLVED}}}}
+        ),
+        group(resource("n.yaml", n=UNRESOLVED)),
+        chain(["n.yaml", "n.yaml"], {"n": UNRESOLVED}),
+        resource("OS::Heat::Stack", template=FILES["n.yaml"], parameters={"n": UNRESOLVED}),
         resource("down.yaml", n=4),
-        resource("down.yaml", n=LATER),
+        resource("down.yaml", n=UNRESOLVED),
     ],
 )
 def test_possibly_valid_template_is_created(site: OrchestrationHarness, it: Any) -> None:
-    judged = site.stack("POST", "/validate", body(it))
-    assert (judged.status, judged.body.get("Warnings")) == (200, None), judged
-    stack = site.make(**body(it))
+    validation = site.stack("POST", "/validate", request_body(it))
+    assert (validation.status, validation.body.get("Warnings")) == (200, None), validation
+    stack = site.make(**request_body(it))
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
 
 
@@ -146,17 +153,17 @@ def test_possibly_valid_template_is_created(site: OrchestrationHarness, it: Any)
 def test_template_passes_validation_but_fails_creation_as_in_heat(
     site: OrchestrationHarness, it: Any, words: str
 ) -> None:
-    assert site.stack("POST", "/validate", body(it)).status == 200
-    refused = site.stack("POST", "/stacks", {"stack_name": "one", **body(it)})
-    assert refused.status == 400
-    assert words in refused.body["explanation"]
+    assert site.stack("POST", "/validate", request_body(it)).status == 200
+    rejected = site.stack("POST", "/stacks", {"stack_name": "one", **request_body(it)})
+    assert rejected.status == 400
+    assert words in rejected.body["explanation"]
 
 
 def test_nested_validation_is_limited(site: OrchestrationHarness) -> None:
     """Five small files expand to millions of stacks, but a missing file is still found."""
     files = {"4.yaml": json.dumps(template_of())} | FILES
     for level in range(4):
-        definitions = {f"r{at}": resource(f"{level + 1}.yaml") for at in range(50)}
+        definitions = {f"r{index}": resource(f"{level + 1}.yaml") for index in range(50)}
         files[f"{level}.yaml"] = json.dumps(template_of(**definitions))
     assert nested.STACKS_MAX < 50**2
     for last, status in (("no.yaml", 400), ("typo.yaml", 201)):
@@ -179,8 +186,8 @@ def test_unresolved_security_groups_may_be_empty(site: OrchestrationHarness) -> 
 
 
 def test_file_is_parsed_a_bounded_number_of_times(site: OrchestrationHarness) -> None:
-    files = {f"{at}.yaml": json.dumps(template_of({"own": at})) for at in range(10)}
-    definitions = {f"r{at}": resource(f"{at % 10}.yaml") for at in range(100)}
+    files = {f"{index}.yaml": json.dumps(template_of({"own": index})) for index in range(10)}
+    definitions = {f"r{index}": resource(f"{index % 10}.yaml") for index in range(100)}
     template = template_of(
         {name: {"get_attr": [name, "own"]} for name in definitions}, **definitions
     )
@@ -189,7 +196,7 @@ def test_file_is_parsed_a_bounded_number_of_times(site: OrchestrationHarness) ->
     assert load_document.cache_info().misses - before <= 2 * len(files)
 
 
-def around(inner: dict[str, Any], **properties: Any) -> dict[str, Any]:
+def nested_request(inner: dict[str, Any], **properties: Any) -> dict[str, Any]:
     """Return a request whose template outputs all outputs of the nested `inner`."""
     outer = template_of(
         {"all": {"get_attr": ["it", "outputs"]}}, it=resource("in.yaml", **properties)
@@ -197,74 +204,75 @@ def around(inner: dict[str, Any], **properties: Any) -> dict[str, Any]:
     return {"template": outer, "files": {"in.yaml": json.dumps(inner), **FILES}}
 
 
-RANDOM, NOT_TOLD = resource("OS::Heat::RandomString"), {"get_attr": ["a", "address"]}
+RANDOM, UNKNOWN_ATTRIBUTE = resource("OS::Heat::RandomString"), {"get_attr": ["a", "address"]}
 
 
 @pytest.mark.parametrize(
     "inner",
     [
-        template_of(a=RANDOM, b=heat_test_resource(value={"if": [False, NOT_TOLD, "b"]})),
-        template_of({"o": {"if": [True, "b", NOT_TOLD]}}, a=RANDOM),
-        template_of(a=RANDOM) | {"outputs": {"o": {"value": NOT_TOLD, "condition": False}}},
-        template_of(a=RANDOM, b=resource("OS::Heat::None", value=NOT_TOLD)),
-        template_of({"o": NOT_TOLD}, a=resource("n.yaml", n=1)),
+        template_of(a=RANDOM, b=heat_test_resource(value={"if": [False, UNKNOWN_ATTRIBUTE, "b"]})),
+        template_of({"o": {"if": [True, "b", UNKNOWN_ATTRIBUTE]}}, a=RANDOM),
+        template_of(a=RANDOM)
+        | {"outputs": {"o": {"value": UNKNOWN_ATTRIBUTE, "condition": False}}},
+        template_of(a=RANDOM, b=resource("OS::Heat::None", value=UNKNOWN_ATTRIBUTE)),
+        template_of({"o": UNKNOWN_ATTRIBUTE}, a=resource("n.yaml", n=1)),
     ],
 )
-def test_unknown_attributes_that_heat_accepts(
+def test_unknown_attributes_are_accepted_where_heat_accepts_them(
     site: OrchestrationHarness, inner: dict[str, Any]
 ) -> None:
-    assert site.make(**around(inner))["stack_status"] == "CREATE_COMPLETE"
+    assert site.make(**nested_request(inner))["stack_status"] == "CREATE_COMPLETE"
 
 
 @pytest.mark.parametrize(
     "inner",
     [
-        template_of(a=RANDOM, b=heat_test_resource(value={"if": [False, "b", NOT_TOLD]})),
-        template_of(a=RANDOM) | {"outputs": {"o": {"value": NOT_TOLD, "condition": True}}},
-        template_of(a=resource("n.yaml", n=1), b=heat_test_resource(value=NOT_TOLD)),
+        template_of(a=RANDOM, b=heat_test_resource(value={"if": [False, "b", UNKNOWN_ATTRIBUTE]})),
+        template_of(a=RANDOM) | {"outputs": {"o": {"value": UNKNOWN_ATTRIBUTE, "condition": True}}},
+        template_of(a=resource("n.yaml", n=1), b=heat_test_resource(value=UNKNOWN_ATTRIBUTE)),
     ],
 )
 def test_unknown_attributes_in_use_are_rejected(
     site: OrchestrationHarness, inner: dict[str, Any]
 ) -> None:
-    reply = site.stack("POST", "/stacks", {"stack_name": "one", **around(inner)})
+    reply = site.stack("POST", "/stacks", {"stack_name": "one", **nested_request(inner)})
     assert "The Referenced Attribute (a address) is incorrect" in reply.body["explanation"]
 
 
-def telling(kind: str, **schema: Any) -> dict[str, Any]:
+def echo_template(kind: str, **schema: Any) -> dict[str, Any]:
     """Return a template that outputs its only parameter."""
     return template_of({"p": {"get_param": "p"}}) | {"parameters": {"p": {"type": kind, **schema}}}
 
 
 def test_environment_default_overrides_invalid_template_default(site: OrchestrationHarness) -> None:
-    inner = telling("string", default="", constraints=[{"length": {"min": 1}}])
-    site.make(**around(inner), environment={"parameter_defaults": {"p": "key"}})
+    inner = echo_template("string", default="", constraints=[{"length": {"min": 1}}])
+    site.make(**nested_request(inner), environment={"parameter_defaults": {"p": "key"}})
     assert site.told() == {"all": {"p": "key"}}
 
 
 @pytest.mark.parametrize("step", ["2", 2.0])
 def test_modulo_step_accepts_any_number_format(site: OrchestrationHarness, step: Any) -> None:
-    inner = telling("number", constraints=[{"modulo": {"step": step, "offset": "1"}}])
-    reply = site.stack("POST", "/stacks", {"stack_name": "one", **around(inner, p=4)})
+    inner = echo_template("number", constraints=[{"modulo": {"step": step, "offset": "1"}}])
+    reply = site.stack("POST", "/stacks", {"stack_name": "one", **nested_request(inner, p=4)})
     assert "4 is not a multiple" in reply.body["explanation"]
-    assert site.make(**around(inner, p=3))["stack_status"] == "CREATE_COMPLETE"
+    assert site.make(**nested_request(inner, p=3))["stack_status"] == "CREATE_COMPLETE"
 
 
 @pytest.mark.parametrize(
     ("inner", "value"),
     [
-        (telling("string"), ""),
-        (telling("number"), 0),
-        (telling("boolean"), False),
-        (telling("json"), {}),
-        (telling("comma_delimited_list"), []),
-        (telling("string", default="usual"), "usual"),
+        (echo_template("string"), ""),
+        (echo_template("number"), 0),
+        (echo_template("boolean"), False),
+        (echo_template("json"), {}),
+        (echo_template("comma_delimited_list"), []),
+        (echo_template("string", default="usual"), "usual"),
     ],
 )
 def test_null_parameter_becomes_default_or_empty_value(
     site: OrchestrationHarness, inner: dict[str, Any], value: Any
 ) -> None:
-    request = around(inner, p={"get_attr": ["none", "address"]})
+    request = nested_request(inner, p={"get_attr": ["none", "address"]})
     request["template"]["resources"]["none"] = resource("OS::Heat::None")
     site.make(**request)
     assert site.told() == {"all": {"p": value}}
@@ -280,16 +288,31 @@ def test_template_may_use_the_type_that_it_implements(site: OrchestrationHarness
     assert len(site.told()["value"]) == 3
 
 
-ASKS = {"get_param": "it"}
-PLACE: Any = {"security_groups": ["default"], "networks": [{"port": ASKS, "network": NETWORK}]}
+PARAMETER_REF = {"get_param": "it"}
+NETWORK_PROPERTIES: Any = {
+    "security_groups": ["default"],
+    "networks": [{"port": PARAMETER_REF, "network": NETWORK}],
+}
 
 
 @pytest.mark.parametrize(
     ("kind", "value", "one"),
     [
-        ("json", {"batch_create": {}}, group(heat_test_resource()) | {"update_policy": ASKS}),
-        ("json", {}, group(heat_test_resource()) | {"update_policy": {"RollingUpdate": ASKS}}),
-        ("string", "", resource("OS::Nova::Server", flavor="f1", image=IMAGE, **PLACE)),
+        (
+            "json",
+            {"batch_create": {}},
+            group(heat_test_resource()) | {"update_policy": PARAMETER_REF},
+        ),
+        (
+            "json",
+            {},
+            group(heat_test_resource()) | {"update_policy": {"RollingUpdate": PARAMETER_REF}},
+        ),
+        (
+            "string",
+            "",
+            resource("OS::Nova::Server", flavor="f1", image=IMAGE, **NETWORK_PROPERTIES),
+        ),
     ],
 )
 def test_policies_and_ports_may_be_unresolved(

@@ -15,7 +15,7 @@ from tests.support.orchestration_harness import (
 VERSION = "2018-08-31"
 
 
-def inner(**resource: Any) -> str:
+def inner_template(**resource: Any) -> str:
     """Return a template with one parameter and a resource that uses it."""
     definition = resource or heat_test_resource(value={"get_param": "word"})
     parameters = {"word": {"type": "string", "default": "d"}}
@@ -28,7 +28,7 @@ def inner(**resource: Any) -> str:
     )
 
 
-def outer(**resources: Any) -> dict[str, Any]:
+def outer_template(**resources: Any) -> dict[str, Any]:
     return {
         "heat_template_version": VERSION,
         "parameters": {"size": {"type": "number", "default": 5, "description": "new disk size"}},
@@ -38,7 +38,7 @@ def outer(**resources: Any) -> dict[str, Any]:
 
 def test_preview_includes_nested_resources(site: OrchestrationHarness) -> None:
     """A nested stack appears as a list of resources, with parents and dependents."""
-    template = outer(
+    template = outer_template(
         one=heat_test_resource(),
         two={**heat_test_resource(), "depends_on": "one"},
         nested={"type": "inner.yaml", "properties": {"word": "w"}},
@@ -47,7 +47,7 @@ def test_preview_includes_nested_resources(site: OrchestrationHarness) -> None:
             "properties": {"count": 2, "resource_def": {"type": "inner.yaml"}},
         },
     )
-    body = {"stack_name": "app", "template": template, "files": {"inner.yaml": inner()}}
+    body = {"stack_name": "app", "template": template, "files": {"inner.yaml": inner_template()}}
     reply = site.stack("POST", "/stacks/preview", body)
     assert reply.status == 200, reply
     stack = reply.body["stack"]
@@ -63,10 +63,10 @@ def test_preview_includes_nested_resources(site: OrchestrationHarness) -> None:
 
 def test_validation_reports_parameters_and_their_values(site: OrchestrationHarness) -> None:
     size = {"get_param": "size"}
-    template = outer(nested={"type": "inner.yaml", "properties": {"word": size}})
+    template = outer_template(nested={"type": "inner.yaml", "properties": {"word": size}})
     template["parameter_groups"] = [{"label": "all", "parameters": ["size"]}]
     template["parameters"]["size"] |= {"label": None, "constraints": [{"range": {"min": "1"}}]}
-    files = {"inner.yaml": inner(type="last.yaml"), "last.yaml": inner()}
+    files = {"inner.yaml": inner_template(type="last.yaml"), "last.yaml": inner_template()}
     body = {"template": template, "files": files, "environment": {"parameters": {"size": 7}}}
     result = site.stack("POST", "/validate?show_nested=True", body).body
     size = {"Type": "Number", "Label": "size", "Description": "new disk size", "NoEcho": "false"}
@@ -80,7 +80,7 @@ def test_validation_reports_parameters_and_their_values(site: OrchestrationHarne
 
 
 def test_missing_parameter_error_includes_its_path(site: OrchestrationHarness) -> None:
-    template = outer(two=heat_test_resource(value={"get_param": "missing"}))
+    template = outer_template(two=heat_test_resource(value={"get_param": "missing"}))
     reply = site.stack("POST", "/stacks/preview", {"stack_name": "app", "template": template})
     assert reply.status == 400
     assert (
@@ -109,7 +109,7 @@ def test_validation_tolerates_unknown_parameters_of_deep_templates(
 ) -> None:
     """Heat's validation does the same. Creation rejects the unknown parameters."""
     middle = template_of(more={"type": "in.yaml", "properties": {"word": "y", "unknown": "z"}})
-    files = {"middle.yaml": json.dumps(middle), "in.yaml": inner()}
+    files = {"middle.yaml": json.dumps(middle), "in.yaml": inner_template()}
     body = {"template": template_of(middle={"type": "middle.yaml"}), "files": files}
     nested_parameters = site.stack("POST", "/validate?show_nested=1", body).body["NestedParameters"]
     assert (

@@ -73,17 +73,17 @@ def test_unknown_constraint_is_rejected_by_name() -> None:
         check_declarations(parse_template(raw))
 
 
-PASSWORD = r"(?=^.{6,255}$)((?=.*\d)(?=.*[A-Z])|(?=.*\d)(?=.*[^A-Za-z0-9]))(?!.*[ (])^.*"
+PASSWORD_PATTERN = r"(?=^.{6,255}$)((?=.*\d)(?=.*[A-Z])|(?=.*\d)(?=.*[^A-Za-z0-9]))(?!.*[ (])^.*"
 
 
 @pytest.mark.parametrize(
     ("pattern", "given", "is_fit"),
     [
-        (PASSWORD, "Passw0rd", True),
-        (PASSWORD, "passw0rd!", True),
-        (PASSWORD, "passw0rd", False),
-        (PASSWORD, "Passw0rd (", False),
-        (PASSWORD, "P0", False),
+        (PASSWORD_PATTERN, "Passw0rd", True),
+        (PASSWORD_PATTERN, "passw0rd!", True),
+        (PASSWORD_PATTERN, "passw0rd", False),
+        (PASSWORD_PATTERN, "Passw0rd (", False),
+        (PASSWORD_PATTERN, "P0", False),
         (r"(?:(?=a)(?=.*b))?.*", "c", False),  # Unsupported, and therefore rejected.
         (r"(?=[)(|]).*|x", "x", True),
         (r"(?=[)(|]).*|x", "y", False),
@@ -97,17 +97,24 @@ def test_patterns_support_leading_lookahead(pattern: str, given: str, is_fit: bo
         assert convert_value(schema, given, "p") == given
 
 
-LONG = ("(a+)+$", "(a|aa)+", "(a*)*b", "a{1,500}a{1,500}b", "(?=(a+)+$)" * 49, "(?=" * 160)
+BACKTRACKING_PATTERNS = (
+    "(a+)+$",
+    "(a|aa)+",
+    "(a*)*b",
+    "a{1,500}a{1,500}b",
+    "(?=(a+)+$)" * 49,
+    "(?=" * 160,
+)
 
 
-@pytest.mark.parametrize("pattern", [*LONG, "(" * 240 + "(?=a)" + ")" * 240])
+@pytest.mark.parametrize("pattern", [*BACKTRACKING_PATTERNS, "(" * 240 + "(?=a)" + ")" * 240])
 def test_pattern_matching_is_fast(pattern: str) -> None:
     """These patterns backtrack catastrophically in other engines."""
-    began = time.process_time()
+    started_s = time.process_time()
     schema = {"type": "string", "constraints": [{"allowed_pattern": pattern}]}
     with pytest.raises(TemplateFault):
         convert_value(schema, "a" * 50_000 + "c", "p")
-    assert time.process_time() - began < 2
+    assert time.process_time() - started_s < 2
 
 
 @pytest.mark.parametrize("given", ["inf", "-inf", "nan", "1e999"])
@@ -117,7 +124,7 @@ def test_numbers_must_be_finite(given: str) -> None:
         convert_value({"type": "number"}, given, "p")
 
 
-def declared(kind: str, constraint: Any) -> dict[str, Any]:
+def constrained_template(kind: str, constraint: Any) -> dict[str, Any]:
     """Return a template with one constrained parameter that has no value."""
     return {**HOT, "parameters": {"p": {"type": kind, "constraints": [constraint]}}}
 
@@ -146,7 +153,7 @@ def declared(kind: str, constraint: Any) -> dict[str, Any]:
 )
 def test_invalid_constraint_is_rejected_without_a_value(kind: str, constraint: Any) -> None:
     with pytest.raises(TemplateFault, match=r"parameters\.p"):
-        check_declarations(parse_template(declared(kind, constraint)))
+        check_declarations(parse_template(constrained_template(kind, constraint)))
 
 
 @pytest.mark.parametrize(

@@ -16,14 +16,16 @@ from tests.support.orchestration_harness import (
     template_of,
 )
 
-COPIED = {"deletion_policy": "Snapshot"}
+SNAPSHOT_POLICY = {"deletion_policy": "Snapshot"}
 
 
 def test_snapshot_policy_keeps_a_backup_or_image(site: OrchestrationHarness) -> None:
     """A dropped volume leaves a backup, and a deleted server leaves an image."""
     properties = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
-    server = resource("OS::Nova::Server", **properties) | COPIED
-    site.make(template_of(server=server, disk=resource("AWS::EC2::Volume", Size=1) | COPIED))
+    server = resource("OS::Nova::Server", **properties) | SNAPSHOT_POLICY
+    site.make(
+        template_of(server=server, disk=resource("AWS::EC2::Volume", Size=1) | SNAPSHOT_POLICY)
+    )
     disk = site.resources()["disk"]["physical_resource_id"]
     images = {entry["id"] for entry in call_service(site, "GET", "/image/v2/images")["images"]}
     assert site.change(template_of(server=server))["stack_status"] == "UPDATE_COMPLETE"
@@ -42,7 +44,7 @@ def test_snapshot_policy_keeps_a_backup_or_image(site: OrchestrationHarness) -> 
 
 def test_volume_is_kept_while_its_backup_fails(site: OrchestrationHarness) -> None:
     """Repeated deletions keep failing. An externally deleted volume needs no backup."""
-    site.make(template_of(disk=resource("OS::Cinder::Volume", size=1) | COPIED))
+    site.make(template_of(disk=resource("OS::Cinder::Volume", size=1) | SNAPSHOT_POLICY))
     path = f"/volume/v3/volumes/{site.resources()['disk']['physical_resource_id']}"
     call_service(site, "POST", f"{path}/action", {"os-reset_status": {"status": "error"}})
     assert [site.delete(), site.delete()] == ["DELETE_FAILED"] * 2
@@ -56,7 +58,9 @@ def test_snapshot_policy_is_rejected_if_unsupported(site: OrchestrationHarness) 
     disks = [{"volume_size": 1, "delete_on_termination": True}]
     server = resource("OS::Nova::Server", flavor="f1", image=IMAGE, block_device_mapping_v2=disks)
     for definition in (heat_test_resource(), resource("OS::Nova::Server", flavor="f1"), server):
-        reply = site.stack("POST", "/validate", {"template": template_of(one=definition | COPIED)})
+        reply = site.stack(
+            "POST", "/validate", {"template": template_of(one=definition | SNAPSHOT_POLICY)}
+        )
         assert "deletion policy not supported" in reply.body["error"]["message"]
 
 
@@ -91,7 +95,7 @@ def test_group_pauses_between_batches(site: OrchestrationHarness, rolling: dict[
         policy = {**rolling, "batch_create": {"pause_time": 60}}
         return template_of(group=group | {"update_policy": policy})
 
-    def steps() -> list[list[str]]:
+    def outputs_over_time() -> list[list[str]]:
         snapshots = []
         for seconds in (0, 50, 11):
             site.env.advance(seconds)
@@ -102,12 +106,12 @@ def test_group_pauses_between_batches(site: OrchestrationHarness, rolling: dict[
         return snapshots
 
     site.stack("POST", "/stacks", {"stack_name": "one", "template": template("a")})
-    assert steps() == [["a"], ["a"], ["a", "a"]]
+    assert outputs_over_time() == [["a"], ["a"], ["a", "a"]]
     site.stack("PUT", site.path(), {"template": template("b")})
-    assert steps() == [["a", "b"], ["a", "b"], ["b", "b"]]
+    assert outputs_over_time() == [["a", "b"], ["a", "b"], ["b", "b"]]
     site.env.advance(1)
     site.stack("PUT", site.path(), {"template": template("b", 4)})
-    assert steps()[0] == ["b"] * 4
+    assert outputs_over_time()[0] == ["b"] * 4
 
 
 @pytest.mark.parametrize("policy", ["Snapshot", "Retain"])

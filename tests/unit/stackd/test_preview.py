@@ -19,27 +19,31 @@ from tests.support.orchestration_harness import (
 
 NAMES = "abcdefg"
 UPDATES = 8
-VOLUME, TEST, TEXT = "OS::Cinder::Volume", "OS::Heat::TestResource", "OS::Heat::SoftwareConfig"
+VOLUME, TEST_RESOURCE, SOFTWARE_CONFIG = (
+    "OS::Cinder::Volume",
+    "OS::Heat::TestResource",
+    "OS::Heat::SoftwareConfig",
+)
 
 
-def template(random: Random) -> dict[str, Any]:
+def random_template(random: Random) -> dict[str, Any]:
     """Return a random template whose resources may reference earlier ones."""
     resources: dict[str, Any] = {}
     for name in NAMES:
         if random.random() < 0.3:
             continue
-        kind = random.choice((VOLUME, TEST, TEXT))
+        kind = random.choice((VOLUME, TEST_RESOURCE, SOFTWARE_CONFIG))
         properties: dict[str, Any] = {}
         if kind == VOLUME:
             properties = {"size": 1, "description": random.choice("xy")}
-        elif kind == TEXT:
+        elif kind == SOFTWARE_CONFIG:
             properties = {"config": random.choice("xy")}
         elif resources and random.random() < 0.6:
             properties = {"value": {"get_resource": random.choice(sorted(resources))}}
         else:
             properties = {"value": random.choice("xy"), "update_replace": random.random() < 0.3}
         resources[name] = {"type": kind, "properties": properties}
-    resources["always"] = {"type": TEST}
+    resources["always"] = {"type": TEST_RESOURCE}
     return {"heat_template_version": "2018-08-31", "resources": resources}
 
 
@@ -55,12 +59,13 @@ def resource_states(site: OrchestrationHarness) -> dict[str, tuple[str, Any]]:
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
 def test_update_matches_its_preview(tmp_path: Path, seed: int) -> None:
     random, site = Random(seed), OrchestrationHarness(tmp_path)
-    stack = site.make(template(random))["id"]
+    stack = site.make(random_template(random))["id"]
     for _ in range(UPDATES):
-        body, before = {"template": template(random)}, resource_states(site)
+        body, before = {"template": random_template(random)}, resource_states(site)
         changes = site.stack("PUT", f"/stacks/one/{stack}/preview", body).body["resource_changes"]
         predicted = {
-            how: {change["resource_name"] for change in entries} for how, entries in changes.items()
+            change_type: {change["resource_name"] for change in entries}
+            for change_type, entries in changes.items()
         }
         site.stack("PUT", f"/stacks/one/{stack}", body)
         assert site.made()["stack_status"] == "UPDATE_COMPLETE"
@@ -80,7 +85,7 @@ def test_update_matches_its_preview(tmp_path: Path, seed: int) -> None:
     ("kind", "given", "name", "attribute"),
     [
         ("OS::Heat::Value", {}, "value", "value"),
-        (TEST, {}, "value", "output"),
+        (TEST_RESOURCE, {}, "value", "output"),
         (VOLUME, {"size": 1}, "name", "display_name"),
     ],
 )
@@ -92,8 +97,8 @@ def test_in_place_update_may_replace_a_dependent_resource(
     def body(value: str) -> dict[str, Any]:
         return template_of(
             first=resource(kind, **given, **{name: value}),
-            told=resource(TEXT, config={"get_attr": ["first", attribute]}),
-            named=resource(TEXT, config={"get_resource": "first"}),
+            told=resource(SOFTWARE_CONFIG, config={"get_attr": ["first", attribute]}),
+            named=resource(SOFTWARE_CONFIG, config={"get_resource": "first"}),
         )
 
     site.make(body("a"))
@@ -111,7 +116,7 @@ def test_in_place_update_may_replace_a_dependent_resource(
     assert replaced == ["told"]
 
 
-def foretold(
+def preview_and_update(
     site: OrchestrationHarness, new_template: dict[str, Any], **more: Any
 ) -> dict[str, str]:
     """Preview and run an update, and return the predicted change per resource.
@@ -123,21 +128,25 @@ def foretold(
     assert reply.status == 200, reply
     changes = reply.body["resource_changes"]
     predicted = {
-        change["resource_name"]: how for how, entries in changes.items() for change in entries
+        change["resource_name"]: change_type
+        for change_type, entries in changes.items()
+        for change in entries
     }
     stack = site.change(new_template, **more)
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
     after = resource_states(site)
-    others = {
+    replaced = {
         name
         for name, (physical_id, _) in before.items()
         if physical_id and after[name][0] != physical_id
     }
-    assert others == {name for name, how in predicted.items() if how == "replaced"}
+    assert replaced == {
+        name for name, change_type in predicted.items() if change_type == "replaced"
+    }
     return predicted
 
 
-def within(**outputs: Any) -> str:
+def nested_template(**outputs: Any) -> str:
     return json.dumps(template_of(outputs, inner=heat_test_resource(value="x")))
 
 
@@ -149,7 +158,10 @@ STACK, GROUP = "OS::Heat::Stack", "OS::Heat::ResourceGroup"
     ("before", "after", "path"),
     [
         (*(resource(GROUP, resource_def=heat_test_resource(), count=n) for n in (1, 2)), ["refs"]),
-        (*(resource(STACK, template=within(word=word)) for word in "ab"), ["outputs", "word"]),
+        (
+            *(resource(STACK, template=nested_template(word=word)) for word in "ab"),
+            ["outputs", "word"],
+        ),
         (
             resource("OS::Nova::Server", **SERVER),
             resource("OS::Nova::Server", **SERVER | {"networks": [{"network": NETWORK}] * 2}),
@@ -161,10 +173,12 @@ STACK, GROUP = "OS::Heat::Stack", "OS::Heat::ResourceGroup"
 def test_attribute_known_only_after_update_may_cause_replacement(
     site: OrchestrationHarness, before: Any, after: Any, path: list[str]
 ) -> None:
-    attribute_user = resource(TEXT, options={"all": {"get_attr": ["first", *path]}})
-    reference_user = resource(TEXT, config={"get_resource": "first"})
+    attribute_user = resource(SOFTWARE_CONFIG, options={"all": {"get_attr": ["first", *path]}})
+    reference_user = resource(SOFTWARE_CONFIG, config={"get_resource": "first"})
     site.make(template_of(first=before, told=attribute_user, named=reference_user))
-    predicted = foretold(site, template_of(first=after, told=attribute_user, named=reference_user))
+    predicted = preview_and_update(
+        site, template_of(first=after, told=attribute_user, named=reference_user)
+    )
     assert predicted == {"first": "updated", "told": "replaced", "named": "unchanged"}
 
 
@@ -179,47 +193,57 @@ def test_users_of_unchanged_nested_values_stay_unchanged(site: OrchestrationHarn
         "words": {"get_attr": ["group", "word"]},
     }
     users = {
-        name: resource(TEXT, options={"all": reference}) for name, reference in references.items()
+        name: resource(SOFTWARE_CONFIG, options={"all": reference})
+        for name, reference in references.items()
     }
     group = resource(GROUP, resource_def=resource("a.yaml"), count=2)
     stack_template = template_of(first=resource("a.yaml"), group=group, **users)
-    site.make(stack_template, files={"a.yaml": within(**outputs)})
-    predicted = foretold(site, stack_template, files={"a.yaml": within(**outputs), "other": "text"})
+    site.make(stack_template, files={"a.yaml": nested_template(**outputs)})
+    predicted = preview_and_update(
+        site, stack_template, files={"a.yaml": nested_template(**outputs), "other": "text"}
+    )
     assert {predicted[name] for name in references} == {"unchanged"}
     other = template_of(outputs, inner=heat_test_resource(value="y", update_replace=True))
-    predicted = foretold(site, stack_template, files={"a.yaml": json.dumps(other)})
+    predicted = preview_and_update(site, stack_template, files={"a.yaml": json.dumps(other)})
     assert {predicted[name] for name in references} == {"replaced"}
 
 
 def test_new_nested_output_can_be_used_in_the_same_update(site: OrchestrationHarness) -> None:
-    site.make(template_of(first=resource("a.yaml")), files={"a.yaml": within()})
+    site.make(template_of(first=resource("a.yaml")), files={"a.yaml": nested_template()})
     user = resource("OS::Heat::Value", value={"get_attr": ["first", "word"]})
     stack_template = template_of(first=resource("a.yaml"), user=user)
-    assert foretold(site, stack_template, files={"a.yaml": within(word="a")})["user"] == "added"
+    assert (
+        preview_and_update(site, stack_template, files={"a.yaml": nested_template(word="a")})[
+            "user"
+        ]
+        == "added"
+    )
 
 
 def test_nested_resource_can_be_referenced_by_a_later_update(site: OrchestrationHarness) -> None:
-    files = {"a.yaml": within()}
+    files = {"a.yaml": nested_template()}
     site.make(template_of(first=resource("a.yaml")), files=files)
     user = resource("OS::Heat::Value", value={"get_attr": ["first", "resource.inner.output"]})
-    foretold(site, template_of(first=resource("a.yaml"), user=user), files=files)
+    preview_and_update(site, template_of(first=resource("a.yaml"), user=user), files=files)
     assert site.resources()["user"]["attributes"]["value"] == "x"
 
 
 def test_reference_to_resource_with_failed_update_stays_unchanged(
     site: OrchestrationHarness,
 ) -> None:
-    reference_user = resource(TEXT, config={"get_resource": "first"})
+    reference_user = resource(SOFTWARE_CONFIG, config={"get_resource": "first"})
     site.make(template_of(first=heat_test_resource(), named=reference_user))
     site.change(template_of(first=heat_test_resource(fail=True), named=reference_user))
-    predicted = foretold(site, template_of(first=heat_test_resource(), named=reference_user))
+    predicted = preview_and_update(
+        site, template_of(first=heat_test_resource(), named=reference_user)
+    )
     assert predicted == {"first": "updated", "named": "unchanged"}
 
 
 def test_changing_type_to_a_server_is_a_replacement(site: OrchestrationHarness) -> None:
     site.make(template_of(first=resource("OS::Heat::None")))
     stack_template = template_of(first=resource("OS::Nova::Server", **SERVER))
-    assert foretold(site, stack_template) == {"first": "replaced"}
+    assert preview_and_update(site, stack_template) == {"first": "replaced"}
 
 
 def test_resource_paused_by_hook_is_previewed_as_added(site: OrchestrationHarness) -> None:
@@ -231,7 +255,7 @@ def test_resource_paused_by_hook_is_previewed_as_added(site: OrchestrationHarnes
         "POST", "/stacks", {"stack_name": "one", "template": stack_template, "environment": hooks}
     )
     site.look()
-    assert foretold(site, stack_template) == {"first": "added", "second": "added"}
+    assert preview_and_update(site, stack_template) == {"first": "added", "second": "added"}
 
 
 def test_update_does_not_charge_the_function_budget_twice(site: OrchestrationHarness) -> None:
@@ -240,7 +264,7 @@ def test_update_does_not_charge_the_function_budget_twice(site: OrchestrationHar
     stack_template = template_of(first=large) | {"parameters": {"text": {"type": "string"}}}
     values = {"text": "x" * 100_000}
     assert site.make(stack_template, parameters=values)["stack_status"] == "CREATE_COMPLETE"
-    assert foretold(site, stack_template, parameters=values) == {"first": "unchanged"}
+    assert preview_and_update(site, stack_template, parameters=values) == {"first": "unchanged"}
 
 
 def test_converge_preview_detects_external_changes(site: OrchestrationHarness) -> None:
@@ -250,7 +274,7 @@ def test_converge_preview_detects_external_changes(site: OrchestrationHarness) -
         renamed=net,
         gone=net,
         same=net,
-        named=resource(TEXT, config={"get_resource": "gone"}),
+        named=resource(SOFTWARE_CONFIG, config={"get_resource": "gone"}),
         group=resource(GROUP, count=2, resource_def=net),
     )
 
@@ -264,10 +288,10 @@ def test_converge_preview_detects_external_changes(site: OrchestrationHarness) -
             "resource_changes"
         ]
         return {
-            change["resource_name"]: (how, change["because"])
-            for how, entries in changes.items()
+            change["resource_name"]: (change_type, change["because"])
+            for change_type, entries in changes.items()
             for change in entries
-            if how != "unchanged"
+            if change_type != "unchanged"
         }
 
     site.make(stack_template)
@@ -286,12 +310,12 @@ def test_converge_preview_detects_external_changes(site: OrchestrationHarness) -
     }
     assert resources_by_name() == before
     assert site.change(stack_template, converge=True)["stack_status"] == "UPDATE_COMPLETE"
-    done = {
+    outcomes = {
         name: "replaced" if row["physical_resource_id"] != before[name]["physical_resource_id"]
         else row["resource_status"]
         for name, row in resources_by_name().items()
     }  # fmt: skip
-    assert done == {
+    assert outcomes == {
         **dict.fromkeys(("renamed", "0", "group"), "UPDATE_COMPLETE"),
         **dict.fromkeys(("gone", "1", "named"), "replaced"),
         "same": "CREATE_COMPLETE",

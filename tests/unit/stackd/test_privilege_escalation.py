@@ -25,12 +25,12 @@ from tests.support.orchestration_harness import (
     template_of,
 )
 
-HOME, ADMIN = PROJECTS["demo"], "demo:admin"
+DEMO_PROJECT, ADMIN = PROJECTS["demo"], "demo:admin"
 MALLORY = resource("OS::Keystone::User", name="mallory", password="secret-of-mallory")
-FIRM = "only an administrator"
+ADMIN_ONLY_ERROR = "only an administrator"
 
 
-def sleeping() -> dict[str, Any]:
+def dormant_user_template() -> dict[str, Any]:
     """Return a template that creates a user only if the parameter `wakes` is "yes"."""
     condition = {"equals": [{"get_param": "wakes"}, "yes"]}
     return template_of(ghost={**MALLORY, "condition": condition}) | {
@@ -38,7 +38,7 @@ def sleeping() -> dict[str, Any]:
     }
 
 
-def is_there(site: OrchestrationHarness) -> bool:
+def mallory_exists(site: OrchestrationHarness) -> bool:
     """Return True if the user "mallory" exists."""
     return bool(call_service(site, "GET", "/identity/v3/users?name=mallory")["users"])
 
@@ -47,9 +47,13 @@ def request_as_user(
     site: OrchestrationHarness, user_id: str, method: str, path: str, body: Any = None, *roles: str
 ) -> int:
     """Send a request as a member with extra `roles`, and return the status."""
-    identity = msgspec.structs.replace(on_behalf(HOME, user_id), roles=("member", "reader", *roles))
+    identity = msgspec.structs.replace(
+        on_behalf(DEMO_PROJECT, user_id), roles=("member", "reader", *roles)
+    )
     context = RequestContext(site.stackd.policy, identity)
-    request = site.service.apps.request(context, method, f"/orchestration/v1/{HOME}{path}", body)
+    request = site.service.apps.request(
+        context, method, f"/orchestration/v1/{DEMO_PROJECT}{path}", body
+    )
     return int(site.run(request)[0])
 
 
@@ -58,16 +62,16 @@ def test_admin_partial_update_does_not_elevate_member_template(
 ) -> None:
     """Only a template supplied entirely by an administrator has those rights."""
     site = identity
-    site.make(sleeping())
+    site.make(dormant_user_template())
     body: dict[str, Any] = {"parameters": {"wakes": "yes"}}
     assert site.stack("PATCH", site.path(), body, who=ADMIN).status == 202
-    assert FIRM in site.made()["stack_status_reason"]
-    assert not is_there(site)
-    site.change(sleeping(), who=ADMIN, **body)
-    assert is_there(site)
+    assert ADMIN_ONLY_ERROR in site.made()["stack_status_reason"]
+    assert not mallory_exists(site)
+    site.change(dormant_user_template(), who=ADMIN, **body)
+    assert mallory_exists(site)
     site.stack("PATCH", site.path(), {"parameters": {"wakes": "no"}}, who=ADMIN)
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
-    assert not is_there(site)
+    assert not mallory_exists(site)
 
 
 @pytest.mark.parametrize("by", ["change set", "previous template", "previous value", "object"])
@@ -76,8 +80,11 @@ def test_cloudformation_api_does_not_elevate_member_input(
 ) -> None:
     """Executing a change set is not authorship, and any member can write an object."""
     site, wakes = identity, {"ParameterKey": "wakes", "ParameterValue": "yes"}
-    arguments: dict[str, Any] = {"TemplateBody": json.dumps(sleeping()), "Parameters": [wakes]}
-    site.make(sleeping(), parameters={"wakes": "no"})
+    arguments: dict[str, Any] = {
+        "TemplateBody": json.dumps(dormant_user_template()),
+        "Parameters": [wakes],
+    }
+    site.make(dormant_user_template(), parameters={"wakes": "no"})
     if by == "change set":
         site.aws("CreateChangeSet", StackName="one", ChangeSetName="c", **arguments)
         site.aws("ExecuteChangeSet", ADMIN, StackName="one", ChangeSetName="c")
@@ -87,19 +94,20 @@ def test_cloudformation_api_does_not_elevate_member_input(
         )
     elif by == "previous value":
         site.change(
-            template_of(one=heat_test_resource()) | {"parameters": sleeping()["parameters"]},
+            template_of(one=heat_test_resource())
+            | {"parameters": dormant_user_template()["parameters"]},
             parameters={"wakes": "yes"},
         )
         arguments["Parameters"] = [{"ParameterKey": "wakes", "UsePreviousValue": True}]
         site.aws("UpdateStack", ADMIN, StackName="one", **arguments)
     else:
-        store_template(site, "demo", json.dumps(sleeping()).encode(), "t")
+        store_template(site, "demo", json.dumps(dormant_user_template()).encode(), "t")
         url = "http://cloud.test:8080/demo-box/t"
         site.aws("UpdateStack", ADMIN, StackName="one", TemplateURL=url, Parameters=[wakes])
         for path in ("/demo-box/t", "/demo-box"):
-            site.run(site.objects.call_as_member(HOME, "DELETE", path))
-    assert FIRM in site.made()["stack_status_reason"]
-    assert not is_there(site)
+            site.run(site.objects.call_as_member(DEMO_PROJECT, "DELETE", path))
+    assert ADMIN_ONLY_ERROR in site.made()["stack_status_reason"]
+    assert not mallory_exists(site)
 
 
 def test_admin_change_set_has_admin_rights(identity: OrchestrationHarness) -> None:
@@ -109,7 +117,7 @@ def test_admin_change_set_has_admin_rights(identity: OrchestrationHarness) -> No
     site.aws("CreateChangeSet", ADMIN, **arguments, ChangeSetType="CREATE", TemplateBody=body)
     site.aws("ExecuteChangeSet", ADMIN, **arguments)
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
-    assert is_there(site)
+    assert mallory_exists(site)
 
 
 def test_admin_delete_spares_foreign_resource_adopted_by_member(site: OrchestrationHarness) -> None:
@@ -134,18 +142,18 @@ def test_snapshot_keeps_the_rights_of_its_template_author(identity: Orchestratio
     site = identity
     for author, status in ((None, "RESTORE_FAILED"), (ADMIN, "RESTORE_COMPLETE")):
         site.make(template_of(one=heat_test_resource()))
-        site.change(sleeping(), who=author or "demo", parameters={"wakes": "yes"})
-        for is_bad in (True, False):  # The stack's user marks the resource as healthy again.
-            body = {"mark_unhealthy": is_bad}
+        site.change(dormant_user_template(), who=author or "demo", parameters={"wakes": "yes"})
+        for is_unhealthy in (True, False):  # The stack's user marks the resource as healthy again.
+            body = {"mark_unhealthy": is_unhealthy}
             site.stack("PATCH", f"{site.path()}/resources/ghost", body, who=author or "demo")
         path = f"{site.path()}/snapshots"
         snapshot_id = site.stack("POST", path, {}).body["id"]
         site.finish()
         site.change(template_of(one=heat_test_resource()), who=ADMIN)
-        assert not is_there(site)
+        assert not mallory_exists(site)
         assert site.stack("POST", f"{path}/{snapshot_id}/restore", who=ADMIN).status == 202
         assert site.made()["stack_status"] == status
-        assert is_there(site) == (author is not None)
+        assert mallory_exists(site) == (author is not None)
         site.delete(who=ADMIN)
 
 
@@ -153,7 +161,11 @@ def test_rollback_needs_admin_author_and_admin_requester(identity: Orchestration
     """It has no admin rights if the author was demoted or a member cancelled the update."""
     site = identity
     first, second = ADMINS + "d", ADMINS + "2"
-    for way, gone, is_back in (("fails", "", True), ("fails", first, False), ("cancel", "", False)):
+    for trigger, demoted, rolls_back in (
+        ("fails", "", True),
+        ("fails", first, False),
+        ("cancel", "", False),
+    ):
         site.make(template_of(ghost=MALLORY), who=ADMIN)
         ghost = site.resources()["ghost"]["physical_resource_id"]
         call_service(site, "DELETE", f"/identity/v3/users/{ghost}")
@@ -161,19 +173,19 @@ def test_rollback_needs_admin_author_and_admin_requester(identity: Orchestration
         # Marking it would cause a replacement.
         assert site.stack("PATCH", *mark).status == 403
         assert site.stack("PATCH", *mark, who=ADMIN).status == 200
-        site.demoted = {gone}
+        site.demoted = {demoted}
         body: dict[str, Any] = {
-            "template": template_of(one=heat_test_resource(fail=way == "fails", wait_secs=60))
+            "template": template_of(one=heat_test_resource(fail=trigger == "fails", wait_secs=60))
         }
         body |= {"disable_rollback": False}
         assert request_as_user(site, second, "PUT", site.path(), body, "admin") == 202
         site.look()
-        if way == "cancel":
+        if trigger == "cancel":
             cancel_body = {"cancel_update": None}
             assert site.stack("POST", f"{site.path()}/actions", cancel_body).status == 200
         status = site.made()["stack_status"]
-        assert status == ("ROLLBACK_COMPLETE" if is_back else "ROLLBACK_FAILED"), way
-        assert is_there(site) == is_back
+        assert status == ("ROLLBACK_COMPLETE" if rolls_back else "ROLLBACK_FAILED"), trigger
+        assert mallory_exists(site) == rolls_back
         site.demoted.clear()
         site.delete(who=ADMIN)
 
@@ -184,7 +196,7 @@ def test_credential_without_admin_role_deletes_as_a_member(identity: Orchestrati
     site.make(template_of(ghost=MALLORY), who=ADMIN)
     assert request_as_user(site, site.row()["user_id"], "DELETE", site.path()) == 204
     assert site.made()["stack_status"] == "DELETE_FAILED"
-    assert is_there(site)
+    assert mallory_exists(site)
 
 
 def test_template_from_object_store_has_no_admin_rights(identity: OrchestrationHarness) -> None:
@@ -194,9 +206,9 @@ def test_template_from_object_store_has_no_admin_rights(identity: OrchestrationH
     properties = {"TemplateURL": "http://cloud.test:8080/demo-box/t"}
     site.make(template_of(inner=resource("AWS::CloudFormation::Stack", **properties)), who=ADMIN)
     for path in ("/demo-box/t", "/demo-box"):
-        site.run(site.objects.call_as_member(HOME, "DELETE", path))
-    assert FIRM in site.show_stack()["stack_status_reason"]
-    assert not is_there(site)
+        site.run(site.objects.call_as_member(DEMO_PROJECT, "DELETE", path))
+    assert ADMIN_ONLY_ERROR in site.show_stack()["stack_status_reason"]
+    assert not mallory_exists(site)
 
 
 def test_member_cannot_change_deletion_policy_of_admin_resource(
@@ -209,7 +221,7 @@ def test_member_cannot_change_deletion_policy_of_admin_resource(
     changed = site.change(template_of(ghost={**MALLORY, "deletion_policy": "Delete"}))
     assert changed["stack_status"] == "UPDATE_COMPLETE"
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
-    assert is_there(site)
+    assert mallory_exists(site)
     call_service(site, "DELETE", f"/identity/v3/users/{ghost}")
 
 
@@ -277,7 +289,7 @@ def test_member_export_does_not_get_admin_rights(identity: OrchestrationHarness)
     for exporter, status in (("demo", "CREATE_FAILED"), (ADMIN, "CREATE_COMPLETE")):
         site.make({"Resources": {"One": placeholder}, "Outputs": {"Who": name}}, "first", exporter)
         assert site.make(ghost, "two", ADMIN)["stack_status"] == status
-        assert is_there(site) == (exporter == ADMIN)
+        assert mallory_exists(site) == (exporter == ADMIN)
         for stack in ("two", "first"):
             assert site.delete(stack, who=ADMIN) == "DELETE_COMPLETE"
 
@@ -312,10 +324,10 @@ def test_hidden_values_stay_masked_after_member_executes_change_set(
     hidden = {"parameters": {"word": {"type": "string", "hidden": True}}}
     template = template_of(one=heat_test_resource()) | hidden
     revealing = template_of({"told": {"get_param": "word"}}, one=heat_test_resource()) | hidden
-    about = {"StackName": "one", "ChangeSetName": "c"}
+    change_set = {"StackName": "one", "ChangeSetName": "c"}
     word = {"ParameterKey": "word", "ParameterValue": "sekrit-word"}
     arguments = {"TemplateBody": json.dumps(template), "Parameters": [word]}
-    site.aws("CreateChangeSet", ADMIN, **about, ChangeSetType="CREATE", **arguments)
-    site.aws("ExecuteChangeSet", **about)
+    site.aws("CreateChangeSet", ADMIN, **change_set, ChangeSetType="CREATE", **arguments)
+    site.aws("ExecuteChangeSet", **change_set)
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
     assert site.stack("PATCH", site.path(), {"template": revealing}).status == 400

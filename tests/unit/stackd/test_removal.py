@@ -16,7 +16,7 @@ from tests.support.orchestration_harness import (
 )
 
 
-def begin(site: OrchestrationHarness, template: object, **body: object) -> None:
+def start_create(site: OrchestrationHarness, template: object, **body: object) -> None:
     """Request a stack and run its first reconcile pass."""
     request = {"stack_name": "one", "template": template, **body}
     assert site.stack("POST", "/stacks", request).status == 201
@@ -26,7 +26,7 @@ def begin(site: OrchestrationHarness, template: object, **body: object) -> None:
 @pytest.mark.parametrize("after", [{"template": template_of(b=heat_test_resource())}, None])
 def test_stale_reconcile_pass_changes_nothing(site: OrchestrationHarness, after: object) -> None:
     """It neither rolls back a stack being deleted nor continues a cancelled update."""
-    begin(site, template_of(a=slow_resource(5, fail=True)), disable_rollback=False)
+    start_create(site, template_of(a=slow_resource(5, fail=True)), disable_rollback=False)
     if after is not None:
         site.finish()
         site.change(template_of(a=heat_test_resource()))
@@ -48,11 +48,11 @@ def test_resources_with_cyclic_dependencies_across_updates_are_deleted(
     site: OrchestrationHarness,
 ) -> None:
     site.make(template_of(a=heat_test_resource("b"), b=heat_test_resource()))
-    worse = template_of(
+    failing = template_of(
         a=heat_test_resource(update_replace=True, value="n"),
         b=heat_test_resource("a", fail=True, value="n"),
     )
-    assert site.change(worse)["stack_status"] == "UPDATE_FAILED"
+    assert site.change(failing)["stack_status"] == "UPDATE_FAILED"
     assert site.delete() == "DELETE_COMPLETE"
 
 
@@ -66,11 +66,11 @@ def test_failure_does_not_wait_for_slow_resources(site: OrchestrationHarness) ->
     """The stack and its nested stacks fail promptly."""
     wait = slow_resource(3000)
     group = resource("OS::Heat::ResourceGroup", resource_def=wait)
-    begun_us = site.env.wall_us()
+    started_us = site.env.wall_us()
     stack = site.make(template_of(bad=heat_test_resource(fail=True), wait=wait, group=group))
     assert stack["stack_status"] == "CREATE_FAILED"
     assert "resources.bad" in stack["stack_status_reason"]
-    assert site.env.wall_us() - begun_us < 60_000_000
+    assert site.env.wall_us() - started_us < 60_000_000
     all_stacks = site.stack("GET", "/stacks?show_nested=1").body["stacks"]
     assert {entry["stack_status"] for entry in all_stacks} == {"CREATE_FAILED"}
 
@@ -98,7 +98,7 @@ def test_group_deletion_timeout_starts_at_deletion(site: OrchestrationHarness) -
 
 def test_deletion_waits_for_a_volume_being_created(site: OrchestrationHarness) -> None:
     """Cinder rejects the deletion until the volume exists, which is not a failure."""
-    begin(site, template_of(disk=resource("OS::Cinder::Volume", size=1)))
+    start_create(site, template_of(disk=resource("OS::Cinder::Volume", size=1)))
     site.stack("DELETE", site.path())
     site.look()
     assert site.row()["status"] == "IN_PROGRESS"

@@ -23,22 +23,24 @@ from tests.support.orchestration_harness import (
 from tests.unit.stackd.test_snapshots import (
     DISK,
     SERVER,
-    _backups,
-    _disks,
-    _exchange,
+    _backup_ids,
+    _disk_ids,
+    _read_volumes,
+    _resources_of_type,
     _restore,
-    _taken,
-    _within,
-    _words,
-    _write,
+    _swap_volume_data,
+    _take_snapshot,
+    _write_volumes,
 )
 
 FILES = {"note.txt": "a"}
-OTHER = "11111111-0000-4000-8000-0000000000aa"
-places = pytest.mark.parametrize("place", ["top", "group", "text"])
+OTHER_IMAGE = "11111111-0000-4000-8000-0000000000aa"
+at_each_location = pytest.mark.parametrize("place", ["top", "group", "text"])
 
 
-def placed(location: str, more: Any = None, image: str = IMAGE, size: int = 1) -> dict[str, Any]:
+def stack_request(
+    location: str, more: Any = None, image: str = IMAGE, size: int = 1
+) -> dict[str, Any]:
     """Return a request for a server and two volumes at the given nesting `location`.
 
     They are in the root stack, in a group's template file or in an inline template.
@@ -55,42 +57,44 @@ def placed(location: str, more: Any = None, image: str = IMAGE, size: int = 1) -
     return {"template": template_of(**definitions, **(more or {})), "files": files}
 
 
-def used(site: OrchestrationHarness, location: str) -> tuple[str, list[bytes], list[bytes]]:
+def create_and_snapshot(
+    site: OrchestrationHarness, location: str
+) -> tuple[str, list[bytes], list[bytes]]:
     """Create and snapshot a stack; return the snapshot ID, old and new contents."""
-    site.make(**placed(location))
-    root_of(site, b"then")
-    then, snapshot_id = _write(site, "then"), _taken(site, "first")
-    root_of(site, b"late")
-    return snapshot_id, then, _write(site, "late")
+    site.make(**stack_request(location))
+    swap_root_disk_data(site, b"then")
+    old_data, snapshot_id = _write_volumes(site, "then"), _take_snapshot(site, "first")
+    swap_root_disk_data(site, b"late")
+    return snapshot_id, old_data, _write_volumes(site, "late")
 
 
-def volumes_of(site: OrchestrationHarness) -> set[str]:
+def volume_ids(site: OrchestrationHarness) -> set[str]:
     """Return the IDs of all volumes of the project."""
     return {
         volume["id"] for volume in site.call("GET", "/volumes", prefix="/volume/v3").body["volumes"]
     }
 
 
-def root_of(site: OrchestrationHarness, data: bytes = b"") -> bytes:
+def swap_root_disk_data(site: OrchestrationHarness, data: bytes = b"") -> bytes:
     """Return the first bytes of the server's root disk, then write `data` there."""
     (root,) = (
-        volume for name, volume in site.volumes.all_volumes.items() if name not in volumes_of(site)
+        volume for name, volume in site.volumes.all_volumes.items() if name not in volume_ids(site)
     )
-    return _exchange(site, root.contents_id, data)
+    return _swap_volume_data(site, root.contents_id, data)
 
 
-def server_of(site: OrchestrationHarness) -> tuple[str, str, int]:
+def server_state(site: OrchestrationHarness) -> tuple[str, str, int]:
     """Return the server's ID, image ID and number of rebuilds."""
-    (name,) = (row["physical_resource_id"] for row in _within(site, SERVER))
-    done = site.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
+    (name,) = (row["physical_resource_id"] for row in _resources_of_type(site, SERVER))
+    actions = site.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
     return (
         name,
         site.show(name)["image"]["id"],
-        [action["action"] for action in done].count("rebuild"),
+        [action["action"] for action in actions].count("rebuild"),
     )
 
 
-def updated(
+def update_and_list_replaced(
     site: OrchestrationHarness, method: str, body: Any, status: str = "UPDATE_COMPLETE"
 ) -> set[str]:
     """Run an update, and return the names that its preview would replace or rebuild."""
@@ -100,140 +104,144 @@ def updated(
     assert site.stack(method, site.path(), body).status == 202
     stack = site.made()
     assert stack["stack_status"] == status, stack["stack_status_reason"]
-    rebuilt = [change for change in changes["updated"] if "image" in change["because"]]
-    return {change["resource_name"] for change in changes["replaced"] + rebuilt}
+    rebuilds = [change for change in changes["updated"] if "image" in change["because"]]
+    return {change["resource_name"] for change in changes["replaced"] + rebuilds}
 
 
-def forget(site: OrchestrationHarness, snapshot_id: str) -> None:
+def delete_snapshot(site: OrchestrationHarness, snapshot_id: str) -> None:
     assert site.stack("DELETE", f"{site.path()}/snapshots/{snapshot_id}").status == 204
     site.run_until_idle()
 
 
-def begin(site: OrchestrationHarness, snapshot_id: str) -> None:
+def start_restore(site: OrchestrationHarness, snapshot_id: str) -> None:
     assert site.stack("POST", f"{site.path()}/snapshots/{snapshot_id}/restore").status == 202
 
 
 @contextlib.contextmanager
 def volume_quota(site: OrchestrationHarness, volumes: int) -> Iterator[None]:
-    def allow(number: int) -> None:
+    def set_quota(number: int) -> None:
         path, body = f"/os-quota-sets/{PROJECTS['demo']}", {"quota_set": {"volumes": number}}
         assert site.call("PUT", path, body, who="admin", prefix="/volume/v3").status == 200
 
-    allow(volumes)
+    set_quota(volumes)
     try:
         yield
     finally:
-        allow(10)
+        set_quota(10)
 
 
-def fail(site: OrchestrationHarness, snapshot_id: str, volumes: int) -> None:
+def fail_restore(site: OrchestrationHarness, snapshot_id: str, volumes: int) -> None:
     """Run a restore that fails because the quota allows only `volumes` volumes."""
     with volume_quota(site, volumes):
-        begin(site, snapshot_id)
+        start_restore(site, snapshot_id)
         assert site.made()["stack_status"] == "RESTORE_FAILED"
 
 
-@places
+@at_each_location
 def test_each_restore_brings_the_data_back(site: OrchestrationHarness, place: str) -> None:
-    snapshot_id, then, _ = used(site, place)
-    name = server_of(site)[0]
+    snapshot_id, old_data, _ = create_and_snapshot(site, place)
+    name = server_state(site)[0]
     for count in (1, 2):
         _restore(site, snapshot_id)
-        assert (_words(site), root_of(site, b"late")) == (then, b"then")
-        same, image, rebuilt = server_of(site)
-        assert (same, image == IMAGE, rebuilt) == (name, False, count)
-        assert site.stack("GET", f"{site.path()}/template").body == placed(place)["template"]
-        _write(site, "late")
-    assert len(volumes_of(site)) == 2
+        assert (_read_volumes(site), swap_root_disk_data(site, b"late")) == (old_data, b"then")
+        server_id, image, rebuilds = server_state(site)
+        assert (server_id, image == IMAGE, rebuilds) == (name, False, count)
+        assert site.stack("GET", f"{site.path()}/template").body == stack_request(place)["template"]
+        _write_volumes(site, "late")
+    assert len(volume_ids(site)) == 2
 
 
-@places
+@at_each_location
 @pytest.mark.parametrize("has_gone", [False, True])
 def test_updates_leave_restored_resources_alone(
     site: OrchestrationHarness, place: str, has_gone: bool
 ) -> None:
-    snapshot_id, _, _ = used(site, place)
+    snapshot_id, _, _ = create_and_snapshot(site, place)
     _restore(site, snapshot_id)
-    before = _write(site, "since"), _disks(site), server_of(site)
+    before = _write_volumes(site, "since"), _disk_ids(site), server_state(site)
     if has_gone:
-        forget(site, snapshot_id)
-    failing = placed(place, {"bad": heat_test_resource(fail=True)}) | {"disable_rollback": False}
+        delete_snapshot(site, snapshot_id)
+    failing = stack_request(place, {"bad": heat_test_resource(fail=True)}) | {
+        "disable_rollback": False
+    }
     for method, body, status in (
         ("PATCH", {}, "UPDATE"),
         ("PATCH", {"converge": True}, "UPDATE"),
         ("PUT", failing, "ROLLBACK"),
         ("PATCH", {"files": {"note.txt": "b"}}, "UPDATE"),
-        ("PUT", placed(place), "UPDATE"),
+        ("PUT", stack_request(place), "UPDATE"),
     ):
-        assert updated(site, method, body, f"{status}_COMPLETE") == set()
-        assert (_words(site), _disks(site), server_of(site)) == before
+        assert update_and_list_replaced(site, method, body, f"{status}_COMPLETE") == set()
+        assert (_read_volumes(site), _disk_ids(site), server_state(site)) == before
 
 
-@places
+@at_each_location
 def test_real_change_after_restore_is_applied_normally(
     site: OrchestrationHarness, place: str
 ) -> None:
-    if OTHER not in site.images.all_images:
-        site.images.add(OTHER)
-    snapshot_id, then, _ = used(site, place)
+    if OTHER_IMAGE not in site.images.all_images:
+        site.images.add(OTHER_IMAGE)
+    snapshot_id, old_data, _ = create_and_snapshot(site, place)
     _restore(site, snapshot_id)
-    forget(site, snapshot_id)
-    assert updated(site, "PUT", placed(place, image=OTHER, size=2)) == {"server"}
-    assert (_words(site), server_of(site)[1:]) == (then, (OTHER, 2))
-    assert [row["attributes"]["size"] for row in _within(site, DISK)] == [2, 2]
+    delete_snapshot(site, snapshot_id)
+    assert update_and_list_replaced(
+        site, "PUT", stack_request(place, image=OTHER_IMAGE, size=2)
+    ) == {"server"}
+    assert (_read_volumes(site), server_state(site)[1:]) == (old_data, (OTHER_IMAGE, 2))
+    assert [row["attributes"]["size"] for row in _resources_of_type(site, DISK)] == [2, 2]
 
 
-@places
+@at_each_location
 def test_restored_stack_can_be_snapshotted_again(site: OrchestrationHarness, place: str) -> None:
-    first, then, _ = used(site, place)
+    first, old_data, _ = create_and_snapshot(site, place)
     _restore(site, first)
-    since, second = _write(site, "since"), _taken(site, "second")
+    later_data, second = _write_volumes(site, "since"), _take_snapshot(site, "second")
     _restore(site, first)
-    assert _words(site) == then
-    forget(site, first)
+    assert _read_volumes(site) == old_data
+    delete_snapshot(site, first)
     _restore(site, second)
-    assert _words(site) == since
+    assert _read_volumes(site) == later_data
 
 
-@places
+@at_each_location
 @pytest.mark.parametrize("is_repeated", [False, True])
 def test_failed_restore_can_be_completed(
     site: OrchestrationHarness, place: str, is_repeated: bool
 ) -> None:
-    snapshot_id, then, _ = used(site, place)
-    fail(site, snapshot_id, 3)
+    snapshot_id, old_data, _ = create_and_snapshot(site, place)
+    fail_restore(site, snapshot_id, 3)
     if is_repeated:
         _restore(site, snapshot_id)
     else:
-        assert updated(site, "PATCH", {"files": {}, "environment": {}}) == {"b"}
-    assert (_words(site), server_of(site)[2]) == (then, 1 + is_repeated)
-    assert len(volumes_of(site)) == 2
+        assert update_and_list_replaced(site, "PATCH", {"files": {}, "environment": {}}) == {"b"}
+    assert (_read_volumes(site), server_state(site)[2]) == (old_data, 1 + is_repeated)
+    assert len(volume_ids(site)) == 2
 
 
-@places
+@at_each_location
 def test_other_update_after_failed_restore_overwrites_nothing(
     site: OrchestrationHarness, place: str
 ) -> None:
-    snapshot_id, _, late = used(site, place)
-    fail(site, snapshot_id, 2)
-    assert updated(site, "PUT", placed(place)) == set()
-    assert updated(site, "PATCH", {}) == set()
-    assert _words(site) == late
+    snapshot_id, _, new_data = create_and_snapshot(site, place)
+    fail_restore(site, snapshot_id, 2)
+    assert update_and_list_replaced(site, "PUT", stack_request(place)) == set()
+    assert update_and_list_replaced(site, "PATCH", {}) == set()
+    assert _read_volumes(site) == new_data
 
 
-@places
+@at_each_location
 def test_missing_volume_after_failed_restore_uses_its_backup(
     site: OrchestrationHarness, place: str
 ) -> None:
     """This holds despite other changes, but a different image takes effect."""
-    if OTHER not in site.images.all_images:
-        site.images.add(OTHER)
-    snapshot_id, then, _ = used(site, place)
+    if OTHER_IMAGE not in site.images.all_images:
+        site.images.add(OTHER_IMAGE)
+    snapshot_id, old_data, _ = create_and_snapshot(site, place)
     site.change(template_of())
-    fail(site, snapshot_id, 0)
-    updated(site, "PUT", placed(place, image=OTHER, size=2))
-    assert (_words(site), server_of(site)[1]) == (then, OTHER)
-    assert [row["attributes"]["size"] for row in _within(site, DISK)] == [2, 2]
+    fail_restore(site, snapshot_id, 0)
+    update_and_list_replaced(site, "PUT", stack_request(place, image=OTHER_IMAGE, size=2))
+    assert (_read_volumes(site), server_state(site)[1]) == (old_data, OTHER_IMAGE)
+    assert [row["attributes"]["size"] for row in _resources_of_type(site, DISK)] == [2, 2]
 
 
 def test_member_not_reached_by_restore_is_created_from_its_backup(
@@ -241,82 +249,86 @@ def test_member_not_reached_by_restore_is_created_from_its_backup(
 ) -> None:
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def=DISK)
     site.make(template_of(group=group | {"update_policy": {"batch_create": {}}}))
-    then, snapshot_id = _write(site, "then"), _taken(site, "first")
+    old_data, snapshot_id = _write_volumes(site, "then"), _take_snapshot(site, "first")
     site.change(template_of())
-    fail(site, snapshot_id, 0)
-    updated(site, "PATCH", {})
-    assert _words(site) == then
+    fail_restore(site, snapshot_id, 0)
+    update_and_list_replaced(site, "PATCH", {})
+    assert _read_volumes(site) == old_data
 
 
-@places
+@at_each_location
 def test_failed_restore_is_dropped_with_its_snapshot(
     site: OrchestrationHarness, place: str
 ) -> None:
     """A volume whose creation failed then replaces nothing."""
-    snapshot_id, _, late = used(site, place)
-    disks = _disks(site)
-    begin(site, snapshot_id)
+    snapshot_id, _, new_data = create_and_snapshot(site, place)
+    disks = _disk_ids(site)
+    start_restore(site, snapshot_id)
     site.look()
-    for volume_id in _disks(site) - disks:
+    for volume_id in _disk_ids(site) - disks:
         path, body = f"/volumes/{volume_id}/action", {"os-reset_status": {"status": "error"}}
         site.run_until_idle()
         assert site.call("POST", path, body, who="admin", prefix="/volume/v3").status == 202
     assert site.made()["stack_status"] == "RESTORE_FAILED"
-    forget(site, snapshot_id)
-    assert updated(site, "PATCH", {}) == set()
-    assert (_words(site), volumes_of(site)) == (late, disks)
+    delete_snapshot(site, snapshot_id)
+    assert update_and_list_replaced(site, "PATCH", {}) == set()
+    assert (_read_volumes(site), volume_ids(site)) == (new_data, disks)
 
 
-@places
+@at_each_location
 def test_restore_survives_crashes(site: OrchestrationHarness, place: str) -> None:
-    snapshot_id, then, _ = used(site, place)
-    begin(site, snapshot_id)
-    deaths = 0
+    snapshot_id, old_data, _ = create_and_snapshot(site, place)
+    start_restore(site, snapshot_id)
+    crashes = 0
     while site.row()["status"] == "IN_PROGRESS":
-        site.steps.count, site.steps.die_at = 0, 1 + deaths % 7
+        site.steps.count, site.steps.die_at = 0, 1 + crashes % 7
         try:
             site.look()
         except Killed:
-            deaths += 1
+            crashes += 1
         site.steps.die_at = -1
         site.run_until_idle()
         site.advance_clock(1)
-    assert (site.show_stack()["stack_status"], deaths > 3) == ("RESTORE_COMPLETE", True)
-    assert (_words(site), server_of(site)[2], len(volumes_of(site))) == (then, 1, 2)
+    assert (site.show_stack()["stack_status"], crashes > 3) == ("RESTORE_COMPLETE", True)
+    assert (_read_volumes(site), server_state(site)[2], len(volume_ids(site))) == (old_data, 1, 2)
 
 
-def cancel(site: OrchestrationHarness, how: str) -> str:
+def cancel(site: OrchestrationHarness, action: str) -> str:
     """Cancel the operation and return the stack's final status."""
-    assert site.stack("POST", f"{site.path()}/actions", {how: None}).status == 200
+    assert site.stack("POST", f"{site.path()}/actions", {action: None}).status == 200
     return str(site.made()["stack_status"])
 
 
-def half(site: OrchestrationHarness, snapshot_id: str) -> None:
+def restore_halfway(site: OrchestrationHarness, snapshot_id: str) -> None:
     """Run a restore until the first volume exists and the second is being created."""
-    begin(site, snapshot_id)
+    start_restore(site, snapshot_id)
     site.look()
     site.run_until_idle()
     site.look()
-    assert len(volumes_of(site)) == 4
+    assert len(volume_ids(site)) == 4
 
 
-@places
+@at_each_location
 def test_cancelled_restore_rolls_back(site: OrchestrationHarness, place: str) -> None:
-    snapshot_id, _, late = used(site, place)
-    disks = _disks(site)
-    half(site, snapshot_id)
+    snapshot_id, _, new_data = create_and_snapshot(site, place)
+    disks = _disk_ids(site)
+    restore_halfway(site, snapshot_id)
     assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
-    assert updated(site, "PATCH", {}) == set()
-    assert (_words(site), volumes_of(site)) == (late, disks)
+    assert update_and_list_replaced(site, "PATCH", {}) == set()
+    assert (_read_volumes(site), volume_ids(site)) == (new_data, disks)
 
 
-@places
+@at_each_location
 def test_stopped_restore_can_be_completed(site: OrchestrationHarness, place: str) -> None:
-    snapshot_id, then, _ = used(site, place)
-    half(site, snapshot_id)
+    snapshot_id, old_data, _ = create_and_snapshot(site, place)
+    restore_halfway(site, snapshot_id)
     assert cancel(site, "cancel_without_rollback") == "RESTORE_FAILED"
-    assert updated(site, "PATCH", {}) == set()
-    assert (_words(site), root_of(site), len(volumes_of(site))) == (then, b"then", 2)
+    assert update_and_list_replaced(site, "PATCH", {}) == set()
+    assert (_read_volumes(site), swap_root_disk_data(site), len(volume_ids(site))) == (
+        old_data,
+        b"then",
+        2,
+    )
 
 
 def test_cancelled_restore_keeps_group_members(site: OrchestrationHarness) -> None:
@@ -325,33 +337,33 @@ def test_cancelled_restore_keeps_group_members(site: OrchestrationHarness) -> No
     properties: Any = {"auto_scaling_group_id": {"get_resource": "group"}, "scaling_adjustment": 1}
     up = resource("OS::Heat::ScalingPolicy", adjustment_type="change_in_capacity", **properties)
     site.make(template_of(group=group, up=up))
-    snapshot_id, signal = _taken(site, "first"), f"{site.path()}/resources/up/signal"
+    snapshot_id, signal = _take_snapshot(site, "first"), f"{site.path()}/resources/up/signal"
     site.stack("POST", signal, {})
     site.finish()
-    late = _write(site, "late")
-    begin(site, snapshot_id)
+    new_data = _write_volumes(site, "late")
+    start_restore(site, snapshot_id)
     site.look()
     assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
-    assert (_words(site), len(late)) == (late, 2)
-    begin(site, snapshot_id)
+    assert (_read_volumes(site), len(new_data)) == (new_data, 2)
+    start_restore(site, snapshot_id)
     assert cancel(site, "cancel_without_rollback") == "RESTORE_FAILED"
     site.stack("POST", signal, {})
-    assert (site.made()["stack_status"], _words(site)) == ("RESTORE_FAILED", late)
+    assert (site.made()["stack_status"], _read_volumes(site)) == ("RESTORE_FAILED", new_data)
 
 
-@places
+@at_each_location
 @pytest.mark.parametrize("how", ["cancel_update", "cancel_without_rollback"])
 def test_a_snapshot_can_be_cancelled(site: OrchestrationHarness, place: str, how: str) -> None:
     """Deleting it removes its backups, and the next snapshot covers all resources."""
-    site.make(**placed(place, {"slow": slow_resource(50, action="snapshot")}))
+    site.make(**stack_request(place, {"slow": slow_resource(50, action="snapshot")}))
     snapshot_id = site.stack("POST", f"{site.path()}/snapshots", {}).body["id"]
     site.look()
     assert cancel(site, how) == "SNAPSHOT_FAILED"
     assert site.stack("POST", f"{site.path()}/snapshots/{snapshot_id}/restore").status == 400
     site.run_until_idle()
-    forget(site, snapshot_id)
-    assert _backups(site) == []
-    _taken(site, "second")
+    delete_snapshot(site, snapshot_id)
+    assert _backup_ids(site) == []
+    _take_snapshot(site, "second")
 
 
 @pytest.mark.parametrize("is_within", [False, True])
@@ -359,20 +371,23 @@ def test_a_snapshot_can_be_cancelled(site: OrchestrationHarness, place: str, how
 def test_cancelled_restore_reattaches_the_original_volume(
     site: OrchestrationHarness, is_within: bool, looks: int
 ) -> None:
-    ends: Any = {"instance_uuid": {"get_resource": "server"}, "volume_id": {"get_resource": "a"}}
-    plug = resource("OS::Cinder::VolumeAttachment", **ends)
-    template = template_of(server=SERVER, a=DISK, plug=plug)
+    references: Any = {
+        "instance_uuid": {"get_resource": "server"},
+        "volume_id": {"get_resource": "a"},
+    }
+    attachment = resource("OS::Cinder::VolumeAttachment", **references)
+    template = template_of(server=SERVER, a=DISK, plug=attachment)
     if is_within:
         template = template_of(it=resource("OS::Heat::Stack", template=json.dumps(template)))
     site.make(template)
-    snapshot_id, disks = _taken(site, "first"), _disks(site)
-    begin(site, snapshot_id)
+    snapshot_id, disks = _take_snapshot(site, "first"), _disk_ids(site)
+    start_restore(site, snapshot_id)
     for _ in range(looks):
         site.run_until_idle()
         site.look()
     assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
-    attached = site.show(server_of(site)[0])["os-extended-volumes:volumes_attached"]
-    assert {volume["id"] for volume in attached} == volumes_of(site) == disks
+    attached = site.show(server_state(site)[0])["os-extended-volumes:volumes_attached"]
+    assert {volume["id"] for volume in attached} == volume_ids(site) == disks
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
@@ -384,10 +399,10 @@ def test_any_rollback_restores_a_nested_volume(
         return template_of(it=resource("OS::Heat::Stack", template=text))
 
     site.make(around(disk=DISK))
-    contents, disks = _write(site, "then"), _disks(site)
+    contents, disks = _write_volumes(site, "then"), _disk_ids(site)
     last = slow_resource(50) if is_cancelled else heat_test_resource("disk", fail=True)
     template = around(disk=resource(DISK["type"], size=1, image=IMAGE), last=last)
     site.stack("PUT", site.path(), {"template": template, "disable_rollback": False})
     site.look()
     status = cancel(site, "cancel_update") if is_cancelled else site.made()["stack_status"]
-    assert (status, _words(site), volumes_of(site)) == ("ROLLBACK_COMPLETE", contents, disks)
+    assert (status, _read_volumes(site), volume_ids(site)) == ("ROLLBACK_COMPLETE", contents, disks)

@@ -15,11 +15,16 @@ from tests.support.orchestration_harness import (
     slow_resource,
     template_of,
 )
-from tests.unit.stackd.test_instance_updates import instance_group, members
-from tests.unit.stackd.test_restoration import cancel, volumes_of
-from tests.unit.stackd.test_rollback_restores import around, begin, everywhere, version
-from tests.unit.stackd.test_schemas import ids, server
-from tests.unit.stackd.test_snapshots import DISK, _words, _write
+from tests.unit.stackd.test_instance_updates import instance_group, member_ids
+from tests.unit.stackd.test_restoration import cancel, volume_ids
+from tests.unit.stackd.test_rollback_restores import (
+    disk_template,
+    nested_stack,
+    root_and_nested,
+    start_update,
+)
+from tests.unit.stackd.test_schemas import completed_ids, server
+from tests.unit.stackd.test_snapshots import DISK, _read_volumes, _write_volumes
 
 MEMBER = "AWS::AutoScaling::Instance"
 
@@ -33,7 +38,7 @@ def failing(template: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def fail_and_return(
+def fail_and_revert(
     site: OrchestrationHarness, original: Any, changed: Any, *, rolls_back: bool
 ) -> None:
     stack = site.change(failing(changed), disable_rollback=not rolls_back)
@@ -50,9 +55,9 @@ def test_server_survives_a_changed_user_data_policy(
         template_of(vm=server(user_data=policy, user_data_update_policy=policy))
         for policy in policies
     )
-    created = ids(site, site.make(original))
-    fail_and_return(site, original, changed, rolls_back=rolls_back)
-    assert ids(site, site.made()) == created
+    created = completed_ids(site, site.make(original))
+    fail_and_revert(site, original, changed, rolls_back=rolls_back)
+    assert completed_ids(site, site.made()) == created
 
 
 @pytest.mark.parametrize("rolls_back", [False, True])
@@ -62,10 +67,10 @@ def test_members_survive_a_changed_rolling_update_policy(
 ) -> None:
     original = instance_group("a", 1, rolling=is_rolling)
     site.make(original)
-    created = members(site, MEMBER)
+    created = member_ids(site, MEMBER)
     changed = instance_group("b", 1, rolling=not is_rolling)
-    fail_and_return(site, original, changed, rolls_back=rolls_back)
-    assert members(site, MEMBER) == created
+    fail_and_revert(site, original, changed, rolls_back=rolls_back)
+    assert member_ids(site, MEMBER) == created
 
 
 def test_rollback_to_a_name_that_no_longer_identifies_the_image(site: OrchestrationHarness) -> None:
@@ -73,26 +78,28 @@ def test_rollback_to_a_name_that_no_longer_identifies_the_image(site: Orchestrat
         return template_of(disk=resource(DISK["type"], size=1, image=image))
 
     name = call_service(site, "GET", f"/image/v2/images/{IMAGE}")["name"]
-    created = ids(site, site.make(template(name)))
+    created = completed_ids(site, site.make(template(name)))
     site.change(failing(template(IMAGE)))
     duplicate = call_service(site, "POST", "/image/v2/images", {"name": name})
     try:
-        assert ids(site, site.change(template(name))) == created
+        assert completed_ids(site, site.change(template(name))) == created
     finally:
         call_service(site, "DELETE", f"/image/v2/images/{duplicate['id']}")
 
 
-@everywhere
+@root_and_nested
 def test_rollback_does_not_finish_a_cancelled_deletion(
     site: OrchestrationHarness, is_within: bool
 ) -> None:
-    original = version(0, is_within)
+    original = disk_template(0, is_within)
     site.make(original)
-    contents, volumes = _write(site, "used"), volumes_of(site)
-    begin(site, template_of(wait=slow_resource(200), **({"it": around()} if is_within else {})))
+    contents, volumes = _write_volumes(site, "used"), volume_ids(site)
+    start_update(
+        site, template_of(wait=slow_resource(200), **({"it": nested_stack()} if is_within else {}))
+    )
     assert cancel(site, "cancel_without_rollback") == "UPDATE_FAILED"
-    fail_and_return(site, original, original, rolls_back=True)
-    assert (_words(site), volumes_of(site)) == (contents, volumes)
+    fail_and_revert(site, original, original, rolls_back=True)
+    assert (_read_volumes(site), volume_ids(site)) == (contents, volumes)
 
 
 def test_scaling_does_not_resume_a_cancelled_update(site: OrchestrationHarness) -> None:
@@ -108,11 +115,11 @@ def test_scaling_does_not_resume_a_cancelled_update(site: OrchestrationHarness) 
         ),
     }
     site.make(template_of(disk=DISK, **scaling))
-    volumes = volumes_of(site)
-    begin(site, template_of(wait=slow_resource(200), **scaling))
+    volumes = volume_ids(site)
+    start_update(site, template_of(wait=slow_resource(200), **scaling))
     assert cancel(site, "cancel_without_rollback") == "UPDATE_FAILED"
     site.stack("POST", f"{site.path()}/resources/grow/signal", {})
-    assert (site.made()["stack_status"], volumes_of(site)) == ("UPDATE_FAILED", volumes)
+    assert (site.made()["stack_status"], volume_ids(site)) == ("UPDATE_FAILED", volumes)
 
 
 @pytest.mark.parametrize("hook", ["pre-delete", "post-delete"])
@@ -120,8 +127,10 @@ def test_hook_of_a_dropped_nested_resource_can_be_cleared(
     site: OrchestrationHarness, hook: str
 ) -> None:
     environment = {"resource_registry": {"resources": {"it": {"old": {"hooks": hook}}}}}
-    nested_id = ids(site, site.make(template_of(it=around(old=heat_test_resource()))))["it"]
-    body = {"template": template_of(it=around()), "environment": environment}
+    nested_id = completed_ids(
+        site, site.make(template_of(it=nested_stack(old=heat_test_resource())))
+    )["it"]
+    body = {"template": template_of(it=nested_stack()), "environment": environment}
     assert site.stack("PUT", site.path(), body).status == 202
     site.look()
     path = site.path(site.resources()["it"]["attributes"]["stack_name"])
@@ -137,7 +146,7 @@ def test_a_rollback_does_not_replace_a_server_that_was_resized_in_place(
 ) -> None:
     """The disk has grown, so the rollback fails. It must not fall back to a replacement."""
     original = template_of(vm=server(flavor="f1", flavor_update_policy="REPLACE"))
-    before = ids(site, site.make(original, disable_rollback=False))
+    before = completed_ids(site, site.make(original, disable_rollback=False))
     failing = template_of(vm=server(flavor="f2"), bad=heat_test_resource("vm", fail=True))
     assert "a disk cannot shrink" in site.change(failing)["stack_status_reason"]
-    assert ids(site, site.change(template_of(vm=server(flavor="f2")))) == before
+    assert completed_ids(site, site.change(template_of(vm=server(flavor="f2")))) == before

@@ -74,23 +74,23 @@ def test_hidden_parameters_and_environment_files_stay_hidden(
 def test_restricted_credentials_cannot_create_stacks(site: OrchestrationHarness) -> None:
     """A stack acts with full member rights, which such a credential lacks."""
     body = {"stack_name": "one", "template": template_of(one=heat_test_resource())}
-    usual = Identity(
+    unrestricted = Identity(
         user_id="m" * 31 + "d",
         project_id=PROJECTS["demo"],
         user_domain_id="default",
         project_domain_id="default",
         roles=("member", "reader"),
     )
-    ruled = msgspec.structs.replace(usual, access_limited=True)
-    trusted = msgspec.structs.replace(usual, trust_id="t")
-    for identity, status in ((ruled, 403), (trusted, 403), (usual, 201)):
+    with_access_rules = msgspec.structs.replace(unrestricted, access_limited=True)
+    with_trust = msgspec.structs.replace(unrestricted, trust_id="t")
+    for identity, status in ((with_access_rules, 403), (with_trust, 403), (unrestricted, 201)):
         context = RequestContext(site.stackd.policy, identity)
         path = f"/orchestration/v1/{PROJECTS['demo']}/stacks"
         assert site.run(site.service.apps.request(context, "POST", path, body))[0] == status
     store_template(site, "demo", b"heat_template_version: rocky", "t")
     by_url = {"template_url": "http://cloud.test:8080/demo-box/t"}
     # They cannot read a template object either.
-    for identity, status in ((ruled, 400), (trusted, 400), (usual, 200)):
+    for identity, status in ((with_access_rules, 400), (with_trust, 400), (unrestricted, 200)):
         context = RequestContext(site.stackd.policy, identity)
         path = f"/orchestration/v1/{PROJECTS['demo']}/validate"
         assert site.run(site.service.apps.request(context, "POST", path, by_url))[0] == status
@@ -139,7 +139,7 @@ def test_malformed_templates_return_400(site: OrchestrationHarness) -> None:
     deep: Any = "x"
     for _ in range(100):
         deep = [deep]
-    odd: list[Any] = [
+    malformed: list[Any] = [
         template_of(one={**definition, "properties": {"value": {"str_split": [",", "a", {}]}}}),
         template_of(one={**definition, "properties": {"value": deep}}),
         template_of(one={**definition, "properties": {"value": {"map_replace": [1, 2]}}}),
@@ -150,7 +150,7 @@ def test_malformed_templates_return_400(site: OrchestrationHarness) -> None:
         template_of(r=resource("OS::Heat::ResourceGroup", resource_def={}, count="nan")),
         template_of(one=resource("OS::Cinder::Volume", size=1, readonly=True)),
     ]
-    for template in odd:
+    for template in malformed:
         text = json.dumps(template)
         for path, body in (("/stacks", {"stack_name": "one"}), ("/validate", {})):
             reply = site.stack("POST", path, {**body, "template": text})
@@ -172,15 +172,13 @@ def test_immutable_parameter_cannot_be_updated(site: OrchestrationHarness) -> No
 
 def test_misspelt_attribute_is_rejected_with_a_suggestion(site: OrchestrationHarness) -> None:
     """This covers outputs, properties and the outputs of nested templates."""
-    server = resource("OS::Neutron::Net")
+    net = resource("OS::Neutron::Net")
     inner = json.dumps(template_of({"word": "a"}, one=heat_test_resource()))
     for attribute_path, suggestion in ((["net", "statsu"], "status"), (["inner", "wrod"], "word")):
         for template in (
+            template_of({"o": {"get_attr": attribute_path}}, net=net, inner={"type": "inner.yaml"}),
             template_of(
-                {"o": {"get_attr": attribute_path}}, net=server, inner={"type": "inner.yaml"}
-            ),
-            template_of(
-                net=server,
+                net=net,
                 inner={"type": "inner.yaml"},
                 two=heat_test_resource(value={"get_attr": attribute_path}),
             ),
@@ -250,17 +248,17 @@ def test_access_rules_cannot_be_bypassed_through_a_stack(site: OrchestrationHarn
     }
     body = {"template": template_of() | {"parameters": {"size": size}}}
     path = f"/orchestration/v1/{PROJECTS['demo']}{site.path()}"
-    for is_ruled in (False, True):
+    for has_access_rules in (False, True):
         identity = msgspec.structs.replace(
-            on_behalf(PROJECTS["demo"], "u"), access_limited=is_ruled
+            on_behalf(PROJECTS["demo"], "u"), access_limited=has_access_rules
         )
         context = RequestContext(site.stackd.policy, identity)
         _, response = site.run(site.service.apps.request(context, "GET", path))
-        assert ("token=" in str(response)) != is_ruled
+        assert ("token=" in str(response)) != has_access_rules
         status, _ = site.run(site.service.apps.request(context, "PUT", f"{path}/preview", body))
-        assert status == (200 if is_ruled else 400)
+        assert status == (200 if has_access_rules else 400)
         converge_body = {"template": template_of(), "converge": True}
         status, _ = site.run(
             site.service.apps.request(context, "PUT", f"{path}/preview", converge_body)
         )
-        assert status == (403 if is_ruled else 200)
+        assert status == (403 if has_access_rules else 200)

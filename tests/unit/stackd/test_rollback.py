@@ -19,7 +19,7 @@ from tests.support.orchestration_harness import (
 )
 
 
-def physical(site: OrchestrationHarness) -> dict[str, str]:
+def physical_ids(site: OrchestrationHarness) -> dict[str, str]:
     """Return the physical ID of each resource."""
     return {name: row["physical_resource_id"] for name, row in site.resources().items()}
 
@@ -35,9 +35,9 @@ def test_rollback_keeps_resources_that_were_to_be_replaced(site: OrchestrationHa
         )
 
     site.make(template("a", fail=False), disable_rollback=False)
-    before = physical(site)
+    before = physical_ids(site)
     assert site.change(template("b", fail=True))["stack_status"] == "ROLLBACK_COMPLETE"
-    assert physical(site) == before
+    assert physical_ids(site) == before
 
 
 def test_waiting_update_can_be_cancelled_immediately(site: OrchestrationHarness) -> None:
@@ -54,10 +54,10 @@ def test_waiting_update_can_be_cancelled_immediately(site: OrchestrationHarness)
     site.make(template(0))
     site.stack("PUT", site.path(), {"template": template(1)})
     site.look()
-    begun_us = site.env.wall_us()
+    started_us = site.env.wall_us()
     site.stack("POST", f"{site.path()}/actions", {"cancel_update": None})
     assert site.made()["stack_status"] == "ROLLBACK_COMPLETE"
-    assert site.env.wall_us() - begun_us < 60_000_000
+    assert site.env.wall_us() - started_us < 60_000_000
     assert {row["resource_status"] for row in site.resources().values()} <= {
         "CREATE_COMPLETE",
         "UPDATE_COMPLETE",
@@ -95,10 +95,10 @@ def test_rollback_returns_the_port_to_the_original_server(site: OrchestrationHar
         return template_of(port=port, server=server, last=heat_test_resource("server", fail=fail))
 
     site.make(template("a", fail=False), disable_rollback=False)
-    before = physical(site)
+    before = physical_ids(site)
     port = before["port"]
     assert site.change(template("b", fail=True))["stack_status"] == "ROLLBACK_COMPLETE"
-    after = physical(site)
+    after = physical_ids(site)
     assert (after["port"], after["server"]) == (port, before["server"])
     path = f"/servers/{after['server']}/os-interface"
     (interface,) = site.call("GET", path).body["interfaceAttachments"]
@@ -113,10 +113,10 @@ def test_externally_deleted_resource_is_recreated(site: OrchestrationHarness) ->
         return template_of(net=resource("OS::Neutron::Net", name=name))
 
     site.make(template("a"))
-    path = f"/networks/{physical(site)['net']}"
+    path = f"/networks/{physical_ids(site)['net']}"
     assert site.call("DELETE", path, prefix="/network/v2.0").status == 204
     assert site.change(template("b"))["stack_status"] == "UPDATE_COMPLETE"
-    response = site.call("GET", f"/networks/{physical(site)['net']}", prefix="/network/v2.0")
+    response = site.call("GET", f"/networks/{physical_ids(site)['net']}", prefix="/network/v2.0")
     assert response.body["network"]["name"] == "b"
 
 

@@ -14,7 +14,7 @@ from tests.support.orchestration_harness import (
 )
 
 
-def group_of(**more: Any) -> dict[str, Any]:
+def scaling_template(**more: Any) -> dict[str, Any]:
     """Return a template with a group and a policy that grows it by one."""
     sizes = {"min_size": 1, "max_size": 3, "desired_capacity": 1}
     group = resource("OS::Heat::AutoScalingGroup", **sizes, resource=heat_test_resource(**more))
@@ -27,19 +27,19 @@ def group_of(**more: Any) -> dict[str, Any]:
     )
 
 
-def signal(site: OrchestrationHarness, path: str) -> int:
+def send_signal(site: OrchestrationHarness, path: str) -> int:
     """Signal the scaling policy and return the response status."""
     return site.stack("POST", f"{path}/resources/more/signal", {}).status
 
 
 def test_failed_scaling_reverts_to_the_previous_size(site: OrchestrationHarness) -> None:
     """Other resources are unaffected, and the next signal starts from that size."""
-    template = group_of(fail="%index%")
+    template = scaling_template(fail="%index%")
     template["resources"]["keep"] = heat_test_resource()
     site.make(template, disable_rollback=False)
     original_id = site.resources()["keep"]["physical_resource_id"]
     for _ in range(2):
-        assert signal(site, site.path()) == 200
+        assert send_signal(site, site.path()) == 200
         assert site.made()["stack_status"] == "ROLLBACK_COMPLETE"
         assert site.told() == {"size": 1}
     assert site.resources()["keep"]["physical_resource_id"] == original_id
@@ -47,7 +47,7 @@ def test_failed_scaling_reverts_to_the_previous_size(site: OrchestrationHarness)
 
 def test_signal_does_not_revive_a_stack_being_deleted(site: OrchestrationHarness) -> None:
     """This holds during the parent's deletion and after that has failed."""
-    inner = json.dumps(group_of())
+    inner = json.dumps(scaling_template())
     last = slow_resource(120, action="delete", depends_on="inner")
     site.make(
         template_of(inner={"type": "inner.yaml"}, last=last),
@@ -56,12 +56,12 @@ def test_signal_does_not_revive_a_stack_being_deleted(site: OrchestrationHarness
     )
     path = site.stack("GET", "/stacks?show_nested=1").body["stacks"]
     names = {stack["id"]: stack["stack_name"] for stack in path}
-    within = site.resources()["inner"]["physical_resource_id"]
+    nested_id = site.resources()["inner"]["physical_resource_id"]
     site.stack("DELETE", site.path())
     site.look()
-    assert signal(site, f"/stacks/{names[within]}/{within}") == 400
+    assert send_signal(site, f"/stacks/{names[nested_id]}/{nested_id}") == 400
     assert site.made()["stack_status"] == "DELETE_FAILED"
-    assert signal(site, f"/stacks/{names[within]}/{within}") == 400
+    assert send_signal(site, f"/stacks/{names[nested_id]}/{nested_id}") == 400
     site.env.advance(120)
     assert site.delete() == "DELETE_COMPLETE"
 
@@ -104,8 +104,8 @@ def test_a_group_grows_and_shrinks_by_its_policies(site: OrchestrationHarness) -
 
     first = outputs_of(site.make(template))
     assert first["size"] == 1
-    for which, size in (("up", 3), ("up", 3), ("down", 2)):
-        path = first[which].removeprefix("http://169.254.169.254")
+    for policy_name, size in (("up", 3), ("up", 3), ("down", 2)):
+        path = first[policy_name].removeprefix("http://169.254.169.254")
         assert site.call("POST", path, {}, who=None, prefix="/orchestration").status == 200
         assert outputs_of(site.made())["size"] == size
     template["resources"]["more"] = {"type": "OS::Heat::TestResource"}

@@ -22,7 +22,7 @@ from tests.support.orchestration_harness import (
     template_of,
 )
 
-NETWORKS = "/network/v2.0"
+NEUTRON_PREFIX = "/network/v2.0"
 
 
 def server(**more: Any) -> dict[str, Any]:
@@ -31,7 +31,7 @@ def server(**more: Any) -> dict[str, Any]:
     return resource("OS::Nova::Server", **properties)
 
 
-def ids(site: OrchestrationHarness, stack: dict[str, Any]) -> dict[str, str]:
+def completed_ids(site: OrchestrationHarness, stack: dict[str, Any]) -> dict[str, str]:
     """Assert that the stack is complete, and return each resource's physical ID."""
     assert stack["stack_status"].endswith("_COMPLETE"), stack["stack_status_reason"]
     resource_rows = site.resources(stack["stack_name"])
@@ -71,21 +71,21 @@ def test_properties_that_would_be_ignored_are_rejected(
         reply = site.stack("POST", path, body)
         assert reply.status == 400
         assert words in reply.body["error"]["message"]
-    judged = site.stack("POST", "/validate", body).body
-    assert words in str(judged.get("Warnings") or judged["error"]["message"])
+    validation = site.stack("POST", "/validate", body).body
+    assert words in str(validation.get("Warnings") or validation["error"]["message"])
 
 
 @pytest.mark.parametrize("name", RESOURCE_TYPES)
 def test_any_property_may_be_unresolved(name: str) -> None:
     """No type may crash on an UNKNOWN property, list item or map value."""
-    kind = RESOURCE_TYPES[name]
-    schemas = kind.template_properties or kind.properties
-    needed = {key: UNKNOWN for key, schema in schemas.items() if schema.required}
+    resource_type = RESOURCE_TYPES[name]
+    schemas = resource_type.template_properties or resource_type.properties
+    required = {key: UNKNOWN for key, schema in schemas.items() if schema.required}
     for key, schema in schemas.items():
         inner = {"list": [UNKNOWN], "map": dict.fromkeys(schema.parts or "a", UNKNOWN)}
         for value in (UNKNOWN, inner.get(schema.kind)):
             with contextlib.suppress(TemplateFault):
-                kind.validate_properties({**needed, key: value}, "here")
+                resource_type.validate_properties({**required, key: value}, "here")
 
 
 def test_rule_without_protocol_allows_only_tcp(site: OrchestrationHarness) -> None:
@@ -96,9 +96,9 @@ def test_rule_without_protocol_allows_only_tcp(site: OrchestrationHarness) -> No
         rule=resource("OS::Neutron::SecurityGroupRule", security_group=group),
         every=resource("AWS::EC2::SecurityGroupIngress", GroupId=group, IpProtocol="-1"),
     )
-    physical_ids = ids(site, site.make(template))
+    physical_ids = completed_ids(site, site.make(template))
     security_group = call_service(
-        site, "GET", f"{NETWORKS}/security-groups/{physical_ids['group']}"
+        site, "GET", f"{NEUTRON_PREFIX}/security-groups/{physical_ids['group']}"
     )["security_group"]
     protocols = {rule["id"]: rule["protocol"] for rule in security_group["security_group_rules"]}
     assert (protocols[physical_ids["rule"]], protocols[physical_ids["every"]]) == ("tcp", None)
@@ -120,7 +120,7 @@ def test_optional_server_properties_are_applied(site: OrchestrationHarness) -> N
         tagged=server(networks=[{"network": NETWORK, "tag": "in"}], block_device_mapping_v2=[disk]),
         group=resource("OS::Nova::ServerGroup", rules={"max_server_per_host": 2}),
     )
-    physical_ids = ids(site, site.make(template))
+    physical_ids = completed_ids(site, site.make(template))
     assert site.show(physical_ids["plain"])["metadata"] == {"n": "1", "l": '["a"]'}
     assert site.show(physical_ids["alone"])["addresses"] == {}
     (interface,) = site.call("GET", f"/servers/{physical_ids['tagged']}/os-interface").body[
@@ -139,7 +139,7 @@ def test_swap_and_ephemeral_disks_come_from_the_flavor(identity: OrchestrationHa
         size=resource("OS::Nova::Flavor", **sizes),
         one=server(flavor={"get_resource": "size"}, block_device_mapping_v2=disks),
     )
-    physical_ids = ids(site, site.make(template, who="demo:admin"))
+    physical_ids = completed_ids(site, site.make(template, who="demo:admin"))
     assert site.show(physical_ids["one"])["os-extended-volumes:volumes_attached"] == []
 
 
@@ -148,8 +148,8 @@ def test_new_user_data_rebuilds_server_with_rebuild_policy(site: OrchestrationHa
         properties = {"user_data_update_policy": "REBUILD", "user_data_format": "RAW"}
         return template_of(one=server(user_data=text, **properties))
 
-    physical_ids = ids(site, site.make(template("a")))
-    assert ids(site, site.change(template("b"))) == physical_ids
+    physical_ids = completed_ids(site, site.make(template("a")))
+    assert completed_ids(site, site.change(template("b"))) == physical_ids
     assert base64.b64decode(site.show(physical_ids["one"])["OS-EXT-SRV-ATTR:user_data"]) == b"b"
 
 
@@ -162,24 +162,30 @@ def test_port_fixed_ips_can_be_removed_and_restored(site: OrchestrationHarness) 
         outputs = {name: {"get_attr": ["port", name]} for name in ("fixed_ips", "network")}
         return template_of(outputs, port=port, net=resource("OS::Neutron::Net"), subnet=subnet)
 
-    physical_ids = ids(site, site.make(template()))
+    physical_ids = completed_ids(site, site.make(template()))
     assert site.told()["network"]["id"] == physical_ids["net"]
     for more, count in (({"no_fixed_ips": True}, 0), ({}, 1)):
-        assert ids(site, site.change(template(**more))) == physical_ids
+        assert completed_ids(site, site.change(template(**more))) == physical_ids
         assert len(site.told()["fixed_ips"]) == count
-    assert ids(site, site.change(template(replacement_policy="REPLACE_ALWAYS"))) != physical_ids
+    assert (
+        completed_ids(site, site.change(template(replacement_policy="REPLACE_ALWAYS")))
+        != physical_ids
+    )
 
 
 def test_network_for_another_project_requires_an_administrator(site: OrchestrationHarness) -> None:
     template = template_of(net=resource("OS::Neutron::Net", tenant_id=PROJECTS["other"]))
     assert "only an administrator" in site.make(template, "two")["stack_status_reason"]
-    path = f"{NETWORKS}/networks/{ids(site, site.make(template, who='demo:admin'))['net']}"
+    network_id = completed_ids(site, site.make(template, who="demo:admin"))["net"]
+    path = f"{NEUTRON_PREFIX}/networks/{network_id}"
     assert call_service(site, "GET", path)["network"]["project_id"] == PROJECTS["other"]
     assert site.delete(who="demo:admin") == "DELETE_COMPLETE"
     assert call_service(site, "GET", path) == 404
 
 
-def test_routes_and_forwarded_ports(site: OrchestrationHarness) -> None:
+def test_extra_routes_and_port_forwardings_are_created_and_updated(
+    site: OrchestrationHarness,
+) -> None:
     """The router's gateway is in a subnet referenced by name."""
 
     def template(number: int) -> dict[str, Any]:
@@ -207,17 +213,17 @@ def test_routes_and_forwarded_ports(site: OrchestrationHarness) -> None:
             ),
         )
 
-    physical_ids = ids(site, site.make(template(80), who="demo:admin"))
-    assert ids(site, site.change(template(81), who="demo:admin")) == physical_ids
+    physical_ids = completed_ids(site, site.make(template(80), who="demo:admin"))
+    assert completed_ids(site, site.change(template(81), who="demo:admin")) == physical_ids
     assert (
         len(
-            call_service(site, "GET", f"{NETWORKS}/routers/{physical_ids['router']}")["router"][
-                "routes"
-            ]
+            call_service(site, "GET", f"{NEUTRON_PREFIX}/routers/{physical_ids['router']}")[
+                "router"
+            ]["routes"]
         )
         == 1
     )
-    path = f"{NETWORKS}/floatingips/{physical_ids['address']}/port_forwardings"
+    path = f"{NEUTRON_PREFIX}/floatingips/{physical_ids['address']}/port_forwardings"
     (forwarding,) = call_service(site, "GET", path)["port_forwardings"]
     assert (forwarding["external_port"], forwarding["internal_port"]) == (81, 81)
 
@@ -243,7 +249,7 @@ def test_console_urls_are_generated_per_request(site: OrchestrationHarness) -> N
     assert site.stack("POST", "/validate", {"template": template}).status == 400
 
 
-def test_iam_user_and_access_key(identity: OrchestrationHarness) -> None:
+def test_iam_access_key_follows_template_and_stack_lifetime(identity: OrchestrationHarness) -> None:
     """The key works only while active and while its stack exists. Members cannot create one."""
     site = identity
 
@@ -252,23 +258,26 @@ def test_iam_user_and_access_key(identity: OrchestrationHarness) -> None:
         outputs = {"secret": {"get_attr": ["key", "SecretAccessKey"]}}
         return template_of(outputs, user=resource("AWS::IAM::User"), key=key)
 
-    def holder(key: str) -> Any:
+    def key_holder(key: str) -> Any:
         assert site.authority is not None
         return site.run(get_key_holder(site.authority, key, ""))
 
     assert "only an administrator" in site.make(template(), "two")["stack_status_reason"]
-    first = ids(site, site.make(template(), who="demo:admin"))["key"]
-    assert holder(first).secret == site.told()["secret"]
+    first = completed_ids(site, site.make(template(), who="demo:admin"))["key"]
+    assert key_holder(first).secret == site.told()["secret"]
     path = f"/stacks/one/{site.show_stack('one')['id']}"
     for part in ("", "/outputs/secret", "/resources/key"):
         read = site.stack("GET", path + part, who="demo:reader")
-        assert (read.status, holder(first).secret in str(read.body)) == (200, False)
-    assert ids(site, site.change(template(Status="Inactive"), who="demo:admin"))["key"] == first
-    assert holder(first) is None
-    second = ids(site, site.change(template(Serial=2), who="demo:admin"))["key"]
-    assert holder(second).secret == site.told()["secret"]
+        assert (read.status, key_holder(first).secret in str(read.body)) == (200, False)
+    assert (
+        completed_ids(site, site.change(template(Status="Inactive"), who="demo:admin"))["key"]
+        == first
+    )
+    assert key_holder(first) is None
+    second = completed_ids(site, site.change(template(Serial=2), who="demo:admin"))["key"]
+    assert key_holder(second).secret == site.told()["secret"]
     assert site.delete(who="demo:admin") == "DELETE_COMPLETE"
-    assert holder(second) is None
+    assert key_holder(second) is None
     assert site.run(site.iam(PROJECTS["demo"], "someone", "ListUsers", {}))["Users"] == []
 
 
@@ -297,9 +306,9 @@ def test_unconverted_stored_properties_are_not_a_change(site: OrchestrationHarne
     """Adding types for nested properties to a schema must not replace a server."""
     disks = [{"volume_size": "1", "delete_on_termination": "true"}]
     template = template_of(one=server(block_device_mapping_v2=disks))
-    physical_ids = ids(site, site.make(template))
+    physical_ids = completed_ids(site, site.make(template))
     store_legacy_row(site, "one", {"ports": []}, block_device_mapping_v2=disks)
-    assert ids(site, site.change(template)) == physical_ids
+    assert completed_ids(site, site.change(template)) == physical_ids
 
 
 def test_flavor_access_is_revoked_from_unrecorded_projects(
@@ -310,9 +319,9 @@ def test_flavor_access_is_revoked_from_unrecorded_projects(
         return template_of(size=resource("OS::Nova::Flavor", **properties))
 
     site = identity
-    physical_ids = ids(site, site.make(template("demo"), who="demo:admin"))
+    physical_ids = completed_ids(site, site.make(template("demo"), who="demo:admin"))
     store_legacy_row(site, "size")
-    assert ids(site, site.change(template("home"), who="demo:admin")) == physical_ids
+    assert completed_ids(site, site.change(template("home"), who="demo:admin")) == physical_ids
     access_list = call_service(
         site, "GET", f"/compute/v2.1/flavors/{physical_ids['size']}/os-flavor-access"
     )

@@ -24,7 +24,7 @@ def neutron_get(site: OrchestrationHarness, path: str) -> Any:
     return site.call("GET", path, prefix="/network/v2.0").body
 
 
-def ids(site: OrchestrationHarness) -> dict[str, str]:
+def physical_ids(site: OrchestrationHarness) -> dict[str, str]:
     """Return the physical ID of each resource."""
     return {name: row["physical_resource_id"] for name, row in site.resources().items()}
 
@@ -50,11 +50,11 @@ def test_properties_dropped_from_the_template_are_reset(site: OrchestrationHarne
     pairs = [{"ip_address": "10.9.0.200"}]
     port = {"allowed_address_pairs": pairs, "tags": ["a"], "security_groups": groups, "name": "p"}
     site.make(template({"rules": [https]}, **port))
-    before = ids(site)
+    before = physical_ids(site)
     port_detail = neutron_get(site, f"/ports/{before['port']}")["port"]
     assert port_detail["security_groups"] == [before["group"]]
     assert site.change(template({}))["stack_status"] == "UPDATE_COMPLETE"
-    assert ids(site) == before
+    assert physical_ids(site) == before
     port_detail = neutron_get(site, f"/ports/{before['port']}")["port"]
     assert [port_detail[name] for name in ("allowed_address_pairs", "tags", "name")] == [[], [], ""]
     (default,) = neutron_get(site, "/security-groups?name=default")["security_groups"]
@@ -64,17 +64,17 @@ def test_properties_dropped_from_the_template_are_reset(site: OrchestrationHarne
     assert rules == {("egress", "IPv4"), ("egress", "IPv6")}
 
 
-def test_a_subnet_without_gateway(site: OrchestrationHarness) -> None:
+def test_null_gateway_ip_disables_the_gateway(site: OrchestrationHarness) -> None:
     """An explicit `null` disables the gateway, but omitting the property does not."""
     net = resource("OS::Neutron::Net")
     network = {"get_resource": "net"}
     properties = {"network": network, "gateway_ip": None}
     without = resource("OS::Neutron::Subnet", cidr="10.10.0.0/24", **properties)
-    usual = resource("OS::Neutron::Subnet", cidr="10.11.0.0/24", network=network)
-    site.make(template_of(net=net, without=without, usual=usual))
+    with_gateway = resource("OS::Neutron::Subnet", cidr="10.11.0.0/24", network=network)
+    site.make(template_of(net=net, without=without, usual=with_gateway))
     subnets = {
         name: neutron_get(site, f"/subnets/{subnet_id}")
-        for name, subnet_id in ids(site).items()
+        for name, subnet_id in physical_ids(site).items()
         if name != "net"
     }
     gateways = {name: body["subnet"]["gateway_ip"] for name, body in subnets.items()}
@@ -85,11 +85,11 @@ def test_server_image_and_flavor_change_in_place(site: OrchestrationHarness) -> 
     """The changes run in sequence. With the REPLACE policy, the server is replaced."""
     site.images.add(OTHER_IMAGE, name="other", min_disk=1)
     site.make(template_of(server=server()))
-    first = ids(site)
+    first = physical_ids(site)
     changed = {"image": OTHER_IMAGE, "flavor": "f2", "name": "new", "metadata": {"a": "b"}}
     stack = site.change(template_of(server=server(**changed)))
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-    assert ids(site) == first
+    assert physical_ids(site) == first
     server_detail = site.show(first["server"])
     assert (server_detail["image"]["id"], server_detail["flavor"]["original_name"]) == (
         OTHER_IMAGE,
@@ -102,7 +102,7 @@ def test_server_image_and_flavor_change_in_place(site: OrchestrationHarness) -> 
     )
     changed["image_update_policy"] = "REPLACE"
     site.change(template_of(server=server(**{**changed, "image": IMAGE})))
-    assert ids(site) != first
+    assert physical_ids(site) != first
 
 
 def test_replaced_server_hands_over_its_port_and_volume(site: OrchestrationHarness) -> None:
@@ -110,18 +110,21 @@ def test_replaced_server_hands_over_its_port_and_volume(site: OrchestrationHarne
 
     def template(user_data: str) -> dict[str, Any]:
         networks = [{"port": {"get_resource": "port"}}]
-        plug = {"instance_uuid": {"get_resource": "server"}, "volume_id": {"get_resource": "disk"}}
+        attachment = {
+            "instance_uuid": {"get_resource": "server"},
+            "volume_id": {"get_resource": "disk"},
+        }
         return template_of(
             port=resource("OS::Neutron::Port", network=NETWORK),
             disk=resource("OS::Cinder::Volume", size=1),
             server=server(networks=networks, user_data=user_data),
-            plug=resource("OS::Cinder::VolumeAttachment", **plug),
+            plug=resource("OS::Cinder::VolumeAttachment", **attachment),
         )
 
     site.make(template("a"))
-    before = ids(site)
+    before = physical_ids(site)
     assert site.change(template("b"))["stack_status"] == "UPDATE_COMPLETE"
-    after = ids(site)
+    after = physical_ids(site)
     assert before["server"] != after["server"]
     assert (before["port"], before["disk"]) == (after["port"], after["disk"])
     path = f"/servers/{after['server']}"
@@ -142,10 +145,10 @@ def test_a_server_boots_from_its_volume(site: OrchestrationHarness) -> None:
 
 def test_server_has_floating_ip_and_tags(site: OrchestrationHarness) -> None:
     """Addresses are also keyed by network ID, and IGNORE keeps the server on new user data."""
-    outer = {"name": "outer", "router:external": True}
-    response = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
-    outside = response.body["network"]["id"]
-    subnet = {"network_id": outside, "ip_version": 4, "cidr": "192.0.2.0/24"}
+    external = {"name": "outer", "router:external": True}
+    response = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0")
+    external_id = response.body["network"]["id"]
+    subnet = {"network_id": external_id, "ip_version": 4, "cidr": "192.0.2.0/24"}
     site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
     net = {"get_resource": "net"}
 
@@ -157,39 +160,39 @@ def test_server_has_floating_ip_and_tags(site: OrchestrationHarness) -> None:
             "port": {"get_attr": ["server", "addresses", net, 0, "port"]},
             "every": {"get_attr": ["server", "networks", "inner"]},
         }
-        gateway = {"external_gateway_info": {"network": outside}}
-        leg = {"router": {"get_resource": "router"}, "subnet": {"get_resource": "subnet"}}
+        gateway = {"external_gateway_info": {"network": external_id}}
+        interface = {"router": {"get_resource": "router"}, "subnet": {"get_resource": "subnet"}}
         return template_of(
             outputs,
             net=resource("OS::Neutron::Net", name="inner"),
             subnet=resource("OS::Neutron::Subnet", network=net, cidr="10.9.0.0/24"),
             router=resource("OS::Neutron::Router", **gateway),
-            leg=resource("OS::Neutron::RouterInterface", **leg),
-            outside=resource("OS::Neutron::FloatingIP", "leg", floating_network=outside),
+            leg=resource("OS::Neutron::RouterInterface", **interface),
+            outside=resource("OS::Neutron::FloatingIP", "leg", floating_network=external_id),
             server=server(user_data_update_policy="IGNORE", diskConfig="MANUAL", **more),
         )
 
     stack = site.make(template(tags=["a"], user_data="a"))
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    before, values = ids(site), site.told()
+    before, values = physical_ids(site), site.told()
     port = neutron_get(site, f"/ports/{values['port']}")["port"]
     assert (port["description"], port["port_security_enabled"]) == ("of the server", False)
     (address,) = neutron_get(site, f"/floatingips?port_id={values['port']}")["floatingips"]
     assert address["floating_ip_address"] in values["every"]
     assert site.change(template(tags=["b"], user_data="b"))["stack_status"] == "UPDATE_COMPLETE"
-    assert ids(site) == before
+    assert physical_ids(site) == before
     path = f"/servers/{before['server']}/tags"
     assert site.call("GET", path, version="2.26").body == {"tags": ["b"]}
 
 
 def test_unsupported_server_properties_are_rejected(site: OrchestrationHarness) -> None:
-    odd = (
+    unsupported = (
         {"networks": [{"network": NETWORK, "allocate_network": "auto"}]},
         {"block_device_mapping_v2": [{"no_device": True}]},
         {"reservation_id": "r-1"},
         {"software_config_transport": "ZAQAR_MESSAGE"},
     )
-    for more in odd:
+    for more in unsupported:
         template = template_of(server=server(**more))
         reply = site.stack("POST", "/stacks", {"stack_name": "one", "template": template})
         assert reply.status == 400, reply
@@ -199,7 +202,7 @@ def test_user_data_without_shebang_runs_as_a_script(site: OrchestrationHarness) 
     """This is the default format, which also provides metadata for `cfn-init`."""
     plain = server(user_data="echo a")
     site.make(template_of(server=plain))
-    server_detail = site.show(ids(site)["server"])
+    server_detail = site.show(physical_ids(site)["server"])
     assert base64.b64decode(server_detail["OS-EXT-SRV-ATTR:user_data"]) == b"#!/bin/sh\necho a"
     assert as_script("#cloud-config\n{}", {}) == "#cloud-config\n{}"
     both = as_script("echo a", {"AWS::CloudFormation::Init": {"config": {}}})
@@ -210,10 +213,10 @@ def test_user_data_without_shebang_runs_as_a_script(site: OrchestrationHarness) 
 def test_each_type_provides_all_declared_attributes(site: OrchestrationHarness) -> None:
     """No declared attribute may be permanently null. Console URLs are never stored."""
     network = {"get_resource": "net"}
-    outer = {"name": "outer", "router:external": True}
-    response = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
-    outside = response.body["network"]["id"]
-    subnet = {"network_id": outside, "ip_version": 4, "cidr": "192.0.2.0/24"}
+    external = {"name": "outer", "router:external": True}
+    response = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0")
+    external_id = response.body["network"]["id"]
+    subnet = {"network_id": external_id, "ip_version": 4, "cidr": "192.0.2.0/24"}
     site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
     site.make(
         template_of(
@@ -221,7 +224,7 @@ def test_each_type_provides_all_declared_attributes(site: OrchestrationHarness) 
             subnet=resource("OS::Neutron::Subnet", network=network, cidr="10.9.0.0/24"),
             port=resource("OS::Neutron::Port", "subnet", network=network),
             router=resource("OS::Neutron::Router"),
-            address=resource("OS::Neutron::FloatingIP", floating_network=outside),
+            address=resource("OS::Neutron::FloatingIP", floating_network=external_id),
             disk=resource("OS::Cinder::Volume", size=1),
             server=server(),
             last=heat_test_resource(),
@@ -264,20 +267,20 @@ def test_a_volume_keeps_its_data_when_its_type_changes(site: OrchestrationHarnes
         return template_of(disk=resource("OS::Cinder::Volume", size=1, **more))
 
     def type_and_readonly() -> tuple[str, str]:
-        path = f"/volumes/{ids(site)['disk']}"
+        path = f"/volumes/{physical_ids(site)['disk']}"
         volume = site.call("GET", path, prefix="/volume/v3").body["volume"]
         return volume["volume_type"], volume["metadata"].get("readonly", "")
 
     site.make(template(read_only=True))
-    first, (usual, protected) = ids(site), type_and_readonly()
+    first, (default_type, protected) = physical_ids(site), type_and_readonly()
     assert protected == "True"
-    for type_reference, name in (("slow", "slow"), (slow, "slow"), (None, usual)):
+    for type_reference, name in (("slow", "slow"), (slow, "slow"), (None, default_type)):
         stack = site.change(template(volume_type=type_reference, read_only=False))
         assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-        assert (ids(site), type_and_readonly()) == (first, (name, "False"))
+        assert (physical_ids(site), type_and_readonly()) == (first, (name, "False"))
 
 
-def test_port_without_addresses_and_duplicate_rule(site: OrchestrationHarness) -> None:
+def test_port_without_addresses_and_duplicate_rule_are_accepted(site: OrchestrationHarness) -> None:
     """A security group stores each rule only once."""
     ping = {"protocol": "icmp"}
     stack = site.make(
@@ -290,35 +293,35 @@ def test_port_without_addresses_and_duplicate_rule(site: OrchestrationHarness) -
     )
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     assert site.told() == {"range": "10.0.0.0/24"}
-    assert neutron_get(site, f"/ports/{ids(site)['bare']}")["port"]["fixed_ips"] == []
+    assert neutron_get(site, f"/ports/{physical_ids(site)['bare']}")["port"]["fixed_ips"] == []
 
 
 def test_router_gateway_and_legacy_nova_floating_ips(site: OrchestrationHarness) -> None:
     """The resources are created, pass a check and are deleted."""
-    outer = {"name": "way out", "router:external": True}
-    response = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
-    outside = response.body["network"]["id"]
-    subnet = {"network_id": outside, "ip_version": 4, "cidr": "198.51.100.0/24"}
+    external = {"name": "way out", "router:external": True}
+    response = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0")
+    external_id = response.body["network"]["id"]
+    subnet = {"network_id": external_id, "ip_version": 4, "cidr": "198.51.100.0/24"}
     site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
     net, router = {"get_resource": "net"}, {"get_resource": "router"}
     names = {"floating_ip": {"get_resource": "address"}, "server_id": {"get_resource": "server"}}
-    leg = {"router": router, "subnet": {"get_resource": "subnet"}}
+    interface = {"router": router, "subnet": {"get_resource": "subnet"}}
     stack = site.make(
         template_of(
             {"ip": {"get_attr": ["address", "ip"]}},
             net=resource("OS::Neutron::Net"),
             subnet=resource("OS::Neutron::Subnet", network=net, cidr="10.9.0.0/24"),
             router=resource("OS::Neutron::Router"),
-            gateway=resource("OS::Neutron::RouterGateway", router_id=router, network=outside),
-            leg=resource("OS::Neutron::RouterInterface", **leg),
+            gateway=resource("OS::Neutron::RouterGateway", router_id=router, network=external_id),
+            leg=resource("OS::Neutron::RouterInterface", **interface),
             server=server(networks=[{"network": net}]) | {"depends_on": "subnet"},
-            address=resource("OS::Nova::FloatingIP", "gateway", pool=outside),
+            address=resource("OS::Nova::FloatingIP", "gateway", pool=external_id),
             plug=resource("OS::Nova::FloatingIPAssociation", "leg", **names),
         )
     )
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     (address,) = neutron_get(site, "/floatingips")["floatingips"]
-    (port,) = neutron_get(site, f"/ports?device_id={ids(site)['server']}")["ports"]
+    (port,) = neutron_get(site, f"/ports?device_id={physical_ids(site)['server']}")["ports"]
     assert (address["floating_ip_address"], address["port_id"]) == (site.told()["ip"], port["id"])
     site.stack("POST", f"{site.path()}/actions", {"check": None})
     assert site.made()["stack_status"] == "CHECK_COMPLETE"
@@ -329,8 +332,8 @@ def test_resource_chain_and_swift_signal(site: OrchestrationHarness) -> None:
     """A Swift-style signal is sent with PUT to the same kind of URL as other signals."""
     handle = resource("OS::Heat::SwiftSignalHandle")
     signal = resource("OS::Heat::SwiftSignal", handle={"get_resource": "handle"}, timeout=600)
-    kinds = ["OS::Heat::RandomString", "OS::Heat::RandomString"]
-    chain = resource("OS::Heat::ResourceChain", resources=kinds, resource_properties={"length": 8})
+    types = ["OS::Heat::RandomString", "OS::Heat::RandomString"]
+    chain = resource("OS::Heat::ResourceChain", resources=types, resource_properties={"length": 8})
     outputs = {
         "where": {"get_attr": ["handle", "endpoint"]},
         "all": {"get_attr": ["chain", "value"]},
@@ -359,18 +362,18 @@ def test_server_interfaces_change_in_place(site: OrchestrationHarness) -> None:
 
     def ports() -> dict[str, str]:
         """Return the addresses of the server's ports, by port ID."""
-        port_list = neutron_get(site, f"/ports?device_id={ids(site)['server']}")["ports"]
+        port_list = neutron_get(site, f"/ports?device_id={physical_ids(site)['server']}")["ports"]
         return {entry["id"]: entry["fixed_ips"][0]["ip_address"] for entry in port_list}
 
     def change(*networks: dict[str, Any]) -> dict[str, str]:
         stack = site.change(template(*networks))
         assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-        assert ids(site)["server"] == first
+        assert physical_ids(site)["server"] == first
         return ports()
 
     first_subnet, two = {"subnet": {"get_resource": "one"}}, {"subnet": {"get_resource": "two"}}
     site.make(template(first_subnet))
-    first, original_ports = ids(site)["server"], ports()
+    first, original_ports = physical_ids(site)["server"], ports()
     ((port, address),) = original_ports.items()
     assert address.startswith("10.12.0.")
     for same in (
@@ -393,10 +396,10 @@ def test_server_interfaces_change_in_place(site: OrchestrationHarness) -> None:
 
 def test_implicit_dependencies_order_creation(site: OrchestrationHarness) -> None:
     """The template omits that a port needs its subnet and a floating IP its router."""
-    outer = {"name": "unsaid-out", "router:external": True}
-    response = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
-    outside = response.body["network"]["id"]
-    subnet = {"network_id": outside, "ip_version": 4, "cidr": "203.0.113.0/24"}
+    external = {"name": "unsaid-out", "router:external": True}
+    response = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0")
+    external_id = response.body["network"]["id"]
+    subnet = {"network_id": external_id, "ip_version": 4, "cidr": "203.0.113.0/24"}
     site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
     net, router = {"get_resource": "net"}, {"get_resource": "router"}
     routes = [{"destination": "10.77.0.0/24", "nexthop": "10.76.0.9"}]
@@ -404,7 +407,7 @@ def test_implicit_dependencies_order_creation(site: OrchestrationHarness) -> Non
         template_of(
             address=resource(
                 "OS::Neutron::FloatingIP",
-                floating_network=outside,
+                floating_network=external_id,
                 port_id={"get_resource": "port"},
             ),
             further=resource("OS::Neutron::ExtraRouteSet", router=router, routes=routes),
@@ -423,7 +426,7 @@ def test_implicit_dependencies_order_creation(site: OrchestrationHarness) -> Non
     path = f"/routers/{site.resources()['router']['physical_resource_id']}"
     assert neutron_get(site, path)["router"]["routes"] == routes
     assert site.delete() == "DELETE_COMPLETE"
-    site.admin("DELETE", f"/networks/{outside}", prefix="/network/v2.0")
+    site.admin("DELETE", f"/networks/{external_id}", prefix="/network/v2.0")
 
 
 def test_empty_zone_or_key_name_is_ignored(site: OrchestrationHarness) -> None:

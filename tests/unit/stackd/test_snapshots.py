@@ -15,7 +15,7 @@ from tests.support.orchestration_harness import (
     slow_resource,
     template_of,
 )
-from tests.unit.stackd.test_unavailable_services import Away
+from tests.unit.stackd.test_unavailable_services import FailingService
 
 
 def test_restore_returns_the_stack_to_its_snapshot(site: OrchestrationHarness) -> None:
@@ -51,14 +51,14 @@ def test_restore_returns_the_stack_to_its_snapshot(site: OrchestrationHarness) -
     assert site.call("GET", f"/images/{image_snapshot['id']}", prefix="/image/v2").status == 404
 
 
-def _taken(site: OrchestrationHarness, name: str, status: str = "COMPLETE") -> str:
+def _take_snapshot(site: OrchestrationHarness, name: str, status: str = "COMPLETE") -> str:
     """Snapshot the stack `one` and return the snapshot ID."""
     snapshot_id = site.stack("POST", f"{site.path()}/snapshots", {"name": name}).body["id"]
     assert site.made()["stack_status"] == f"SNAPSHOT_{status}"
     return str(snapshot_id)
 
 
-def _backups(site: OrchestrationHarness) -> list[str]:
+def _backup_ids(site: OrchestrationHarness) -> list[str]:
     backups = site.call("GET", "/backups", prefix="/volume/v3").body["backups"]
     return [str(backup["id"]) for backup in backups]
 
@@ -68,21 +68,21 @@ def test_failed_snapshot_keeps_backups_of_the_previous_one(
 ) -> None:
     quota = f"/os-quota-sets/{PROJECTS['demo']}"
     site.make(template_of(disk=resource("OS::Cinder::Volume", size=1)))
-    _taken(site, "first")
-    before = _backups(site)
+    _take_snapshot(site, "first")
+    before = _backup_ids(site)
 
-    def allow(number: int) -> None:
+    def set_quota(number: int) -> None:
         body = {"quota_set": {"backups": number}}
         assert site.call("PUT", quota, body, who="admin", prefix="/volume/v3").status == 200
 
-    allow(1)
+    set_quota(1)
     try:
-        failed = _taken(site, "second", "FAILED")
+        failed = _take_snapshot(site, "second", "FAILED")
     finally:
-        allow(10)
+        set_quota(10)
     assert site.stack("DELETE", f"{site.path()}/snapshots/{failed}").status == 204
     site.run_until_idle()
-    assert _backups(site) == before
+    assert _backup_ids(site) == before
     assert len(before) == 1
 
 
@@ -91,8 +91,8 @@ def test_snapshot_fails_if_a_volume_was_not_backed_up(site: OrchestrationHarness
     site.make(template_of(disk=resource("OS::Cinder::Volume", size=1)))
     grown = site.change(template_of(disk=resource("OS::Cinder::Volume", size=100_000)))
     assert grown["stack_status"] == "UPDATE_FAILED"
-    _taken(site, "first", "FAILED")
-    assert _backups(site) == []
+    _take_snapshot(site, "first", "FAILED")
+    assert _backup_ids(site) == []
 
 
 def test_snapshot_references_in_adopt_data_are_not_deleted(
@@ -110,7 +110,7 @@ def test_snapshot_references_in_adopt_data_are_not_deleted(
     request = {"stack_name": "one", "adopt_stack_data": json.dumps(adopt_data)}
     assert site.stack("POST", "/stacks", request, who="demo:admin").status == 201
     assert site.made()["stack_status"] == "ADOPT_COMPLETE"
-    _taken(site, "first")
+    _take_snapshot(site, "first")
     assert site.delete() == "DELETE_COMPLETE"
     assert site.call("DELETE", "/os-keypairs/mine").status == 204
 
@@ -143,24 +143,26 @@ def test_snapshot_is_rejected_if_it_could_not_be_restored(
 ) -> None:
     site.make(template)
     assert site.stack("POST", f"{site.path()}/snapshots", {}).status == 501
-    assert _backups(site) == []
+    assert _backup_ids(site) == []
 
 
 DISK = resource("OS::Cinder::Volume", size=1)
 SERVER = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": NETWORK}])
 
 
-def _within(site: OrchestrationHarness, kind: dict[str, Any]) -> list[dict[str, Any]]:
+def _resources_of_type(
+    site: OrchestrationHarness, definition: dict[str, Any]
+) -> list[dict[str, Any]]:
     """Return all resources of a type, at any nesting depth."""
-    path = f"{site.path()}/resources?nested_depth=5&with_detail=1&type={kind['type']}"
+    path = f"{site.path()}/resources?nested_depth=5&with_detail=1&type={definition['type']}"
     return list(site.stack("GET", path).body["resources"])
 
 
-def _disks(site: OrchestrationHarness) -> set[str]:
-    return {row["physical_resource_id"] for row in _within(site, DISK)}
+def _disk_ids(site: OrchestrationHarness) -> set[str]:
+    return {row["physical_resource_id"] for row in _resources_of_type(site, DISK)}
 
 
-def _exchange(site: OrchestrationHarness, volume_id: str, data: bytes = b"") -> bytes:
+def _swap_volume_data(site: OrchestrationHarness, volume_id: str, data: bytes = b"") -> bytes:
     """Return the first bytes of a volume, then write `data` there."""
 
     async def exchange() -> bytes:
@@ -175,16 +177,16 @@ def _exchange(site: OrchestrationHarness, volume_id: str, data: bytes = b"") -> 
     return result
 
 
-def _words(site: OrchestrationHarness) -> list[bytes]:
+def _read_volumes(site: OrchestrationHarness) -> list[bytes]:
     """Return the sorted contents of the stack's volumes."""
-    return sorted(_exchange(site, volume_id) for volume_id in _disks(site))
+    return sorted(_swap_volume_data(site, volume_id) for volume_id in _disk_ids(site))
 
 
-def _write(site: OrchestrationHarness, word: str) -> list[bytes]:
+def _write_volumes(site: OrchestrationHarness, word: str) -> list[bytes]:
     """Write distinct data to each of the stack's volumes and return the contents."""
-    for number, volume_id in enumerate(sorted(_disks(site))):
-        _exchange(site, volume_id, f"{word} {number}".encode())
-    return _words(site)
+    for number, volume_id in enumerate(sorted(_disk_ids(site))):
+        _swap_volume_data(site, volume_id, f"{word} {number}".encode())
+    return _read_volumes(site)
 
 
 def _restore(site: OrchestrationHarness, snapshot: str) -> None:
@@ -197,29 +199,31 @@ def _restore(site: OrchestrationHarness, snapshot: str) -> None:
 def test_restore_covers_nested_stacks(site: OrchestrationHarness, has_gone: bool) -> None:
     """Each group member has its own backup, although they share a template."""
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def=resource("in.yaml"))
-    here = {"context": {"region_name": "RegionOne"}}
-    text = resource("OS::Heat::Stack", template=json.dumps(template_of(server=SERVER)), **here)
+    local_region = {"context": {"region_name": "RegionOne"}}
+    text = resource(
+        "OS::Heat::Stack", template=json.dumps(template_of(server=SERVER)), **local_region
+    )
     files = {"in.yaml": json.dumps(template_of(disk=DISK))}
     site.make(template_of(group=group, text=text), files=files)
-    then, first = _write(site, "then"), _taken(site, "first")
-    backups = sorted(_backups(site))
+    old_data, first = _write_volumes(site, "then"), _take_snapshot(site, "first")
+    backups = sorted(_backup_ids(site))
     assert len(backups) == 2
     if has_gone:
         site.change(template_of())
     _restore(site, first)
-    assert _words(site) == then
-    (server,) = _within(site, SERVER)
+    assert _read_volumes(site) == old_data
+    (server,) = _resources_of_type(site, SERVER)
     image = site.show(server["physical_resource_id"])["image"]["id"]
     assert image != IMAGE
-    disks = _disks(site)
+    disks = _disk_ids(site)
     assert site.stack("PATCH", site.path(), {"converge": True, "files": {}}).status == 202
-    assert (site.made()["stack_status"], _disks(site)) == ("UPDATE_COMPLETE", disks)
-    second = _taken(site, "second")
+    assert (site.made()["stack_status"], _disk_ids(site)) == ("UPDATE_COMPLETE", disks)
+    second = _take_snapshot(site, "second")
     assert site.stack("DELETE", f"{site.path()}/snapshots/{second}").status == 204
     site.run_until_idle()
-    assert sorted(_backups(site)) == backups
+    assert sorted(_backup_ids(site)) == backups
     assert site.delete() == "DELETE_COMPLETE"
-    assert _backups(site) == []
+    assert _backup_ids(site) == []
     assert site.call("GET", f"/images/{image}", prefix="/image/v2").status == 404
 
 
@@ -239,17 +243,17 @@ def test_restore_brings_back_group_membership(site: OrchestrationHarness) -> Non
 
     site.make(template_of(group=group, **policies))
     scale("up")
-    then, first = _write(site, "then"), _taken(site, "first")
+    old_data, first = _write_volumes(site, "then"), _take_snapshot(site, "first")
     scale("down")
     _restore(site, first)
-    assert _words(site) == then
-    assert len(_disks(site)) == 2
+    assert _read_volumes(site) == old_data
+    assert len(_disk_ids(site)) == 2
     assert site.stack("DELETE", f"{site.path()}/snapshots/{first}").status == 204
     scale("down")
-    stays = _disks(site)
+    remaining = _disk_ids(site)
     scale("up")
-    assert stays < _disks(site)
-    assert _words(site)[0] == b""
+    assert remaining < _disk_ids(site)
+    assert _read_volumes(site)[0] == b""
 
 
 def test_interrupted_snapshot_leaves_no_backup(site: OrchestrationHarness) -> None:
@@ -262,7 +266,7 @@ def test_interrupted_snapshot_leaves_no_backup(site: OrchestrationHarness) -> No
     assert site.stack("POST", f"{site.path()}/snapshots", {}).status == 200
     site.look()
     assert site.delete() == "DELETE_COMPLETE"
-    assert _backups(site) == []
+    assert _backup_ids(site) == []
 
 
 def test_nested_stack_cannot_be_snapshotted_directly(site: OrchestrationHarness) -> None:
@@ -284,25 +288,25 @@ def test_restored_server_boots_from_the_restored_volume(
         SERVER["type"], flavor="f1", networks=[{"network": NETWORK}], block_device_mapping_v2=disks
     )
     site.make(template_of(server=server, disk=DISK | {"properties": given}))
-    first, disks = _taken(site, "first"), _disks(site)
+    first, disks = _take_snapshot(site, "first"), _disk_ids(site)
     _restore(site, first)
     server_detail = site.show(site.resources()["server"]["physical_resource_id"])
     attached = {volume["id"] for volume in server_detail["os-extended-volumes:volumes_attached"]}
-    assert disks != _disks(site) == attached
+    assert disks != _disk_ids(site) == attached
 
 
 def test_externally_extended_volume_is_restored(site: OrchestrationHarness) -> None:
     site.make(template_of(disk=DISK))
-    path, body = f"/volumes/{_disks(site).pop()}/action", {"os-extend": {"new_size": 2}}
+    path, body = f"/volumes/{_disk_ids(site).pop()}/action", {"os-extend": {"new_size": 2}}
     assert site.call("POST", path, body, prefix="/volume/v3").status == 202
     site.run_until_idle()
-    _restore(site, _taken(site, "first"))
+    _restore(site, _take_snapshot(site, "first"))
     assert site.resources()["disk"]["attributes"]["size"] == 2
 
 
 def test_snapshot_cannot_be_deleted_during_its_restore(site: OrchestrationHarness) -> None:
     site.make(template_of(disk=DISK))
-    path = f"{site.path()}/snapshots/{_taken(site, 'first')}"
+    path = f"{site.path()}/snapshots/{_take_snapshot(site, 'first')}"
     assert site.stack("POST", f"{path}/restore").status == 202
     assert site.stack("DELETE", path).status == 409
     assert site.made()["stack_status"] == "RESTORE_COMPLETE"
@@ -312,9 +316,9 @@ def test_snapshot_fails_if_a_service_never_responds(
     site: OrchestrationHarness,
 ) -> None:
     site.make(template_of(disk=DISK), timeout_mins=5)
-    site.service.apps.add(Away("/volume", 503))  # type: ignore[arg-type]
+    site.service.apps.add(FailingService("/volume", 503))  # type: ignore[arg-type]
     try:
-        _taken(site, "first", "FAILED")
+        _take_snapshot(site, "first", "FAILED")
     finally:
         site.service.apps.add(site.apps["/volume"])
 
@@ -329,4 +333,4 @@ def test_snapshot_fails_if_the_stack_owner_has_left(site: OrchestrationHarness) 
     site.left.clear()
     assert site.stack("DELETE", f"{site.path()}/snapshots/{snapshot_id}").status == 204
     site.run_until_idle()
-    assert _backups(site) == []
+    assert _backup_ids(site) == []

@@ -32,8 +32,8 @@ def test_templates_are_fetched_from_their_urls_once(
 ) -> None:
     """This includes URLs in nested templates, groups and the environment."""
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def={"type": "My::Leaf"})
-    amazon = resource("AWS::CloudFormation::Stack", TemplateURL=f"{web.url}/leaf")
-    middle = template_of({"words": {"get_attr": ["group", "word"]}}, group=group, amazon=amazon)
+    cfn_stack = resource("AWS::CloudFormation::Stack", TemplateURL=f"{web.url}/leaf")
+    middle = template_of({"words": {"get_attr": ["group", "word"]}}, group=group, amazon=cfn_stack)
     top = template_of({"words": {"get_attr": ["m", "words"]}}, m={"type": f"{web.url}/m.yaml"})
     web.files = {"/top": json.dumps(top).encode(), "/m.yaml": json.dumps(middle).encode()}
     web.files |= {"/leaf.yaml": LEAF, "/leaf": LEAF}

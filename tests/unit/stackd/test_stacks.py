@@ -17,7 +17,7 @@ from tests.support.orchestration_harness import (
     template_of,
 )
 
-WEB: dict[str, Any] = {
+WEB_TEMPLATE: dict[str, Any] = {
     "heat_template_version": "2018-08-31",
     "parameters": {"size": {"type": "number", "default": 1}},
     "resources": {
@@ -61,7 +61,7 @@ WEB: dict[str, Any] = {
 
 def test_server_with_network_and_volume_lifecycle(site: OrchestrationHarness) -> None:
     """Resources are created in order, outputs resolve, and deletion leaves nothing."""
-    stack = site.make(WEB)
+    stack = site.make(WEB_TEMPLATE)
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     assert stack["outputs"][0]["output_value"].startswith("10.9.0.")
     resource_rows = site.resources()
@@ -81,7 +81,7 @@ def test_server_with_network_and_volume_lifecycle(site: OrchestrationHarness) ->
     assert "inner" not in names
 
 
-def of_tests(**resources: Any) -> dict[str, Any]:
+def template_of_test_resources(**resources: Any) -> dict[str, Any]:
     """Return a template of test resources, with each keyword's value as properties."""
     return {
         "heat_template_version": "2018-08-31",
@@ -93,27 +93,29 @@ def of_tests(**resources: Any) -> dict[str, Any]:
 
 
 def test_failed_create_rolls_back_and_names_the_resource(site: OrchestrationHarness) -> None:
-    template = of_tests(good={"value": "a"}, bad={"value": "b", "fail": True})
+    template = template_of_test_resources(good={"value": "a"}, bad={"value": "b", "fail": True})
     failed = site.make(template, "kept")
     assert failed["stack_status"] == "CREATE_FAILED"
     assert failed["stack_status_reason"] == (
         "Resource CREATE failed: resources.bad: Test Resource failed bad"
     )
-    gone = site.make(template, "gone", disable_rollback=False)
-    assert gone["stack_status"] == "ROLLBACK_COMPLETE"
+    rolled_back = site.make(template, "gone", disable_rollback=False)
+    assert rolled_back["stack_status"] == "ROLLBACK_COMPLETE"
     assert site.resources("gone") == {}
 
 
 def test_update_matches_its_preview(site: OrchestrationHarness) -> None:
     """All kinds of change are covered, and references follow a replaced resource."""
-    before = of_tests(same={"value": "a"}, changed={"value": "a"}, new={"value": "a"}, old={})
+    before = template_of_test_resources(
+        same={"value": "a"}, changed={"value": "a"}, new={"value": "a"}, old={}
+    )
     before["resources"]["after"] = {
         "type": "OS::Heat::TestResource",
         "properties": {"value": {"get_resource": "new"}},
     }
     stack = site.make(before)
     original = site.resources()
-    after = of_tests(
+    after = template_of_test_resources(
         same={"value": "a"},
         changed={"value": "b"},
         new={"value": "b", "update_replace": True},
@@ -136,20 +138,26 @@ def test_update_matches_its_preview(site: OrchestrationHarness) -> None:
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
     now = site.resources()
     assert now.keys() == {"same", "changed", "new", "more", "after"}
-    same = {name for name in now.keys() & original.keys() if _id(now[name]) == _id(original[name])}
+    same = {
+        name
+        for name in now.keys() & original.keys()
+        if _physical_id(now[name]) == _physical_id(original[name])
+    }
     assert same == {"same", "changed", "after"}
-    assert now["after"]["attributes"]["output"] == _id(now["new"])
+    assert now["after"]["attributes"]["output"] == _physical_id(now["new"])
     assert now["changed"]["attributes"]["output"] == "b"
 
 
-def _id(row: dict[str, Any]) -> str:
+def _physical_id(row: dict[str, Any]) -> str:
     return str(row["physical_resource_id"])
 
 
 def test_failed_update_rolls_back(site: OrchestrationHarness) -> None:
-    stack = site.make(of_tests(one={"value": "a"}), disable_rollback=False)
-    worse = of_tests(one={"value": "b"}, two={"fail": True})
-    site.stack("PUT", f"/stacks/one/{stack['id']}", {"template": worse, "disable_rollback": False})
+    stack = site.make(template_of_test_resources(one={"value": "a"}), disable_rollback=False)
+    failing = template_of_test_resources(one={"value": "b"}, two={"fail": True})
+    site.stack(
+        "PUT", f"/stacks/one/{stack['id']}", {"template": failing, "disable_rollback": False}
+    )
     assert site.made()["stack_status"] == "ROLLBACK_COMPLETE"
     resource_rows = site.resources()
     assert resource_rows.keys() == {"one"}
@@ -157,14 +165,14 @@ def test_failed_update_rolls_back(site: OrchestrationHarness) -> None:
 
 
 def test_stack_can_be_deleted_during_creation(site: OrchestrationHarness) -> None:
-    template = of_tests(slow={"wait_secs": 10_000})
+    template = template_of_test_resources(slow={"wait_secs": 10_000})
     response = site.stack("POST", "/stacks", {"stack_name": "one", "template": template})
     site.stack("DELETE", f"/stacks/one/{response.body['stack']['id']}")
     assert site.made()["stack_status"] == "DELETE_COMPLETE"
 
 
 def test_other_tenants_cannot_find_a_stack(site: OrchestrationHarness) -> None:
-    stack = site.make(of_tests(one={}))
+    stack = site.make(template_of_test_resources(one={}))
     path = f"/stacks/one/{stack['id']}"
     assert site.stack("GET", path, who="other").status == 404
     assert site.stack("DELETE", path, who="other").status == 404
@@ -197,19 +205,21 @@ def test_wait_condition_waits_for_guest_signals(site: OrchestrationHarness) -> N
         ("b", "FAILURE", "CREATE_FAILED"),
     ):
         site.stack("POST", "/stacks", {"stack_name": name, "template": template})
-        while not (where := site.show_stack(name)["outputs"][1]["output_value"]):
+        while not (signal_url := site.show_stack(name)["outputs"][1]["output_value"]):
             site.look()
-        path = where.removeprefix("http://169.254.169.254")
+        path = signal_url.removeprefix("http://169.254.169.254")
 
-        def say(at: str, payload: dict[str, Any]) -> int:
+        def send_signal(at: str, payload: dict[str, Any]) -> int:
             return site.call("POST", at, payload, who=None, prefix="/orchestration").status
 
-        assert say(path[:-1], {}) == 404
-        assert say(path, {"id": "1", "data": "x"}) == 200
+        assert send_signal(path[:-1], {}) == 404
+        assert send_signal(path, {"id": "1", "data": "x"}) == 200
         site.look()
         assert site.show_stack(name)["stack_status"] == "CREATE_IN_PROGRESS"
         assert (
-            say(path, {"id": "2", "status": second, "data": {"y": 1}, "reason": "out of tea"})
+            send_signal(
+                path, {"id": "2", "status": second, "data": {"y": 1}, "reason": "out of tea"}
+            )
             == 200
         )
         stack = site.made(name)
@@ -223,11 +233,13 @@ def test_wait_condition_waits_for_guest_signals(site: OrchestrationHarness) -> N
 def test_stack_stops_when_its_owner_loses_the_role(site: OrchestrationHarness) -> None:
     """A member that deletes the stack takes ownership of it."""
     response = site.stack(
-        "POST", "/stacks", {"stack_name": "one", "template": of_tests(one={"wait_secs": 9})}
+        "POST",
+        "/stacks",
+        {"stack_name": "one", "template": template_of_test_resources(one={"wait_secs": 9})},
     )
     site.look()
-    maker = site.run(_owner_id(site))
-    site.left.add(maker)
+    owner_id = site.run(_owner_id(site))
+    site.left.add(owner_id)
     stack = site.made()
     assert stack["stack_status"] == "CREATE_FAILED"
     assert "take ownership" in stack["stack_status_reason"]
@@ -250,18 +262,18 @@ def test_volume_survives_a_rejected_change(site: OrchestrationHarness) -> None:
         return {"heat_template_version": "2018-08-31", "resources": {"disk": disk}}
 
     stack = site.make(template(2), disable_rollback=False)
-    volume_id = _id(site.resources()["disk"])
+    volume_id = _physical_id(site.resources()["disk"])
     for size, status in ((1, "ROLLBACK_COMPLETE"), (3, "UPDATE_COMPLETE")):
         site.stack("PUT", f"/stacks/one/{stack['id']}", {"template": template(size)})
         assert site.made()["stack_status"] == status
-        assert _id(site.resources()["disk"]) == volume_id
+        assert _physical_id(site.resources()["disk"]) == volume_id
 
 
 def test_malformed_properties_fail_the_stack_not_the_worker(site: OrchestrationHarness) -> None:
-    odd = {"action_wait_secs": {"create": ["no number"]}}
+    malformed = {"action_wait_secs": {"create": ["no number"]}}
     template = {
         "heat_template_version": "2018-08-31",
-        "resources": {"odd": {"type": "OS::Heat::TestResource", "properties": odd}},
+        "resources": {"odd": {"type": "OS::Heat::TestResource", "properties": malformed}},
     }
     stack = site.make(template)
     assert stack["stack_status"] == "CREATE_FAILED"
@@ -312,7 +324,7 @@ def test_failure_reason_is_not_carried_into_later_operations(site: Orchestration
         assert stack["stack_status"] == "UPDATE_FAILED"
     site.delete()
     events = site.stack("GET", f"{site.path()}/events").body["events"]
-    blamed = {
+    statuses_with_failure = {
         event["resource_status"] for event in events if "failed" in event["resource_status_reason"]
     }
-    assert blamed == {"UPDATE_FAILED"}
+    assert statuses_with_failure == {"UPDATE_FAILED"}

@@ -23,10 +23,10 @@ def test_template_storage_is_limited_per_project(
     template, files = template_of(one=heat_test_resource()), {"long": "x" * 6000}
     body = {"template": template, "files": files}
     site.make(template, files=files)
-    refused = site.stack(
+    rejected = site.stack(
         "POST", "/stacks", {"stack_name": "two", **body, "files": {"a": "x" * 9000}}
     )
-    assert (refused.status, refused.body["error"]["type"]) == (403, "RequestLimitExceeded")
+    assert (rejected.status, rejected.body["error"]["type"]) == (403, "RequestLimitExceeded")
     longer = {"template": template, "files": {"long": "x" * 15_000}}
     assert site.stack("PUT", site.path(), longer).status == 403
     snapshots = f"{site.path()}/snapshots"

@@ -15,7 +15,7 @@ from tests.support.orchestration_harness import resource, template_of
 VALUE = "OS::Heat::Value"
 
 
-def large(**more: Any) -> dict[str, Any]:
+def large_template(**more: Any) -> dict[str, Any]:
     return template_of(
         **{f"r{n}": resource("OS::Heat::None") for n in range(LARGE_RESOURCES)}, **more
     )
@@ -23,7 +23,8 @@ def large(**more: Any) -> dict[str, Any]:
 
 def test_structure_is_computed_once() -> None:
     first, second = (
-        ResolvedTemplate(StackDefinition(large()), {"OS::stack_name": name}) for name in "ab"
+        ResolvedTemplate(StackDefinition(large_template()), {"OS::stack_name": name})
+        for name in "ab"
     )
     assert first.template is second.template
     assert [resolved.parameter("OS::stack_name") for resolved in (first, second)] == ["a", "b"]
@@ -34,12 +35,14 @@ def test_structure_is_computed_once() -> None:
 )
 def test_templates_that_only_seem_equal_share_nothing(values: tuple[Any, Any]) -> None:
     for value in values:
-        design = ResolvedTemplate(StackDefinition(large(one=resource(VALUE, value=value))), {})
-        assert repr(design.resources["one"].properties["value"]) == repr(value)
+        resolved_template = ResolvedTemplate(
+            StackDefinition(large_template(one=resource(VALUE, value=value))), {}
+        )
+        assert repr(resolved_template.resources["one"].properties["value"]) == repr(value)
 
 
 def test_dependencies_follow_the_registry() -> None:
-    template = large(
+    template = large_template(
         port=resource("My::Port", network="n"), subnet=resource("My::Subnet", network="n")
     )
     assert ResolvedTemplate(StackDefinition(template), {}).dependencies["port"] == set()
@@ -50,22 +53,22 @@ def test_dependencies_follow_the_registry() -> None:
 
 
 def test_dependencies_follow_the_parameters() -> None:
-    template = large(
+    template = large_template(
         one={**resource(VALUE, value=1), "depends_on": "two"},
         two={**resource(VALUE, value=2), "condition": {"get_param": "both"}},
     )
     template["parameters"] = {"both": {"type": "boolean"}}
-    for both, needs in ((False, set()), (True, {"two"}), (False, set())):
+    for both, dependencies in ((False, set()), (True, {"two"}), (False, set())):
         assert (
             ResolvedTemplate(
                 StackDefinition(template, Environment({"both": both})), {}
             ).dependencies["one"]
-            == needs
+            == dependencies
         )
 
 
 def test_cycle_is_rejected_every_time() -> None:
-    template = large(one=resource(VALUE, value={"get_resource": "one"}))
+    template = large_template(one=resource(VALUE, value={"get_resource": "one"}))
     for _ in range(2):
         with pytest.raises(TemplateFault, match="Circular"):
             ResolvedTemplate(StackDefinition(template), {})

@@ -12,7 +12,7 @@ from tests.support.orchestration_harness import OrchestrationHarness, resource, 
 BODY = b'{"message": "come back later"}'
 
 
-class Away:
+class FailingService:
     """Fake service that returns the same error status for every request."""
 
     def __init__(self, prefix: str, status: int) -> None:
@@ -27,10 +27,10 @@ def test_stack_waits_out_a_half_hour_service_outage(
     site: OrchestrationHarness,
 ) -> None:
     """This holds for both creation and deletion."""
-    real, away = site.apps["/volume"], Away("/volume", 503)
+    real, unavailable = site.apps["/volume"], FailingService("/volume", 503)
     body: Any = {"template": template_of(disk=resource("OS::Cinder::Volume", size=1))}
     for status in ("CREATE", "DELETE"):
-        site.service.apps.add(away)  # type: ignore[arg-type]
+        site.service.apps.add(unavailable)  # type: ignore[arg-type]
         if status == "CREATE":
             site.stack("POST", "/stacks", {"stack_name": "one", **body})
         else:
@@ -50,7 +50,7 @@ def test_timed_out_operation_fails_and_can_be_retried(
     """The failure reason includes the service's error message."""
     real = site.apps["/volume"]
     site.make(template_of(disk=resource("OS::Cinder::Volume", size=1)), timeout_mins=5)
-    site.service.apps.add(Away("/volume", status))  # type: ignore[arg-type]
+    site.service.apps.add(FailingService("/volume", status))  # type: ignore[arg-type]
     assert site.delete() == "DELETE_FAILED"
     assert "come back later" in site.show_stack()["stack_status_reason"]
     site.service.apps.add(real)

@@ -19,9 +19,9 @@ from tests.support.orchestration_harness import (
     resource,
     template_of,
 )
-from tests.unit.stackd.test_restoration import volumes_of
-from tests.unit.stackd.test_rollback_restores import around
-from tests.unit.stackd.test_schemas import ids, server
+from tests.unit.stackd.test_restoration import volume_ids
+from tests.unit.stackd.test_rollback_restores import nested_stack
+from tests.unit.stackd.test_schemas import completed_ids, server
 from tests.unit.stackd.test_snapshots import DISK
 
 # The properties that force a replacement, for types that hold data or addresses. They match
@@ -46,8 +46,11 @@ REPLACING = {
 
 
 def test_every_property_declares_its_update_behaviour() -> None:
-    for type_name, kind in {**RESOURCE_TYPES, "external": EXTERNAL}.items():
-        for name, schema in (*kind.properties.items(), *(kind.template_properties or {}).items()):
+    for type_name, resource_type in {**RESOURCE_TYPES, "external": EXTERNAL}.items():
+        for name, schema in (
+            *resource_type.properties.items(),
+            *(resource_type.template_properties or {}).items(),
+        ):
             assert schema.change in {IN_PLACE, REPLACE, UNSUPPORTED}, (type_name, name)
             assert schema.refers in {"", *COLLECTIONS}, (type_name, name)
 
@@ -83,10 +86,10 @@ def test_templates_from_another_directory_keep_their_volumes(
         }
 
     site.make(**request("file:///first/data.yaml"))
-    volumes, moved = volumes_of(site), request("file:///second/data.yaml")
+    volumes, moved = volume_ids(site), request("file:///second/data.yaml")
     preview = site.stack("PUT", f"{site.path()}/preview?show_nested=1", moved).body
     assert preview["resource_changes"]["replaced"] == []
-    assert (site.change(**moved)["stack_status"], volumes_of(site)) == ("UPDATE_COMPLETE", volumes)
+    assert (site.change(**moved)["stack_status"], volume_ids(site)) == ("UPDATE_COMPLETE", volumes)
 
 
 def test_switching_between_two_supplied_files_applies_the_new_one(
@@ -113,11 +116,11 @@ def test_replacing_a_name_with_its_id_changes_nothing(site: OrchestrationHarness
         port=resource("OS::Neutron::Port", network_id=NETWORK),
         server=server(networks=[{"uuid": NETWORK, "tag": "a"}]),
     )
-    created = ids(site, site.make(by_name))
+    created = completed_ids(site, site.make(by_name))
     for template in (by_id, by_name):
         preview = site.stack("PUT", f"{site.path()}/preview", {"template": template}).body
         assert len(preview["resource_changes"]["unchanged"]) == 3
-        assert ids(site, site.change(template)) == created
+        assert completed_ids(site, site.change(template)) == created
         assert {row["resource_status"] for row in site.resources().values()} == {"CREATE_COMPLETE"}
 
 
@@ -126,12 +129,12 @@ def test_name_refers_to_the_object_it_named_at_creation(site: OrchestrationHarne
         return template_of(port=resource("OS::Neutron::Port", network=network))
 
     site.make(template_of(net=resource("OS::Neutron::Net", name="old")), "networks")
-    created = ids(site, site.make(template("old")))
+    created = completed_ids(site, site.make(template("old")))
     site.change(template_of(net=resource("OS::Neutron::Net", name="new")), "networks")
-    assert ids(site, site.change(template("new"))) == created
+    assert completed_ids(site, site.change(template("new"))) == created
 
 
-@pytest.mark.parametrize("wrap", [dict, lambda **resources: {"it": around(**resources)}])
+@pytest.mark.parametrize("wrap", [dict, lambda **resources: {"it": nested_stack(**resources)}])
 def test_unsupported_update_is_rejected_before_anything_changes(
     site: OrchestrationHarness, wrap: Any
 ) -> None:
@@ -148,10 +151,10 @@ def test_late_unsupported_value_leaves_the_resource_alone(
     site: OrchestrationHarness,
 ) -> None:
     site.make(template_of(disk=DISK))
-    volumes, backup = volumes_of(site), {"get_attr": ["source", "output"]}
+    volumes, backup = volume_ids(site), {"get_attr": ["source", "output"]}
     restored = resource("OS::Cinder::Volume", size=1, backup_id=backup)
     stack = site.change(template_of(disk=restored, source=heat_test_resource()))
     assert stack["stack_status"] == "UPDATE_FAILED"
     assert "backup_id of disk" in stack["stack_status_reason"]
     assert site.resources()["disk"]["resource_status"] == "CREATE_COMPLETE"
-    assert volumes_of(site) == volumes
+    assert volume_ids(site) == volumes

@@ -17,16 +17,18 @@ from tests.support.orchestration_harness import (
 )
 
 # The heat-templates examples are validated in this way.
-IGNORING = "/validate?ignore_errors=99001"
+VALIDATE_IGNORING_ERRORS = "/validate?ignore_errors=99001"
 
 
-def judged(site: OrchestrationHarness, path: str, template: Any, **more: Any) -> tuple[int, str]:
+def submit_template(
+    site: OrchestrationHarness, path: str, template: Any, **more: Any
+) -> tuple[int, str]:
     """Return the response status and the error or warnings for a template."""
     reply = site.stack("POST", path, {"stack_name": "one", "template": template, **more})
     return reply.status, reply.body.get("explanation") or " ".join(reply.body.get("Warnings", ()))
 
 
-def using(definition: Any, **more: Any) -> dict[str, Any]:
+def template_using(definition: Any, **more: Any) -> dict[str, Any]:
     """Return a template in which a resource and an output read from `definition`."""
     attribute = {"get_attr": ["one", "vip", "port_id"]}
     return template_of(
@@ -37,14 +39,17 @@ def using(definition: Any, **more: Any) -> dict[str, Any]:
 def test_missing_service_error_can_be_ignored(
     site: OrchestrationHarness,
 ) -> None:
-    template = using(resource("OS::Octavia::LoadBalancer", vip_subnet="a"))
-    status, text = judged(site, "/validate", template)
+    template = template_using(resource("OS::Octavia::LoadBalancer", vip_subnet="a"))
+    status, text = submit_template(site, "/validate", template)
     assert (status, "HEAT-E99001 Service octavia is not available" in text) == (400, True)
-    assert judged(site, IGNORING, template) == (200, text)
-    assert judged(site, f"{IGNORING}&show_nested=1", template) == (200, text)
+    assert submit_template(site, VALIDATE_IGNORING_ERRORS, template) == (200, text)
+    assert submit_template(site, f"{VALIDATE_IGNORING_ERRORS}&show_nested=1", template) == (
+        200,
+        text,
+    )
     for path in ("/stacks", "/stacks/preview"):
-        assert judged(site, f"{path}?ignore_errors=99001", template) == (400, text)
-    assert judged(site, "/validate?ignore_errors=99001,7", template_of())[0] == 400
+        assert submit_template(site, f"{path}?ignore_errors=99001", template) == (400, text)
+    assert submit_template(site, "/validate?ignore_errors=99001,7", template_of())[0] == 400
 
 
 @pytest.mark.parametrize(
@@ -59,24 +64,35 @@ def test_missing_service_error_can_be_ignored(
 def test_valid_but_uncreatable_resource_gives_a_warning(
     site: OrchestrationHarness, one: Any
 ) -> None:
-    status, text = judged(site, "/stacks/preview", using(one))
+    status, text = submit_template(site, "/stacks/preview", template_using(one))
     assert status == 400
-    assert judged(site, "/validate", using(one)) == (200, text)
+    assert submit_template(site, "/validate", template_using(one)) == (200, text)
 
 
 def test_ignoring_errors_still_validates_everything_else(site: OrchestrationHarness) -> None:
     """This covers other resources, unknown types and nested templates."""
     queue = resource("OS::Zaqar::Queue")
-    for wrong, words in (
+    for wrong, message in (
         (heat_test_resource(valeu=1), "mean value"),
         (resource("OS::Zaqar::Q"), "found"),
     ):
-        status, text = judged(site, IGNORING, using(queue, wrong=wrong))
-        assert (status, words in text) == (400, True)
-    outer, files = template_of(a=resource("in.yaml")), {"in.yaml": json.dumps(using(queue))}
-    assert judged(site, "/validate?show_nested=1", outer, files=files)[0] == 400
-    assert judged(site, f"{IGNORING}&show_nested=1", outer, files=files)[0] == 200
-    assert "Warnings" not in site.stack("POST", IGNORING, {"template": template_of()}).body
+        status, text = submit_template(
+            site, VALIDATE_IGNORING_ERRORS, template_using(queue, wrong=wrong)
+        )
+        assert (status, message in text) == (400, True)
+    outer, files = (
+        template_of(a=resource("in.yaml")),
+        {"in.yaml": json.dumps(template_using(queue))},
+    )
+    assert submit_template(site, "/validate?show_nested=1", outer, files=files)[0] == 400
+    assert (
+        submit_template(site, f"{VALIDATE_IGNORING_ERRORS}&show_nested=1", outer, files=files)[0]
+        == 200
+    )
+    assert (
+        "Warnings"
+        not in site.stack("POST", VALIDATE_IGNORING_ERRORS, {"template": template_of()}).body
+    )
 
 
 def test_cloudformation_validation_rejects_instead_of_warning(site: OrchestrationHarness) -> None:
@@ -107,7 +123,7 @@ def test_validation_reports_all_parameter_details(site: OrchestrationHarness) ->
 
 def test_output_must_reference_an_existing_resource(site: OrchestrationHarness) -> None:
     attribute = {"get_attr": ["frist", "output"]}
-    status, reason = judged(
+    status, reason = submit_template(
         site, "/stacks", template_of({"word": attribute}, first=heat_test_resource())
     )
     assert status == 400

@@ -9,29 +9,38 @@ import pytest
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
 
-SHARED = resource("OS::Cinder::VolumeType", name="shared", metadata={"multiattach": "<is> True"})
+MULTIATTACH_TYPE = resource(
+    "OS::Cinder::VolumeType", name="shared", metadata={"multiattach": "<is> True"}
+)
 DISK = {"get_resource": "disk"}
-NOVA: Any = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
-AMAZON: Any = {"ImageId": IMAGE, "InstanceType": "f1"}
+NOVA_PROPERTIES: Any = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
+EC2_PROPERTIES: Any = {"ImageId": IMAGE, "InstanceType": "f1"}
 
 
-def having(way: str, name: str) -> dict[str, Any]:
+def server_with_shared_volume(way: str, name: str) -> dict[str, Any]:
     """Return a server that attaches the shared volume by the method `way`."""
     if way == "mapping":
         disks = [{"volume_id": DISK, "boot_index": -1}]
-        return {name: resource("OS::Nova::Server", block_device_mapping_v2=disks, **NOVA)}
+        return {
+            name: resource("OS::Nova::Server", block_device_mapping_v2=disks, **NOVA_PROPERTIES)
+        }
     if way == "instance":
         disks = [{"VolumeId": DISK, "Device": "/dev/vdb"}]
-        return {name: resource("AWS::EC2::Instance", Volumes=disks, **AMAZON)}
+        return {name: resource("AWS::EC2::Instance", Volumes=disks, **EC2_PROPERTIES)}
     server = {"get_resource": name}
-    plug = resource("OS::Cinder::VolumeAttachment", instance_uuid=server, volume_id=DISK)
-    return {name: resource("OS::Nova::Server", **NOVA), f"{name}_plug": plug}
+    attachment = resource("OS::Cinder::VolumeAttachment", instance_uuid=server, volume_id=DISK)
+    return {name: resource("OS::Nova::Server", **NOVA_PROPERTIES), f"{name}_plug": attachment}
 
 
 @pytest.mark.parametrize("way", ["attachment", "mapping", "instance"])
 def test_two_servers_share_a_volume(site: OrchestrationHarness, way: str) -> None:
     disk = resource("OS::Cinder::Volume", size=1, volume_type={"get_resource": "kind"})
-    template = template_of(kind=SHARED, disk=disk, **having(way, "a"), **having(way, "b"))
+    template = template_of(
+        kind=MULTIATTACH_TYPE,
+        disk=disk,
+        **server_with_shared_volume(way, "a"),
+        **server_with_shared_volume(way, "b"),
+    )
     stack = site.make(template, who="demo:admin")
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     physical_ids = {name: row["physical_resource_id"] for name, row in site.resources().items()}
@@ -46,8 +55,8 @@ def test_two_servers_share_a_volume(site: OrchestrationHarness, way: str) -> Non
 
 def test_instance_volume_has_its_volume_type(site: OrchestrationHarness) -> None:
     disks = [{"DeviceName": "/dev/vdb", "Ebs": {"VolumeSize": 1, "VolumeType": "shared"}}]
-    instance = resource("AWS::EC2::Instance", "kind", BlockDeviceMappings=disks, **AMAZON)
-    stack = site.make(template_of(kind=SHARED, instance=instance), who="demo:admin")
+    instance = resource("AWS::EC2::Instance", "kind", BlockDeviceMappings=disks, **EC2_PROPERTIES)
+    stack = site.make(template_of(kind=MULTIATTACH_TYPE, instance=instance), who="demo:admin")
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     (volume,) = site.call("GET", "/volumes/detail", prefix="/volume/v3").body["volumes"]
     assert volume["volume_type"] == "shared"

@@ -22,10 +22,10 @@ from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
 
 B = BLOCK_BYTES
-Late = Callable[[StoreVolumes, str], Awaitable[Any]]
+Operation = Callable[[StoreVolumes, str], Awaitable[Any]]
 
 
-class Freezing(CrashObjects):
+class StallingObjects(CrashObjects):
     """Object store that blocks one task after `left` requests, until `woken` is set."""
 
     def __init__(self) -> None:
@@ -76,45 +76,45 @@ async def delete(volumes: StoreVolumes, writer: str) -> None:
     await volumes.delete("v", writer)
 
 
-async def end(volumes: StoreVolumes) -> None:
+async def take_over(volumes: StoreVolumes) -> None:
     """Take the volume over, retrying once if the stalled task had partly taken it."""
-    for last in (False, True):
+    for is_last_attempt in (False, True):
         try:
-            now = (await volumes.describe("v")).writer
-            await (await volumes.attach("v", "next attempt", now)).close()
+            writer = (await volumes.describe("v")).writer
+            await (await volumes.attach("v", "next attempt", writer)).close()
         except Overtaken:
-            assert not last
+            assert not is_last_attempt
         else:
             return
 
 
-async def freeze(env: SimEnv, late: Late, steps: int) -> bool:
-    objects = Freezing()
+async def run_stalled(env: SimEnv, operation: Operation, steps: int) -> bool:
+    objects = StallingObjects()
     volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), SMALL_TUNING))
     await volumes.create("v", 4 * B)
     disk = await volumes.attach("v", "user")
     await disk.write(0, b"a" * B, durable=True)
     await disk.close()
-    if late is revert:
+    if operation is revert:
         await volumes.snapshot("v", "s")
     writer = (await volumes.describe("v")).writer
     objects.left = steps
-    objects.task = first = asyncio.create_task(late(volumes, writer))  # type: ignore[arg-type]
+    objects.task = stalled = asyncio.create_task(operation(volumes, writer))  # type: ignore[arg-type]
     waiting = asyncio.create_task(objects.frozen.wait())
-    await asyncio.wait((first, waiting), return_when=asyncio.FIRST_COMPLETED)
+    await asyncio.wait((stalled, waiting), return_when=asyncio.FIRST_COMPLETED)
     if not objects.frozen.is_set():
         waiting.cancel()
         return False
     try:
-        await end(volumes)
+        await take_over(volumes)
     except NotFound:  # The volume is already deleted, and only cleanup remains.
         objects.woken.set()
-        await first
+        await stalled
         return True
     disk = await volumes.attach("v", "user")
     await disk.write(0, b"b" * B, durable=True)
     objects.woken.set()
-    (outcome,) = await asyncio.gather(first, return_exceptions=True)
+    (outcome,) = await asyncio.gather(stalled, return_exceptions=True)
     assert outcome is None or isinstance(outcome, (Overtaken, Fenced)), outcome
     await disk.write(B, b"c" * B, durable=True)  # The user's attachment is still the writer.
     assert await disk.read(0, 2 * B) == b"b" * B + b"c" * B
@@ -124,64 +124,64 @@ async def freeze(env: SimEnv, late: Late, steps: int) -> bool:
     return True
 
 
-def frozen_after(late: Late, steps: int) -> bool:
-    """Stall `late` after `steps` requests while a user takes over and writes.
+def stalls_after(operation: Operation, steps: int) -> bool:
+    """Stall `operation` after `steps` requests while a user takes over and writes.
 
     Return False if it finished without stalling.
     """
     results: list[bool] = []
 
-    async def keep(env: SimEnv) -> None:
-        results.append(await freeze(env, late, steps))
+    async def scenario(env: SimEnv) -> None:
+        results.append(await run_stalled(env, operation, steps))
 
-    in_virtual_time(keep, 1)
+    in_virtual_time(scenario, 1)
     return results[0]
 
 
 @pytest.mark.parametrize("late", [revert, overwrite, delete])
-def test_stalled_operation_cannot_take_a_volume_from_its_user(late: Late) -> None:
+def test_stalled_operation_cannot_take_a_volume_from_its_user(late: Operation) -> None:
     """The operation stalls before each request in turn, until it completes."""
     steps = 0
-    while frozen_after(late, steps):
+    while stalls_after(late, steps):
         steps += 1
     assert steps > 3
 
 
-def owner_beside(steps: int) -> str:
+def owner_after_concurrent_snapshot(steps: int) -> str:
     """Return the owner after a snapshot is taken `steps` requests into an attach.
 
     Return "" if the attach finished first.
     """
     results: list[str] = []
 
-    async def work(env: SimEnv) -> None:
-        objects = Freezing()
+    async def scenario(env: SimEnv) -> None:
+        objects = StallingObjects()
         volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), SMALL_TUNING))
         await volumes.create("v", 4 * B)
         await (await volumes.attach("v", "before")).close()
         objects.left = steps
-        objects.task = first = asyncio.create_task(attach(volumes))
+        objects.task = stalled = asyncio.create_task(attach(volumes))
         waiting = asyncio.create_task(objects.frozen.wait())
-        await asyncio.wait((first, waiting), return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait((stalled, waiting), return_when=asyncio.FIRST_COMPLETED)
         if not objects.frozen.is_set():
             waiting.cancel()
             results.append("")
             return
         await volumes.snapshot("v", "s")
         objects.woken.set()
-        await first
+        await stalled
         results.append((await volumes.describe("v")).owner)
 
     async def attach(volumes: StoreVolumes) -> None:
         await volumes.attach("v", "user", (await volumes.describe("v")).writer)
 
-    in_virtual_time(work, 1)
+    in_virtual_time(scenario, 1)
     return results[0]
 
 
 def test_concurrent_snapshot_does_not_lose_the_new_owner() -> None:
     """A node that is not the recorded owner would release the volume while its guest uses it."""
     steps = 0
-    while (owner := owner_beside(steps)) == "user":
+    while (owner := owner_after_concurrent_snapshot(steps)) == "user":
         steps += 1
     assert (owner, steps > 3) == ("", True)

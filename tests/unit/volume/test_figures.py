@@ -30,16 +30,16 @@ def random_map(gib: int, granule: int) -> ExtentMap:
     order = np.random.default_rng(1).permutation(gib * GIB_BLOCKS // granule)
     per_object = 1008 // granule
     for number, extent in enumerate(order.tolist()):
-        where = address_of(1 + number // per_object, number % per_object * granule)
-        extents.assign(extent * granule, granule, where)
+        address = address_of(1 + number // per_object, number % per_object * granule)
+        extents.assign(extent * granule, granule, address)
     return extents
 
 
 def test_map_of_1_tib_in_64_kib_extents_takes_under_100_mb() -> None:
     """It is measured on 4 GiB and multiplied by 256, as leaves have a fixed span."""
     extents = random_map(4, 16)
-    beside = 250 * len(extents.leaves)  # Overhead of the Python objects around the arrays.
-    assert (extents.memory_bytes + beside) * 256 <= 100_000_000
+    overhead_bytes = 250 * len(extents.leaves)  # Overhead of the Python objects around the arrays.
+    assert (extents.memory_bytes + overhead_bytes) * 256 <= 100_000_000
 
 
 def test_4_kib_extents_take_four_bytes_each() -> None:
@@ -60,18 +60,18 @@ def test_write_amplification_stays_below_2_5() -> None:
 def test_snapshot_and_clone_cost_is_independent_of_size() -> None:
     """They write only state records and no data."""
 
-    async def cost(gib: int) -> int:
+    async def bytes_written(gib: int) -> int:
         env = RealEnv()
         store = MemoryStore(env.wall_us, POLICIES)
         volumes = volumes_on(env, store, MemoryKeys(env))
         await volumes.create("v", gib << 30)
         disk = await volumes.attach("v", "test")
-        chance = random.Random(gib)
+        rng = random.Random(gib)
         for _ in range(600):
-            block = chance.randrange(gib * GIB_BLOCKS)
+            block = rng.randrange(gib * GIB_BLOCKS)
             await disk.write(block * BLOCK_BYTES, bytes(BLOCK_BYTES))
         await disk.flush()
-        before = {where: entry.version for where, entry in store._objects.items()}
+        before = {name: entry.version for name, entry in store._objects.items()}
         await volumes.snapshot("v", "s")
         await volumes.clone("c", "v", "s")
         state = (await volumes._load("v")).state
@@ -83,4 +83,4 @@ def test_snapshot_and_clone_cost_is_independent_of_size() -> None:
         return sum(len(entry.body) for entry in changed)
 
     for gib in (1, 100):
-        assert asyncio.run(cost(gib)) < 64 * 1024
+        assert asyncio.run(bytes_written(gib)) < 64 * 1024

@@ -29,12 +29,12 @@ def test_nearby_blocks_of_an_object_form_one_group() -> None:
 
 def test_run_count_does_not_need_to_build_runs() -> None:
     """The count is exact when every block holds data."""
-    places = [
+    addresses = [
         address_of(3, 0),
         address_of(3, 1),
         address_of(3, 5),
         address_of(4, 6),
         address_of(4, 7),
     ]
-    assert run_count(np.array(places, np.uint64)) == 3
-    assert len(runs_of(0, np.array(places, np.uint64))) == 3
+    assert run_count(np.array(addresses, np.uint64)) == 3
+    assert len(runs_of(0, np.array(addresses, np.uint64))) == 3

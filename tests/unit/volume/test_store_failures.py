@@ -28,7 +28,7 @@ from volume.writer import SYNC_WRITES_MIN
 B = BLOCK_BYTES
 
 
-class Moody(CrashObjects):
+class FaultyObjects(CrashObjects):
     """Object store that raises `error`, if set, when adding names that match `concerns`."""
 
     def __init__(self) -> None:
@@ -64,15 +64,17 @@ class Moody(CrashObjects):
         return await super().read(piece, start, length)
 
 
-def on_moody(work: Callable[[Moody, StoreVolumes], Awaitable[None]], **tuning: Any) -> None:
-    objects = Moody()
+def run_on_faulty_store(
+    scenario: Callable[[FaultyObjects, StoreVolumes], Awaitable[None]], **tuning: Any
+) -> None:
+    objects = FaultyObjects()
 
     async def run(env: SimEnv) -> None:
         volumes = StoreVolumes(
             create_context(env, objects, MemoryKeys(env), SMALL_TUNING._replace(**tuning))
         )
         await volumes.create("v", 64 * B)
-        await work(objects, volumes)
+        await scenario(objects, volumes)
 
     in_virtual_time(run, 1)
 
@@ -80,7 +82,7 @@ def on_moody(work: Callable[[Moody, StoreVolumes], Awaitable[None]], **tuning: A
 def test_full_store_is_reported_immediately_and_survived() -> None:
     """Buffered writes are stored in order once there is free space again."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
         await disk.write(0, b"a" * B, durable=True)
         objects.error = Full("InsufficientStorage", "no room")
@@ -94,13 +96,13 @@ def test_full_store_is_reported_immediately_and_survived() -> None:
         disk = await volumes.attach("v", "test")
         assert await disk.read(0, 2 * B) == b"a" * B + b"b" * B
 
-    on_moody(work)
+    run_on_faulty_store(scenario)
 
 
 def test_each_failed_flush_raises_a_new_exception() -> None:
     """A reused exception would accumulate frames, and with them every write's data."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
         objects.error = Full("InsufficientStorage", "no room")
         depths = []
@@ -113,13 +115,13 @@ def test_each_failed_flush_raises_a_new_exception() -> None:
         objects.error = None
         await disk.flush()
 
-    on_moody(work)
+    run_on_faulty_store(scenario)
 
 
 def test_flush_waits_for_an_unavailable_store() -> None:
     """After the timeout the flush fails, and a later flush succeeds."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
         objects.error = Unavailable("NoMajority", "nobody answers")
         await disk.write(0, b"a" * B)
@@ -136,38 +138,38 @@ def test_flush_waits_for_an_unavailable_store() -> None:
         await disk.flush()
         assert await disk.read(0, B) == b"b" * B
 
-    on_moody(work, flush_timeout_s=5.0)
+    run_on_faulty_store(scenario, flush_timeout_s=5.0)
 
 
 def test_writers_wait_while_too_much_is_buffered() -> None:
     """Memory is bounded by the window plus the queued and open batches."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
         objects.error = Unavailable("NoMajority", "nobody answers")
         accepted = 0
 
-        async def pour() -> None:
+        async def write_many() -> None:
             nonlocal accepted
             for number in range(200):
                 await disk.write(number % 64 * B, bytes([number]) * B)
                 accepted += 1
 
-        pouring = asyncio.create_task(pour())
+        writer = asyncio.create_task(write_many())
         await asyncio.sleep(2)
         assert accepted <= (SMALL_TUNING.window + 2) * SMALL_TUNING.batch_blocks
         objects.error = None
-        await pouring
+        await writer
         await disk.flush()
         assert await disk.read(0, B) == bytes([192]) * B
 
-    on_moody(work)
+    run_on_faulty_store(scenario)
 
 
 def test_writes_are_sent_early_for_a_client_that_always_flushes() -> None:
     """Batching resumes when two writes arrive without a flush between them."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
         for number in range(SYNC_WRITES_MIN):
             await disk.write(number * B, b"a" * B, durable=True)
@@ -186,13 +188,13 @@ def test_writes_are_sent_early_for_a_client_that_always_flushes() -> None:
         disk = await volumes.attach("v", "test")
         assert await disk.read(0, 3 * B) == b"d" * 2 * B + b"a" * B
 
-    on_moody(work)
+    run_on_faulty_store(scenario)
 
 
 def test_always_flushing_client_is_acknowledged_when_durable() -> None:
     """The flush then need not wait. A failure is signalled early and raised by the flush."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
         outcomes: list[bool] = []
         for number in range(SYNC_WRITES_MIN):
@@ -215,23 +217,23 @@ def test_always_flushing_client_is_acknowledged_when_durable() -> None:
         disk.abandon()
         assert outcomes == [True, False, False]
 
-    on_moody(work)
+    run_on_faulty_store(scenario)
 
 
 def test_entry_with_unknown_outcome_is_recognised() -> None:
     """The entry is not stored twice, and the attachment does not fence itself."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
         objects.error = UnknownOutcome("UnknownOutcome", "who knows")
         await disk.write(0, b"a" * B, durable=True)
         await disk.write(B, b"b" * B, durable=True)
         assert await disk.read(0, 2 * B) == b"a" * B + b"b" * B
 
-    on_moody(work)
+    run_on_faulty_store(scenario)
 
 
-class Short:
+class OutOfMemoryJournal:
     """Journal that raises MemoryError when the next entry is sent."""
 
     def change(self, offset: int, length: int, data: bytes | memoryview | None) -> int:
@@ -245,11 +247,11 @@ class Short:
 def test_unexpected_error_ends_the_attachment(making: bool) -> None:
     """No flush hangs or confirms an unlogged write, and the next attachment works."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
         await disk.write(0, b"a" * B, durable=True)
         if making:
-            disk.journal_to(Short())
+            disk.journal_to(OutOfMemoryJournal())
         else:
             objects.error = MemoryError()
         await disk.write(0, b"b" * B)
@@ -263,12 +265,12 @@ def test_unexpected_error_ends_the_attachment(making: bool) -> None:
         assert await disk.read(0, B) == b"a" * B
         await disk.write(0, b"c" * B, durable=True)
 
-    on_moody(work)
+    run_on_faulty_store(scenario)
 
 
 def test_failed_checkpoint_is_covered_by_the_next() -> None:
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
         objects.concerns = lambda name: name.startswith("map/")
         objects.error = Unavailable("NoMajority", "nobody answers")
@@ -283,13 +285,13 @@ def test_failed_checkpoint_is_covered_by_the_next() -> None:
         expected = b"x" * B + b"".join(bytes([number]) * B for number in range(1, 40))
         assert await disk.read(0, 40 * B) == expected
 
-    on_moody(work)
+    run_on_faulty_store(scenario)
 
 
 def test_missing_entry_inside_a_log_raises_corrupt() -> None:
     """A missing entry that a snapshot needs is reported and never skipped."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
         for number in range(4):
             await disk.write(number * B, b"a" * B, durable=True)
@@ -300,13 +302,13 @@ def test_missing_entry_inside_a_log_raises_corrupt() -> None:
             await volumes.view("v", snapshot_id="s")
         disk.abandon()
 
-    on_moody(work)
+    run_on_faulty_store(scenario)
 
 
 def test_stale_attachment_is_fenced_on_a_much_later_write() -> None:
     """This holds even after the collector has passed the end of its branch."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         old = await volumes.attach("v", "one")
         await old.write(0, b"a" * B, durable=True)
         new = await volumes.attach("v", "two")
@@ -319,12 +321,12 @@ def test_stale_attachment_is_fenced_on_a_much_later_write() -> None:
             await old.flush()
         assert await new.read(0, B) == b"b" * B
 
-    on_moody(work)
+    run_on_faulty_store(scenario)
 
 
 def test_sequential_reads_prefetch_and_cached_reads_are_free() -> None:
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         await volumes.create("w", 1024 * B)
         disk = await volumes.attach("w", "test")
         await disk.write(0, b"d" * (1024 * B))
@@ -337,13 +339,15 @@ def test_sequential_reads_prefetch_and_cached_reads_are_free() -> None:
         await disk.read(40 * B, 8 * B)
         assert objects.reads == before
 
-    on_moody(work, batch_blocks=512, cache_bytes=4 << 20, leaf_blocks=256, ahead_bytes=1 << 20)
+    run_on_faulty_store(
+        scenario, batch_blocks=512, cache_bytes=4 << 20, leaf_blocks=256, ahead_bytes=1 << 20
+    )
 
 
 def test_concurrent_readers_share_one_fetch_and_survive_cancellation() -> None:
     """A waiting reader fetches the chunk itself if the first reader is cancelled."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         await volumes.create("w", 256 * B)
         disk = await volumes.attach("w", "test")
         await disk.write(0, b"d" * (256 * B))
@@ -354,41 +358,43 @@ def test_concurrent_readers_share_one_fetch_and_survive_cancellation() -> None:
         results = await asyncio.gather(*(disk.read(B, 2 * B) for _ in range(8)))
         assert objects.reads == before + 1
         assert all(data == b"d" * 2 * B for data in results)
-        leaving = asyncio.create_task(disk.read(64 * B, B))
+        cancelled = asyncio.create_task(disk.read(64 * B, B))
         waiting = [asyncio.create_task(disk.read(64 * B, 40 * B)) for _ in range(3)]
         for _ in range(4):
             await asyncio.sleep(0)
-        leaving.cancel()
+        cancelled.cancel()
         assert await asyncio.gather(*waiting) == [b"d" * 40 * B] * 3
 
-    on_moody(work, batch_blocks=256, cache_bytes=4 << 20, leaf_blocks=256, ahead_bytes=0)
+    run_on_faulty_store(
+        scenario, batch_blocks=256, cache_bytes=4 << 20, leaf_blocks=256, ahead_bytes=0
+    )
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_concurrent_writers_lose_no_data(seed: int) -> None:
     """They mix partial-block writes, zeroing and flushes while the collector runs."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         del objects
         disk = await volumes.attach("v", "test")
         model = bytearray(64 * B)
 
         async def write_part(part: int) -> None:
-            chance = random.Random(seed * 100 + part)
+            rng = random.Random(seed * 100 + part)
             low, high = part * 512, (part + 1) * 512
             for _ in range(60):
-                start = chance.randrange(low, high)
-                at = chance.randrange(64) * B + start
-                data = chance.randbytes(chance.randrange(1, high - start + 1))
-                if chance.random() < 0.2:
+                start = rng.randrange(low, high)
+                offset = rng.randrange(64) * B + start
+                data = rng.randbytes(rng.randrange(1, high - start + 1))
+                if rng.random() < 0.2:
                     data = bytes(len(data))
-                    await disk.zero(at, len(data))
+                    await disk.zero(offset, len(data))
                 else:
-                    await disk.write(at, data, durable=chance.random() < 0.1)
-                model[at : at + len(data)] = data
-                if chance.random() < 0.3:
-                    assert await disk.read(at, len(data)) == data
-                await asyncio.sleep(chance.random() * 0.01)
+                    await disk.write(offset, data, durable=rng.random() < 0.1)
+                model[offset : offset + len(data)] = data
+                if rng.random() < 0.3:
+                    assert await disk.read(offset, len(data)) == data
+                await asyncio.sleep(rng.random() * 0.01)
 
         await asyncio.gather(*(write_part(part) for part in range(8)))
         assert await disk.read(0, 64 * B) == model
@@ -396,13 +402,13 @@ def test_concurrent_writers_lose_no_data(seed: int) -> None:
         disk = await volumes.attach("v", "test")
         assert await disk.read(0, 64 * B) == model
 
-    on_moody(work)
+    run_on_faulty_store(scenario)
 
 
 def test_stale_attachment_reading_collected_data_is_fenced() -> None:
     """It gets Fenced rather than Corrupt."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         del objects
         old = await volumes.attach("v", "one")
         for number in range(40):
@@ -416,13 +422,13 @@ def test_stale_attachment_reading_collected_data_is_fenced() -> None:
             await old.read(0, 64 * B)
         assert await new.read(0, 60 * B) == b"b" * 60 * B
 
-    on_moody(work)
+    run_on_faulty_store(scenario)
 
 
 def test_reverted_blocks_are_reported_as_changed() -> None:
     """This includes blocks that revert to unwritten, or an incremental copy would keep them."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         del objects
         await volumes.snapshot("v", "empty")
         disk = await volumes.attach("v", "test")
@@ -435,13 +441,13 @@ def test_reverted_blocks_are_reported_as_changed() -> None:
         assert [extent.data for extent in changed] == [True]
         assert await disk.read(0, B) == bytes(B)
 
-    on_moody(work)
+    run_on_faulty_store(scenario)
 
 
 def test_pin_of_an_unfinished_clone_is_dropped() -> None:
     """The source would otherwise retain overwritten data forever. Real clones keep pins."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         await (await volumes.attach("v", "test")).close()
         await volumes.snapshot("v", "s")
         await volumes.clone("real", "v", "s")
@@ -460,13 +466,13 @@ def test_pin_of_an_unfinished_clone_is_dropped() -> None:
         await disk.maintenance.wait_idle()
         assert pin_ids() == {"s", "real"}
 
-    on_moody(work)
+    run_on_faulty_store(scenario)
 
 
 def test_two_adjacent_reads_do_not_trigger_read_ahead() -> None:
     """A database that reads two consecutive pages must not fetch megabytes."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         await volumes.create("w", 1024 * B)
         disk = await volumes.attach("w", "test")
         await disk.write(0, b"d" * (1024 * B))
@@ -477,13 +483,17 @@ def test_two_adjacent_reads_do_not_trigger_read_ahead() -> None:
             await asyncio.sleep(1)
         assert objects.reads == 3
 
-    on_moody(work, batch_blocks=512, cache_bytes=4 << 20, leaf_blocks=256, ahead_bytes=1 << 20)
+    run_on_faulty_store(
+        scenario, batch_blocks=512, cache_bytes=4 << 20, leaf_blocks=256, ahead_bytes=1 << 20
+    )
 
 
 def test_collector_yields_most_of_the_time_to_writers() -> None:
     """It pauses between steps while a client writes, but not on an idle volume."""
 
-    async def collection_s(objects: Moody, volumes: StoreVolumes, *, writing: bool) -> float:
+    async def collection_s(
+        objects: FaultyObjects, volumes: StoreVolumes, *, writing: bool
+    ) -> float:
         objects.read_s = 0.0
         disk = await volumes.attach("v", "test")
         for block in [*range(60), *range(0, 60, 2)]:
@@ -491,32 +501,34 @@ def test_collector_yields_most_of_the_time_to_writers() -> None:
         objects.read_s = 0.05
         await disk.flush()
         loop = asyncio.get_running_loop()
-        began_s = loop.time()
+        started_s = loop.time()
         collecting = asyncio.create_task(disk.maintenance.wait_idle())
         while not collecting.done():
             if writing:
                 await disk.write(63 * B, b"b" * B, durable=True)
             await asyncio.sleep(0.01)
-        took_s = loop.time() - began_s
+        elapsed_s = loop.time() - started_s
         await disk.close()
-        return took_s
+        return elapsed_s
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
-        alone_s = await collection_s(objects, volumes, writing=False)
-        assert await collection_s(objects, volumes, writing=True) > 2 * alone_s
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
+        idle_s = await collection_s(objects, volumes, writing=False)
+        assert await collection_s(objects, volumes, writing=True) > 2 * idle_s
 
-    on_moody(work, checkpoint_entries=10_000, checkpoint_blocks=10_000, small_count=10_000)
+    run_on_faulty_store(
+        scenario, checkpoint_entries=10_000, checkpoint_blocks=10_000, small_count=10_000
+    )
 
 
 def test_replaced_attachment_cannot_read() -> None:
     """It is fenced even if it never writes and reads only from memory."""
 
-    async def work(objects: Moody, volumes: StoreVolumes) -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
         old = await volumes.attach("v", "one")
         await old.write(0, b"a" * B, durable=True)
         await asyncio.sleep(5)
         assert await asyncio.gather(*(old.read(0, B) for _ in range(3))) == [b"a" * B] * 3
-        reading = asyncio.create_task(read_on(old))
+        reading = asyncio.create_task(read_until_fenced(old))
         new = await volumes.attach("v", "two")
         for _ in range(2):
             with pytest.raises(Fenced):
@@ -532,7 +544,7 @@ def test_replaced_attachment_cannot_read() -> None:
         with pytest.raises(Fenced):
             await new.read(0, B)
 
-    async def read_on(disk: LogDisk) -> int:
+    async def read_until_fenced(disk: LogDisk) -> int:
         """Read until fenced, and return the number of successful reads."""
         count = 0
         with suppress(Fenced):
@@ -541,4 +553,4 @@ def test_replaced_attachment_cannot_read() -> None:
                 await asyncio.sleep(0.001)
         return count
 
-    on_moody(work)
+    run_on_faulty_store(scenario)
