@@ -73,9 +73,13 @@ async def _respond_unavailable(_request: Request) -> Response:
 
 
 async def record_downtime(database: Database, env: Env) -> None:
-    """Record the time before this process started as an outage.
+    """Record the period in which no API process was running in `database.outages`.
 
-    The newest heartbeat of any host shows when an API process last worked. Raises Unavailable.
+    The period starts at the newest stored heartbeat of any host, because that is when an API
+    process last worked. The period ends now.
+
+    Raises:
+        Unavailable: The database does not respond.
     """
     async with database.read() as db:
         heartbeats = [
@@ -87,7 +91,10 @@ async def record_downtime(database: Database, env: Env) -> None:
 
 
 async def monitor_database(database: Database, env: Env) -> None:
-    """Probe the database until cancelled, so that `database.outages` detects silent outages."""
+    """Open an empty write transaction every `PROBE_INTERVAL_S` seconds, until cancelled.
+
+    These probes let `database.outages` detect an outage even if no request uses the database.
+    """
     while True:
         with contextlib.suppress(Unavailable):  # The database has logged and recorded the error.
             # A heartbeat needs the write lock, which can be stuck while reads still work.

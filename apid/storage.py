@@ -15,7 +15,10 @@ from volume.manager import volumes_on
 
 
 async def get_account_usage(store: Store, project_id: str) -> Account:
-    """Return a project's object usage, usually from a single listing.
+    """Return a project's bucket count, object count and bytes used, with per-bucket figures.
+
+    One bucket listing is enough unless the project has more than `BUCKETS_MAX` buckets. The totals
+    then come from a second request, and the per-bucket figures are incomplete.
 
     Raises:
         Unavailable: The store does not respond.
@@ -31,7 +34,10 @@ async def get_account_usage(store: Store, project_id: str) -> Account:
 
 
 class Storage:
-    """Automatic connections to the cluster, and the store and volumes that use them."""
+    """The API process's connection to the storage cluster.
+
+    It provides the object store client and the volume engine, which share that connection.
+    """
 
     def __init__(self, installation: Installation, env: Env) -> None:
         self.cluster = connect(installation, env)

@@ -32,7 +32,11 @@ SELECT_AFTER = (  # Runs after each transaction.
 
 
 async def add(db: Connection, kind: str, key: str, until_us: int, parent: str = "") -> None:
-    """Revoke the tokens with this kind and key that were issued up to `until_us`."""
+    """Revoke all matching tokens that were issued up to `until_us`.
+
+    `kind` selects the token attribute to match, such as the user or the trust. `key` is the value
+    of that attribute. `parent` is for `add_under_parent`.
+    """
     assert kind in KINDS
     row = {"kind": kind, "key": key, "until_us": until_us, "parent": parent}
     await rows.insert(db, revocation, row)
@@ -41,11 +45,12 @@ async def add(db: Connection, kind: str, key: str, until_us: int, parent: str = 
 async def add_under_parent(
     db: Connection, parent: Mark, kind: str, key: str, until_us: int
 ) -> None:
-    """Revoke one token, key or trust of a type that clients can create at will.
+    """Revoke one token, credential or trust, with a limit on the number of stored revocations.
 
-    `parent` is the (kind, key) that covers everything the caller can revoke, such as a user or the
-    trust in use. After `PER_PARENT_MAX` revocations under one parent, each further call revokes
-    the whole parent, which bounds the number of stored revocations.
+    Clients can create and revoke these at will, and could otherwise fill the table. Each revocation
+    is therefore counted against `parent`, the (kind, key) of the owning user, trust or application
+    credential. Once a parent has `PER_PARENT_MAX` revocations, each further call revokes all tokens
+    of that parent instead.
     """
     name = "/".join(parent)
     if await rows.count(db, revocation, revocation.c.parent == name) >= PER_PARENT_MAX:
@@ -56,7 +61,11 @@ async def add_under_parent(
 
 
 def parent_mark_of(identity: Identity) -> Mark:
-    """Return the (kind, key) of a token's trust, application credential or user."""
+    """Return the `parent` that `add_under_parent` counts this identity's revocations against.
+
+    This is the (kind, key) of the identity's trust, or else of its application credential, or else
+    of its user.
+    """
     if identity.trust_id:
         return TRUST, identity.trust_id
     if identity.application_credential_id:
@@ -71,7 +80,7 @@ async def list_after(db: Connection, number: int) -> list[Revocation]:
 
 
 async def load_new(database: Database, revoked: RevocationList) -> None:
-    """Apply all revocations written since the last call to `revoked`."""
+    """Update the in-memory list `revoked` with the stored revocations that it does not have yet."""
     while True:
         async with database.read() as db:
             events = await list_after(db, revoked.last)

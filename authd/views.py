@@ -40,7 +40,11 @@ class TokenBodyCache:
         return body
 
     def store(self, key: Key, body: bytes, generation: int) -> None:
-        """Cache a body that was read in `generation`, unless a commit has happened since."""
+        """Cache a token body, unless a database commit may have made it stale.
+
+        `generation` is the value that `self.generation` had before the body was read. Every commit
+        increments that counter.
+        """
         if generation != self.generation:
             return
         if len(self._bodies) >= CACHED_MAX:

@@ -163,10 +163,11 @@ def measure(
     scratch: Path,
     announce: Announce,
 ) -> tuple[list[CaseResult], dict[str, int]]:
-    """Fill each server, then run every case on each and keep the median round.
+    """Fill each server's export with data, then run every case `rounds` times on each server.
 
     Returns:
-        The results in case order, and each server's final memory usage in bytes.
+        The round with the median rate for each case and server, in case order. Also the final
+        memory usage in bytes of each server that has process IDs.
     """
     for server in servers:
         announce(f"filling {server.name}")

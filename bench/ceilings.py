@@ -49,7 +49,10 @@ def measure(directory: Path, *, seconds: float = 0.5) -> Ceilings:
 
 
 def synced_blocks(path: Path, seconds: float) -> float:
-    """Return the 4 KiB blocks per second appended to a file, with 64 per fdatasync."""
+    """Measure durable appends to a file, and return the rate in 4 KiB blocks per second.
+
+    The file is synced with fdatasync after every 64 blocks.
+    """
     group = os.urandom(BLOCK * BLOCKS_PER_SYNC)
     count = 0
     with path.open("wb", buffering=0) as file:

@@ -183,7 +183,7 @@ def no_peer(_root: Path) -> Iterator[list[Target]]:
 
 
 def swift_peer(python: Path) -> Peer:
-    """Return a peer that starts OpenStack Swift in a scratch directory."""
+    """Return a context manager factory that runs OpenStack Swift and yields it as a target."""
 
     @contextmanager
     def started(root: Path) -> Iterator[list[Target]]:
@@ -197,7 +197,7 @@ def swift_peer(python: Path) -> Peer:
 
 
 def s3_peer(url: str, pids: tuple[int, ...]) -> Peer:
-    """Return a peer for an S3 service that is already running."""
+    """Return a context manager factory that yields an already running S3 service as a target."""
 
     @contextmanager
     def running(_root: Path) -> Iterator[list[Target]]:

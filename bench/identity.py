@@ -97,7 +97,10 @@ class Client:
         return [response.expect(201).fields["x-subject-token"] for response in responses]
 
     def validation(self, tokens: list[str]) -> Callable[[int], Any]:
-        """Return an action that validates the tokens in turn, each authorized by the same token."""
+        """Return a load action that sends validation requests, cycling through `tokens`.
+
+        Each request uses one token as both `X-Auth-Token` and `X-Subject-Token`.
+        """
         heads = [
             (
                 f"GET {self._path} HTTP/1.1\r\nHost: {self._pool.host}\r\n"
@@ -166,7 +169,7 @@ async def measure(account: Account, *, seconds: float, connections: int) -> list
 
 
 def make_figure(service: str, case: str, stats: LoadStats, cpu_share: float) -> Figure:
-    """Convert a tally to a figure."""
+    """Summarize the statistics of a load run as a Figure: rate, p50, p99 and error count."""
     p50_ms, p99_ms = percentiles_ms(stats.latencies)
     return Figure(service, case, stats.rate, p50_ms, p99_ms, sum(stats.errors.values()), cpu_share)
 

@@ -23,7 +23,10 @@ def key_name(number: int) -> str:
 
 
 def key_size(number: int) -> int:
-    """Return a key's object size in bytes, hashed so that popular keys vary in size."""
+    """Return the object size in bytes for a key number.
+
+    The size depends on a hash of the number, so it is unrelated to the key's popularity.
+    """
     draw = hashlib.blake2b(number.to_bytes(4, "big"), digest_size=4).digest()
     percent = int.from_bytes(draw, "big") % 100
     if percent < SMALL_PERCENT:

@@ -52,7 +52,11 @@ Taps = Mapping[str, str]  # Tap device names by server ID.
 
 
 async def fill(installation: Installation, host_count: int, server_count: int) -> dict[str, Taps]:
-    """Insert servers into a cloud's database, and return their taps by host."""
+    """Insert hosts and servers into a cloud's database.
+
+    Returns:
+        The name of each server's tap device, as `{host: {server ID: tap name}}`.
+    """
     env, unused = RealEnv(), None
     database = Database(f"sqlite+aiosqlite:///{installation.data}/cloud.db")
     policy = Policy(RULES, installation.data / "compute.yaml")
@@ -88,7 +92,7 @@ def statistics_of(tap: str) -> Statistics:
 
 
 def report(data: Path, hosts: Mapping[str, Taps]) -> None:
-    """Send meters as these hosts until the process is killed."""
+    """Simulate the given hosts by sending their telemetry samples, until the process is killed."""
     uvloop.run(_report(Installation(data), hosts))
 
 

@@ -98,9 +98,13 @@ def _run(command: list[str], task: dict[str, Any]) -> dict[str, Any]:
 def score(
     devices: Sequence[Device], table: array[int], *, before: array[int] | None
 ) -> dict[str, float]:
-    """Return balance and dispersion in percent.
+    """Rate a ring table by its balance and dispersion, both in percent. Lower is better.
 
-    If `before` is given, also return the moved replicas and the minimum possible number.
+    Balance is the largest deviation of any device from its ideal share. Dispersion is the share of
+    partitions whose replicas are not spread as widely as possible.
+
+    If the previous table `before` is given, the result also has the number of replicas that moved
+    and the minimum number that had to move.
     """
     part_count = len(table) // REPLICAS
     weights = [device.weight for device in devices]

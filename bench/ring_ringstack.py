@@ -22,7 +22,10 @@ from ring.settings import Settings
 
 
 def run(task: dict[str, Any]) -> dict[str, Any]:
-    """Build the first ring, then each change of it."""
+    """Build the initial ring, then rebalance it separately for each set of added devices.
+
+    Return the duration of each build and the peak memory usage.
+    """
     policies = (Policy(0, "bench", "replicated", replicas=task["replicas"], is_default=True),)
     settings = Settings(task["part_power"], task["seed"], index_replicas=task["replicas"])
     first_devices = tuple(Device(**fields) for fields in task["devices"])

@@ -19,7 +19,7 @@ from swift.common.ring.builder import RingBuilder
 
 
 def run(task: dict[str, Any]) -> dict[str, Any]:
-    """Build the first ring, then each change of it."""
+    """Build the initial ring, then rebalance it separately for each set of added devices."""
     builder = RingBuilder(task["part_power"], task["replicas"], 1)
     for fields in task["devices"]:
         builder.add_dev(_device(fields))

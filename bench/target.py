@@ -29,7 +29,11 @@ FillListing = Callable[[str, int], None]
 
 
 class Target:
-    """A client, its server's root PIDs, and the marker of a name in its listings."""
+    """One API of one server under benchmark, with the client that calls it.
+
+    `pids` are the roots of the server's process trees, for measuring CPU time and memory.
+    `name_mark` is a byte string that occurs once per object in a listing response.
+    """
 
     def __init__(
         self,

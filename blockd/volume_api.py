@@ -335,7 +335,10 @@ class VolumeAPI:
     async def check_reimage(
         self, db: Connection, context: RequestContext, volume_id: str, image_id: str
     ) -> None:
-        """Raise the error that `reimage` would raise after the server has disconnected.
+        """Check in advance that `reimage` will accept a volume, without changing anything.
+
+        Call this while the server is still connected to the volume. Unlike `reimage`, this check
+        ignores that connection.
 
         Raises:
             NotFound: The volume does not exist.

@@ -109,7 +109,8 @@ class OpenStack:
     ) -> Body:
         """Send a request and return the response body, or `{}` if it has none.
 
-        With `as_machine`, the request is sent as `MACHINE_ID` instead of as the administrator.
+        The request is sent as the administrator. With `as_machine`, it is sent as `MACHINE_ID`, the
+        identity of a local user who can read this machine's keys.
 
         Raises:
             NotFound: Status 404.

@@ -89,7 +89,8 @@ async def check_password(cloud: OpenStack, password: str) -> str:
     """Check a password for the administrator without logging in.
 
     Returns:
-        `VALID`, "wrong" or a key of `REASONS`.
+        The identity service's result: "right" (`VALID`), "wrong", "expired" if the password has
+        expired, or "disabled" if the user is disabled.
     """
     path = f"/identity/v3/users/{cloud.administrator.user_id}/password/check"
     response = await cloud.call("POST", path, {"user": {"password": password}}, as_machine=True)

@@ -45,10 +45,10 @@ def expand_path(directory: Path) -> Path:
 
 
 def canonical_data_dir(data: Path) -> Path:
-    """Return the data directory under the path that its running cloud uses.
+    """Return the path with which the running cloud in `data` was started, or else `data`.
 
-    Processes and namespaces are identified by that path, and symlinks can give the directory other
-    paths.
+    Symlinks can give one data directory several paths. The cloud's processes and namespaces are
+    identified by the path used at startup, so commands must use the same path.
 
     Raises:
         Conflict: The directory was moved while its cloud was running.

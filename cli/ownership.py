@@ -38,9 +38,10 @@ def restore_owner(installation: Installation) -> None:
 
 
 def restore_owner_after(data: Path) -> None:
-    """Give the files that a root command created to the cloud's owner.
+    """Change the owner of the files that a root command created to the cloud's owner.
 
-    While root runs the cloud, the supervisor does this when it exits.
+    Do nothing if a supervisor is running as root. That supervisor restores the ownership when it
+    exits.
     """
     installation = Installation(data)
     if installation.supervisor_pid() is None or installation.pid_file.stat().st_uid:

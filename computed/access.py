@@ -31,10 +31,13 @@ def is_visible(call: ApiRequest, row: Row) -> bool:
 
 
 async def get_visible_server(db: Connection, call: ApiRequest, name: str | None = None) -> Row:
-    """Return the server named by `name` or the path's `server_id`, if it is visible.
+    """Return a server's row if the caller may see it.
+
+    `name` is the server's ID. It defaults to the `server_id` variable of the request path.
 
     Raises:
-        Fault: 404 if the server is missing or not visible. This is never converted to 403.
+        Fault: 404 if the server is missing or not visible. The status stays 404 even if the
+            route's policy rule would deny the caller.
     """
     call.not_found_is_public = True
     server_id = name or call.variables["server_id"]

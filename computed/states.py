@@ -38,8 +38,10 @@ UNDELETED_STATES = (
 class Action(NamedTuple):
     """A transition of the server state machine.
 
-    The action is allowed in `states` while no task is running. `task_state` is its task state, and
-    `end` its resulting state, or empty if the state does not change.
+    Attributes:
+        states: The VM states in which the action is allowed while no task is running.
+        task_state: The server's task state while the action runs.
+        end_state: The VM state after the action, or empty if it does not change.
     """
 
     name: str

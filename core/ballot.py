@@ -44,17 +44,23 @@ def clock_of(ballot: bytes) -> int:
 
 
 def mark_on_all_replicas(floor: bytes) -> bytes:
-    """Return a range floor with the marker that every replica has received it."""
+    """Return a tombstone floor, marked to show that every replica has received it.
+
+    The marker is a special value in the ballot's proposer field.
+    """
     return floor[:_PROPOSER] + _ALL
 
 
 def is_on_all_replicas(floor: bytes) -> bool:
-    """Return True if a range floor has the marker set by `mark_on_all_replicas`."""
+    """Return True if a tombstone floor has the marker set by `mark_on_all_replicas`."""
     return floor[_PROPOSER:] == _ALL
 
 
 def is_reached(floor: bytes, by: bytes) -> bool:
-    """Return True if a replica whose range floor is `by` has reached `floor`."""
+    """Return True if a replica's tombstone floor, `by`, is at or above `floor`.
+
+    The comparison ignores the proposer field, which may hold the marker of `mark_on_all_replicas`.
+    """
     return floor[:_PROPOSER] <= by[:_PROPOSER]
 
 
@@ -63,11 +69,13 @@ def _never() -> float:
 
 
 class HybridClock:
-    """A strictly increasing microsecond clock that follows wall and observed time.
+    """A strictly increasing microsecond clock for ballots.
 
-    A wall clock that was once years ahead leaves ballots in the future, and all later ballots
-    follow them. To keep ballot ages measurable, the clock advances from that value at the rate of
-    `steady_s`, a monotonic clock in seconds.
+    It is never behind the wall clock or any value passed to `observe`.
+
+    If a wall clock was once far ahead, this clock stays ahead too, because it cannot go back. It
+    then advances at the rate of `steady_s`, a monotonic clock in seconds, so that the age of a
+    ballot can still be measured.
     """
 
     def __init__(
@@ -80,7 +88,10 @@ class HybridClock:
         self._last_s = 0.0  # Monotonic time at which `last_us` was set.
 
     def now_us(self) -> int:
-        """Return the current ballot time, which an hour-old ballot trails by an hour."""
+        """Return the current time of this clock in microseconds, without advancing it.
+
+        Subtracting a ballot's clock field from this time gives the ballot's age.
+        """
         passed_us = int((self._steady_s() - self._last_s) * 1e6)
         return max(self._wall_us(), self.last_us + passed_us)
 

@@ -21,10 +21,10 @@ STALLED_S = 0.05
 
 
 class _Streaming:
-    """Whether the kernel supports writes that bypass the page cache (Linux 6.14).
+    """The flag for uncached writes (RWF_DONTCACHE, Linux 6.14), or 0 if it is unsupported.
 
-    Filling new cache pages was three quarters of the cost of storing large objects. Pages that are
-    released immediately get recycled, which doubles the speed of the whole path.
+    Without the flag, filling new page cache pages took three quarters of the cost of storing large
+    objects. With it, the kernel releases and reuses the pages immediately, which doubles the speed.
     """
 
     flag = 0x80  # RWF_DONTCACHE, or 0 after the kernel or file system has rejected it.
@@ -65,15 +65,18 @@ def _write_some(fd: int, buffers: Sequence[Buffer], offset: int, *, large: bool)
 
 
 def always() -> bool:
-    """Return True; this is the default `alone` callback of a `Writer`."""
+    """Return True. This is the default for the `alone` argument of `Writer`."""
     return True
 
 
 class Writer:
-    """A device's sync thread, which passes results directly to the event loop.
+    """A thread that runs one device's writes and syncs, and reports to the event loop.
 
-    Per commit it costs 8 µs of CPU and 10 µs of latency, compared with 23 and 48 for an executor.
-    `alone` returns True if the event loop serves only this disk and so may block on it.
+    It is cheaper than an executor. A commit costs 8 µs of CPU instead of 23 µs, and adds 10 µs of
+    latency instead of 48 µs.
+
+    The callback `alone` returns True if the event loop serves no other disk. Only then may
+    `run_now` block the loop.
     """
 
     def __init__(self, alone: Callable[[], bool] = always) -> None:

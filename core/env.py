@@ -36,9 +36,10 @@ class File(Protocol):
         ...
 
     def append_now(self, buffers: Sequence[Buffer]) -> bool:
-        """Append and sync inline, if the disk is fast and idle enough to make that cheaper.
+        """Append and sync in the calling thread, and return True, if that is cheap now.
 
-        Otherwise write nothing and return False.
+        It is cheap if the disk is fast and mostly idle. Otherwise write nothing and return False,
+        so that the caller uses `append_synced`.
         """
         ...
 
@@ -142,8 +143,8 @@ class SharedMemory(Protocol):
     def close(self, *, unused: bool) -> None:
         """Release the memory.
 
-        Set `unused` if it has no readers left, which frees it immediately even if other processes
-        still have it open.
+        Set `unused` if no process will read the memory again. It is then freed immediately, even if
+        other processes still have it open.
         """
         ...
 
@@ -200,7 +201,10 @@ class Disk(Protocol):
         ...
 
     def reserve_space(self) -> int:
-        """Reserve space for small writes on a full disk; return the bytes now reserved."""
+        """Set aside space so that small writes can still succeed after the disk fills up.
+
+        Return the number of bytes that are now set aside.
+        """
         ...
 
     def stalled(self) -> bool:
@@ -250,8 +254,9 @@ class Env(Protocol):
         ...
 
     def mutant_enabled(self, name: str) -> bool:
-        """Return True if the named rule is disabled to prove that the simulator notices.
+        """Return True if the simulator has enabled the deliberate bug (mutant) with this name.
 
-        This is always False in production.
+        The simulator enables mutants to prove that its checks detect them. In production, the
+        result is always False.
         """
         ...

@@ -50,7 +50,10 @@ class Conflict(Refused):
 
 
 class PreconditionFailed(Refused):
-    """A request's precondition is false, based on a confirmed record."""
+    """The condition of a conditional request, such as an expected ETag, is not met.
+
+    The condition was evaluated against a confirmed record, and not a possibly stale replica.
+    """
 
 
 class Unavailable(RingstackError):
@@ -66,7 +69,10 @@ class Full(Unavailable):
 
 
 class Stale(Unavailable):
-    """The caller used an older range stage than the replicas have; refresh and retry."""
+    """The replicas rejected a request because its range stage is older than theirs.
+
+    The caller must reload the container's settings and retry. `stage` is the replicas' stage.
+    """
 
     def __init__(self, stage: int) -> None:
         super().__init__("Fenced", f"the range is fenced at stage {stage}")
@@ -74,7 +80,10 @@ class Stale(Unavailable):
 
 
 class Moved(Unavailable):
-    """The range's replicas differ from the caller's ring; fetch `epoch` and retry."""
+    """The caller's ring is outdated, because the range has moved to other replicas.
+
+    The caller must fetch the ring epoch with the number `epoch` and retry.
+    """
 
     def __init__(self, epoch: int) -> None:
         super().__init__("Moved", f"the replicas of the range have changed by epoch {epoch}")

@@ -15,7 +15,7 @@ REQUESTER: ContextVar[str] = ContextVar("asker", default="")
 
 
 class FairLock:
-    """Fair semaphore that admits up to `places` holders at a time."""
+    """Fair semaphore that admits up to `slots` holders at a time."""
 
     def __init__(self, slots: int = 1) -> None:
         self._free = slots

@@ -285,9 +285,9 @@ class Installation:
     def device_path(self, ring_path: str) -> Path:
         """Return the directory of a device, given its path in the ring.
 
-        If the data directory was moved or copied, its devices came with it. The device is looked up
-        in the current data directory first, so that writes never go to an original that is about to
-        be removed.
+        After the data directory is moved or copied, the ring may still hold the old path. A
+        matching device inside the current data directory is therefore preferred. Otherwise a copied
+        cloud would write to the original's devices.
         """
         path = self.data / ring_path
         if path.is_relative_to(self.data):
@@ -301,11 +301,11 @@ class Installation:
     def accepts_device(self, path: Path, begun: tuple[str, ...] = ()) -> bool:
         """Return True if a new device may be created at `path`, following symlinks.
 
-        It must be directly in `devices`, or an empty directory that is not reserved for other
-        files.
+        The path must be a direct child of the `devices` directory, or an empty directory outside
+        the reserved parts of the data directory. The file names in `begun`, which an interrupted
+        device creation may have left, do not count as contents.
 
-        The check is needed because ring administrators choose these paths, including on other
-        machines. `begun` lists files that an interrupted device creation may have left.
+        The check is needed because a ring administrator can choose device paths on any node.
         """
         resolved, data = path.resolve(), self.data.resolve()
         if resolved.parent == self.devices.resolve():

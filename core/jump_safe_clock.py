@@ -25,7 +25,10 @@ class JumpSafeClock:
         self._pending_jump: tuple[int, float] | None = None
 
     def read_us(self, wall_us: int, steady_s: float) -> int:
-        """Return the trusted time, which is never later than `wall_us`."""
+        """Return the wall time `wall_us`, minus any forward jump that is not yet confirmed.
+
+        `steady_s` is the current monotonic time in seconds. The result is in microseconds.
+        """
         steady_us = int(steady_s * SECOND_US)
         offset_us = wall_us - steady_us
         if offset_us > self._offset_us + JUMP_TOLERANCE_US:

@@ -1,10 +1,10 @@
 """In-process change notifications for long polls.
 
-A long poll reads the mark, checks the state, and waits for a change after that mark or a timeout.
-Then it checks the state again.
+A long poll first reads the change counter, `Notifier.mark`, and then checks its state. It waits
+until the counter passes that value or a timeout expires, and checks the state again.
 
 A wake-up carries no data, so a spurious one is harmless. A change in another process sends no
-wake-up, which only costs the wait.
+wake-up, so the long poll sees it only after the timeout.
 """
 
 from __future__ import annotations

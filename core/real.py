@@ -111,11 +111,15 @@ class RealEnv:
             return None
 
     def open_memory(self, handle: str) -> memoryview | None:
-        """Map another process's memory, provided that the handle has its token."""
+        """Map another process's shared memory read-only.
+
+        Return None if the memory is inaccessible, or if the random token in `handle` does not match
+        it.
+        """
         return open_memory(handle)
 
     def mutant_enabled(self, name: str) -> bool:
-        """Return False, because production never disables a rule."""
+        """Return False. Mutants are deliberate bugs that only the simulator enables."""
         del name
         return False
 
@@ -163,9 +167,10 @@ class RealSharedFile:
 class RealFile:
     """An append-only file with one writer at a time.
 
-    Small appends overwrite zeros that were written ahead. A sync that changes neither the file's
-    length nor its blocks skips the file system's journal and takes half the time. After a crash,
-    recovery finds the remaining zeros after the data and truncates them.
+    To speed up small appends, the file is extended with zeros in advance, and the appends overwrite
+    those zeros. The sync then changes neither the file's length nor its blocks, so it skips the
+    file system's journal and takes half the time. After a crash, recovery truncates the unused
+    zeros.
     """
 
     def __init__(
@@ -299,7 +304,7 @@ class RealFile:
         return await self._in_pool(lambda: all(_punch(self._fd, *hole) for hole in holes))
 
     async def seal(self) -> None:
-        """Truncate and sync in the writer's thread, so that the event loop is not blocked."""
+        """Finish appending: trim the preallocated zeros and sync, in the writer's thread."""
         await self._writer.submit(lambda: self.truncate(self._size))
 
     def is_at_path(self) -> bool:
@@ -328,7 +333,8 @@ class RealFile:
 class RealDisk:
     """A `Disk` backed by a host directory.
 
-    The operator chooses `root`, and Ringstack owns all paths below it. See `Writer` for `alone`.
+    The operator chooses `root`, and Ringstack owns all paths below it. `alone` returns True if the
+    event loop serves only this disk, so that a fast write may block the loop.
     """
 
     def __init__(self, root: Path, alone: Callable[[], bool] = always) -> None:
@@ -348,7 +354,7 @@ class RealDisk:
             return []
 
     def shared_path(self, path: str) -> str:
-        """Return the absolute path."""
+        """Return the absolute path by which another local process can open a file."""
         return str((self.root / path).absolute())
 
     def open_append(self, path: str) -> RealFile:
@@ -392,7 +398,7 @@ class RealDisk:
             return ""
 
     def reserve_space(self) -> int:
-        """Rebalance the ballast file and return its size."""
+        """Adjust the space reserved for writes on a full disk; return the bytes reserved."""
         self._ballast.balance()
         return self._ballast.size
 
@@ -431,11 +437,13 @@ def boot_id() -> bytes:
 
 
 def page_cache_id(path: Path) -> bytes:
-    """Return an identifier of a directory's page cache, or empty bytes if unknown.
+    """Return an ID that changes when a directory's unsynced writes may have been lost.
 
-    Unsynced writes there are intact as long as the identifier is unchanged and no write has failed.
-    It changes after a reboot, a disk removal or, since Linux 6.8, a remount. It also differs for a
-    copy of the directory, which may have been made during writes.
+    While the ID is unchanged and no write has failed, those writes are intact. The ID changes after
+    a reboot, a disk removal or, since Linux 6.8, a remount. A copy of the directory also has a
+    different ID, because the copy may have been made during writes.
+
+    Return empty bytes if the kernel provides too little information.
     """
     status = path.stat()
     device = status.st_dev
@@ -493,7 +501,10 @@ def make_directory(path: Path) -> None:
 
 
 def chown_to_owner(path: Path, *, of: Path | None = None) -> None:
-    """If running as root, give a new file to the owner of its directory, or of `of`."""
+    """If running as root, give a new file the same owner as its directory.
+
+    If `of` is set, use the owner of that path instead.
+    """
     if owner := _other_owner(of or path.parent):
         os.lchown(path, *owner)
 

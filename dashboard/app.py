@@ -361,7 +361,10 @@ def csp_source(origin: str) -> str:
 
 
 def _referring_page(request: Request) -> str:
-    """Return the page that submitted the form, or "" if it is unknown or not GET-able."""
+    """Return the path and query of the console page that submitted a form.
+
+    Return "" if the page is unknown, or if no GET route serves it.
+    """
     referrer = login.referrer_path(request)
     try:
         find_route("GET", referrer.partition("?")[0].removeprefix(PREFIX))

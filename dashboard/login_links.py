@@ -26,9 +26,10 @@ class LoginLinks:
         self._tickets: dict[bytes, _Ticket] = {}
 
     def create(self, session: Session) -> str:
-        """Create a ticket for a session.
+        """Create a ticket for a session and return it.
 
-        The limit is per user, so other users' tickets are never evicted.
+        If the user already has `PER_USER_MAX` tickets, the oldest one is invalidated. Tickets of
+        other users are not affected.
         """
         now_us = self._env.wall_us()
         valid_tickets = {

@@ -272,7 +272,10 @@ def summary(cloud: dict[str, Any] | None, attention_count: int, project: str) ->
 
 
 class ResourceSummary(NamedTuple):
-    """Summary of one resource type. `first` is the suggested action if there are none."""
+    """Summary of one resource type on the overview page.
+
+    `first` is the action to suggest if the project has no resource of this type yet.
+    """
 
     name: str
     page: str

@@ -73,10 +73,10 @@ def shell(text: str) -> str:
 
 
 def aws(params: dict[str, Any]) -> str:
-    """Format parameters for an `aws s3api` command.
+    """Format parameters as the options of an `aws s3api` command.
 
-    Values that contain "://" are passed as JSON, because as an option `file://…` would read the
-    user's local file.
+    If any value is not a string or contains "://", all parameters go into `--cli-input-json`
+    instead. Given an ordinary option with the value `file://…`, the CLI would read a local file.
     """
     if all(
         isinstance(param_value, str) and "://" not in param_value for param_value in params.values()
@@ -93,7 +93,11 @@ def last(name: str) -> str:
 
 
 def is_harmless(name: str) -> bool:
-    """Return True if a name cannot be read as an option or escape with ".."."""
+    """Return True if a name is safe to use in a suggested CLI command.
+
+    A name that starts with "-" could be read as an option. A name with a ".." segment could make a
+    download write outside the current directory.
+    """
     return not name.startswith("-") and ".." not in name.split("/")
 
 
@@ -142,7 +146,7 @@ async def show(
 async def confirm(
     page_request: PageRequest, title: str, warning: str, button: str, back: str
 ) -> Response:
-    """Render a confirmation page that resubmits the form with `sure` added."""
+    """Render a confirmation page whose button resubmits the form with the extra field `sure`."""
     return await show(
         page_request,
         "confirm.html",

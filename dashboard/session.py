@@ -24,7 +24,7 @@ class Session(NamedTuple):
     )  # Service types missing from the token's catalog.
 
     def offers(self, path: str) -> bool:
-        """Return True if the services that a page needs exist, so it can be shown."""
+        """Return True if the cloud has every service that the page at `path` requires."""
         return not missing_for_page(path, self.missing_services)
 
     @property

@@ -180,20 +180,21 @@ class ImageAPI:
                 await registry.delete(db, self._service, row)
 
     async def delete_if_incomplete(self, db: Connection, image_id: str) -> None:
-        """Delete a service-created image unless it has its data or is already deleted.
+        """Delete an image that a service created, but only if the image has no data yet.
 
-        A completed image belongs to its user, and the user may see it complete before the creating
-        service does.
+        An image that has its data is kept, because its user may already have seen it become active,
+        even before the creating service did. Do nothing if the image is already deleted.
         """
         row = await images.get(db, image_id)
         if row is not None and row["status"] not in states.READABLE:
             await self.delete(db, image_id)
 
     async def location(self, image_id: str) -> Location:
-        """Return the location of an image's boot form, creating the form if necessary.
+        """Return the snapshot that holds an image's data in raw format (its boot form).
 
-        This may take minutes and must be called outside any transaction. A deleted image's location
-        stays available while a subscriber vetoes `Event.BEFORE_DELETE`.
+        The image is converted first if necessary. This may take minutes, so call this method
+        outside any transaction. A deleted image's location stays available while a subscriber
+        vetoes `Event.BEFORE_DELETE`.
 
         Raises:
             NotFound: The image does not exist.

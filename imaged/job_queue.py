@@ -41,9 +41,11 @@ DATA_JOBS = (UPLOAD, IMPORT, CLONE, CONVERT, HASH)
 def create_job(
     service: Service, kind: str, subject_id: str, project_id: str | None, **parameters: Any
 ) -> Job:
-    """Build a job for an image on behalf of its project.
+    """Build a job for an image.
 
-    Each slow job kind gets its own share of worker slots, as if it were a project.
+    Worker slots are shared fairly among projects, and a job normally counts against `project_id`.
+    Conversion jobs and hashing jobs are slow, so each of these two kinds counts as a separate
+    project instead.
     """
     requester = Requester(kind if kind in SLOW_KINDS else project_id or "", "")
     now_us = service.now_us()

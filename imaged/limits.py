@@ -51,10 +51,10 @@ async def check_quota(db: Connection, owner: str | None, requested: Mapping[str,
 
 
 async def check_bytes(db: Connection, row: Row, size: int) -> float:
-    """Check that `size` bytes not yet counted fit the quota, or raise Fault 413.
+    """Raise Fault 413 if `size` more bytes would exceed the quota of the image's owner.
 
     Returns:
-        The bytes remaining in the quota, or infinity if there is no limit.
+        The bytes left in the quota before `size` is added, or infinity if there is no limit.
     """
     owner, resource = row["owner"], quota.quota_resource_for(row["status"])
     project_limits = await get_project_limits(db, owner) if owner and owner != PROJECT_ID else {}

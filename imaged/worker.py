@@ -23,7 +23,7 @@ CONCURRENT_JOBS = 8  # Concurrent jobs; one project may use half of the slots.
 
 
 def create_worker(service: Service) -> tuple[Worker[Service], Uploader]:
-    """Return this process's worker and its uploader, whose uploads are job attempts."""
+    """Return this process's job worker, and the Uploader that runs uploads as its jobs."""
     handlers: dict[str, JobHandler[Service]] = {}
     worker = Worker(
         service, job_queue.JOBS, handlers, purge=tasks.delete_expired, concurrency=CONCURRENT_JOBS

@@ -65,7 +65,7 @@ class RpcServer:
             return await self._open_measures().calculate(call.name, call.request)
 
     def _cancel_calculation(self, connection: ServerConnection, ticket: int) -> None:
-        """Expire the deadline of a calculation that is still running."""
+        """Cancel a running calculation by making its timeout expire immediately."""
         deadline = self._deadlines.get((connection, ticket))
         if deadline is not None and not deadline.expired():
             deadline.reschedule(0)
@@ -109,9 +109,11 @@ class RpcServer:
         connection.reply(call, wire.FAILED, msgspec.msgpack.encode(failure_of(error)))
 
     def _reply(self, connection: ServerConnection, call: Frame, reply: memoryview | None) -> None:
-        """Send one frame of a reply and keep the remainder for `CONTINUATION_TTL_S` seconds.
+        """Send as much of a reply as fits in one frame.
 
-        None means that the requested remainder is no longer available.
+        The remainder is stored for `CONTINUATION_TTL_S` seconds, so that the client can fetch it
+        with further calls. If `reply` is None, the client requested a remainder that is no longer
+        stored, and receives Unavailable.
         """
         if reply is None:
             self._reply_error(

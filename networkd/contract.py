@@ -209,12 +209,13 @@ class Group(msgspec.Struct, frozen=True):
 class HostState(msgspec.Struct, frozen=True):
     """The complete desired state of a host.
 
-    `members` holds the addresses and allowed address pairs of the groups that rules reference as
-    remote.
-
-    `gone` lists the ports and routers that the host must remove. The host keeps any others that the
-    state does not mention, because the database may have been restored from an older copy. None
-    comes from an API without explicit deletion, and then everything unlisted is removed.
+    Attributes:
+        members: The addresses and allowed address pairs of each group that a security group
+            rule names as its remote group.
+        gone: The IDs of the ports and routers that the host must remove. The host keeps other
+            unlisted ports and routers, because the database may have been restored from an
+            older copy. An API without explicit deletion sends None, and the host then removes
+            everything that the state does not list.
     """
 
     version: str
@@ -249,10 +250,12 @@ class RetainedPort(msgspec.Struct, frozen=True):
 class HostReport(msgspec.Struct, frozen=True):
     """An agent's report of its host's observed state.
 
-    `ports` lists the host's wired ports, and all its other ports are down. `retained` holds, by ID,
-    the ports that the API does not know. Their addresses and VXLAN IDs must not be allocated again.
-
-    `mtus` gives the MTU towards other hosts by physical network. The empty name stands for tunnels.
+    Attributes:
+        ports: The IDs of the ports that the host has wired. Its other ports count as down.
+        retained: The ports that the host keeps although the API has no record of them, by ID.
+            The API must not allocate their addresses and VXLAN IDs again.
+        mtus: The MTU towards other hosts, by physical network name. The entry with the empty
+            name applies to tunnels.
     """
 
     version: str  # Version of the desired state that this report refers to.

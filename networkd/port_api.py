@@ -268,10 +268,10 @@ class PortAPI:
     async def release_port(
         self, db: Connection, port_id: str, device_id: str, *, released: bool = False
     ) -> None:
-        """Unbind a port from a device.
+        """Unbind a port from a device, such as a server.
 
-        Do nothing if it is gone or has another device. Its addresses are quarantined, unless
-        `released` confirms that the device released them.
+        Do nothing if the port no longer exists or belongs to another device. The port's addresses
+        are quarantined, unless `released` confirms that the device has stopped using them.
         """
         row = await rows.by_id(db, ports.TABLE, port_id)
         if row is not None and row["device_id"] == device_id:

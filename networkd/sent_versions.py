@@ -1,8 +1,10 @@
-"""In-memory record of the state versions sent to hosts.
+"""In-memory record of the ports and routers in each desired state sent to a host.
 
-A report refers only to the contents of its version. The last few versions of each host are kept,
-and are lost when the process exits. An unknown version is assumed to have contained everything,
-because anything that it lacked would soon be sent again.
+An agent's report names the state version that the agent applied. The report can confirm only the
+resources in that version, so the API needs to know the version's contents.
+
+The last `VERSIONS_MAX` versions of each host are kept until the process exits. An unknown version
+is assumed to have contained every port, because any port that it lacked would soon be sent.
 """
 
 from __future__ import annotations

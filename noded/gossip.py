@@ -136,7 +136,10 @@ class Gossip:
             await self._compare_keys(link, member.name, status.keys)
 
     async def _compare_keys(self, link: Link, name: str, remote_digest: bytes) -> None:
-        """Fetch a node's keys and merge the missing ones, once per pair of digests."""
+        """Fetch another node's shared keys and merge them into the local keyrings.
+
+        Do nothing if neither node's key digest has changed since the last exchange with that node.
+        """
         if self._compared.get(name) == (remote_digest, self._keys.digest()):
             return
         keys = wire.decode(await call_node(link, wire.KEYS), dict[str, dict[int, bytes]])

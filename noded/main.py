@@ -118,9 +118,10 @@ async def serve(data: Path) -> None:
 
 
 def stage_returning_devices(rings: RingStore, nodes: set[str]) -> bool:
-    """Stage the devices of returning nodes that were declared lost.
+    """Put the devices of nodes that were declared lost, but are back, into the staged ring.
 
-    This takes effect on the primary node. Return False if the call should be retried.
+    This has an effect only on the primary node. Return False if staging failed and should be
+    retried.
     """
     try:
         if rings.has_draft() and rings.restore_returned(nodes):

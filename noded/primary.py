@@ -289,16 +289,18 @@ def remove(
 ) -> list[int]:
     """Remove a node permanently and return the IDs of the devices staged for removal.
 
-    A node whose devices hold data can be removed only as `lost`. It then stays on the membership
-    list, and its devices are staged again if it returns intact.
-
-    With `accept_loss`, the other devices continue immediately even where they have no majority
-    without it. The `doubtful` devices must catch up from others before they take part in decisions.
+    Args:
+        lost: Allow the removal although the node's devices hold data. Such a node stays on the
+            membership list, and its devices are staged again if it returns intact.
+        accept_loss: Proceed even if some partitions have no majority without the lost devices.
+            The remaining devices then decide alone, and the newest records may be lost.
+        doubtful: IDs of devices that are still resynchronising. They do not count towards a
+            majority.
 
     Raises:
         Refused: This is not the primary node, its list is outdated, or the removal is not allowed.
         NotFound: The node is unknown.
-        Conflict: The node holds data or is about to receive data.
+        Conflict: The node holds data or is about to receive data, or a majority would be lost.
     """
     require_primary(installation)
     store = RingStore(installation.ring)

@@ -101,10 +101,12 @@ class SharedKeys:
 def keyring_after_exchange(
     local: Secrets, remote: Secrets, *, expiring: bool, is_primary: bool
 ) -> Secrets:
-    """Return a node's keyring after an exchange between it and the primary node.
+    """Return the keyring that the local node should hold after it fetches `remote`.
 
-    `is_primary` is true if the local node is the primary. `expiring` is true for kinds whose old
-    keys expire, where only the primary's keys count.
+    The primary node (`is_primary`) adds the remote keys that it lacks. Any other node adopts the
+    primary node's keyring, but only once that keyring contains all local keys.
+
+    With `expiring`, old keys need not be preserved, so the primary node's keyring always wins.
     """
     local_secrets, remote_secrets = set(local.values()), set(remote.values())
     if is_primary:
@@ -116,9 +118,10 @@ def keyring_after_exchange(
 
 
 def merge_keyrings(local: Secrets, remote: Secrets) -> Secrets:
-    """Return the union of two keyrings, keeping the local active and staged keys.
+    """Return a keyring with the keys of both keyrings, renumbered where necessary.
 
-    No key gets a lower number than it had.
+    The local active key keeps the highest number, and the local staged key keeps number 0. Every
+    other key keeps its number or gets a higher one.
     """
     numbers: dict[bytes, int] = {}
     for secrets in (remote, local):

@@ -46,7 +46,9 @@ class Acceptor:
     def series_blocker(self, range_id: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
         """Return the ballot that blocks a series prepare, or None if it may be granted.
 
-        `stored_ballot` belongs to any stored name in the series, and is empty if there is none.
+        A series prepare reserves names that do not exist yet. If one of them is already stored, the
+        caller passes its ballot as `stored_ballot`, and the prepare is always blocked. Otherwise
+        `stored_ballot` is empty.
         """
         return (
             max(ballot, stored_ballot)
@@ -72,7 +74,10 @@ class Acceptor:
         return None
 
     def required_ceiling(self, ballot: bytes) -> int | None:
-        """Return the ceiling (µs) to sync before promising `ballot`, or None if covered."""
+        """Return the promise ceiling (µs) that must be on disk before `ballot` is promised.
+
+        Return None if the current ceiling is already at or above the ballot's clock.
+        """
         clock_us = clock_of(ballot)
         return None if clock_us <= self.ceiling_us else clock_us + CEILING_AHEAD_US
 
@@ -106,6 +111,9 @@ class Acceptor:
         self._promised[key] = ballot
 
     def finish_accept(self, key: bytes, ballot: bytes) -> None:
-        """Drop the promise for an accept that is on disk, since its record now holds it."""
+        """Discard a register's in-memory promise after an accept at `ballot` is on disk.
+
+        The stored record now blocks lower ballots. A promise for a higher ballot is kept.
+        """
         if self._promised.get(key, b"") <= ballot:
             self._promised.pop(key, None)

@@ -114,13 +114,13 @@ class Device(IndexedLog):
             self._update_state(epoch=epoch.number)
 
     def begin_doubt(self, promised_us: int = 0) -> None:
-        """Mark the device as possibly missing registers.
+        """Put the device in doubt, which means that it may have lost registers.
 
-        A device in this state (in doubt) does not vote until it has resynchronised its registers.
-        `promised_us` is the highest clock for which other devices know it to have made a promise.
+        The device does not vote until it has resynchronised its registers. `promised_us` is the
+        highest ballot clock that the device promised according to its rollback marker.
 
         Raises:
-            OSError: The mark cannot be stored.
+            OSError: The doubt state cannot be stored.
         """
         self.flush_stats()
         highest_clocks = [clock_of(self.stats(range_id).top) for range_id in self.ranges()]
@@ -364,9 +364,9 @@ class Device(IndexedLog):
             self._stop()
 
     def _distrust_index(self) -> None:
-        """Distrust the index after a disk failure.
+        """Make the next start rebuild the index, because the disk has failed.
 
-        Its on-disk state is unknown, regardless of the kernel's page cache.
+        The index on disk may be incomplete even if the page cache still holds a valid copy.
         """
         with contextlib.suppress(OSError):  # Closing the device retries this.
             self.index.distrust()
@@ -528,7 +528,11 @@ class Device(IndexedLog):
         *,
         limit: LogPosition | None = None,
     ) -> None:
-        """Delete the copies of blobs before `limit`, which defaults to the new record."""
+        """Delete blobs by writing a DROP record.
+
+        Only copies before log position `limit` are deleted. The default is the record's own
+        position.
+        """
         # A rewritten drop has an old limit, so it does not affect new appends.
         written = track_in_flight(self._dropping, blobs, done) if limit is None else done
         key = b"" if limit is None else records.encode_drop_limit(limit)

@@ -1,14 +1,16 @@
-"""The sweep generation of a device, which tracks passes of the orphan sweep.
+"""The generation of a device, which lets garbage collection run during writes.
 
-A pass starts by raising the generation of every device. The new generation applies as soon as its
-log record is queued. From then on, a record that references blobs is stored only if its parent
-record was read in this generation. Its newly referenced blobs must have been written or touched in
-this generation or the previous one.
+Each pass of the orphan sweep starts by raising the generation of every device. The new generation
+applies as soon as its log record is queued. From then on, the device stores a record that
+references blobs only under two conditions:
 
-Any record that can ever reference an older blob was therefore on some device when its generation
-rose. Until the pass ends, replaced records are kept in a separate table. That table and the current
-rows together cover everything that was stored at that time. A device whose index was rebuilt has
-lost the table and reports this.
+- The record that it was derived from (its parent) was read in this generation.
+- Its newly referenced blobs were written or touched in this generation or the previous one.
+
+An older blob can therefore be in use only if a stored record referenced it when the pass started.
+To let the sweep find all such records, the device saves each record that is replaced during the
+pass in a separate table. Rebuilding the index loses that table, and the device then reports its
+state as incomplete.
 """
 
 from __future__ import annotations
@@ -34,7 +36,11 @@ PURGED_MAX = 5_000  # Rows of old passes deleted per commit.
 
 
 class ReferenceRow(NamedTuple):
-    """An index key without its table prefix, with the row if it references blobs."""
+    """One register in a listing of blob references.
+
+    `key` is the index key without its table prefix. `row` is None if the register references no
+    blobs.
+    """
 
     key: bytes
     row: RegisterRow | None
@@ -43,8 +49,8 @@ class ReferenceRow(NamedTuple):
 class Generation:
     """The sweep generation of one device.
 
-    `number` is the value in the index, and `effective` includes raises that are still being
-    written.
+    `number` is the generation stored in the index. `effective` is the generation that calls are
+    checked against. It is higher than `number` while a new generation is being written.
     """
 
     def __init__(self, device: IndexedLog) -> None:
@@ -179,10 +185,11 @@ class Generation:
     # -- Generation stamps ------------------------------------------------------------------------
 
     def rejection_status(self, call: wire.Accept) -> int | None:
-        """Return the status that rejects a record with blob references, or None.
+        """Return the status with which to reject an accept that references blobs, or None.
 
-        REFUSED means that its parent was read before the generation rose and must be read again.
-        LATE means that its blobs may already have been swept.
+        REFUSED means that the proposer read the previous record before the generation was raised,
+        and must read it again. LATE means that the newly referenced blobs are so old that garbage
+        collection may already have deleted them.
         """
         if not call.flags & wire.HAS_BLOBS or not self.effective:
             return None
@@ -220,11 +227,19 @@ class Generation:
         device.write(records.TOUCH, stamp, b"".join(outdated), (), written)
 
     def stamp_of(self, blob: bytes, row: rows.BlobRow) -> int:
-        """Return the stamp for a copy of a piece, taking a pending touch into account."""
+        """Return the generation stamp to write when compaction copies a piece.
+
+        This is the current generation if a TOUCH record for the blob is being written, and
+        otherwise the piece's stored stamp.
+        """
         return self.number if blob in self._touching else row.stamp
 
     def droppable(self, blobs: Sequence[bytes], below: int) -> list[bytes]:
-        """Return the blobs whose pieces are all stamped below `below`, with none pending."""
+        """Return the blobs that garbage collection may delete.
+
+        A blob qualifies if all its pieces have a generation stamp lower than `below`, and no write
+        or touch of the blob is in progress.
+        """
         device = self._device
         return [
             blob

@@ -9,7 +9,10 @@ from collections.abc import Callable, Sequence
 def track_in_flight(
     counter: Counter[bytes], blobs: Sequence[bytes], done: Callable[[OSError | None], None]
 ) -> Callable[[OSError | None], None]:
-    """Count these blobs until the returned callback runs, which then calls `done`."""
+    """Increment `counter` for each blob, and return a callback for the end of the write.
+
+    The callback decrements the same entries and then calls `done`.
+    """
     counter.update(blobs)
 
     def written(error: OSError | None) -> None:

@@ -18,10 +18,11 @@ After = Annotated[bytes, msgspec.Meta(max_length=17)]
 
 
 class Floor(msgspec.Struct, array_like=True, frozen=True):
-    """Request to durably stop promising and accepting at or below `floor` in a range.
+    """Request to raise a range's tombstone floor durably to `floor`.
 
-    `common_floor` is a floor that every replica has had. A replica without it was restored from an
-    older copy and enters the doubt state.
+    The device then neither promises nor accepts ballots at or below `floor`. `common_floor` is an
+    earlier floor that every replica is known to have stored. A device with a lower floor must have
+    been restored from an older copy, so it starts to resynchronise its registers.
     """
 
     range_id: Id
@@ -66,8 +67,8 @@ class RowsCall(msgspec.Struct, array_like=True, frozen=True):
 class RangesCall(msgspec.Struct, array_like=True, frozen=True):
     """Request for a page of a device's ranges, ordered by (partition, ID).
 
-    `partition` restricts the listing to one partition. `counted` means that the reply counts as a
-    replica's vote.
+    `partition` restricts the listing to one partition. `counted` means that the caller counts the
+    reply towards a majority. A device that may have lost registers rejects such a request.
     """
 
     after: After
@@ -183,10 +184,11 @@ class SweepCall(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ReferencesCall(msgspec.Struct, array_like=True, frozen=True):
-    """Request for the records that referenced blobs when the generation was raised.
+    """Request for a page of the records that reference blobs, for garbage collection.
 
-    With `replaced`, list the records that have been replaced since then. Number 0 lists the current
-    records, regardless of generation.
+    `number` is the generation of the sweep pass. Without `replaced`, the device lists its current
+    records. With `replaced`, it lists the records that were replaced since the pass began. If
+    `number` is 0, the device lists its current records regardless of its generation.
     """
 
     number: Word
@@ -264,8 +266,9 @@ class DropRanges(msgspec.Struct, array_like=True, frozen=True):
 class Relearned(msgspec.Struct, array_like=True, frozen=True):
     """Resynchronisation result for a device in doubt, which may have lost registers.
 
-    With a range, no other replica holds these names and ballots, so the device removes them.
-    Without a range, resynchronisation is complete and the device votes again.
+    If `range_id` is set, `names` lists (name, ballot) pairs of that range that no other replica
+    holds, and the device removes them. If `range_id` is empty, resynchronisation is complete and
+    the device votes again.
     """
 
     doubt: Count

@@ -18,10 +18,10 @@ PersistEpoch = Callable[[Epoch], None]
 
 
 class Placement:
-    """The ring epoch in force.
+    """The ring epoch that this process currently uses.
 
-    The callback stores a newer epoch durably and may raise OSError or Conflict. `min_epoch` is the
-    lowest epoch number that may be used.
+    `persist` stores a newer epoch durably, and may raise OSError or Conflict. While the current
+    epoch's number is below `min_epoch`, calls that name a replica set are rejected.
     """
 
     def __init__(self, epoch: Epoch, persist: PersistEpoch, *, min_epoch: int = 0) -> None:
@@ -40,7 +40,12 @@ class Placement:
         return True
 
     def rejection_status(self, range_id: bytes, config: int) -> int | None:
-        """Return the error status for a call to replica set `config`, or None if valid."""
+        """Return an error status if the caller uses a different replica set for a range.
+
+        `config` is the number of the epoch in which the caller's replica set took effect. The
+        result is OLD_RING if the caller's ring is outdated, NEW_RING if this process's ring is
+        outdated, and None if the call may proceed.
+        """
         if config == wire.ANY_CONFIG:
             return None
         if self.epoch.number < self._min_epoch:

@@ -43,9 +43,10 @@ class Reclaim:
     # -- Applying log records ---------------------------------------------------------------------
 
     def apply_floor(self, scanned: ScannedRecord) -> None:
-        """Apply a FLOOR record.
+        """Apply a FLOOR record, which raises a range's tombstone floor.
 
-        A floor also acts as a fence, because its ballot was promised at its stage.
+        The floor is a ballot, and the range's stage is raised to that ballot's stage. Calls at
+        older stages are then rejected, as they are after a fence.
         """
         floor = scanned.head
         stats = self._device.stats(scanned.key)
@@ -59,10 +60,11 @@ class Reclaim:
         )
 
     def apply_forget(self, scanned: ScannedRecord) -> None:
-        """Remove each listed name, unless its row has a newer ballot or later position.
+        """Apply a FORGET record by removing its names from the index.
 
-        An older segment may still hold an older record of the name, so matching only the tombstone
-        is not enough.
+        A name is kept if its row has a higher ballot than the listed one, or was written after the
+        record's limit (a log position). Rows with lower ballots are removed too, because a rebuild
+        may find an older record of the name instead of the tombstone.
         """
         range_id = scanned.key[: wire.RANGE_BYTES]
         limit = records.drop_limit(scanned.key[wire.RANGE_BYTES :]) or scanned.position
@@ -111,9 +113,11 @@ class Reclaim:
         *,
         limit: LogPosition | None = None,
     ) -> None:
-        """Write a FORGET record for names at these ballots or older, before `limit`.
+        """Write a FORGET record that removes the given (name, ballot) pairs from a range.
 
-        The limit is the position of the new record, except when compaction rewrites a record.
+        The record removes rows that have the given ballot or a lower one, and that precede the log
+        position `limit`. The default limit is the new record's own position. Compaction passes the
+        original limit when it rewrites a FORGET record.
         """
         head = records.encode_head(records.ForgetHead(list(names)))
         key = range_id + (b"" if limit is None else records.encode_drop_limit(limit))
@@ -124,16 +128,21 @@ class Reclaim:
         )
 
     def is_forgetting(self, key: bytes) -> bool:
-        """Return True if a FORGET record for `key` (range ID plus name) is in flight.
+        """Return True if a FORGET record for `key` (range ID plus name) is being written.
 
-        A copy appended by compaction now would land after that record.
+        Compaction must not copy that register now. The copy would follow the FORGET record in the
+        log and so restore the name.
         """
         return key in self._forgetting
 
     # -- Calls ------------------------------------------------------------------------------------
 
     def reclaimable(self, range_id: bytes, names: Sequence[Name]) -> list[Name]:
-        """Return the names held as tombstones at exactly their ballot, up to the floor."""
+        """Return the (name, ballot) pairs whose tombstones this device may remove.
+
+        The device must hold a tombstone at exactly that ballot, and the ballot must be at or below
+        the range's tombstone floor.
+        """
         floor = self._device.stats(range_id).floor
         tombstone_flags = self.holds_tombstones(range_id, names)
         return [

@@ -153,19 +153,17 @@ class ReplicaState(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Accept(msgspec.Struct, array_like=True, frozen=True):
-    """Request to store a record at `ballot`.
+    """Request to store a record at `ballot`. The body is summary + meta + inline.
 
-    The body is summary + meta + inline.
-
-    `chosen` means that a majority is known to hold exactly this record, so promises cannot block
-    it. The majority held it when the range had the given `floor`.
-
-    For a record that references blobs, `basis` is the generation of the device from which its
-    parent was read. `stamp` is the lowest stamp of the newly referenced blobs.
-
-    `alone` means that the caller is unlikely to send another request before the reply. `settles`
-    means that some replica already holds the record, and the name is unreadable until a majority
-    does.
+    Attributes:
+        chosen: A majority is known to hold exactly this record, so promises cannot block it.
+        floor: The range's tombstone floor at the time when that majority held the record.
+        basis: For a record that references blobs, the sweep generation of the device from which
+            the proposer read the previous record.
+        stamp: The lowest generation stamp among the blobs that the record newly references.
+        alone: The caller is unlikely to send another request before it receives the reply.
+        settles: Another replica already holds the record, and the name is unreadable until a
+            majority does. Such a record may use more of a nearly full disk.
     """
 
     range_id: Id
@@ -196,15 +194,19 @@ class AcceptAll(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Rejection(msgspec.Struct, array_like=True, frozen=True):
-    """The ballot that blocks a call: promised, stored, or the floor after a restart."""
+    """Reply to a rejected prepare or accept, with the ballot that blocked it.
+
+    This is a promised ballot, the stored record's ballot, or the device's or range's floor.
+    """
 
     ballot: bytes
 
 
 class Read(msgspec.Struct, array_like=True, frozen=True):
-    """Request to read a register at a stage.
+    """Request to read a register.
 
-    `config` is the epoch in which the caller's replica set took effect.
+    `stage` is the caller's stage of the range, and the request is rejected if that stage is
+    outdated. `config` is the number of the epoch in which the caller's replica set took effect.
     """
 
     range_id: Id

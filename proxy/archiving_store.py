@@ -59,9 +59,12 @@ class Write(Protocol):
 class ArchivingStore:
     """A store that copies replaced objects to their container's archive.
 
-    `copy_store` is the store that performs the copies, which differs when bodies are encrypted in a
-    layer above. `propagation_s` is how long other processes may use stale container attributes. A
-    new archive or encryption setting is acknowledged only after that time.
+    `copy_store` performs the copies and defaults to this store. If an encrypting store wraps this
+    one, set `copy_store` to the encrypting store.
+
+    `propagation_s` is the number of seconds for which other processes may use stale container
+    attributes. A request that sets an archive or default encryption waits that long before it
+    returns.
     """
 
     def __init__(self, store: Store, env: Env, *, propagation_s: float = 0.0) -> None:
@@ -124,9 +127,10 @@ class ArchivingStore:
             await asyncio.sleep(self._propagation_s)
 
     async def _archive_for(self, where: ObjectName, check: Check | None) -> Archive | None:
-        """Return the archive for a write, or None if there is none or the caller archives.
+        """Return the archive to which a write must copy the object that it replaces.
 
-        Raise NotFound if the container is missing.
+        Return None if the container has no archive, `where` is not an ordinary object, or `check`
+        shows that archiving is already handled. Raise NotFound if the container is missing.
         """
         if where.space != OBJECTS or isinstance(check, _ReplacementCheck):
             return None
@@ -379,9 +383,10 @@ class _ReplacedError(PreconditionFailed):
 
 
 class _ReplacementCheck:
-    """The condition of a write whose archiving is already handled.
+    """A write condition that fails if the object has changed since it was archived.
 
-    It runs `check` and verifies that the expected object is still current.
+    It also runs the caller's own `check`. A write that carries this condition is not archived
+    again.
     """
 
     def __init__(self, check: Check | None) -> None:

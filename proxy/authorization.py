@@ -58,11 +58,13 @@ class AccessRequester(NamedTuple):
 
 
 class AuthorizationResult(NamedTuple):
-    """An authorization result, with the inputs to repeat it on another record.
+    """An authorization result, with the inputs needed to repeat the check at commit time.
 
-    `allowed` is the overall result. `by_fallback` means that a Swift ACL allows the request unless
-    `decision` is an explicit deny. `depends_on_object` means that another record could change the
-    decision.
+    Attributes:
+        allowed: The overall result.
+        decision: The result of the S3 rules alone: policies, ownership and S3 ACLs.
+        by_fallback: A Swift ACL allows the request. An explicit deny in `decision` still wins.
+        depends_on_object: The result could change if the object's record changes.
     """
 
     allowed: bool
@@ -165,10 +167,10 @@ def _key_of(where: ObjectName) -> str:
 async def _archive_denial(
     store: Store, requester: AccessRequester, request: AccessRequest, attributes: Mapping[str, str]
 ) -> AccessDecision | None:
-    """Return the decision of an archive whose policy denies this deletion, if any.
+    """Return the denial if the archive container's policy forbids this DELETE, else None.
 
     With X-Versions-Location, a DELETE also deletes the newest archived copy. The caller needs no
-    grant on the archive, but an explicit deny applies.
+    grant on the archive container, but an explicit deny there applies.
     """
     archive = archive_of(attributes)
     if archive is None or archive.mode != STACK:

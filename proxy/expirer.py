@@ -51,9 +51,10 @@ async def run_forever(cluster: Cluster, store: ClusterStore) -> None:
 async def expire_device(
     cluster: Cluster, store: ClusterStore, target: Target, now_s: int, *, early: bool = False
 ) -> int:
-    """Delete the expired registers that one device reports, and return the count.
+    """Delete the registers that one device reports as expired at `now_s`, and return the count.
 
-    With `early`, process only replaced blobs, some of which are released before their deadline.
+    With `early`, process only the queue of replaced blobs (`store.reaper`). When space is low, the
+    caller sets `early` and passes a future `now_s` to release those blobs sooner.
     """
     head = wire.encode(wire.ExpiredCall(now_s + 1, BATCH_MAX))
     try:
@@ -83,7 +84,7 @@ async def expire_device(
 
 
 async def _expire_fenced(store: ClusterStore, row: wire.ExpiredRow, now_us: int) -> bool:
-    """Expire a register, retrying at a newer stage if the device missed a fence."""
+    """Expire a register, and retry once if the range stage that the device reported is stale."""
     try:
         return await _expire(store, row, row.stage, now_us)
     except Stale as stale:

@@ -69,8 +69,9 @@ class Quotas:
     ) -> int | None:
         """Return the bytes that may still be stored, or None if no quota limits them.
 
-        `size` is the upload size in bytes, or None if unknown. For a `part`, pending parts count as
-        used space: the container's for its quota, and those of all containers for the account's.
+        `size` is the upload size in bytes, or None if unknown. Set `part` for a part of a multipart
+        upload. The parts of unfinished uploads then count as used space, for both the container
+        quota and the account quota.
 
         Raises:
             QuotaExceeded: The upload exceeds a quota.

@@ -37,8 +37,8 @@ class ApiHandler(Protocol):
 class Router:
     """Router that assigns request IDs, and routes, counts and logs requests.
 
-    A request for the host of `public_url` is treated as using that URL's scheme, regardless of the
-    last proxy hop.
+    If a request's Host header matches `public_url`, the request is given that URL's scheme. A
+    request therefore still counts as HTTPS after a reverse proxy has terminated TLS.
     """
 
     def __init__(

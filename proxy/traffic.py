@@ -52,10 +52,11 @@ class Traffic:
             used.outgoing_bytes += len(response.body)
 
     def counters_of(self, bucket_key: BucketKey) -> BucketTraffic:
-        """Return the current counters for an (account, bucket) pair.
+        """Return the current counters for an (account, bucket) pair, creating them if necessary.
 
-        If the bucket does not fit in the report, its traffic is counted for the project. If the
-        project does not fit either, the counts are discarded.
+        If `BUCKETS_MAX` entries exist, or the bucket name is too long or unprintable, the project's
+        counters are returned instead. If `ENTRIES_MAX` entries exist, or the account is not a
+        project, new counters are not stored and are never reported.
         """
         used = self._counters.get(bucket_key)
         if used is None:

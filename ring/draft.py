@@ -54,12 +54,14 @@ class Draft:
         )
 
     def with_max_replicas(self) -> Draft:
-        """Return a draft with as many replicas as the devices allow, up to COPIES.
+        """Return a draft with one replica per device of positive weight, up to COPIES.
 
-        A cloud that started with one or two disks has fewer replicas.
+        A cloud that started with one or two disks uses this to gain replicas as disks are added.
+        The count is raised for the register index and for the `replicated-N` policy that `ringstack
+        up` created. That policy is renamed to match the new count, and its old name becomes an
+        alias.
 
-        This applies to records and to blobs of the policy that `ringstack up` named after its
-        replica count. That policy is renamed and keeps its old name as an alias.
+        The draft is unchanged if the new count or name would conflict with another policy.
         """
         current = self.settings.index_replicas
         copies = min(COPIES, sum(device.weight > 0 for device in self.devices))

@@ -51,9 +51,9 @@ class Sources(NamedTuple):
 
 
 class Source(NamedTuple):
-    """Origin of one moved replica.
+    """The device from which one replica of a partition was moved or copied.
 
-    If `stays` is true, the device keeps its replica and the new one is an additional copy.
+    `stays` is True if the partition gained a replica, so that `device` also retains its own copy.
     """
 
     replica: int
@@ -142,9 +142,10 @@ class Epoch:
     def primaries(self, partition: int, width: int) -> tuple[Device, ...]:
         """Return a partition's `width` distinct devices, in replica or fragment order.
 
-        An operation that began before replicas were added may request a width that no longer has a
-        table. It gets the first devices of the wider table, which are the original ones. After a
-        reverted change, the result may have fewer devices.
+        An operation that began before the replica count changed may pass a width that no longer has
+        a table. If the count was raised, the result is the first `width` devices of the wider
+        table, which hold the original replicas. If the increase was reverted, the result may have
+        fewer than `width` devices.
 
         Raises:
             NotFound: "UnknownWidth" if no table can serve the width.
@@ -157,9 +158,10 @@ class Epoch:
         return self._read(partition, width) if cached is None else cached
 
     def _table_for(self, width: int) -> int:
-        """Return the width of the table to use: `width` or the next wider one.
+        """Return the smallest table width that is at least `width`.
 
-        Raises NotFound if there is none and the last change was not reverted.
+        If all tables are narrower, raise NotFound. After a reverted change, return the largest
+        table width instead of raising.
         """
         wider = [table_width for table_width in self.tables if table_width >= width]
         if not wider and not self.aborted:
@@ -188,10 +190,10 @@ class Epoch:
         return Source(rows.replicas[row], device, device in self.primaries(partition, width))
 
     def index_sets(self, partition: int) -> tuple[tuple[Device, ...], ...]:
-        """Return the replica sets that must each agree on a partition's index range.
+        """Return the replica sets whose majorities must accept a change to a partition's index.
 
-        This is one set, or (new, old) in a joint epoch. If every member of a set was lost, its
-        ranges start again empty.
+        The result is (new, old) for a partition that moves in a joint epoch, and otherwise a single
+        set. If all devices of a set were lost, the partition's ranges start again empty.
         """
         new = self.primaries(partition, self.index_replicas)
         if not (self.joint or self.lost):

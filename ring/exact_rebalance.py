@@ -140,13 +140,19 @@ class _LevelRebalance:
             self._assign(replica, column, domain)
 
     def _release_cost(self, replica: int, column: int) -> tuple[bool, bool, int]:
-        """Return a sort key: moving replicas first, then replicas on overfull devices."""
+        """Return a sort key that ranks replicas by how cheap they are to move.
+
+        Replicas that are already moving sort first, followed by replicas on overfull devices.
+        """
         device = self.devices[replica, column]
         in_place = device != UNASSIGNED and not self.moved[replica, column]
         return in_place, in_place and bool(self._device_excess[device] <= 0), replica
 
     def _cheapest_surplus(self, column: int, replicas: list[int], count: dict[int, int]) -> int:
-        """Return the cheapest replica whose domain holds more than its minimum."""
+        """Return the replica that is cheapest to move out of a domain that can spare one.
+
+        A failure domain can spare a replica if it holds more than its minimum for this partition.
+        """
         spare = [
             replica
             for replica in replicas
@@ -216,10 +222,11 @@ class _LevelRebalance:
         return np.flatnonzero(self.domains.ravel() == domain)
 
     def _pick(self, link: Link, count: int) -> Integers:
-        """Choose up to `count` replicas to move along a link, cheapest first.
+        """Choose up to `count` replicas to move from the source domain of `link` to its target.
 
-        At most one replica per partition is chosen. Replicas that are already moving cost nothing.
-        Next come partitions that have not moved yet, starting with those on overfull devices.
+        At most one replica per partition is chosen. Replicas that are already moving are preferred,
+        because redirecting them copies no extra data. Next come replicas of partitions in which
+        nothing has moved yet, starting with replicas on overfull devices.
         """
         source, target = link
         slots = self._slots_of(source)

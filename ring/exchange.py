@@ -47,7 +47,10 @@ class Exchange:
             idle_rounds = 0 if enough else idle_rounds + 1
 
     def _round(self, *, again: bool) -> tuple[int, int]:
-        """Make one offer per missing replica and return the (offered, accepted) counts."""
+        """Propose a move for each replica that an underfull device lacks, and apply the valid ones.
+
+        Return the numbers of proposed and applied moves.
+        """
         overfull = np.flatnonzero(self._surplus > 0)
         underfull = np.flatnonzero(self._surplus < 0)
         source = np.repeat(overfull, self._surplus[overfull])

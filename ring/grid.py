@@ -85,7 +85,10 @@ class Grid:
 
 
 def occurrences(domains: Table, domain: Table | np.int64 | int) -> Table:
-    """Count how often each column contains a domain (given per column or once)."""
+    """Count, for each partition (column), the replicas that are in the failure domain `domain`.
+
+    `domain` is either one domain for all partitions or an array with one domain per partition.
+    """
     result = np.zeros(domains.shape[1], dtype=np.int32)
     for row in domains:
         result += row == domain

@@ -66,7 +66,11 @@ def _assign_level(grid: Grid, level: int, parent_domains: Table, rng: SeededRand
 
 
 def _needs_mixing(grid: Grid, level: int, parent_high: Table) -> bool:
-    """Return True if a domain has several replicas of a partition that can be swapped."""
+    """Return True if random swaps between the domains of `level` are worthwhile.
+
+    This requires a domain whose replica count may vary between partitions, under a parent domain
+    that may hold several replicas of one partition.
+    """
     loose = grid.low[level] < grid.high[level]
     return bool(np.any(loose & (parent_high[grid.parent[level]] > 1)))
 

@@ -107,10 +107,10 @@ class RingStore:
 
     @contextmanager
     def _epoch_write_lock(self) -> Iterator[None]:
-        """Serialize epoch writes.
+        """Hold an exclusive lock on the ring directory while an epoch is written.
 
-        If a command and the conductor build different epochs with the same number, the second write
-        is rejected.
+        A CLI command and the ring change conductor can build different epochs with the same number.
+        The lock ensures that the second writer sees the first epoch and fails.
         """
         directory = os.open(self.directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
@@ -147,9 +147,10 @@ class RingStore:
         doubtful: Collection[int] = (),
         accept_loss: bool = False,
     ) -> None:
-        """Check that every partition keeps a majority without the lost devices.
+        """Handle the partitions that have no index majority without the `lost` devices.
 
-        Otherwise, with `accept_loss`, publish an epoch in which the remaining devices decide alone.
+        If there are none, do nothing. Otherwise, with `accept_loss`, publish an epoch in which the
+        lost devices no longer vote. `description` names those devices in the error message.
 
         Raises:
             Conflict: A majority would be lost and `accept_loss` is not set.
@@ -177,7 +178,10 @@ class RingStore:
                 (self.directory / file_name(number)).unlink(missing_ok=True)
 
     def track_built_epochs(self) -> None:
-        """Start tracking locally built epochs, so that foreign epochs are detected."""
+        """Record the newest epoch as locally built, if a draft exists but no such record does.
+
+        A newer epoch that was built elsewhere then shows that this directory is outdated.
+        """
         if self._last_built_number() is None and self.has_draft():
             self._record_built_number(max(self.numbers(), default=0))
 

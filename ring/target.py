@@ -116,7 +116,11 @@ def even_bounds(capacities: Sequence[int], amount: int) -> tuple[list[int], list
 
 
 def _spread_shares(tree: Tree, by_weight: Sequence[Fraction], width: int) -> list[Fraction]:
-    """Divide `width` down the tree, evenly first and then by weight within the bounds."""
+    """Return each device's share when `width` replicas are placed as far apart as possible.
+
+    On each level of the tree, an even spread sets the bounds of each failure domain. Weights
+    determine the shares only within those bounds.
+    """
     usable = [1 if share else 0 for share in by_weight]
     two_nodes = sum(map(bool, tree.gather(LEVELS.index("node"), usable))) == 2
     above = [Fraction(width)]
@@ -165,10 +169,11 @@ def _divide(
     lows: Sequence[Fraction],
     highs: Sequence[Fraction],
 ) -> list[Fraction]:
-    """Split `amount` in proportion to weight, keeping each part within its bounds.
+    """Split `amount` in proportion to `weights`, with each part between its low and high bound.
 
-    Each iteration clamps the parts on the side with the larger overshoot and divides the remainder
-    again, so it fixes at least one part.
+    Each iteration compares the total excess above the high bounds with the total shortfall below
+    the low bounds. The parts responsible for the larger total are fixed at their bounds, and the
+    remaining amount is divided among the other parts.
     """
     parts = [low if low == high else ZERO for low, high in zip(lows, highs, strict=True)]
     free = [index for index, low in enumerate(lows) if low != highs[index]]
@@ -194,9 +199,10 @@ def _divide(
 
 
 def _round(exact: Sequence[Fraction], current: Sequence[int], total: int) -> list[int]:
-    """Round down, then round up enough values to reach `total`.
+    """Round each value in `exact` up or down, so that the results sum to `total`.
 
-    Domains that already hold the data are rounded up first.
+    A value is rounded up first if its `current` count already exceeds the rounded-down value,
+    because that avoids moving data.
     """
     floors = [value.numerator // value.denominator for value in exact]
     missing = total - sum(floors)

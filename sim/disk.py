@@ -96,7 +96,10 @@ class DiskState:
         return f"{path} byte {offset}"
 
     def truncate_at_damage(self) -> None:
-        """Truncate each segment at its first unreadable record, as if torn (a mutant)."""
+        """Truncate each segment at its first unreadable record.
+
+        This implements the mutant `damage-is-torn`, which mistakes corruption for a torn write.
+        """
         for path, data in self.files.items():
             if path.endswith(".seg"):
                 del data[_readable_length(data) :]
@@ -140,7 +143,10 @@ def _readable_length(data: bytearray) -> int:
 
 
 def _old_records(data: bytearray) -> list[tuple[int, int, int]]:
-    """Return (start, body start, end) of each record before the last two groups."""
+    """Return the (start, body start, end) offsets of a segment's older records.
+
+    The records that belong to the last two group markers are excluded.
+    """
     groups: list[list[tuple[int, int, int]]] = [[]]
     for offset, header in _headers(data):
         if header.kind == records.GROUP:
@@ -216,11 +222,11 @@ class SimDisk:
         return ""
 
     def reserve_space(self) -> int:
-        """Return 0, because nothing else writes to a simulated disk."""
+        """Reserve no space and return 0, because no other program fills a simulated disk."""
         return 0
 
     def stalled(self) -> bool:
-        """Return False, because a simulated process has one disk and waits for it."""
+        """Return False, because simulated writes never block other access to the disk."""
         return False
 
 

@@ -114,9 +114,10 @@ def _check(operations: list[Operation], rules: Model) -> Operation | None:
 def _linearize(
     configs: set[Config], pending: dict[int, Operation], number: int, rules: Model
 ) -> set[Config]:
-    """Return the configurations in which operation `number` has taken effect.
+    """Extend `configs` with pending operations until operation `number` has taken effect.
 
-    The operation is removed from their sets of applied operations.
+    Return the resulting configurations. Because the operation has returned and is no longer
+    pending, `number` is removed from each configuration's set of applied operations.
     """
     done: set[Config] = set()
     visited = set(configs)

@@ -18,7 +18,10 @@ class IgnorePromiseAcceptor(Acceptor):
 
 
 class SeriesOverStoredAcceptor(Acceptor):
-    """Mutant acceptor that promises a series of names although some are already stored."""
+    """Mutant acceptor that grants a series prepare even if the series has stored names.
+
+    A series prepare requests one promise for a whole series of register names.
+    """
 
     def series_blocker(self, range_id: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
         """Check only promises, ignoring stored ballots."""

@@ -135,7 +135,11 @@ def _run_seed(seed: int, broken: frozenset[str], faults: Faults | None, *, movin
 
 
 def _initial_replicas(seed: int, faults: Faults) -> int:
-    """Return the initial replica count, which is the full count if a disk may lose data."""
+    """Return the number of replicas with which a seed's cluster starts.
+
+    Some seeds with ring changes start with fewer than COPIES, to test adding replicas. Seeds in
+    which a disk may lose records always start with COPIES.
+    """
     turn, rest = divmod(seed, FEW_COPIES_EVERY)
     if rest or not faults.ring_every_s or loses_records(faults):
         return COPIES
@@ -243,9 +247,9 @@ async def _final_reads(cluster: SimCluster, history: History, keys: list[ObjectN
 
 
 async def _require_ring_at_goal(cluster: SimCluster) -> None:
-    """Raise Unavailable until the ring reaches its goal.
+    """Raise Unavailable if a ring change is still in progress.
 
-    Replaced devices are then back and empty.
+    Once the change has finished, wiped devices are running again as empty devices.
     """
     primary = cluster.primary
     if primary is not None and (primary.active or primary.epoch.joint):
@@ -261,7 +265,7 @@ async def _scrub(cluster: SimCluster) -> None:
 
 
 async def _repair(cluster: SimCluster) -> None:
-    """Run a repair pass. Raise Unavailable unless it was idle and all replicas match."""
+    """Run a repair pass. Raise Unavailable if it found work or if replicas still differ."""
     await cluster.proxies[0].heal()
     result = await cluster.proxies[0].repair()
     epoch = cluster.newest

@@ -269,10 +269,11 @@ class ObjectNode:
             task.cancel()
 
     def _check_no_silent_loss(self, device: Device) -> None:
-        """Check that a reopened device has all applied registers or has detected a loss.
+        """Record a violation if a reopened device has lost registers without detecting the loss.
 
-        Applied data was synced, so it must not vanish unnoticed. Reclaimed names are exempt,
-        because none is above its range's tombstone floor.
+        Every register that the device held when it closed was synced, so it must still have the
+        same or a newer ballot. Registers at or below their range's tombstone floor are exempt,
+        because garbage collection may have deleted them.
         """
         if device.state.doubt:
             return

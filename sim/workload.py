@@ -147,7 +147,11 @@ class Client:
             raise task.exception()
 
     def _next_series_name(self) -> ObjectName:
-        """Return a new series name, or the last one, which another client may be creating."""
+        """Return a name to create in the numbered sequence under the prefix `SERIES`.
+
+        This is either the next unused name or the most recent one, so that clients sometimes race
+        to create the same object.
+        """
         if not self._added or self._rng.random() < NEW_RATE:
             name = f"{SERIES}{len(self._added):04d}"
             self._added.append(ObjectName(ACCOUNT, CONTAINERS[0], name))

@@ -17,9 +17,13 @@ MEMBER_SUPPLIED = "lent"
 
 
 def contributing_admins(identity: Identity, project_id: str, *others: Iterable[str]) -> Admins:
-    """Return the IDs of the caller and earlier contributors if all are administrators.
+    """Return the IDs of all users that supplied a stack's inputs, if all are administrators.
 
-    The result is empty if the caller is not an administrator of the project, or if any group in
+    The users are the caller and the members of `others`. Each item of `others` lists the
+    administrators that supplied an earlier input, and is empty if a non-administrator contributed
+    to that input.
+
+    The result is empty if the caller is not an administrator of the project, or if any item of
     `others` is empty.
     """
     is_admin = "admin" in identity.roles and identity.project_id == project_id
@@ -38,9 +42,9 @@ def hides_values_from(definition: Row, identity: Identity, project_id: str) -> b
 
 
 def admins_of(stack: Row) -> Admins:
-    """Return the administrators behind the stack's current operation.
+    """Return the IDs of the administrators whose rights the stack's current operation uses.
 
-    The result is empty if another user contributed to the operation.
+    The result is empty if a non-administrator contributed to the operation.
     """
     key = "removers" if stack["action"] == "DELETE" else "admins"
     return tuple(stack["definition"].get(key) or ())

@@ -60,7 +60,10 @@ def order_of(definition: Row | None) -> Row:
 
 
 def without_mark(definition: Row) -> Row:
-    """Return the stored definition with its mark cleared, which stops overwriting."""
+    """Return the stored definition with the `mark` of its restore order cleared.
+
+    The restore then no longer overwrites existing resources.
+    """
     return (
         {**definition, "restoring": {**order_of(definition), "mark": ""}}
         if order_of(definition)
@@ -93,9 +96,10 @@ def is_half_created(row: Row) -> bool:
 
 
 def restore_properties(entry: Row, properties: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the properties that recreate a resource from its image or backup.
+    """Return the properties that recreate a resource from its snapshot's image or backup.
 
-    If a later update named another source, return `properties` unchanged.
+    `properties` is returned unchanged if the snapshot has no image or backup of the resource. It is
+    also unchanged if an update after the restore gave the resource a different source.
     """
     if SNAPSHOT_KEY not in entry:
         return properties

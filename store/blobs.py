@@ -99,7 +99,9 @@ class Blobs:
         return WrittenBlob(Extent(blob, policy.id, len(stripe), 0, len(stripe)), stamp)
 
     async def touch(self, extents: Sequence[Extent]) -> int:
-        """Restamp blobs before another record references them; return the lowest stamp.
+        """Stamp blobs with the current generation, so that garbage collection keeps them.
+
+        Call this before another record references the blobs. Return the lowest stamp.
 
         Raises:
             Unavailable: Too few of their devices respond.
@@ -298,10 +300,10 @@ class Blobs:
     def _read_local(
         self, policy: Policy, blob: bytes, layout: Layout, start: int, length: int
     ) -> memoryview | None:
-        """Read a range from a local replica without a call to a device.
+        """Read a byte range directly from a replica's file on this machine, or return None.
 
-        On a miss, return None and record the read, so that the replica's location is eventually
-        looked up.
+        Each miss is recorded. After the second miss, the file's location is requested for later
+        reads.
         """
         piece = layout.pieces[0]
         data = self._local.read(blob, piece, start, length)
@@ -422,10 +424,10 @@ class _WriteExecutor:
         self._finish_if_decided()
 
     async def _may_send(self, send: Send[Target]) -> bool:
-        """Wait for capacity on the link, or return False to send the piece elsewhere.
+        """Wait until the device's link has capacity, or return False to skip the device.
 
-        Before the write is decided, waiting needs no memory beyond the client's body. Afterwards, a
-        stalled device must not cause pieces to accumulate in memory.
+        A slow device gets a longer wait only while the write lacks its quorum, because the body is
+        in memory then anyway. After the quorum, waiting would make pieces accumulate in memory.
         """
         device, bulk = send.device.device, send.device.bulk
         if not bulk.congested:

@@ -93,7 +93,10 @@ class BodyWriter:
                 self._refresher.cancel()
 
     async def _refresh_stamps(self, capacity: Capacity) -> None:
-        """Touch the stored stripes regularly while space is low. No record references them yet."""
+        """While space is low, regularly stamp this upload's stripes with the current generation.
+
+        No record references the stripes yet, so garbage collection could otherwise delete them.
+        """
         while True:
             await asyncio.sleep(CACHE_S)
             if await capacity.low_duration_s() is None:

@@ -47,7 +47,11 @@ class Target(NamedTuple):
 
 
 class Replicas(NamedTuple):
-    """The replicas of a range, their majority rule and the config part of its ballots."""
+    """The replicas of a range and their majority rule.
+
+    `config` is the ring epoch since which the range has had these replicas. It is part of every
+    ballot for the range.
+    """
 
     targets: tuple[Target, ...]
     majority: Majority

@@ -307,7 +307,8 @@ class Containers:
     ) -> ContainerHandle | None:
         """Delete an empty container.
 
-        Return its last handle if the callback reported data left to purge, otherwise None.
+        `record_intent` is called just before the deletion, and returns True if the container leaves
+        data to purge. In that case, return the container's last handle. Otherwise return None.
         """
         for _ in range(STALE_TRIES):
             handle = await self.read(account, container)
@@ -372,7 +373,7 @@ class Containers:
             raise Unavailable("NoMajority", "no majority of the index replicas is responding")
 
     async def _raise_recorded_stage(self, account: str, container: str, stage: int) -> None:
-        """Raise a live container's recorded stage to the stage of its fence."""
+        """Raise the stage in a container's record to `stage`, at which its ranges were fenced."""
 
         def lift(current: StoredRecord) -> NewRecord | None:
             if not current.exists:

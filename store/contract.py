@@ -266,10 +266,11 @@ class Store(Protocol):
 
         `check` runs only at the commit, and `draft.etag` is required.
 
-        `series` declares that the caller adds new names with this prefix in order, and that this
-        name is the next. That saves one round trip per object, and a small object may already be in
-        flight when this method returns. `stored` is called as soon as the object is stored, if that
-        is known early.
+        `series` is a name prefix. It declares that the caller adds new names with this prefix in
+        order, and that `where` is the next such name. This saves one round trip per object. The
+        write of a small object may then start before the result is awaited.
+
+        `stored` is an early notification that the object is stored. It is not always called.
         """
         ...
 

@@ -84,7 +84,10 @@ class OverflowNeeded(Refused):
 
 
 class TimeNeeded(Refused):
-    """Signal that the wall clock shows a retention as ended, and the time must be confirmed."""
+    """Signal that the caller must fetch the confirmed time and retry the mutation.
+
+    It is raised when a retention has ended according to the wall clock, which may be wrong.
+    """
 
     def __init__(self) -> None:
         super().__init__("TimeNeeded", "the current time must be confirmed")
@@ -328,7 +331,11 @@ class PutMutation(VersionedMutation):
     def _check_source(
         self, source: ObjectRecord, before: ObjectRecord | None, old: ObjectRecord | None
     ) -> None:
-        """Raise SourceChanged unless the source is still current or a kept version."""
+        """Raise SourceChanged if the source of a copy onto itself has changed since it was read.
+
+        With versioning, the source may be any version of the object. Otherwise it must be the
+        current object.
+        """
         if not self.versioning:
             source_unchanged_check(source, None)(old)
         elif _comparable(source) not in map(_comparable, versions.history(before)):

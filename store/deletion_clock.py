@@ -54,9 +54,10 @@ class DeletionClock:
         return now_us
 
     async def lower_bound_us(self) -> int:
-        """Return `now_us`, raised to the latest time known to have passed.
+        """Return the later of `now_us` and the latest time that is known to have passed.
 
-        Use it for periods that start now, where a slow clock is the risk.
+        Use it as the start of a new period, such as a retention, which a slow wall clock would
+        otherwise shorten.
 
         Raises:
             Unavailable: The stored time cannot be read.

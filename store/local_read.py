@@ -35,11 +35,12 @@ class LocalPiece:
         self.lost = False
 
     def fill(self, start: int, target: bytearray | memoryview) -> bool:
-        """Copy verified bytes, starting at offset `start`, into `target`.
+        """Copy verified bytes, starting at offset `start`, into `target`, and return True.
 
-        On False, `target` has undefined contents and the caller must read from a device. Whole
-        blocks are read straight into `target`, because 1 MiB written in small pieces needs 256
-        calls.
+        On False, `target` has undefined contents and the caller must read from a device.
+
+        For speed, a block-aligned range is read straight into `target`, without an extra buffer.
+        Reading 1 MiB that was written in small pieces takes 256 calls of this method.
         """
         location, block_bytes, length = self._location, self._block_bytes, len(target)
         end = start + length
@@ -87,10 +88,10 @@ class LocalPieces:
         return None
 
     def record_remote_read(self, blob: bytes, piece: int, targets: Iterable[Target]) -> None:
-        """Record a device read of a piece, and request its location on the second one.
+        """Record that a piece is read through objectd. On its second read, request its location.
 
-        The first local device in `targets` is used. The data it reads will be in the page cache,
-        unlike another replica's file.
+        The request goes to the first local device in `targets`. That device serves the reads, so
+        its copy will be in the page cache, while another replica's copy may not be.
         """
         key = (blob, piece)
         if key in self._located:

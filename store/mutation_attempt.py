@@ -27,9 +27,9 @@ class Attempt:
 
 
 def call_decide(decide: Decide, current: StoredRecord) -> tuple[NewRecord | None, Refused | None]:
-    """Return the result of `decide` and any Refused error that it raised.
+    """Call `decide`, and return (result, None), or (None, error) if it raises Refused.
 
-    The error is deferred until the record is confirmed.
+    The caller raises the error only after a majority has confirmed the record `current`.
     """
     try:
         return decide(current), None

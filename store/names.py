@@ -86,9 +86,11 @@ def object_entry(
 ) -> NewRecord:
     """Build the register entry for an object.
 
-    Parts and uploads count only towards their own ranges. `stamp` covers the blobs that this record
-    references and its parent did not. A part does not expire, but it gets an expiry time so that
-    the expirer checks it.
+    `stamp` is the lowest garbage collection generation among the blobs that this record references
+    and the register's previous record did not.
+
+    Multipart uploads and parts count only in the statistics of their own ranges. A part does not
+    expire, but it gets an expiry time so that the expirer checks whether it is orphaned.
     """
     summary = Summary(record.modified_us, record.size, record.etag, record.content_type)
     if STORAGE_CLASS in record.attributes:
@@ -111,7 +113,10 @@ def object_entry(
 
 
 def _with_versions(entry: NewRecord, record: ObjectRecord, versions: Versions) -> NewRecord:
-    """Add all versions' sizes and blob flags to an entry. A marker is hidden."""
+    """Return the entry with its summary, size and flags covering all versions of the object.
+
+    If the newest version is a delete marker, the entry is hidden from object listings.
+    """
     flags = wire.HIDDEN if versions.marker else wire.LIVE
     if record.manifest or versions.older_count:
         flags |= wire.HAS_BLOBS
@@ -175,8 +180,8 @@ def pack_all(versions: Sequence[ObjectRecord]) -> bytes:
 def container_entry(record: ContainerRecord) -> NewRecord:
     """Build the register entry for a container.
 
-    Its summary is the record itself, without long attributes such as policies if the record is
-    large.
+    The summary, which listings read, is a copy of the record. If the record is large, the summary
+    omits long attributes such as bucket policies.
     """
     packed = summary = encode(record)
     if len(packed) > LISTED_BYTES_MAX:

@@ -108,10 +108,11 @@ def check_change(
 def check_self_contained(
     bucket: Mapping[str, str], old: Mapping[str, str], new: Mapping[str, str]
 ) -> None:
-    """Reject a manifest or symlink that enters a locking bucket or gains a lock.
+    """Reject Object Lock for a large-object manifest or a symlink.
 
-    Its data belongs to other objects, which its own lock would not protect. Attributes already
-    present in `old` may stay.
+    Such an object keeps its data in other objects, which its lock would not protect. It may neither
+    be created in a bucket with Object Lock nor gain a lock. Only attributes that differ between
+    `old` and `new` are rejected.
 
     Raises:
         Refused: The object's data is stored elsewhere (BytesElsewhere).

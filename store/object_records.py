@@ -233,7 +233,8 @@ class ObjectRecords:
     ) -> None:
         """Store the long fields of a version in a separate overflow record.
 
-        That record owns no blobs until the version becomes an older version.
+        The overflow record is marked `borrowed`, because the current version still references the
+        same blobs. It owns them only once a newer version has replaced that version.
         """
         name = f"{where.name}\0{self._env.random_bytes(16).hex()}"
         stamp = await self._blobs.touch(record.manifest)
@@ -436,10 +437,10 @@ def register_of(handle: ContainerHandle, where: ObjectName) -> Register:
 
 
 def note_missing_overflow(name: str, missed: str) -> str:
-    """Return the name of a missing overflow record, or raise Corrupt on a repeat.
+    """Return `name`, or raise Corrupt if this overflow record is missing twice in a row.
 
-    `missed` is the name that was missing in the previous attempt. A reader that has reloaded the
-    version should never need the same missing record again.
+    `missed` is the name that was missing in the previous attempt. One miss can result from a
+    concurrent change. A second miss, after the version was reloaded, means that the record is lost.
     """
     if name == missed:
         raise Corrupt("VersionIncomplete", f"a part of a version's record is missing: {name!r}")
@@ -459,7 +460,10 @@ def versioning_of(handle: ContainerHandle, where: ObjectName) -> str:
 def _version_with_same_manifest(
     current: StoredRecord, record: ObjectRecord
 ) -> tuple[ObjectRecord | None, ObjectRecord | None]:
-    """Return the full record and its newest version with the manifest of `record`."""
+    """Find the newest version in `current` that has the same manifest as `record`.
+
+    Return the whole stored record and that version. The version is None if none matches.
+    """
     newest = stored_record(current)
     for version in versions.history(newest):
         if version.manifest == record.manifest:

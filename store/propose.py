@@ -130,10 +130,10 @@ def evaluate_replies(
 
 
 def rolled_back_replicas(replies: Mapping[int, Frame]) -> tuple[list[int], bytes]:
-    """Return the replicas that lack a range floor that all once had, and that floor.
+    """Return the positions of replicas restored from an older copy, and the floor they lack.
 
-    Such a replica was restored from an older copy. The others may since have reclaimed the records
-    that it holds.
+    A replica was restored if its tombstone floor is below a floor that every replica is known to
+    have reached. It may hold records whose tombstones the other replicas have since deleted.
     """
     floors = {
         position: wire.decode_replica_state(frame.head).floor or ZERO

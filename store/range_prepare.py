@@ -26,9 +26,10 @@ NAMES_MAX = 4096  # Names added at one ballot.
 
 
 class Series:
-    """The names of a range from `first` on with `prefix`, promised at `ballot`.
+    """The future names that one shared prepare covers.
 
-    The series expires at `until_s`.
+    These are the names in a range that start with `prefix` and sort at or after `first`. A majority
+    promises `ballot` for all of them. The series expires at `until_s`.
     """
 
     __slots__ = ("ballot", "config", "first", "prefix", "prepared", "stage", "until_s", "used")

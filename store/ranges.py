@@ -54,10 +54,10 @@ class Totals(NamedTuple):
 
 
 class SizeFields(msgspec.Struct, array_like=True, frozen=True):
-    """Positional view of any summary type, used to read its size fields.
+    """Decoder for the size fields of a listing summary of any type.
 
-    Every summary starts with a time, and object summaries add the size. The other fields are those
-    of `VersionSummary`.
+    Summaries are encoded as arrays, so fields are matched by position. The positions are those of
+    `VersionSummary`, and fields such as `third` are only placeholders.
     """
 
     modified_us: int
@@ -168,11 +168,13 @@ class Ranges:
     async def _agreed_page(
         self, call: wire.ListCall, summary: type[S], known_digest: bytes
     ) -> wire.Page[S] | None:
-        """Return the page if a majority holds identical rows, otherwise None.
+        """Return the page if a majority of replicas holds identical rows, otherwise None.
 
-        The page has no rows if its digest equals `known_digest`. Of the replicas contacted first,
-        one returns rows and the others confirm by digest. Replicas contacted later also return
-        rows, because the first may be the unresponsive one.
+        If the page's digest equals `known_digest`, the rows are omitted, because the caller has
+        them cached.
+
+        One of the replicas contacted first returns the rows, and the others return only a digest.
+        Replicas contacted later return rows too, in case the replica chosen for the rows is down.
         """
         targets, majority, _ = self._cluster.index_replicas(call.range_id)
         self._rotation += 1

@@ -46,8 +46,8 @@ T = TypeVar("T")
 class ActiveRead:
     """A body being read, registered before its first byte is requested.
 
-    `register` is that of its lease, if one may exist. `has_lease` means that a lease exists and
-    lists all blobs.
+    `register` is the address of the read's lease record, or None if no lease can exist. `has_lease`
+    is True once the lease is stored and lists all of the body's blobs.
     """
 
     __slots__ = ("began_s", "ended", "has_lease", "manifest", "register")

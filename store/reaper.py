@@ -108,9 +108,10 @@ class Reaper:
             self._watch_task = asyncio.get_running_loop().create_task(self._watch_capacity())
 
     def release(self, record: ObjectRecord) -> None:
-        """Queue the blobs of an expired retired-range record for immediate removal.
+        """Queue for immediate removal the blobs of a persisted queue record that is now due.
 
-        Its `parts` give the number of extents in each body.
+        `_write_batch` stores such records in `RETIRED_RANGE`. The record's manifest concatenates
+        several bodies, and each item of its `parts` gives the number of extents in one body.
         """
         rest = iter(record.manifest)
         for count in [part.number for part in record.parts] or [len(record.manifest)]:

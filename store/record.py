@@ -43,11 +43,11 @@ class ObjectName(NamedTuple):
 
 
 class Extent(msgspec.Struct, array_like=True, frozen=True):
-    """A range of `length` bytes at `start` within `blob_size` bytes stored together.
+    """A byte range of stored data: `length` bytes from offset `start`.
 
-    Up to STRIPE_BYTES are a single blob. Larger data is split into stripes of that size, one blob
-    each, with IDs derived from the first (`stripe_id`). This keeps the record of a multi-terabyte
-    object small.
+    `blob_size` is the total size of that data. Data of at most STRIPE_BYTES is the single blob
+    `blob`. Larger data is split into stripes of that size, one blob each, whose IDs derive from
+    `blob` (see `stripe_id`). This keeps the record of a multi-terabyte object small.
     """
 
     blob: bytes  # 16-byte blob ID.
@@ -107,8 +107,8 @@ class Summary(msgspec.Struct, array_like=True, frozen=True):
 class VersionSummary(Summary, array_like=True, frozen=True, gc=False):
     """The listing fields of a version: those of `Summary` plus data from `Versions`.
 
-    Object listings use this type too. Instances reference no containers and are not tracked by the
-    garbage collector, which offsets the cost of the longer rows.
+    Object listings use this type too. To keep them fast, Python's cyclic garbage collector does not
+    track instances (`gc=False`). That is safe because all fields are scalars.
     """
 
     version_id: bytes = b""
@@ -128,7 +128,8 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
         older_count: The number of older versions.
         older_size: Their total size in bytes.
         overflow: Name of the overflow record that holds the rest of this version.
-        below_null: The version was older than the null version that was last deleted.
+        below_null: True if this version is older than the most recently deleted null version.
+            This preserves that version's position in the version order.
     """
 
     id: bytes

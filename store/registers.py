@@ -260,14 +260,15 @@ class Registers:
         return await self._serialized(register, decide, Attempt(wire.WANT_META, ballot, sent=True))
 
     async def overwrite(self, registers: Sequence[Register], new: NewRecord) -> None:
-        """Blindly store one record under several names of a range, usually in one round.
+        """Store one record under several names of a range, regardless of their current values.
 
-        The current values do not matter, so there is no prepare. A replica with a higher ballot
-        rejects the accept. The normal protocol then runs and first looks for this request, because
-        another writer may have built on it.
+        The prepare phase is skipped, so this usually takes one round. If the accept fails, for
+        example on a higher ballot, each name falls back to the normal protocol. That protocol first
+        checks whether this request already took effect, because another writer may have built on
+        it.
 
-        The lineage restarts, and its floor gives concurrent writers of the name an unknown outcome.
-        The errors are those of `mutate`.
+        The new record has a new lineage, so a concurrent writer of the same name may get
+        UnknownOutcome. The errors are those of `mutate`.
         """
         range_id, _, stage = registers[0]
         replicas = self._cluster.index_replicas(range_id)
@@ -361,7 +362,10 @@ class Registers:
             await self._prepare_series(replicas, register, series)
 
     async def _prepare_series(self, replicas: Replicas, register: Register, series: Series) -> None:
-        """Run a series prepare. Without a majority, its names briefly use `mutate`."""
+        """Run one prepare for all future names of a series.
+
+        If no majority grants it, each name needs its own prepare for the next SERIES_RETRY_S.
+        """
         range_id, name, stage = register
         targets, majority, config = replicas
         ballot, generation = self._cluster.clock.ballot(stage, config), self._cluster.generation
@@ -400,7 +404,11 @@ class Registers:
         attempt: Attempt,
         rejection: Refused | None,
     ) -> MutationResult | Blocked:
-        """Return or raise based on the current record, re-accepting it if unconfirmed."""
+        """Finish a mutation that leaves the record unchanged, raising `rejection` if it is set.
+
+        The record is first accepted again if no majority has confirmed it, or if this mutation has
+        already sent an accept. Return Blocked if the mutation must be retried.
+        """
         current = stored_of(value, envelope_of(value))
         state = value.state
         # After this request has sent an accept, only a higher accepted ballot prevents it from
@@ -509,9 +517,9 @@ class Registers:
     ) -> Round:
         """Start an accept round.
 
-        With `alone`, a fixed majority is contacted first and the other replicas shortly afterwards.
-        They can then store many records in one batch, which is cheaper for data that is not read
-        soon.
+        With `alone`, a fixed majority is contacted first, and the remaining replicas shortly
+        afterwards. The remaining replicas can then store many records in one batch, which is
+        cheaper for data that is not read soon.
         """
         targets, majority, _ = replicas
         granted = _any_granted if "write-quorum-1" in self._broken else majority.granted
@@ -529,11 +537,11 @@ class Registers:
 
     @staticmethod
     async def _end_accept(accept_round: Round) -> Blocked | None:
-        """Finish an accept round; return None on a majority, otherwise the obstacle.
+        """Wait for an accept round; return None if a majority accepted, otherwise Blocked.
 
         Raises:
             Moved: The range has moved.
-            UnknownOutcome: The accept was fenced or too late.
+            UnknownOutcome: The range was fenced, or garbage collection may have deleted the blobs.
         """
         replies = await accept_round.end()
         if accept_round.enough(replies):

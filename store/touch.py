@@ -66,7 +66,11 @@ class _Touch:
         return self._stamp
 
     def _missing(self, silent: int = 0) -> list[Extent]:
-        """Return the blobs that lack a quorum even if `silent` more devices hold them."""
+        """Return the blobs that too few devices have confirmed for a write quorum.
+
+        `silent` is the number of devices per blob that have not responded and are assumed to hold
+        it.
+        """
         policies = self._placement.policies
         return [
             extent

@@ -100,9 +100,9 @@ class VersionListing:
 def _leading_keys(
     keys: Sequence[ListedRow[VersionSummary] | wire.Row[VersionSummary]], limit: int
 ) -> Sequence[ListedRow[VersionSummary] | wire.Row[VersionSummary]]:
-    """Return the leading keys, up to the one whose versions exceed `limit`.
+    """Return the shortest prefix of `keys` that has more than `limit` versions, or all keys.
 
-    All versions of each key are read, and at least one key is returned.
+    This bounds the work for one page, because the caller reads all versions of each returned key.
     """
     for number, key in enumerate(keys, 1):
         limit -= 1 if key.summary is None else 1 + key.summary.older_count

@@ -33,10 +33,12 @@ def creation_us(version_id: bytes) -> int | None:
 
 
 def paging_marker(version: VersionSummary, *, is_latest: bool) -> bytes:
-    """Return the marker that resumes a listing after `version`, even if it is deleted first.
+    """Return a marker that resumes a listing after `version`, even if that version is deleted.
 
-    The marker is the version id if that id determines a position. The random ids of earlier
-    releases do not. Nor does the null id below other versions: a write moves it to the top.
+    The marker is the version ID if the ID encodes a creation time, or if `version` is the null
+    version and the latest one. Otherwise the marker is built from the modification time. This
+    applies to the random IDs of earlier releases, and to an older null version, which a write would
+    move to the top.
     """
     is_latest_null = is_latest and not version.version_id
     if is_latest_null or creation_us(version.version_id) is not None:

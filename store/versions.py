@@ -72,7 +72,11 @@ def merge_overflow(version: ObjectRecord, overflow: ObjectRecord) -> ObjectRecor
 
 
 def restrip_overflow(changed: ObjectRecord, overflow: ObjectRecord) -> ObjectRecord:
-    """Strip a changed full version again, so that merging its overflow record restores it."""
+    """Return a modified version without the fields that its overflow record already holds.
+
+    Long attributes that were changed or removed are recorded in the result, so that
+    `merge_overflow(result, overflow)` restores `changed`.
+    """
     long = _long_attributes(overflow)
     overrides = {key: text for key, text in changed.attributes.items() if long.get(key) != text}
     removed = dict.fromkeys(long.keys() - changed.attributes.keys(), REMOVED)

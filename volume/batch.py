@@ -47,7 +47,10 @@ class Batch:
         return self._data
 
     def followed_by(self, footer: bytes) -> bytes:
-        """Return the written blocks plus a footer. Sequential writes are copied only here."""
+        """Return the written blocks followed by `footer`, as one bytes object.
+
+        The batch holds long sequential writes by reference, so this is their only copy.
+        """
         return b"".join((self._data, *self._uncopied, footer))
 
     @property
@@ -131,7 +134,11 @@ class Batch:
 
 
 def _should_avoid_copy(data: memoryview) -> bool:
-    """Return True if `data` is long and covers most of the buffer that it pins."""
+    """Return True if the batch should keep a reference to `data` instead of copying it.
+
+    A reference keeps the whole underlying buffer in memory, so `data` must be long and cover at
+    least half of that buffer.
+    """
     return (
         len(data) >= ZERO_RUN_BLOCKS * BLOCK_BYTES and 2 * len(data) >= memoryview(data.obj).nbytes
     )

@@ -55,9 +55,10 @@ class BranchTable:
         return self._firsts[at] - 1 if at < len(self._firsts) else None
 
     def holds(self, name: str) -> bool:
-        """Return True if the named entry precedes the END entry of its branch.
+        """Return True if the named entry is part of the log, on a branch that has been closed.
 
-        END is the last entry of a row. The result is False for a branch that is still open.
+        The entry must precede the END entry that closed its branch. The result is always False for
+        the branch that is still open.
         """
         return any(
             entry_name(row, row.first) <= name < entry_name(row, after.first - 1)

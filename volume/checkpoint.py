@@ -65,7 +65,10 @@ class Root(msgspec.Struct, array_like=True, frozen=True):
 def pack_leaf_addresses(
     addresses: Mapping[int, LeafAddress],
 ) -> tuple[tuple[CheckpointPart, ...], bytes]:
-    """Pack leaf locations as a tuple of parts and rows that index into it."""
+    """Return the checkpoint parts that hold leaves, and a packed table of the leaf locations.
+
+    Each row has a leaf number, an index into the returned parts, an offset and a length.
+    """
     numbers: dict[CheckpointPart, int] = {}
     rows = [
         (leaf, numbers.setdefault(at.part, len(numbers)), at.start, at.length)

@@ -50,7 +50,11 @@ class Checkpointer:
         return self.last
 
     def _base_due(self, fresh: list[Entry]) -> bool:
-        """Return True if a base is cheap, or recovery would replay too much without it."""
+        """Return True if the next checkpoint should be a base rather than a delta.
+
+        That applies if the changed leaves are small, if recovery would replay too many runs, or if
+        the last checkpoint has too many parts.
+        """
         if not fresh:
             return False
         tuning, extents = self._context.tuning, self._progress.map
@@ -92,7 +96,10 @@ class Checkpointer:
         return Checkpoint(position, time_us, part, (), tuple({*leaf_parts, part}))
 
     async def _store_delta(self, fresh: list[Entry]) -> Checkpoint:
-        """Store the footers since the last checkpoint, absorbing a short previous delta."""
+        """Store a delta checkpoint with the footers of the entries since the last checkpoint.
+
+        If the previous delta is short, the new delta includes its footers and replaces it.
+        """
         old, tail = self.last, list(self._tail)
         deltas = list(old.deltas)
         if deltas and sum(map(len, tail)) < self._context.tuning.delta_bytes:

@@ -1,4 +1,4 @@
-"""Shared dependencies of the volume library."""
+"""Shared dependencies of the volume engine."""
 
 from __future__ import annotations
 

@@ -155,12 +155,13 @@ class Disk(Protocol):
     ) -> WriteAcceptance:
         """Accept a small write without blocking, if possible.
 
-        The errors are those of `write`.
+        The result is NO if the caller must use `write` instead, and YES or DEFERRED if the write
+        was accepted. The errors are those of `write`.
 
-        If a client flushes after every write, it is best to acknowledge each write only when it is
-        durable, so that the flush need not wait. In that case `on_done` is called on durability or
-        on failure. Its argument is True if this write and all earlier ones are durable. After
-        False, `check` shows whether the failure is permanent.
+        DEFERRED is for clients that flush after every write. The caller then acknowledges the write
+        only when `on_done` is called, so that the flush need not wait. The argument of `on_done` is
+        True if this write and all earlier ones are durable, and False after a failure. `check`
+        shows whether that failure is permanent.
         """
         ...
 
@@ -324,9 +325,10 @@ class Volumes(Protocol):
         """Open a volume for writing.
 
         Once this returns, no earlier attachment can write or read. `owner` identifies the client,
-        and `VolumeInfo.owner` shows it until the next attach or revert. Attaching again for the
-        same owner asserts that the earlier process has ended, so the call does not wait for it to
-        notice.
+        and `VolumeInfo.owner` shows it until the next attach or revert.
+
+        If the previous owner differs, the call waits for that owner to detect the takeover. If the
+        owner is the same, its earlier process must have ended, and the call does not wait.
 
         Raises:
             Overtaken: The volume has a later writer than `after`.

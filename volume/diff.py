@@ -21,9 +21,10 @@ CACHED_ENTRIES_MAX = 256
 async def differences(
     context: VolumeContext, older: RecoveredLog | None, newer: RecoveredLog, size: int
 ) -> AsyncIterator[Extent]:
-    """Yield, in order, the extents that a different entry wrote in `newer`.
+    """Yield, in order, the extents that were written or zeroed between `older` and `newer`.
 
-    Data that the garbage collector only moved is not a difference.
+    A block differs if the two positions take it from different client writes. Data that the garbage
+    collector only moved is not a difference.
     """
     compare = _Comparison(context, older, newer)
     last: Extent | None = None

@@ -56,7 +56,10 @@ class ChangeTracker:
         self._entries: dict[int, Entry] = {}
 
     async def extents(self, since: int, offset: int, length: int) -> list[Extent]:
-        """Implement `Disk.changed`. If a revert undid `since`, everything is changed."""
+        """Implement `Disk.changed`.
+
+        If a revert discarded the log position `since`, the whole range is reported as changed.
+        """
         check_all = any(revert.target < since <= revert.end for revert in self._reverts)
         first, count = blocks_of(offset, length)
         extents: list[Extent] = []
@@ -270,9 +273,9 @@ class LogDisk:
         return data[skip : skip + length]
 
     async def _confirm(self) -> None:
-        """Check that this attachment still owns the volume, once for all readers.
+        """Check that this attachment still owns the volume. Concurrent reads share one check.
 
-        A write would detect a takeover without this check.
+        Only reads need this check, because a write fails by itself after a takeover.
         """
         if self._confirming is None:
             self._confirming = asyncio.get_running_loop().create_task(self._poll_ownership())
@@ -290,9 +293,10 @@ class LogDisk:
             task.exception()  # Mark the exception as retrieved. The waiters receive it.
 
     async def _check_ownership(self) -> None:
-        """Raise Fenced, permanently, if the volume was taken over or deleted.
+        """Raise Fenced and end this attachment if the volume was taken over or deleted.
 
-        Missing data may have been collected by a later attachment.
+        A read also calls this before it reports corruption, because a later attachment may have
+        deleted the missing data.
         """
         self._writer.log.check()
         try:

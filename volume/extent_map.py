@@ -19,7 +19,10 @@ LEAVES_COUNTED = 512  # Leaves counted in one batch.
 
 
 class ExtentMap:
-    """The block map of one volume. `dirty` holds the leaves changed since its reset."""
+    """The block map of one volume.
+
+    `dirty` holds the numbers of the leaves that the next base checkpoint must store.
+    """
 
     def __init__(self, leaf_blocks: int = LEAF_BLOCKS) -> None:
         self.leaf_blocks = leaf_blocks
@@ -83,7 +86,11 @@ class ExtentMap:
             yield last
 
     def _split_sparse(self, block: int, count: int) -> Iterator[tuple[Leaf | None, int, int, int]]:
-        """Act like `_split`, but merge leafless spans if spans outnumber the leaves."""
+        """Split a run as `_split` does, but efficiently for a long run in a sparse map.
+
+        If the run covers more spans than the map has leaves, consecutive spans without a leaf are
+        yielded as one item.
+        """
         if count // self.leaf_blocks <= len(self.leaves) + 1:
             yield from self._split(block, count)
             return

@@ -77,7 +77,11 @@ async def _unpin(context: VolumeContext, member: Member) -> None:
 
 
 async def _pin(context: VolumeContext, member: Member, observation: _Observation) -> Pin:
-    """Pin exactly the observed log end, or raise Conflict("Passed") if unsafe now."""
+    """Pin the log end in `observation` as the member's snapshot.
+
+    Raises:
+        Conflict: The volume's state has changed, so the position may not be readable (Passed).
+    """
     old, end = observation
     now_us = context.env.wall_us()
 

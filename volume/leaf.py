@@ -83,7 +83,10 @@ class Leaf:
         return values
 
     def assign(self, low: int, count: int, address: int) -> None:
-        """Map `count` blocks from `low` to consecutive addresses, or to one entry's hole."""
+        """Map `count` blocks, starting at index `low`, to consecutive addresses from `address`.
+
+        If `address` is a hole, all the blocks get that same address.
+        """
         self._widen_for(address)
         granule = self.granule
         if granule > 1 and (low | count) & (granule - 1):

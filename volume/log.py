@@ -294,7 +294,11 @@ class Log:
             return existing is not None and existing.kind != END
 
     def _record_error(self, error: RingstackError) -> None:
-        """Record a store error. Waiters get Full immediately, as other errors may pass."""
+        """Record a store error, and report a failure to the callbacks of all pending entries.
+
+        Waiting callers fail immediately only for Full. Other errors may be transient, so the
+        callers keep waiting.
+        """
         self.last_error = error
         for ticket in (*self._in_flight, *self._queue):
             ticket.notify(durable=False)
@@ -328,7 +332,10 @@ class Log:
         self.catch_up()
 
     def catch_up(self) -> None:
-        """Pass committed entries to `committed`. Client replies have already been sent."""
+        """Call the `committed` callback for each committed entry not yet reported to it.
+
+        This work is deferred so that it does not delay the replies to clients.
+        """
         while self._unreported:
             self._on_committed(self._unreported.popleft())
 

@@ -19,7 +19,10 @@ from volume.state import VolumeState
 
 
 class LogEnd(NamedTuple):
-    """The last committed entry and its branch table, which may extend the state's."""
+    """The sequence number of a log's last committed entry, and the log's branch table.
+
+    The table may include branches that the volume's state does not record yet.
+    """
 
     position: int
     table: BranchTable

@@ -101,9 +101,10 @@ class Maintenance:
             self._task = asyncio.get_running_loop().create_task(self._run())
 
     def _is_check_due(self, entry: Entry) -> bool:
-        """Return True every `check_every` entries.
+        """Count a committed entry, and return True if it is time to check for garbage.
 
-        A full entry counts for a quarter of that interval.
+        A check is due after `check_every` small entries. Larger entries count for more, so that
+        about four full entries also trigger a check.
         """
         tuning = self._context.tuning
         self._work_since_check += 1 + entry.blocks * tuning.check_every // (4 * tuning.batch_blocks)
@@ -294,9 +295,10 @@ class Maintenance:
     def _retained_checkpoints(
         self, state: VolumeState, new: Checkpoint, now_us: int, confirmed_us: int
     ) -> tuple[Checkpoint, ...]:
-        """Return `new` preceded by a thinned list of checkpoints for the retention window.
+        """Return the checkpoints to keep: those that cover the retention window, then `new`.
 
-        Checkpoints created by a revert are always kept, because the log does not record reverts.
+        If there are too many, about every second one is dropped. A checkpoint created by a revert
+        is never dropped for that reason, because replaying the log cannot reproduce a revert.
         """
         if not state.retention_s:
             return (new,)
@@ -431,7 +433,11 @@ class Maintenance:
     # -- Garbage collection -----------------------------------------------------------------------
 
     async def _collect_and_pause(self) -> None:
-        """Collect once, then pause for writers unless garbage is overdue."""
+        """Run one compaction step, then pause to give client writes priority.
+
+        There is no pause if the volume is idle, or if garbage has reached OVERDUE_FACTOR times the
+        collection threshold.
+        """
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         await self._collect(self._context.tuning.small_count)
@@ -439,9 +445,11 @@ class Maintenance:
             await asyncio.sleep(min(PAUSE_S_MAX, PAUSE_FACTOR * (loop.time() - began_s)))
 
     async def _collect(self, min_count: int) -> bool:
-        """Copy live blocks out of the emptiest objects, or out of small ones if enough exist.
+        """Run one compaction step, which copies live blocks to the end of the log.
 
-        Return False if nothing was copied. The source objects are dead once the copy is committed.
+        If there is enough garbage, the sources are the emptiest objects. Otherwise they are small
+        objects, if at least `min_count` exist. The sources are dead once the copy is committed.
+        Return False if nothing was copied.
         """
         ledger, tuning = self._progress.ledger, self._context.tuning
         before = ledger.garbage(self._highest_pin)

@@ -284,9 +284,10 @@ class StoreVolumes:
         return snapshot_info(await self._pin_time(volume_id, time_us, SNAPSHOT, snapshot_id))
 
     async def _pin_end(self, volume_id: str, kind: str, pin_id: str, *, expires_us: int = 0) -> Pin:
-        """Pin the log's end.
+        """Pin the current end of the log, or return the existing pin with this kind and ID.
 
-        The swap succeeds only if the state is unchanged, which proves that the end is valid.
+        The end that `find_end` returns is valid only if the state did not change during the search.
+        The compare-and-swap that stores the pin verifies this.
         """
         for _ in range(TRIES):
             loaded = await self._load(volume_id)

@@ -145,9 +145,10 @@ class Mover:
 
 
 def origins(entry: Entry, run: Run) -> list[tuple[Run, int]]:
-    """Split a run of an entry by the entries in which clients wrote its blocks.
+    """Split a run into (part, origin) pairs.
 
-    The data of a MOVE is stored in the order of its runs.
+    The origin is the sequence number of the entry in which a client first wrote the part. It
+    differs from `entry.sequence` only for a MOVE entry, which holds copied blocks.
     """
     if entry.kind != MOVE:
         return [(run, entry.sequence)]

@@ -1,9 +1,9 @@
-"""The volume library's interface to the object store, and its implementation.
+"""The volume engine's interface to the object store, and its implementation.
 
 Each volume uses one container in a reserved account that the S3 and Swift APIs cannot name. Entries
-and checkpoints are written once. `add` rejects an existing name, and the store is linearizable,
-so exactly one of several competing writers succeeds. The state is replaced by compare-and-swap on
-its tag.
+and checkpoints are written once. `add` rejects an existing name, and the store is linearizable, so
+exactly one of several competing writers succeeds. The state is replaced by compare-and-swap on its
+tag.
 """
 
 from __future__ import annotations
@@ -28,8 +28,9 @@ _MARK = "application/x-ringstack-"
 class VolumeObject(NamedTuple):
     """An object found in the store.
 
-    `tag` changes with every replacement, and `inline` holds the body of a small object. `handle` is
-    needed to read a larger one. For an entry that was just written, it is the entry.
+    `tag` changes with every replacement, and `inline` holds the body of a small object. For a
+    larger object, `handle` is the `StoredObject` needed to read it. For a log entry that the reader
+    cached when it was written, `handle` is the `Entry`.
     """
 
     volume: str

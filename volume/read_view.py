@@ -109,7 +109,11 @@ class ReadView:
             await asyncio.gather(*(take(run) for run in pending))
 
     async def read_large(self, block: int, count: int) -> memoryview | None:
-        """Read a run stored in a few long pieces directly, or else return None."""
+        """Read blocks that are stored in a few long contiguous pieces, with little copying.
+
+        Return None if the caller must use `read`: the blocks are scattered, encrypted, include
+        holes or have just been moved.
+        """
         addresses = self.progress.map.addresses(block, count)
         if run_count(addresses) > LARGE_PIECES or self.cipher is not None:
             return None

@@ -82,10 +82,13 @@ async def purge(context: VolumeContext, volume_id: str) -> None:
 
 
 async def clones_of(context: VolumeContext, state: VolumeState) -> list[Pin]:
-    """Return the pins of clones that need this volume, dropping abandoned ones.
+    """Return the pins of clones that need this volume, and remove abandoned pins.
 
-    A late clone stores its state and then checks its pin. This function removes the pin and then
-    checks for the state. At least one side therefore sees the other.
+    A pin is abandoned if its clone still does not exist after UNFINISHED_S.
+
+    A slow clone operation may race with the removal. It stores the clone's state and then checks
+    the pin, while this function removes the pin and then checks for the clone's state. At least one
+    of the two therefore detects the race.
     """
     needed = []
     overdue_us = context.env.wall_us() - UNFINISHED_S * 1_000_000

@@ -26,9 +26,9 @@ async def revert(
     *,
     expected: VersionedState | None = None,
 ) -> None:
-    """Make the end of the log read as the snapshot does, fencing any attachment.
+    """Revert a volume's contents to a snapshot, fencing any attachment.
 
-    With `expected`, just the writer named in that state may be fenced. PreconditionFailed,
+    If `expected` is given, only the writer named in that state may be fenced. PreconditionFailed,
     UnknownOutcome and Overtaken indicate a concurrent change, after which the caller must start
     again.
     """

@@ -35,10 +35,10 @@ class RetainedPosition(NamedTuple):
 
 
 class _Page:
-    """Counts for PAGE consecutive entry numbers.
+    """Block counts for PAGE consecutive entry numbers.
 
-    `sizes` holds the block count plus 1 and a flag for objects written by the collector, or 0 for
-    no object.
+    An item of `sizes` is 0 if the object does not exist, and otherwise its block count plus 1. The
+    `_MOVED` bit is set if the garbage collector wrote the object.
     """
 
     __slots__ = ("count", "live", "sizes")
@@ -163,8 +163,8 @@ class Ledger:
     def removable(self, retained: Sequence[RetainedPosition], limit: int) -> list[int]:
         """Return the dead objects that no retained position needs for data or replay.
 
-        Deaths after `limit` are ignored. It is the newest durable checkpoint or the start of the
-        retention window.
+        Objects that died after the log position `limit` are excluded. `limit` is the position of
+        the newest durable checkpoint, or the start of the retention window.
         """
         count = len(self.dead_since)
         numbers = np.fromiter(self.dead_since.keys(), np.int64, count)
@@ -281,7 +281,11 @@ class Ledger:
             page.count = high - low
 
     def rebase(self, live: Mapping[int, int], position: int) -> None:
-        """Switch to another map at `position`. Objects it lacks die there at the latest."""
+        """Replace the live counts with those of another block map, as a revert requires.
+
+        An object that the new map does not use is dead from `position` on, unless it died earlier.
+        An object that the new map uses becomes live again.
+        """
         for number in self.objects(self.first, 1 << 62).numbers.tolist():
             if live.get(number):
                 self.dead_since.pop(number, None)

@@ -43,10 +43,10 @@ def new_branch(context: VolumeContext) -> str:
 async def close_branch(
     context: VolumeContext, end: LogEnd, size: int, *, expected: VersionedState | None = None
 ) -> ClosedBranch:
-    """Close the log after its last entry.
+    """Fence the current writer by storing an END entry after the log's last entry.
 
-    With `expected`, just the writer named in that state may be fenced. If there is a later writer,
-    the call raises Overtaken, PreconditionFailed or UnknownOutcome.
+    If `expected` is given, only the writer named in that state may be fenced. If there is a later
+    writer, the call raises Overtaken, PreconditionFailed or UnknownOutcome.
 
     Raises:
         NotFound: The volume does not exist.

@@ -1,4 +1,4 @@
-"""Sizes and limits of the volume library. Pure.
+"""Sizes and limits of the volume engine. Pure.
 
 Tests and the crash harness reduce them.
 """

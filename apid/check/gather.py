@@ -35,8 +35,10 @@ class Gathered(NamedTuple):
 async def gather(service: BlockService) -> Gathered:
     """Collect all facts for a consistency check.
 
-    A resource's row is created before its data and deleted after it, so the ring is read before the
-    rows. The second check (see `compare`) finds any data that was created in between.
+    The volumes stored in the ring are listed before the database rows are read. A row is created
+    before its data and deleted after it, so this order avoids reporting a new volume as data
+    without a row. Concurrent operations can still cause false differences, which a second check
+    filters out (see `apid.check.compare`).
 
     Raises:
         Unavailable: The ring does not respond.
@@ -138,9 +140,10 @@ async def _daemons(
 async def _backups(
     service: BlockService, backups: Iterable[Values], notes: list[str]
 ) -> list[Values]:
-    """Return the IDs of available backups that have a manifest.
+    """Return the IDs of the backups with status `available` whose manifest object exists.
 
-    A backup also counts as present if the lookup fails.
+    If the lookup of a manifest fails, the backup is included anyway, so that it is not reported as
+    lost. The failure is added to `notes`.
     """
     columns = [column.strip() for column in COLUMNS["block_backup"].split(",")]
     semaphore = asyncio.Semaphore(QUERY_CONCURRENCY)

@@ -109,9 +109,10 @@ async def recompute_status(services: Services, finding: Row) -> None:
 
 
 class ResourceType(NamedTuple):
-    """A block storage resource type and its state machine.
+    """A block storage resource type, described for `end_transitional_status`.
 
-    `move` applies an event, and `ends` lists the events that end transitional statuses.
+    `move` is the function that applies a state machine event to a resource. `ends` lists the events
+    that take a resource out of a transitional status, such as `creating`.
     """
 
     name: str
@@ -148,9 +149,10 @@ BACKUP = ResourceType(
 async def end_transitional_status(
     resource_type: ResourceType, services: Services, finding: Row
 ) -> None:
-    """End a transitional status that has no job, as if the job had been abandoned.
+    """Repair a resource that is stuck in a status such as `creating` and has no job.
 
-    A deletion is resumed instead.
+    If the status is `deleting`, queue a new deletion job. Otherwise apply the first event in
+    `resource_type.ends` that the status allows.
     """
     block, resource_id = services.block, finding["id"]
     async with services.write(resource_id) as db:
@@ -167,7 +169,7 @@ async def end_transitional_status(
 
 
 async def remove_data(services: Services, finding: Row) -> None:
-    """Queue a job that deletes a ring volume if nothing refers to it."""
+    """Queue a job that deletes an engine volume's data, unless a resource still refers to it."""
     async with services.write(finding["id"]) as db:
         await blockd.db.job_queue.add(
             db, services.block, services.service_context, "volume.tidy", finding["id"]

@@ -60,7 +60,11 @@ def sigv4_authenticator(identity_service: Service, service: str) -> Authenticate
 
 
 def _origin_of(request: Request) -> Origin:
-    """Return the request's origin, trusting a relayed one only from cluster processes."""
+    """Return the scheme, client address, host and path with which the client sent the request.
+
+    When a proxy relays a request, it passes these values in the `ORIGIN` header. That header is
+    trusted only if the caller is an authenticated cluster process.
+    """
     relayed = request.header(ORIGIN)
     if relayed is not None and caller_of(request) is not None:
         return Origin.decoded(relayed)

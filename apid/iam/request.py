@@ -56,9 +56,9 @@ class Page(NamedTuple):
         return self.truncate([row for row in ordered if str(row[key]) > self.after], key)
 
     def truncate(self, following: Sequence[Row], key: str) -> tuple[list[Row], dict[str, Any]]:
-        """Return this page and the pagination response elements.
+        """Return the first `size` rows, and the `IsTruncated` and `Marker` response elements.
 
-        `following` must be sorted and start at this page.
+        `following` holds the rows from the start of this page onward, sorted by the column `key`.
         """
         rows = list(following[: self.size])
         if len(following) <= self.size:
@@ -155,9 +155,10 @@ class IamRequest(NamedTuple):
         return text
 
     async def trust(self, name: str) -> Row:
-        """Return a role's trust policy as submitted and its currently resolved principals.
+        """Validate the trust policy in parameter `name`, and return the role columns to store.
 
-        Raises the same errors as `policy`.
+        `trust` is the policy text as submitted. `trusted` holds the IDs to which the policy's
+        principals resolve now. Raises the same errors as `policy`.
         """
         text = self._document(name, TRUST_CHARS_MAX)
         _validate_policy(policy.parse_trust, text)
@@ -182,10 +183,12 @@ def _validate_policy(parse: Callable[[Any], Any], value: object) -> None:
 
 
 async def check_combined_policies(request: IamRequest, entity: Row) -> None:
-    """Check that an entity's combined policies can be evaluated on each request.
+    """Check that all policies of a user, group or role together stay within the limit.
+
+    The limit exists because the combined policies are evaluated on each request.
 
     Raises:
-        Refused: The policies of the user, group or role exceed the limit (LimitExceeded).
+        Refused: The combined policies exceed the limit (LimitExceeded).
     """
     try:
         combine_policies(await policies.get_documents(request.db, entity))

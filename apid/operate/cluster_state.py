@@ -38,8 +38,9 @@ class ClusterState(NamedTuple):
 class RebalanceProgress(NamedTuple):
     """The progress of a ring change.
 
-    `left_bytes` and `left_parts` cover all its epochs. `unresponsive_targets` lists devices that
-    should receive data but do not respond.
+    `left_bytes` and `left_parts` measure the data that has yet to move, in the current epoch and
+    all later epochs of the change. `unresponsive_targets` lists devices that should receive data
+    but do not respond.
     """
 
     epoch: int
@@ -66,9 +67,10 @@ class QuorumStatus(NamedTuple):
 
 
 def bytes_of_moves(epoch: Epoch, tables: Mapping[int, DeviceSummary]) -> ReplicaBytes:
-    """Return a function that computes the bytes a move must transfer.
+    """Return a function that computes how many bytes the move of one replica transfers.
 
-    It counts the pieces that the source holds for the move, or those of another replica.
+    The function adds up the sizes that the source device reports in `tables` for that replica. If
+    the move adds a replica that does not exist yet, the size of the first replica is used.
     """
 
     def size(move: Move) -> int:

@@ -83,9 +83,10 @@ def is_serving(rows: Sequence[dict[str, Any]], name: str) -> bool:
 
 
 def process_finding(row: dict[str, Any]) -> Finding:
-    """Return the finding for one process.
+    """Return the health finding for one process, given its status row. Pure.
 
-    Processes that start-up does not wait for start after the others. Pure.
+    A process without a PID is not a failure. Processes that start-up does not wait for are launched
+    last, so it is reported as about to start.
     """
     name, restart_count = row["name"], row["restarts"]
     if not row["pid"]:

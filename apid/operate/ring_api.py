@@ -175,10 +175,11 @@ class RingApi:
         )
 
     async def apply(self, call: ApiRequest) -> dict[str, Any]:
-        """Apply the staged changes.
+        """Apply the staged ring changes.
 
-        If the body has `staged` (the lines of a plan), reject the request unless those lines match
-        the staged changes.
+        The request body may include `staged`, the list of changes from a plan that the operator
+        reviewed. The request is then rejected if the currently staged changes differ from that
+        list.
         """
         call.allow()
         live: ClusterState = (await self._service.ring.get()).live

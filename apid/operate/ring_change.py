@@ -264,9 +264,12 @@ def _check_lost(installation: Installation, device: Device, quorum: QuorumStatus
 
 
 def staged_ring(store: RingStore) -> Draft:
-    """Return the staged draft. If the ring is in use, raise its replica count where possible.
+    """Return the draft of the next ring, which includes the staged changes.
 
-    Only the primary node has staged changes.
+    A cloud that started with one or two devices has fewer replicas than usual. If a ring already
+    exists, the draft raises the replica count as far as its devices allow.
+
+    If no draft is stored, return the current ring as a draft. Only the primary node stores one.
     """
     current = store.current()
     if current is not None and not store.has_draft():
@@ -348,9 +351,10 @@ def apply(
 
 
 def _removes_device(current: Epoch | None, changes: Sequence[Change]) -> bool:
-    """Return True if a device leaves the ring.
+    """Return True if `changes` remove a device of the current epoch from the ring.
 
-    Only the running cloud can determine whether that device still holds data.
+    `apply` treats a removal as data movement, because only the running cloud can determine whether
+    the device still holds data.
     """
     if current is None or not changes:
         return False
@@ -390,14 +394,18 @@ def _summarize_changes(
 
 
 def _stable(current: Epoch | None) -> Epoch | None:
-    """Return the builder's starting epoch, treating a joint epoch as settled."""
+    """Return the stable epoch on which the next ring change is built.
+
+    If `current` is a joint epoch, return the epoch that will complete it.
+    """
     return current.settled() if current is not None and current.joint else current
 
 
 def _holds_data(installation: Installation, current: Epoch) -> bool:
-    """Return True if any device may hold data.
+    """Return True if any device of the ring may hold data.
 
-    That is a device with a log, or a remote device of a cloud that has been started.
+    A local device may hold data if it has log segments. A device on another node cannot be
+    inspected from here, so it is assumed to hold data.
     """
     local_node = installation.config().node if installation.exists else None
     return any(

@@ -46,9 +46,9 @@ def staged_changes(draft: Draft, current: Epoch | Draft | None) -> list[str]:
 
 
 def critical_nodes(epoch: Epoch | None) -> list[str]:
-    """Return the nodes of a two-node ring that the registers need for a majority.
+    """Return the nodes of a two-node ring whose failure would leave registers without a majority.
 
-    With more than two nodes, any single node may fail.
+    The list is empty for any other number of nodes. With three or more, any single node may fail.
     """
     nodes = sorted({device.node for device in epoch.devices if device.weight}) if epoch else []
     if epoch is None or len(nodes) != 2:
@@ -60,7 +60,11 @@ def critical_nodes(epoch: Epoch | None) -> list[str]:
 
 
 def partition_counts(epoch: Epoch | None) -> PartitionCounts:
-    """Return the partition count of each device by width, or {} without an epoch."""
+    """Return how many partitions each device holds, as `{width: {device ID: count}}`.
+
+    The ring has one partition table for each width, which is the number of devices per partition.
+    The result is empty if `epoch` is None.
+    """
     if epoch is None:
         return {}
     counts = {width: Counter(table) for width, table in sorted(epoch.tables.items())}

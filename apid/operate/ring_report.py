@@ -27,9 +27,10 @@ class Moving(NamedTuple):
 
 
 def width_of(epoch: Epoch) -> int:
-    """Return the width of the partition table to report.
+    """Return the width (devices per partition) of the partition table that the report shows.
 
-    It is the default policy's width, or the nearest one after a rollback.
+    This is normally the width of the default storage policy. After a rollback, the epoch may have
+    no such table. The next wider table is then used, or else the widest one.
     """
     default_width = epoch.default_policy.width
     return min(
@@ -157,11 +158,16 @@ def _device_usage(device: Device, live: ClusterState, disks: Mapping[int, Disk])
 
 
 def placement_map(live: ClusterState, moving: Moving, slices: int) -> dict[str, Any]:
-    """Return the placement of copies in at most `slices` slices of the ring.
+    """Return a grid that shows which devices hold the copies in each slice of the ring.
 
-    Each slice covers `each` consecutive partitions and shows the primary devices of the first.
-    `copies` has one row per replica, ordered by location. If there are as many zones (or nodes, or
-    devices) as replicas, each row corresponds to one of them.
+    The ring is divided into about `slices` slices of consecutive partitions. Each slice is
+    represented by the primary devices of its first partition.
+
+    Returns:
+        A dictionary. `each` is the number of partitions per slice. `copies` is the grid of device
+        IDs, with one row per replica and one column per slice. Each column is sorted by device
+        location. `missing`, `moving` and `next` list the cells with a copy that is missing, is
+        moving now or will move later.
     """
     epoch = live.epoch
     each = max(1, epoch.part_count // max(1, min(slices, SLICES_MAX)))
@@ -190,10 +196,11 @@ def _location_key(device: Device) -> tuple[int, int, str, int]:
 def _marked_cells(
     epoch: Epoch, copies: Collection[tuple[int, int]], width: int, each: int
 ) -> list[Any]:
-    """Return copies as [row, slice], where row is the device's rank in its partition.
+    """Return the (row, slice) cells of the `placement_map` grid to highlight for `copies`.
 
-    If there are few copies, any partition marks its slice, so that none is overlooked. Otherwise
-    only the first partition does, so that the proportion is accurate.
+    `copies` holds (partition, device ID) pairs. If there are few, each pair highlights a cell, so
+    that none is overlooked. If there are many, only the first partition of each slice counts, so
+    that the share of highlighted cells matches the share of affected copies.
     """
     few = len(copies) * FEW_SHARE <= epoch.part_count
     cells = set()

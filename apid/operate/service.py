@@ -163,9 +163,9 @@ class Service:
 
 
 def with_persistent_lag(before: ClusterState, after: ClusterState) -> ClusterState:
-    """Return `after` with only the lagging copies that also lagged in `before`.
+    """Return `after`, with a copy listed as lagging only if it also lagged in `before`.
 
-    This excludes writes that were merely in flight. Pure.
+    A copy that lags in only one of the two samples may just have a write in flight. Pure.
     """
     earlier = {(lag.policy, lag.partition, lag.device) for lag in before.state.lagging}
     persistent = tuple(

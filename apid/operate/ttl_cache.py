@@ -28,7 +28,11 @@ class TtlCache(Generic[T]):
         self._tasks: set[asyncio.Task[T]] = set()
 
     async def get(self) -> T:
-        """Return a fresh value, or one that is at most `STALE_S` seconds old."""
+        """Return the cached value, refreshing it first if it is older than `ttl_s`.
+
+        If the refresh takes longer than `WAIT_S`, return the old value instead, provided that it is
+        at most `STALE_S` seconds old.
+        """
         cached, now_s = self._cached, asyncio.get_running_loop().time()
         if cached is not None and cached[0] >= now_s - self._ttl_s:
             return cached[1]

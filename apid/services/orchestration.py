@@ -59,8 +59,9 @@ NONE, MEMBER = frozenset[str](), frozenset({"member"})
 async def roles_of(db: Connection, project_id: str, user_id: str) -> frozenset[str]:
     """Return the roles with which a user can currently modify a project.
 
-    The result is empty, `member`, or `member` and `admin`. An administrator of any other scope
-    counts as a member.
+    The result is `{"member", "admin"}` for an administrator of this project. It is `{"member"}` for
+    a member of this project, and for a user with the `admin` role on another scope. It is empty for
+    all other users.
     """
     if await find_user(db, EntityRef(id=user_id)) is None:
         return NONE
@@ -92,9 +93,10 @@ async def _roles(db: Connection, user_id: str, target: str, target_id: str) -> s
 async def issue_stack_token(
     identity_service: Authority, tokens: ServiceIdentity, project_id: str, user_id: str
 ) -> str:
-    """Return the token that a stack uses to access the object store as its owner.
+    """Issue a token with which a stack accesses the object store on behalf of the stack's owner.
 
-    The token carries all the names that policies may match.
+    The token includes the names and domain IDs of the user and the project, because access policies
+    may match on them.
 
     Raises:
         Unavailable: The database is unavailable.

@@ -26,8 +26,13 @@ SECOND_US = 1_000_000
 class Session(msgspec.Struct, array_like=True, frozen=True):
     """The contents of a session token.
 
-    `parent` is a long-term access key. `role_id` is the assumed role and `name` the session name.
-    `policy` limits the role's permissions ("" for no limit). `ends_us` is exclusive.
+    Attributes:
+        secret: The temporary secret key.
+        parent: The long-term access key on which the session depends.
+        ends_us: The first moment at which the session is no longer valid.
+        role_id: The assumed role, or "" if no role was assumed.
+        name: The role session name.
+        policy: The session policy, which limits the role's permissions, or "" for no limit.
     """
 
     secret: str
@@ -79,5 +84,8 @@ def decrypt_session(vault: Vault, access: str, token: str) -> Session | None:
 
 
 def _vault_name(access: str) -> str:
-    """Return the name that the token is bound to, which no credential ID can equal."""
+    """Return the name under which the vault encrypts the session token of an access key.
+
+    The name never equals a credential ID, so a session token cannot be decrypted as a credential.
+    """
     return f"session {access}"

@@ -229,7 +229,10 @@ class ApplicationCredentials:
     async def _role_ids(
         self, db: Connection, call: ApiRequest, requested_roles: Sequence[dict[str, str]]
     ) -> Sequence[str]:
-        """Return the requested and implied role IDs, or by default all the caller's.
+        """Return the role IDs for a new application credential.
+
+        These are the requested roles and the roles that they imply. If no roles are requested, they
+        are all of the caller's roles on the project.
 
         Raises:
             Fault: A role is unknown (400 or 404), or the caller does not have it (400).

@@ -134,10 +134,12 @@ class Auth:
         return earlier._replace(methods=receipt.methods, expires_us=None)
 
     def _receipt_response(self, auth_result: AuthResult) -> ApiResponse:
-        """Return a 401 response with a receipt for the methods that succeeded.
+        """Return the 401 response for a login that needs further authentication factors.
 
-        No receipt is issued after authentication with a token or an application credential. Those
-        restrict the new token, and a receipt would lose the restriction.
+        The response carries an auth receipt, which records the methods that have succeeded.
+
+        If one of those methods was a token or an application credential, raise a plain 401 Fault
+        instead. These methods restrict the new token, and a receipt cannot record restrictions.
         """
         if auth_result.expires_us is not None or auth_result.application_credential is not None:
             raise unauthorized()

@@ -185,7 +185,11 @@ class Credentials:
         return {"credential": render(call, {**row, **changes})}
 
     def _check_ec2_changes(self, row: Row, changes: Row) -> None:
-        """Reject changes to or from the EC2 type, or to its bindings. The keys may change."""
+        """Raise a 400 Fault if an update changes a protected part of an EC2 credential.
+
+        The type cannot change to or from EC2. The blob's `DELEGATION_FIELDS`, such as the trust
+        that created the credential, cannot change either. The access key and the secret may change.
+        """
         was_ec2, will_be_ec2 = (
             row["type"].lower() == EC2,
             str(changes.get("type", row["type"])).lower() == EC2,

@@ -171,7 +171,8 @@ class Groups:
     ) -> tuple[str, str]:
         """Return the group ID and user ID in the path, after enforcing the policy rule.
 
-        If `change` is true, also check both for privilege escalation.
+        Pass `change` for a request that modifies the membership. The caller must then also be
+        allowed to grant every role that the group or the user has (`authd.assignment.escalation`).
         """
         group = await groups.get(db, call.variables["group_id"])
         user = await users.get(db, call.variables["user_id"])

@@ -92,7 +92,11 @@ class Signatures:
         return ApiResponse(body, headers=(("X-Subject-Token", token),))
 
     async def _signer(self, access: str) -> tuple[str, Identity | None]:
-        """Return a key's secret and identity. An unknown key gets a random secret."""
+        """Return the secret and the identity of an access key.
+
+        For an invalid key, return a random secret and None. The signature check then runs as usual
+        and fails.
+        """
         signer = await get_signer(self._service, access)
         if signer is None:
             return self._service.env.random_bytes(16).hex(), None

@@ -262,10 +262,10 @@ class Users:
             await self._set_password(db, await users.get(db, user_id), hashed, self_service=True)
 
     async def check_password(self, call: ApiRequest) -> dict[str, Any]:
-        """Check a password that is stored on one of the cloud's nodes, without logging in.
+        """Report whether a given password is the user's current one, without logging in.
 
-        The result is "right", "wrong", "expired" or "disabled". The attempt does not count towards
-        a lockout.
+        This lets a node test whether its stored copy of a password is still valid. The result is
+        "right", "wrong", "expired" or "disabled". The attempt does not count towards a lockout.
         """
         call.allow()
         async with self._database.read() as db:

@@ -46,9 +46,10 @@ async def list_available(
 
 
 async def _effective_role_ids(db: Connection, role_ids: Collection[str]) -> set[str]:
-    """Return the IDs of the roles that have an effect.
+    """Return those of `role_ids` that would put at least one role into a token.
 
-    A domain-specific role has one only through the roles that it implies.
+    A global role always does. A domain-specific role never appears in a token, so it counts only if
+    it implies a global role.
     """
     role_rows = (
         await rows.fetch_all(db, sa.select(role).where(role.c.id.in_(role_ids))) if role_ids else []

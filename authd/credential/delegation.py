@@ -19,17 +19,22 @@ def is_delegated(identity: Identity) -> bool:
 
 
 def reject_delegated(identity: Identity) -> None:
-    """Raise a 403 Fault for any trust or delegation, to protect a user's secrets."""
+    """Raise a 403 Fault if the caller uses a trust or another delegated credential.
+
+    This prevents a delegated caller from accessing the secrets of the delegating user.
+    """
     if identity.trust_id or is_delegated(identity):
         raise forbidden("Delegated tokens cannot access credentials directly.")
 
 
 def reject_for_application_credentials(identity: Identity, *, change: bool) -> None:
-    """Raise a 403 Fault if the delegation may not access application credentials.
+    """Raise a 403 Fault if a delegated caller may not access application credentials.
 
-    Among delegations, only an application credential has access, and only an unrestricted one may
-    modify. The caller looks that up in the database, and passes `change=False` for an unrestricted
-    credential.
+    A caller that uses an application credential is rejected only if `change` is True. All other
+    delegated callers are always rejected.
+
+    Pass `change=True` if the request modifies application credentials and the caller's own
+    credential is restricted. This function cannot look up that restriction.
     """
     if identity.application_credential_id:
         if change:
@@ -56,9 +61,10 @@ def reject_other_tokens(identity: Identity, subject: Identity) -> None:
 
 
 def reject_other_trusts(identity: Identity, parent_id: str | None) -> None:
-    """Raise a 403 Fault if a trust deletes a trust that is not its direct child.
+    """Raise a 403 Fault if a trust-scoped caller may not delete a given trust.
 
-    `parent_id` is the parent of the trust to delete.
+    Such a caller may delete only trusts that were redelegated directly from the caller's trust.
+    `parent_id` is the ID of the parent of the trust to delete.
     """
     if identity.trust_id and identity.trust_id != parent_id:
         raise forbidden("A trust-scoped token can only delete trusts redelegated from its trust.")

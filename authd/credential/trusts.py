@@ -103,10 +103,10 @@ async def _delete_where(db: Connection, condition: sa.ColumnElement[bool], now_u
 
 
 async def revoke_for_domain(db: Connection, domain_id: str, now_us: int) -> None:
-    """Revoke the tokens of trusts with a trustor or trustee in a domain.
+    """Revoke the tokens of all trusts whose trustor or trustee is a user of this domain.
 
-    Call this when the domain is disabled or deleted, because such tokens may name only another
-    domain.
+    Call this when the domain is disabled or deleted. Revoking by domain ID is not enough, because a
+    trust's token may contain only the ID of another domain.
     """
     users = sa.select(user.user.c.id).where(user.user.c.domain_id == domain_id)
     await _revoke_where(
@@ -115,7 +115,10 @@ async def revoke_for_domain(db: Connection, domain_id: str, now_us: int) -> None
 
 
 async def revoke_for_user(db: Connection, user_id: str, now_us: int) -> None:
-    """Revoke all tokens of a user, including those that impersonate a trustor."""
+    """Revoke a user's tokens, and the tokens of all trusts in which the user is the trustee.
+
+    A trust's token may impersonate the trustor, so revoking by user ID alone would miss it.
+    """
     await revocations.add(db, USER, user_id, now_us)
     await _revoke_where(db, TABLE.c.trustee_user_id == user_id, now_us)
 

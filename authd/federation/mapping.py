@@ -210,9 +210,10 @@ def _matches(value: str, patterns: Sequence[str], *, regex: bool) -> bool:
 
 
 def _substitute(local: Any, values: Values) -> Any:
-    """Substitute values into a local rule.
+    """Replace placeholders such as `{0}` in a rule's `local` part with claim values.
 
-    A lone placeholder with several values becomes a list.
+    If a placeholder has several values and is the whole string, the result is a list. Within a
+    longer string, the values are joined with `;`.
     """
     if isinstance(local, dict):
         return {name: _substitute(value, values) for name, value in local.items()}

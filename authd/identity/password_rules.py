@@ -17,7 +17,10 @@ SECOND_US = 1_000_000
 
 
 def check_strength(settings: Settings, password: str) -> None:
-    """Raise a 400 Fault unless the start of the password matches the pattern."""
+    """Raise a 400 Fault if the password does not match the `password_regex` setting.
+
+    The pattern is anchored only at the start of the password, as with `re.match`.
+    """
     if settings.password_regex and not re.match(settings.password_regex, password):
         reason = settings.password_regex_description or "it does not match the configured pattern"
         raise bad_request(f"The password does not match the requirements: {reason}.")
@@ -55,7 +58,10 @@ def is_locked(settings: Settings, user: dict[str, Any], now_us: int) -> bool:
 
 
 def next_failure_count(settings: Settings, user: dict[str, Any], now_us: int) -> int:
-    """Return the failure count after one more, restarting after an expired lockout."""
+    """Return the user's count of failed logins after one more failure.
+
+    The count restarts at 1 if the user was locked out and that lockout has expired.
+    """
     lockout_expired = now_us >= user["failed_us"] + settings.lockout_duration_s * SECOND_US
     if user["failed_count"] >= settings.lockout_failure_attempts and lockout_expired:
         return 1

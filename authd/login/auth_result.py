@@ -11,11 +11,13 @@ from core.sql.rows import Row
 class AuthResult(NamedTuple):
     """An authenticated user, and the limits that apply to the new token.
 
-    `expires_us` is the token's latest expiry (None for a full lifetime). `chain_id` is the first
-    token's audit ID, if the user authenticated with a token.
-
-    `read_us` is when a slow-to-verify secret was read, or 0. The token uses it as its issue time,
-    so that revocations during the verification apply to the token.
+    Attributes:
+        expires_us: The latest time at which the new token may expire, or None for no extra limit.
+        chain_id: If the user authenticated with a token, the audit ID of the first token in that
+            chain of tokens.
+        read_us: The time at which the stored secret, such as a password hash, was read, or 0.
+            Verification is slow, so the new token uses this as its issue time. A revocation during
+            the verification then also applies to the new token.
     """
 
     user: Row

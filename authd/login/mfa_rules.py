@@ -32,9 +32,10 @@ def satisfies_any_rule(rules: Collection[frozenset[str]], passed_methods: Collec
 
 
 def is_satisfied(options: Mapping[str, Any], passed_methods: Collection[str]) -> bool:
-    """Return True if a login satisfies the user's MFA options.
+    """Return True if the methods that a login passed satisfy the user's MFA options.
 
-    A signature always does, because its key was issued after a complete login.
+    A request signed with an access key always satisfies them, because the user needed a complete
+    login to create that key.
     """
     return not SIGNATURE_METHODS.isdisjoint(passed_methods) or satisfies_any_rule(
         rules_of(options), passed_methods

@@ -36,7 +36,10 @@ class Lookups:
         }
 
     async def access_key(self, head: bytes) -> wire.KeyReply | None:
-        """Return an access key's secret and holder, if the holder may use its project."""
+        """Return an access key's secret and the identity that signs with it.
+
+        Return None if the key is not valid (see `get_key_holder`).
+        """
         call = msgspec.msgpack.decode(head, type=wire.KeyCall)
         return await get_key_holder(self._service, call.access_key, call.token)
 

@@ -269,7 +269,7 @@ async def render(db: Connection, identity: Identity, *, with_catalog: bool) -> d
 
 
 async def _service_providers(db: Connection) -> list[Row]:
-    """Return the enabled service providers, which are clouds that accept a token."""
+    """Return the enabled federation service providers: other clouds that trust this one."""
     table = service_provider
     statement = sa.select(table.c.id, table.c.auth_url, table.c.sp_url)
     return await rows.fetch_all(db, statement.where(table.c.enabled).order_by(table.c.id))

@@ -254,10 +254,13 @@ class ExportManager:
         )
 
     async def _attach(self, call: OpenCall, *, may_reattach: bool) -> SpooledDisk:
-        """Resume this node's attachment, or start a new one if it ended and `may_reattach` is set.
+        """Attach a volume for writing, and replay the writes left in its spool.
+
+        If the volume's owner is still this node's attachment, that attachment is resumed. Otherwise
+        `may_reattach` must be set, and a new attachment starts with an empty spool.
 
         Raises:
-            Conflict: The volume is attached elsewhere.
+            Conflict: The volume is attached elsewhere, and `may_reattach` is not set.
             NotFound: The volume does not exist.
             Overtaken: A concurrent attach won.
             Unavailable: The store is unavailable, or the request is outdated.
@@ -304,7 +307,10 @@ class ExportManager:
                 log.warning("volume %s: %s", call.volume_id, error.message)
 
     async def restore(self) -> None:
-        """Restore the exports of the previous process, retrying until each is closed."""
+        """Serve the exports and relays that were recorded before the daemon restarted.
+
+        An export that cannot be restored yet is retried until it succeeds or is closed.
+        """
         relays = [self.relay(call) for call in self._relay_calls.values()]
         await asyncio.gather(*relays, *(self._restore(call) for call in self._open_calls.values()))
 
@@ -352,7 +358,9 @@ class ExportManager:
                 log.info("could not check volume %s: %s", volume_id, error)
 
     async def _close_lost(self, volume_id: str) -> None:
-        """Close all exports of a lost attachment, or restart a failed local attachment.
+        """Close a volume's exports if the volume was deleted or attached elsewhere.
+
+        If this node still owns the volume but cannot write to it, reopen the exports instead.
 
         Raises:
             Unavailable: The volume's owner cannot be read.
@@ -540,7 +548,7 @@ class ExportManager:
 
 
 def is_same_export(call: OpenCall, other: OpenCall) -> bool:
-    """Return True if two calls differ only in `limits` and `after`."""
+    """Return True if two calls request the same export, ignoring `limits` and `after`."""
     return call == msgspec.structs.replace(other, limits=call.limits, after=call.after)
 
 

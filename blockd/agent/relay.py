@@ -96,7 +96,11 @@ class Relay:
     async def _start_tls(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, flags: bytes
     ) -> None:
-        """Perform the NBD client handshake up to TLS. The real client's options follow."""
+        """Run the NBD handshake with the remote node up to STARTTLS, and switch to TLS.
+
+        `flags` are the handshake flags of the local client. That client negotiates the remaining
+        options through the relay.
+        """
         greeting = await reader.readexactly(len(Negotiation.greeting()))
         if not greeting.startswith(wire.MAGIC + wire.OPTION_MAGIC):
             raise Corrupt("NoNbd", "the peer is not an NBD server")

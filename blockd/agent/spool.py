@@ -1,20 +1,28 @@
-"""A journal of unflushed writes, so that a killed daemon loses none of them.
+"""The spool: a journal of unflushed writes, so that a killed daemon loses none of them.
 
-A reconnecting client assumes its writes are intact, so a write that is not yet durable goes to a
-file before it is acknowledged. The files are never synced, as the kernel outlives the process. A
-machine crash also kills local clients, and the files are discarded (`spool_root`). Remote clients
-survive it, so their writes are acknowledged only when durable (`nbd.transmission`). The same
-applies to all writes while the spool's disk is full.
+An NBD client that reconnects assumes that its acknowledged writes are intact. A write that is not
+yet durable in the volume is therefore saved to a spool file before it is acknowledged.
 
-Changes are stored in the volume's order (`volume.contract.Attachment`), with two invariants. First,
-the files are empty or hold every change from a durable one to the latest, so a replay never
-overwrites newer data. Second, an acknowledged write is in the files, or is durable while they are
-empty, so flushing every write costs no file I/O. A replay thus restores a state from after the last
-acknowledgement. It is restartable, as the files record each log entry's changes.
+Spool files are never synced, because the page cache survives a crash of the daemon. A crash of the
+machine also kills the local clients, so the files are then discarded (`spool_root`). Remote clients
+survive such a crash, so their writes are acknowledged only when durable (`nbd.transmission`). While
+the spool's disk is full, all writes are acknowledged only when durable.
 
-A record is (kind, round, offset, length, checksum) and data. Long data is written before its
-header, so it is not checksummed. A flushed file is overwritten in a new round, because truncation
-would slow other syncs. Reading stops at the first torn record or one from another round.
+Changes are stored in the order in which the volume applies them (`volume.contract.Attachment`). Two
+invariants hold:
+
+1. The files are empty, or hold every change from some durable change to the latest one. A replay
+   therefore never overwrites newer data.
+2. An acknowledged write is in the files, or it is durable and the files are empty. A client that
+   flushes every write therefore causes no file I/O.
+
+A replay thus restores every acknowledged write. An interrupted replay can be repeated, because the
+files record which changes each entry of the volume's log contains.
+
+A record has a header (kind, round, offset, length, checksum) and data. Long data is written before
+its header, so it needs no checksum. A file whose changes are durable is overwritten instead of
+truncated, because truncation would slow other syncs. The round number identifies each such reuse of
+the file. Reading stops at the first record that is torn or belongs to another round.
 """
 
 from __future__ import annotations
@@ -51,10 +59,13 @@ RETRY_S = 1.0
 
 
 class Record(NamedTuple):
-    """A volume change, or a SENT marker.
+    """One spool record: a change to the volume, or a SENT marker.
 
-    A ZERO record has empty `data`. In a SENT record, `data` names a log entry that contains all but
-    the last `offset` bytes of changes.
+    A ZERO record describes a zeroed range and has empty `data`.
+
+    A SENT marker lets a replay skip changes that the volume already has. Its `data` is the name of
+    an entry in the volume's log. That entry covers the changes before the marker, except for the
+    last `offset` bytes of them.
     """
 
     kind: int
@@ -69,7 +80,11 @@ class Record(NamedTuple):
 
 
 def encode_record(record: Record, round_number: int) -> bytes:
-    """Return the header of a record for the given round of a file."""
+    """Encode the header of a record.
+
+    `round_number` identifies the current reuse of the spool file, so that a reader can distinguish
+    this record from older ones in the same file.
+    """
     checksum = _checksum(record, round_number)
     return RECORD.pack(MAGIC, record.kind, round_number, record.offset, record.length, checksum)
 
@@ -102,10 +117,13 @@ def decode_records(data: bytes) -> Iterator[Record]:
 
 
 class Spool:
-    """The journal of one attachment: numbered files and an in-memory queue.
+    """The journal of one attachment's unflushed changes.
 
-    The files are in a dedicated directory. The queue holds records that need not be in a file yet.
-    A mark is the cumulative number of change bytes, and never decreases.
+    Records wait in an in-memory queue until they must be saved. They are then appended to numbered
+    files in a dedicated directory.
+
+    A position in the journal is called a mark. It is the total size in bytes of all changes up to
+    that position, so it never decreases.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -181,7 +199,11 @@ class Spool:
         self._enqueue(_sent_record(entry, self._end - mark))
 
     def add_change(self, record: Record) -> None:
-        """Add a change. While the files are empty, it stays in memory and may never be written."""
+        """Append a change to the journal.
+
+        While the spool files are empty, the change is only queued in memory. If it becomes durable
+        before the queue is saved, it is never written to a file.
+        """
         self._end += record.change_bytes
         self._enqueue(record)
 
@@ -280,7 +302,11 @@ class Spool:
             self._directory.rmdir()
 
     def record_replay_progress(self, entry: str, behind: int) -> None:
-        """Record that log entry `entry` will hold all but `behind` bytes of the replay."""
+        """Save the progress of a replay, so that a later replay can skip the finished part.
+
+        `entry` names the volume log entry that is about to be stored. `behind` is the number of
+        bytes of spooled changes that will remain to be replayed after that entry.
+        """
         record = _sent_record(entry, behind)
         with (self._directory / REPLAYED).open("ab") as file:
             file.write(encode_record(record, 0) + record.data)
@@ -292,9 +318,9 @@ def _sent_record(entry: str, behind: int) -> Record:
 
 
 class Replay:
-    """The spooled changes that a volume lacks after a crash.
+    """The replay of spooled changes that had not reached the volume when the daemon crashed.
 
-    It also serves as the volume's journal while they are replayed.
+    During the replay, this object acts as the volume's `Journal` to record the progress.
     """
 
     def __init__(self, spool: Spool, holds: Callable[[str], bool]) -> None:
@@ -317,9 +343,11 @@ class Replay:
             position += record.change_bytes
 
     def change(self, offset: int, length: int, data: bytes | memoryview | None) -> Mark:
-        """Return the current record's start mark (see `volume.contract.Journal`).
+        """Return the journal position at which the record being replayed starts.
 
-        The change may be only part of the record, which is then replayed in full.
+        This implements `volume.contract.Journal`. The volume may apply one record as several
+        changes. Returning the start ensures that a partly applied record is replayed in full after
+        another crash.
         """
         del offset, length, data
         return self._record_start
@@ -411,9 +439,11 @@ class SpooledDisk:
         return outcome
 
     def _acknowledge(self, on_done: WriteCallback, before: Mark, durable: bool) -> None:  # noqa: FBT001
-        """Acknowledge a write.
+        """Update the spool for a completed write, then acknowledge the write through `on_done`.
 
-        If it is durable, so are all earlier writes, and the spool must record that first.
+        If the write is durable, the spool discards the changes before the mark `before`, which are
+        durable too. Otherwise the queued records are saved to the files. If the update fails, the
+        acknowledgement waits for a flush.
         """
         try:
             if durable:
@@ -426,7 +456,11 @@ class SpooledDisk:
             on_done(durable)
 
     def _acknowledge_after_flush(self, on_done: WriteCallback) -> None:
-        """Acknowledge a write that cannot be spooled once a flush succeeds or finally fails."""
+        """Flush the volume in the background, for a write that could not be saved to the spool.
+
+        The flush is retried while it raises Unavailable. `on_done` then receives True if the flush
+        succeeded, or False if it failed permanently.
+        """
 
         async def work() -> None:
             while True:

@@ -84,7 +84,10 @@ class AttachActions:
     async def _begin_client_step(
         self, db: Connection, call: ApiRequest, row: Row, event: VolumeEvent
     ) -> None:
-        """Move a volume to a status that the client must end, and queue a timeout job."""
+        """Set a transitional volume status that lasts until the client's next request.
+
+        Also queue a delayed job that resets the status if the client never sends that request.
+        """
         await volumes.begin(db, self._service, row, event)
         await job_queue.add(
             db,

@@ -117,7 +117,7 @@ class ExtraSpecs:
 class EncryptionTypes:
     """Handlers for the encryption settings of a volume type.
 
-    The volume library always performs the encryption, with AES-256-XTS.
+    The volume engine always performs the encryption, with AES-256-XTS.
     """
 
     def __init__(self, service: Service) -> None:

@@ -247,7 +247,7 @@ def list_response(
 
 
 def prefix_of(call: ApiRequest) -> str:
-    """Return the path prefix that the API's public URL already contains."""
+    """Return the path part of the API's public base URL, with a leading slash."""
     return "/" + call.base.split("://", 1)[-1].partition("/")[2]
 
 

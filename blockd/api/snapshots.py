@@ -260,7 +260,7 @@ class Snapshots:
             await snapshots.update(db, self._service, row["id"], **changes)
 
     async def unmanage(self, call: ApiRequest) -> None:
-        """Unmanage a snapshot: delete its row but keep it in the volume library."""
+        """Unmanage a snapshot: delete its row but keep it in the volume engine."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             if row["status"] not in {"available", "error"}:
@@ -268,7 +268,7 @@ class Snapshots:
             if row["group_snapshot_id"] is not None:
                 raise bad_request(f"Invalid snapshot: {row['id']} must not be part of a group.")
             volume = await volumes.get(db, row["volume_id"])
-            # Its pin is on the replaced library volume, so it could never be managed again.
+            # Its pin is on the replaced engine volume, so it could never be managed again.
             if volume["engine_id"] != row["engine_id"]:
                 raise bad_request("The volume was reimaged after the snapshot was created.")
             await rows.delete(db, snapshots.TABLE, snapshots.TABLE.c.id == row["id"])

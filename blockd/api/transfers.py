@@ -76,9 +76,10 @@ def format_transfer(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
 
 
 def check_not_in_group_snapshot(snapshot_rows: Sequence[Row]) -> None:
-    """Raise a 400 Fault if any snapshot belongs to a group snapshot.
+    """Raise a 400 Fault if a snapshot of the volume to transfer belongs to a group snapshot.
 
-    Otherwise the owner of the group snapshot could still delete it after the transfer.
+    The group snapshot would stay in the old project. Deleting it there would delete a snapshot that
+    now belongs to the new project.
     """
     for snapshot_row in snapshot_rows:
         if snapshot_row["group_snapshot_id"] is not None:

@@ -329,7 +329,7 @@ class VolumeActions:
             await delete_volume.begin(db, self._service, call, row, force=True)
 
     async def unmanage(self, call: ApiRequest) -> None:
-        """Unmanage a volume. It stays in the volume library and can be managed again."""
+        """Unmanage a volume. It stays in the volume engine and can be managed again."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await manage_existing.unmanage_volume(db, row)

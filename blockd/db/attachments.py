@@ -143,9 +143,10 @@ async def abandon_attachment(service: Service, row: Row) -> None:
 
 
 async def replace(db: Connection, service: Service, row: Row) -> Row:
-    """Replace an attachment whose export is closed with a new reserved attachment.
+    """Replace an attachment with a new reserved one for the same server, and return the new row.
 
-    No other client can reserve the volume meanwhile, regardless of other operations on it.
+    The old attachment's export must already be closed. Both changes happen in one transaction, so
+    no other client can reserve the volume in between. The volume's status is not checked.
     """
     volume = await volumes.get(db, row["volume_id"])
     replacement = new_row(service, volume, mode=row["mode"], instance_id=row["instance_id"])
@@ -171,7 +172,7 @@ async def connect(
     """Open the export of an attachment.
 
     Returns:
-        A dict with `engine_id`, the ID in the volume library, and `connection`, the connection info
+        A dict with `engine_id`, the ID in the volume engine, and `connection`, the connection info
         for the host.
 
     Raises:

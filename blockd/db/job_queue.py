@@ -47,8 +47,9 @@ async def add(
 
     The job first runs after `delay_s` seconds.
 
-    A job that a service requests on behalf of a project is queued under that project. The disks of
-    one project's servers therefore do not delay other projects.
+    Workers are shared fairly between projects. If a service requests the job on behalf of a
+    project, the job counts against that project and not against the service. One project that
+    creates many server disks therefore does not delay other projects.
     """
     identity = context.identity
     on_behalf_of = REQUESTER.get() if is_service(identity) else ""
@@ -69,9 +70,9 @@ async def add_followup(
     subject_id: str,
     **parameters: Any,
 ) -> None:
-    """Queue a follow-up job for the requester of an earlier job.
+    """Queue a job with the same project, user and request ID as `previous_job`.
 
-    Call this in the transaction that finishes the earlier job.
+    Call this in the transaction that finishes `previous_job`.
     """
     requester = Requester(
         previous_job["project_id"], previous_job["user_id"], previous_job["request_id"]

@@ -1,10 +1,10 @@
-"""Reference checks for volumes and snapshot pins in the volume library.
+"""Reference checks for volumes and snapshot pins in the volume engine.
 
 References are queried at deletion time and never cached.
 
 A reference is a row: a volume, a snapshot, an unmanaged volume, or a job that is still reading.
 Before this check runs, the resource being deleted has left every state in which it could gain a
-reference. An unreferenced library volume therefore stays unreferenced.
+reference. An unreferenced engine volume therefore stays unreferenced.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ TABLES = (volumes.TABLE, unmanaged.unmanaged)
 
 
 def engine_attributes(context: RequestContext, row: Row) -> Row:
-    """Return the volume library IDs of a volume or snapshot, for services only.
+    """Return the volume engine IDs of a volume or snapshot, for services only.
 
     Other callers get an empty dict.
     """
@@ -44,14 +44,14 @@ def engine_attributes(context: RequestContext, row: Row) -> Row:
 
 
 async def get_referenced_pins(db: Connection, engine_id: str, exclude: str = "") -> frozenset[str]:
-    """Return the pins of a library volume that snapshots reference, except `exclude`."""
+    """Return the pins of an engine volume that snapshots reference, except `exclude`."""
     table = snapshots.TABLE
     statement = sa.select(table.c.engine_snapshot_id).where(table.c.engine_id == engine_id)
     return frozenset(str(name) for (name,) in (await db.execute(statement)).all()) - {exclude}
 
 
 async def is_referenced_by_volume(db: Connection, engine_id: str, exclude_id: str = "") -> bool:
-    """Return True if a managed or unmanaged volume references a library volume.
+    """Return True if a managed or unmanaged volume references an engine volume.
 
     The volume `exclude_id`, which is being deleted, is ignored.
     """
@@ -65,7 +65,7 @@ async def is_referenced_by_volume(db: Connection, engine_id: str, exclude_id: st
 
 
 async def _reader_job_parameters(db: Connection, engine_id: str, *kinds: str) -> list[Row]:
-    """Return the parameters of jobs of these kinds that read a library volume."""
+    """Return the parameters of jobs of these kinds that read an engine volume."""
     table = job_queue.TABLE
     query = sa.select(table.c.parameters).where(table.c.kind.in_(kinds))
     all_parameters = [row["parameters"] for row in await rows.fetch_all(db, query)]
@@ -102,7 +102,7 @@ async def check_can_leave_project(db: Connection, volume: Row) -> None:
 
 
 async def change_deadline_s(db: Connection, engine_id: str) -> int:
-    """Return the deadline in seconds for a job that changes a library volume.
+    """Return the deadline in seconds for a job that changes an engine volume.
 
     The deadline is longer if the job must wait for a copy from that volume.
     """
@@ -114,9 +114,10 @@ async def change_deadline_s(db: Connection, engine_id: str) -> int:
 
 
 async def check_no_readers(service: Service, engine_id: str, pin: str = "") -> None:
-    """Raise Unavailable while jobs still read a library volume or the given `pin`.
+    """Raise Unavailable while a job still needs to read an engine volume.
 
-    These jobs were accepted earlier, so any change or deletion of their source must wait for them.
+    If `pin` is given, only jobs that read that pin count. Call this before changing or deleting the
+    data, because jobs that were accepted earlier must finish reading it first.
     """
     snapshot_table = snapshots.TABLE
     being_created = (snapshot_table.c.engine_id == engine_id, snapshot_table.c.status == "creating")
@@ -134,13 +135,14 @@ async def check_no_readers(service: Service, engine_id: str, pin: str = "") -> N
 
 
 async def delete_unreferenced(service: Service, engine_id: str, *, of: str = "") -> None:
-    """Delete the unreferenced parts of a library volume.
+    """Delete the pins of an engine volume that no snapshot uses, and the volume if none remain.
 
-    Pins that snapshots reference are kept, and so is the volume if it has such pins. `of` is the
-    volume being deleted, whose references are ignored.
+    Do nothing if a managed or unmanaged volume still refers to the engine volume. `of` is the ID of
+    the Cinder volume that is being deleted. References from that volume and from its snapshots are
+    ignored.
 
     Raises:
-        Unavailable: A job is still reading the volume.
+        Unavailable: A job is still reading the engine volume.
     """
     await check_no_readers(service, engine_id)
     async with service.database.read() as db:
@@ -177,7 +179,7 @@ async def remove_pin(service: Service, engine_id: str, pin: str) -> None:
 async def queue_cleanup(
     db: Connection, service: Service, previous_job: Row, *engine_ids: str
 ) -> None:
-    """Queue cleanup jobs for library volumes that have lost their last reference.
+    """Queue cleanup jobs for engine volumes that have lost their last reference.
 
     Call this in the transaction that deletes the referencing rows.
     """

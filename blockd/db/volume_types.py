@@ -1,4 +1,4 @@
-"""Volume types, project access to them, and their effect on the volume library.
+"""Volume types, project access to them, and their effect on the volume engine.
 
 The extra specs `volume_backend_name`, `storage_protocol` and `vendor_name` are requirements, which
 are compared with the capabilities of the single backend. The other supported extra specs are

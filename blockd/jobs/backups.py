@@ -33,7 +33,7 @@ from volume.contract import Disk
 
 
 async def _ensure_source_pin(service: Service, row: Row, volume: Row) -> tuple[str, str]:
-    """Return the library volume ID and pin to back up, creating a pin if needed."""
+    """Return the engine volume ID and pin to back up, creating a pin if needed."""
     if row["snapshot_id"] is not None:
         async with service.database.read() as db:
             snapshot_row = await snapshots.get(db, row["snapshot_id"])
@@ -161,9 +161,9 @@ async def _drop_older_pins(service: Service, row: Row, engine_id: str, pin: str)
     }
     with suppress(NotFound):
         info = await service.volumes.describe(engine_id)
-        for library_pin in info.snapshots:
-            if library_pin.id.startswith("backup-") and library_pin.id not in needed_pins:
-                await service.volumes.drop_snapshot(engine_id, library_pin.id)
+        for engine_pin in info.snapshots:
+            if engine_pin.id.startswith("backup-") and engine_pin.id not in needed_pins:
+                await service.volumes.drop_snapshot(engine_id, engine_pin.id)
 
 
 async def _release_source(db: Connection, service: Service, job_row: Row) -> None:

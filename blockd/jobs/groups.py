@@ -45,7 +45,9 @@ async def on_failure(service: Service, db: Connection, job_row: Row, reason: str
 
 
 async def await_volumes(service: Service, job_row: Row) -> Finish:
-    """Mark a copied group as available once its volumes are.
+    """Finish the copy of a group, once none of its volumes is still being created.
+
+    The group becomes `available`, or `error` if any volume has the status `error`.
 
     Raises:
         Unavailable: Some volumes are still being created.
@@ -100,7 +102,10 @@ async def create_snapshot(service: Service, job_row: Row) -> Finish:
 
 
 def _attempt_pin(snapshot_row: Row, attempt: int) -> str:
-    """Return a per-attempt pin name, so that a late attempt cannot replace the pin."""
+    """Return the name of the pin that one job attempt creates for a snapshot.
+
+    Each attempt uses its own name, so a delayed earlier attempt cannot replace a later one's pin.
+    """
     return f"{snapshot_row['id']}-{attempt}"
 
 
@@ -112,9 +117,9 @@ async def _all_pins(service: Service, snapshot_row: Row) -> list[str]:
         return []
     current_pin, attempt_prefix = snapshot_row["engine_snapshot_id"], f"{snapshot_row['id']}-"
     return [
-        library_pin.id
-        for library_pin in info.snapshots
-        if library_pin.id == current_pin or library_pin.id.startswith(attempt_prefix)
+        engine_pin.id
+        for engine_pin in info.snapshots
+        if engine_pin.id == current_pin or engine_pin.id.startswith(attempt_prefix)
     ]
 
 

@@ -1,7 +1,7 @@
-"""Jobs that create, extend, revert, reimage and delete library volumes.
+"""Jobs that create, extend, revert, reimage and delete engine volumes.
 
-Every step can be repeated after a crash, because library names derive from IDs that are already in
-the database.
+Every step can be repeated after a crash, because engine volume IDs and pin names derive from IDs
+that are already in the database.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ async def _load_volume_and_type(service: Service, job_row: Row) -> tuple[Row, Ro
 
 
 async def create_empty(service: Service, row: Row, type_row: Row) -> None:
-    """Create an empty library volume for a volume row."""
+    """Create an empty engine volume for a volume row."""
     await service.volumes.create(
         row["engine_id"],
         row["size"] * GIB,
@@ -55,7 +55,7 @@ async def create_empty(service: Service, row: Row, type_row: Row) -> None:
 async def create_from_pin(
     service: Service, row: Row, type_row: Row, source_id: str, snapshot_id: str, *, of: str = ""
 ) -> None:
-    """Create a library volume from a pin of another volume.
+    """Create an engine volume from a pin of another volume.
 
     The result is a clone, or a full copy if exactly one of the two volumes is encrypted. `of` names
     the service that owns the source, if it is another service.
@@ -76,7 +76,7 @@ async def create_from_pin(
 
 
 async def create(service: Service, job_row: Row) -> Finish:
-    """Create the library volume for a new volume row."""
+    """Create the engine volume for a new volume row."""
     row, type_row = await _load_volume_and_type(service, job_row)
     parameters = job_row["parameters"]
     if parameters["source"] == "snapshot":
@@ -103,7 +103,10 @@ async def create(service: Service, job_row: Row) -> Finish:
 
 
 async def _create_from_volume(service: Service, row: Row, type_row: Row, parameters: Row) -> None:
-    """Copy a volume through an internal pin of its current or a past state."""
+    """Create an engine volume as a copy of another volume, through a temporary pin.
+
+    The pin captures the source's current contents, or those at the job's `time_us` if it is set.
+    """
     pin = copy_pin(row["id"])
     await export_placement.flush(service, parameters["engine_id"])
     with suppress(Conflict):  # An earlier attempt already created the pin.
@@ -140,7 +143,7 @@ async def reject_unplaced(service: Service, job_row: Row) -> Finish:
 
 
 async def delete(service: Service, job_row: Row) -> Finish:
-    """Delete a volume, its snapshots and their data in the volume library."""
+    """Delete a volume, its snapshots and their data in the volume engine."""
     await queue.cancel_for_delete(service, job_row["subject_id"], CANCELLED_BY_DELETE)
     async with service.database.read() as db:
         row = await volumes.get(db, job_row["subject_id"])
@@ -208,10 +211,11 @@ async def extend(service: Service, job_row: Row) -> Finish:
 async def _set_error_status(
     db: Connection, service: Service, job_row: Row, error_event: VolumeEvent
 ) -> None:
-    """Set the error status `error_event` on a volume, unless the job is `unmarked`.
+    """Update the status of a volume after its job has failed.
 
-    Clients detect a failure from the status. A requesting service does not need the error status,
-    which only an administrator could clear.
+    Normally `error_event` is applied, because API clients detect a failure from the error status.
+    If the job has the `unmarked` parameter, the volume returns to its idle status instead. Other
+    services set that parameter, because only an administrator can clear an error status.
     """
     event = VolumeEvent.FAILED_UNCHANGED if job_row["parameters"].get("unmarked") else error_event
     await volumes.transition(db, service, job_row["subject_id"], event)
@@ -251,7 +255,7 @@ async def on_revert_failure(service: Service, db: Connection, job_row: Row, reas
 
 
 async def reimage(service: Service, job_row: Row) -> Finish:
-    """Replace a volume's library volume with a new one created from an image."""
+    """Replace a volume's engine volume with a new one created from an image."""
     row, type_row = await _load_volume_and_type(service, job_row)
     parameters = job_row["parameters"]
     location = await service.images.location(parameters["image_id"])
@@ -285,8 +289,8 @@ async def on_reimage_failure(service: Service, db: Connection, job_row: Row, rea
     await messages.create_for_job(db, service, job_row, f"reimage volume:{reason}")
 
 
-async def purge_library_volume(service: Service, job_row: Row) -> Finish:
-    """Delete a replaced or never-used library volume if it is unreferenced now."""
+async def purge_engine_volume(service: Service, job_row: Row) -> Finish:
+    """Delete a replaced or never-used engine volume if it is unreferenced now."""
     await references.delete_unreferenced(service, job_row["subject_id"])
     return no_op
 
@@ -325,7 +329,7 @@ HANDLERS = {
     "volume.extend": JobHandler(extend, on_extend_failure),
     "volume.revert": JobHandler(revert, on_revert_failure),
     "volume.reimage": JobHandler(reimage, on_reimage_failure),
-    "volume.tidy": JobHandler(purge_library_volume),
+    "volume.tidy": JobHandler(purge_engine_volume),
     "volume.unpin": JobHandler(unpin),
     "volume.unstick": JobHandler(reset_abandoned_status),
 }

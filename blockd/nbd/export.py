@@ -71,7 +71,8 @@ class Throttle:
 class Export:
     """A named disk that is served over NBD.
 
-    `snapshots` maps names to the positions since which a client can query changes.
+    `snapshots` maps snapshot names to positions in the volume's log. A client can query which
+    blocks have changed since any of these snapshots.
     """
 
     name: str

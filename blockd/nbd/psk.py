@@ -38,8 +38,8 @@ _CLIENT_CALLBACK = ctypes.CFUNCTYPE(
 class PskClient:
     """TLS client context in which one pre-shared key authenticates both sides.
 
-    The TLS 1.2 cipher suites guarantee this. TLS 1.3 is not offered, because a server could then
-    present any certificate instead.
+    Only TLS 1.2 is offered, because its PSK cipher suites force the server to prove that it has the
+    key. With TLS 1.3, a server could ignore the key and present an arbitrary certificate.
     """
 
     def __init__(self, identity: str, key: bytes) -> None:

@@ -215,7 +215,11 @@ class Handshake(asyncio.Protocol):
 
     @property
     def local(self) -> bool:
-        """True if the client runs on this machine and so cannot survive its crash."""
+        """True if the client connected through a Unix socket, and so runs on this machine.
+
+        A crash of this machine also stops such a client, so its writes need not be durable before
+        they are acknowledged.
+        """
         return self._socket_export is not None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

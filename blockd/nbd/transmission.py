@@ -55,12 +55,13 @@ WRITE_COMMANDS = frozenset({Command.WRITE, Command.TRIM, Command.WRITE_ZEROES})
 
 
 class Transmission(asyncio.BufferedProtocol):
-    """Protocol for one connection after its handshake.
+    """The asyncio protocol that serves the requests of one NBD connection after its handshake.
 
-    The callback runs once the connection is closed and no requests are in flight.
+    `on_closed` is called once the connection is closed and no requests are in flight.
 
-    `force_fua` is True if the client runs on another machine and so survives a crash of this one.
-    Its next flush would then vouch for all acknowledged writes, so every write is treated as FUA.
+    With `force_fua`, every write is made durable before it is acknowledged, as if it had the FUA
+    (force unit access) flag. This is needed for clients on other machines. If this machine crashed,
+    such a client would reconnect without noticing that its unflushed writes were lost.
     """
 
     def __init__(
@@ -104,7 +105,7 @@ class Transmission(asyncio.BufferedProtocol):
         self.buffer_updated(len(rest))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Store the new transport after its layers change."""
+        """Store the transport on which replies are sent, replacing any earlier one."""
         self._transport = cast("asyncio.Transport", transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -249,10 +250,10 @@ class Transmission(asyncio.BufferedProtocol):
         task.add_done_callback(self._on_request_done)
 
     def _try_fast_write(self, request: Request, payload: bytes | bytearray) -> bool:
-        """Try to complete a write without a task, and return True if it was accepted.
+        """Try to handle a write without creating an asyncio task. Return True if it was accepted.
 
-        A small write usually does not need to wait. Any other case is left to `_status_run`, which
-        reports errors.
+        This fast path suits writes that need not wait, which small writes usually do not. If the
+        result is False, the request must go through `_run`, which also reports any error.
         """
         durable = self._is_durable(request)
         if (

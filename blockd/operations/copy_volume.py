@@ -1,4 +1,4 @@
-"""Sparse copy of data from one library volume to another."""
+"""Sparse copy of data from one engine volume to another."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ COPY_OWNER = "copy"  # The owner name under which a volume is attached while it 
 
 
 class WriterChanged(Refused):
-    """Error for a volume that another owner attached after a job was accepted.
+    """Error raised when a job's target volume was attached by another owner in the meantime.
 
-    The job must not overwrite it. If the job was to create the volume, the job is already complete.
+    The job must not overwrite the volume. For a job that creates the volume, this error means that
+    an earlier attempt has already completed the work.
     """
 
     def __init__(self) -> None:
@@ -34,14 +35,15 @@ async def get_last_owner(volumes: Volumes, volume_id: str) -> str:
 
 
 async def last_writer(volumes: Volumes, volume_id: str, *owners: str | None) -> str:
-    """Return a volume's last writer, after confirming this job attempt's lease.
+    """Return a volume's last writer, after confirming that this job attempt still has its lease.
 
-    An operation fenced with `after` set to this writer cannot overwrite the writes of a later
-    attempt. Nor can it overwrite data that a user wrote after the job completed.
+    Pass the result as `after` to the operation that changes the volume. That operation then fails
+    if a later attempt or a user has attached the volume in the meantime.
 
-    After a database restore, the job may have completed long ago. The last owner must therefore be
-    in `owners`: the owner when the job was accepted, or an earlier attempt. None in `owners` skips
-    this check, because earlier releases did not record the owner.
+    The lease alone is not enough, because a database restore can bring back a job that completed
+    long ago. The volume's last owner must therefore be one of `owners`. These are the owner at the
+    time the job was accepted, and the owner name of the job's own attempts. If `owners` contains
+    None, this check is skipped, because earlier releases did not record the owner.
 
     Raises:
         WriterChanged: Another owner has attached the volume.

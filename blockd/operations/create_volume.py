@@ -85,9 +85,10 @@ def image_metadata(image: Image) -> dict[str, str]:
 
 
 def root_snapshot(image: Image) -> str | None:
-    """Return the root disk snapshot ID of a volume-backed server's image, or None.
+    """Return the ID of the snapshot that holds an image's root disk, or None for other images.
 
-    The compute service creates such images without data.
+    When the compute service creates an image of a volume-backed server, the image has no data. Its
+    `block_device_mapping` property refers to volume snapshots instead.
     """
     if image.size:
         return None
@@ -102,9 +103,10 @@ def root_snapshot(image: Image) -> str | None:
 
 
 async def check_image_snapshot(db: Connection, context: RequestContext, snapshot_id: str) -> None:
-    """Raise a 404 Fault unless a snapshot named by an image is in the caller's project.
+    """Raise a 404 Fault unless the snapshot that an image refers to is in the caller's project.
 
-    Any user can write image properties, and privileged services read them.
+    Any user can put a snapshot ID into an image's properties. Without this check, a privileged
+    service could be tricked into copying another project's snapshot.
     """
     row = await rows.by_id(db, snapshots.TABLE, snapshot_id)
     if row is None or row["project_id"] != context.identity.project_id:

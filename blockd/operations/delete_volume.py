@@ -38,8 +38,8 @@ async def begin(
 ) -> None:
     """Mark a volume and its snapshots as deleting, and queue the deletion job.
 
-    A volume that was never placed has no data. As in Cinder, it is deleted immediately, so that its
-    type is no longer in use.
+    A volume that the backend rejected at creation (`placed` is false) has no data. As in Cinder,
+    its row is deleted immediately without a job, so that its volume type is no longer in use.
 
     Raises:
         Fault: 400 or 409 if the volume cannot be deleted. Nothing has changed in that case.

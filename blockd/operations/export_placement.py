@@ -44,7 +44,7 @@ def _connection_field(row: Row, name: str) -> str:
 
 
 async def get_export_nodes(service: Service, engine_ids: Sequence[str]) -> dict[str, str]:
-    """Map each exported library volume in `engine_ids` to its node."""
+    """Map each exported engine volume in `engine_ids` to its node."""
     volume_columns, attachment_columns = volume_table.c, attachment_table.c
     statement = (
         sa.select(volume_columns.engine_id, attachment_columns.connection)

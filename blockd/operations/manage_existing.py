@@ -1,4 +1,4 @@
-"""Unmanaging and re-managing volumes and snapshots of the volume library.
+"""Unmanaging and re-managing volumes and snapshots of the volume engine.
 
 Only volumes that this service unmanaged can be managed again, so no caller can take a volume of an
 image or of another service.
@@ -82,7 +82,7 @@ async def unmanage_volume(db: Connection, row: Row) -> None:
 async def manage_volume(
     db: Connection, service: Service, context: RequestContext, body: Row
 ) -> Row:
-    """Manage an unmanaged library volume as a new volume, and return its row.
+    """Manage an unmanaged engine volume as a new volume, and return its row.
 
     Raises:
         Fault: 400 for an invalid host or reference, 404 for an unknown type, 413 if a quota would
@@ -140,7 +140,7 @@ async def manage_snapshot(
 ) -> Row:
     """Manage a pin of a volume as a new snapshot, and return its row.
 
-    `info` is the volume library's description of the volume.
+    `info` is the volume engine's description of the volume.
 
     Raises:
         Fault: 400 for an invalid status or reference, 404 for an unknown volume or pin, 413 if a
@@ -185,7 +185,7 @@ async def manage_snapshot(
 
 
 async def describe_volume(service: Service, volume_id: str) -> VolumeInfo | None:
-    """Return the volume library's description of a volume, or None if it is missing."""
+    """Return the volume engine's description of a volume, or None if it is missing."""
     async with service.database.read() as db:
         row = await rows.by_id(db, volumes.TABLE, volume_id)
     with suppress(NotFound):

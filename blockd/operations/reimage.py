@@ -1,7 +1,7 @@
 """First step of reimaging a volume, in the request's transaction.
 
-The new contents go into a separate library volume, which replaces the old one when it is complete.
-A failed reimage therefore leaves the old contents intact.
+The new contents go into a separate engine volume, which replaces the old one when it is complete. A
+failed reimage therefore leaves the old contents intact.
 """
 
 from __future__ import annotations
@@ -45,10 +45,12 @@ async def begin(
     reserved: bool,
     unmarked: bool = False,
 ) -> str:
-    """Queue a reimage job and return the library ID of the new contents.
+    """Queue a reimage job, and return the ID of the engine volume that the job will create.
 
-    `reserved` also allows a volume that a server has reserved but not yet connected. With
-    `unmarked`, a failure returns a healthy volume to its idle status instead of an error status.
+    If `reserved` is True, the volume may have attachments, provided that none is connected.
+
+    If `unmarked` is True, a failed job returns the volume to its idle status instead of setting an
+    error status. This does not apply to a volume that was already in `error`.
 
     Raises:
         Fault: 400 or 409 if the volume or image is unsuitable.

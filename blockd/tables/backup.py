@@ -33,7 +33,7 @@ backup = sa.Table(
     text_column("prefix", NAME_CHARS),
     text_column("manifest_digest", 128, nullable=True),
     text_column("availability_zone", NAME_CHARS),
-    # The library volume and pin against which the next incremental backup is compared.
+    # The engine volume and pin against which the next incremental backup is compared.
     text_column("engine_id", nullable=True),
     text_column("engine_snapshot_id", nullable=True),
     text_column("restore_volume_id", nullable=True),

@@ -1,6 +1,6 @@
 """Table of snapshots.
 
-`engine_id` identifies the library volume, and `engine_snapshot_id` identifies the pin within it.
+`engine_id` identifies the engine volume, and `engine_snapshot_id` identifies the pin within it.
 """
 
 from __future__ import annotations

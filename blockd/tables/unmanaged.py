@@ -1,4 +1,4 @@
-"""Table of unmanaged library volumes, which can be managed again."""
+"""Table of unmanaged engine volumes, which can be managed again."""
 
 from __future__ import annotations
 

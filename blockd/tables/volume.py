@@ -1,10 +1,10 @@
 """Table of volumes.
 
-`engine_id` is the volume's ID in the volume library. It equals the volume ID until the volume is
+`engine_id` is the volume's ID in the volume engine. It equals the volume ID until the volume is
 reimaged.
 
 If `consumes_quota` is false, the volume is a temporary copy that belongs to the service. If
-`placed` is false, no backend could hold the volume and it does not exist in the library.
+`placed` is false, no backend could hold the volume and it does not exist in the volume engine.
 """
 
 from __future__ import annotations

@@ -59,7 +59,7 @@ def missing_packages() -> list[str]:
 
 
 def missing_tool_packages() -> list[str]:
-    """Return the missing Debian packages of tools that are optional for guests."""
+    """Return the Debian packages of missing optional tools. Guests can run without these tools."""
     programs = {TOOLS[name] for name in TOOLS if shutil.which(name) is None}
     return sorted(programs | {TOOL_FILES[path] for path in TOOL_FILES if not path.exists()})
 

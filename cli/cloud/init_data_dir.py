@@ -32,7 +32,8 @@ CODEC = "isa_l_rs_cauchy"
 def default_proxy_count() -> int:
     """Return the default number of proxies, one for every two cores.
 
-    The storage nodes need the other cores, and fewer proxies let requests share wake-ups.
+    The storage daemons need the other cores. Fewer proxies are also more efficient, because each
+    one handles more requests every time its process wakes up.
     """
     return max(1, (os.cpu_count() or 1) // 2)
 
@@ -63,10 +64,10 @@ def device_paths(installation: Installation, device_args: tuple[str, ...]) -> li
 
 
 def check_devices_unused(installation: Installation, paths: list[Path]) -> None:
-    """Raise Refused unless each new device directory is empty and dedicated.
+    """Raise Refused if a new device's directory is not empty or is the cloud's data directory.
 
-    The daemons would reject any other directory. A directory that already has a device identity
-    passes, because the daemons report its owner.
+    The storage daemons would reject such a directory. A directory that already has a device
+    identity file is not checked here, because the daemons check that identity themselves.
     """
     for path in paths:
         if not (path / IDENTITY).exists() and not installation.accepts_device(path):

@@ -351,10 +351,11 @@ def warn_about_devices(installation: Installation) -> None:
 
 
 def prepare_compute(installation: Installation) -> dict[str, str]:
-    """Seed the default compute resources once and wait until servers can be created.
+    """Create the default compute resources on first use, and wait for this machine's host.
 
     Returns:
-        Notices for the operator, keyed by subject.
+        Messages for the operator. The key "servers" holds the state of the compute service, such
+        as why servers cannot run. The key "egress" holds a problem with their outbound access.
     """
     config = installation.config()
     if compute_prerequisites.COMPUTE in config.without:
@@ -543,9 +544,11 @@ def format_summary(installation: Installation, state: str) -> str:
 
 
 def command_line_for(installation: Installation) -> Callable[[str], str]:
-    """Return a function that formats a subcommand as this user would type it.
+    """Return a function that formats a `ringstack` command line for the user to copy.
 
-    It uses the bare command name if that is on the PATH, and adds `sudo` if root runs the cloud.
+    The command line starts with `ringstack` if this program is on the PATH, and otherwise with its
+    relative path. It includes `sudo` if this process runs under `sudo`, and `--data` if the data
+    directory is not the default.
     """
     program = Path(sys.argv[0]).absolute()
     on_path = shutil.which("ringstack")  # A symlink after `make install`.

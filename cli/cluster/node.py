@@ -255,7 +255,9 @@ def become_member(
 def store_join_response(
     installation: Installation, config: Config, pem: bytes, response: wire.JoinResponse
 ) -> None:
-    """Store the primary node's join response, writing the settings last.
+    """Write this node's data directory from the primary node's response to a join request.
+
+    The settings file is written last, because its presence marks the setup as complete.
 
     Raises:
         Corrupt: The response is invalid.
@@ -385,9 +387,11 @@ async def servers_on(installation: Installation, name: str) -> list[str]:
 
 
 def check_servers(installation: Installation, name: str, *, lost: bool) -> str:
-    """Check for servers on a node before its removal, which would cut off their disks.
+    """Check that a node has no servers, because removing it would cut off their disks.
 
-    For a `lost` node, return a notice about its servers instead of raising.
+    Returns:
+        An empty string if the node has no servers. If the node is `lost`, and it has servers or
+        the check failed, a warning for the operator.
 
     Raises:
         Conflict: The node is not `lost`, and it has servers or the check failed.

@@ -1,4 +1,7 @@
-"""Change of a node's cluster address, which the primary node records for all."""
+"""Changing the address at which other nodes reach this node.
+
+The primary node records the new address for the whole cluster.
+"""
 
 from __future__ import annotations
 

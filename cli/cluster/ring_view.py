@@ -18,7 +18,7 @@ from ring.report import TableReport
 def show_plan(planned: RingPlan) -> None:
     """Print the staged changes, the total data movement and a row per device.
 
-    For a two-node cluster, also warn about the nodes that it cannot run without.
+    For a two-node cluster, also name each node whose failure would stop the cloud.
     """
     plan = planned.plan
     if planned.critical:

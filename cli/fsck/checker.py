@@ -215,10 +215,11 @@ class Checker:
     async def _persistent_disagreements(
         self, range_id: bytes, disputed: list[str]
     ) -> dict[str, dict[int, bytes]]:
-        """Return each replica's ballot for the names on which replicas keep differing.
+        """Recheck the names in `disputed`, and return those on which the replicas still differ.
 
-        Only a sample of a large set is rechecked. If the whole sample is stuck, the other names are
-        assumed to be stuck too.
+        The result maps each name to its ballots by replica position. Only the first `SAMPLE_SIZE`
+        names are rechecked. If all of those still differ, the remaining names are assumed to differ
+        too.
         """
         ballots: dict[str, dict[int, bytes]] = {}
         sample = disputed[:SAMPLE_SIZE]
@@ -267,7 +268,10 @@ class Checker:
         return findings
 
     async def _list_replica(self, target: Target, range_id: bytes) -> ReplicaListing:
-        """Return a replica's listing with matching statistics, or raise Unavailable."""
+        """Return a replica's listing and statistics, or raise Unavailable.
+
+        If the statistics change during the listing, it is repeated, up to `ATTEMPTS` times in all.
+        """
         if target.device not in self._targets:
             raise Unavailable("Away", "the device is unreachable")
         for _ in range(ATTEMPTS):
@@ -483,7 +487,7 @@ class Checker:
         return blob_pieces
 
     def _check_orphans(self) -> None:
-        """Report the unreferenced blobs that the sweep should already have dropped."""
+        """Report the unreferenced blobs that garbage collection should already have deleted."""
         recent = 0
         for blob, blob_pieces in self._pieces.items():
             if blob_pieces.named:

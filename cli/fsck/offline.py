@@ -82,7 +82,7 @@ class OfflineDevices:
         return devices_of(self._epoch.devices, self._installation.config().node)
 
     def open_all(self) -> None:
-        """Open all local devices, and report those that fail to open as `away`."""
+        """Open all local devices. Add a finding of kind `away` for each that cannot be opened."""
         for ring_device in self.local_devices:
             try:
                 self.devices[ring_device.id] = self._open(ring_device)
@@ -173,11 +173,11 @@ def rebuild(installation: Installation, device_name: str, report: Report) -> int
 def _open_on_index_copy(
     path: Path, scratch: Path, identity: DeviceIdentity, report: Report
 ) -> tuple[Device | None, bool]:
-    """Open a device on a copy of its index.
+    """Open a device read-only, using a copy of its index in `scratch`.
 
     Returns:
-        The device, or None if a start would rebuild the index, and whether the index has records
-        that the log has lost.
+        A pair (device, log_lost). `device` is None if the index must be rebuilt first.
+        `log_lost` is True if the index has records that are missing from the device's log.
 
     Raises:
         Corrupt: The device is damaged in a way that a rebuild does not fix.

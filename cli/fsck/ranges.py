@@ -56,7 +56,11 @@ def check_statistics(device: str, range_id: bytes, listing: ReplicaListing) -> l
 
 
 def disputed_names(replicas: Mapping[int, ReplicaListing], total: int) -> list[str]:
-    """Return the names on which the listings of the `total` replicas do not all agree."""
+    """Return the sorted names whose ballots differ between the replicas' listings.
+
+    `total` is the number of replicas that the range should have. If `replicas` holds fewer
+    listings, every listed name is returned.
+    """
     if len({listing.digest for listing in replicas.values()}) == 1 and len(replicas) == total:
         return []
     all_names = {name for listing in replicas.values() for name in listing.ballots}

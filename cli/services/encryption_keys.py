@@ -111,7 +111,10 @@ def show(data: Path, *, as_json: bool) -> None:
 
 
 def _default_key_rows(installation: Installation) -> list[KeyRow]:
-    """Return the row for the cloud's default key, not counting the staged version."""
+    """Return a list with the row of the default master key, or [] if it does not exist.
+
+    The row's version count excludes the key version that is staged for the next rotation.
+    """
     files = keyring.key_paths(installation.object_keys)
     if len(files) < 2:
         return []

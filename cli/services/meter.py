@@ -82,7 +82,10 @@ def verify(data: Path, *, node: str | None, since: str | None) -> None:
 async def _verify_batches(
     cluster: Cluster, node: str | None, since_us: int
 ) -> dict[str, tuple[Chain, list[Finding]]]:
-    """Verify the signed batches, and return each host's chain and findings."""
+    """Verify the signed meter batches of `node`, or of all hosts if it is None.
+
+    Return each host's hash chain of batches and the problems found in it, keyed by host name.
+    """
     batches = RingBatches(cluster.env, ClusterStore(cluster))
     results = {}
     for host in await batches.hosts():

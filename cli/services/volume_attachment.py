@@ -26,10 +26,11 @@ SYS_BLOCK, BOOT_ID_FILE = Path("/sys/block"), Path("/proc/sys/kernel/random/boot
 
 
 class LocalAttachment(msgspec.Struct):
-    """The recorded state of an attachment on this machine.
+    """The recorded state of a volume attachment on this machine.
 
-    `pid` is the nbdfuse process, or 0 with the kernel's client. A kernel device belongs to this
-    attachment only while `client` still matches.
+    `pid` is the PID of nbdfuse, or 0 if the kernel's NBD client provides the device. `client` is
+    the result of `client_of` when the kernel device was connected. If that result changes, the
+    device no longer belongs to this attachment.
     """
 
     volume_id: str
@@ -207,9 +208,10 @@ def is_alive(
 
 
 def devices_of(installation: Installation, attachment: LocalAttachment) -> list[str]:
-    """Return the existing devices of an attachment.
+    """Return the paths of the block devices that currently serve an attachment.
 
-    After a reboot, the recorded device may belong to another volume.
+    The recorded device path is verified and not trusted, because after a reboot it may belong to
+    another volume.
     """
     if not attachment.pid and is_alive(installation, attachment):
         return [attachment.device]

@@ -146,7 +146,11 @@ class Daemon:
         return self.spec.replays_log
 
     async def _read_reports(self, reader: int, reported: asyncio.Event) -> None:
-        """Apply the daemon's start-up reports. Set `reported` when it serves, waits or exits."""
+        """Read the daemon's startup messages from the pipe `reader`, and update `state`.
+
+        Set the event `reported` when the daemon is ready, reports that it is waiting for a
+        dependency, or closes the pipe.
+        """
         try:
             async for line in read_lines(reader):
                 if line.startswith(WAITING):
@@ -186,10 +190,12 @@ class Daemon:
     def check_heartbeat(self, elapsed_s: float) -> bool:
         """Check the heartbeat and kill the daemon if it hangs, so that it restarts.
 
-        Only `elapsed_s` counts as elapsed time, so a suspended machine does not cause false hangs.
+        `elapsed_s` is the nominal interval between checks. The time without a heartbeat is summed
+        from these intervals and not read from a clock, so suspending the machine does not look like
+        a hang.
 
         Returns:
-            True if the state that `status` shows has changed.
+            True if the daemon's state, as `ringstack status` shows it, has changed.
         """
         had_heartbeat, self._has_heartbeat = self._has_heartbeat, self._heartbeat_fd < 0
         self._silent_s = 0.0 if had_heartbeat else self._silent_s + elapsed_s
@@ -232,7 +238,10 @@ class Daemon:
             await self._process.wait()
 
     async def clean_up(self) -> None:
-        """Run the cleanup command, which removes the state kept across daemon restarts."""
+        """Run the daemon's cleanup command, if it has one, after the daemon's final stop.
+
+        The command stops resources that outlive a restart of the daemon, such as guests.
+        """
         if not self.spec.cleanup:
             return
         with self._log_path().open("ab") as log_file:

@@ -298,9 +298,10 @@ def agent_specs(installation: Installation) -> list[DaemonSpec]:
 
 
 def agent_spec(name: str, order: int, data: str) -> DaemonSpec:
-    """Return the spec of the `networkd` or `computed` agent.
+    """Return the spec of the network or compute agent; `name` is "network" or "compute".
 
-    The agent leaves networks and guests running until the whole cloud stops.
+    Networks and guests keep running when the agent exits. The spec's cleanup command stops them
+    when the whole cloud stops.
     """
     package = f"{name}d.agent"
     cleanup = (f"{package}.cleanup", "--data", data)

@@ -1,10 +1,13 @@
 """Online resize of a guest's NBD disk through the QEMU monitor.
 
-There is no libvirt operation for this, and QEMU reads an export's size only when it connects.
+QEMU reads an export's size only when it connects, and libvirt has no operation to reconnect a disk.
+The resize therefore has three steps:
 
-A second connection therefore replaces the first below the disk node. A third connection then
-replaces the second, under the node name that libvirt knows. Finally, the guest is notified of the
-new size. No in-flight request is lost, because QEMU drains the disk at each swap.
+1. Switch the disk to a new NBD connection, under a temporary QEMU node name.
+2. Switch it to another new connection, under the original node name that libvirt expects.
+3. Notify the guest of the new size.
+
+No in-flight request is lost, because QEMU drains the disk at each switch.
 
 An attempt can fail at any step, for example while the block daemon restarts. QEMU keeps the
 connection that the disk is using, and the next attempt continues from there. See `blockdev-reopen`

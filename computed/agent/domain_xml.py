@@ -62,7 +62,10 @@ class Devices(NamedTuple):
 
 
 def console_socket(directory: str, server_id: str) -> str:
-    """Return the path of a guest's VNC socket, shortened for the 107-byte limit."""
+    """Return the path of a guest's VNC socket.
+
+    The name uses only a prefix of the server ID, because Unix socket paths have at most 107 bytes.
+    """
     return f"{directory}/{server_id[:SOCKET_NAME_CHARS]}.vnc"
 
 
@@ -304,9 +307,10 @@ def _export_address(source: etree._Element) -> list[dict[str, str]]:
 
 
 def with_current_paths(xml: str, disks: Iterable[Disk], files: Iterable[str]) -> str | None:
-    """Return domain XML with current disk addresses and file paths, or None if equal.
+    """Return domain XML updated to the export addresses of `disks` and the paths in `files`.
 
-    Files are matched by base name, because the data directory may have been moved.
+    Return None if the XML is already up to date. Each path in `files` replaces the paths with the
+    same base name, because the data directory may have been moved.
     """
     root, changed = _parse_xml(xml), False
     current_sources = {

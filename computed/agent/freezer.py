@@ -27,7 +27,10 @@ MARKER_SUFFIX = ".frozen"
 
 @dataclass
 class _Lease:
-    """A guest that may be frozen. `lease_id` is empty once the freeze cannot be relied on."""
+    """The freeze lease of a guest whose file systems may be frozen.
+
+    `lease_id` is empty if the guest must still be thawed but is no longer known to be frozen.
+    """
 
     lease_id: str
     file_systems: int

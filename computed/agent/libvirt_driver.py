@@ -391,7 +391,10 @@ class LibvirtHypervisor:
         raise Unavailable("StillPlugged", "the guest has not released the device yet")
 
     def _flags_per_scope(self, domain: Any) -> list[tuple[int, int]]:
-        """Return (XML flags, modify flags) for the definition, then for the live guest."""
+        """Return libvirt flags for the stored definition and, if it runs, for the live guest.
+
+        Each pair holds the flags for reading the XML and the flags for changing a device.
+        """
         libvirt = self._libvirt
         inactive = [(libvirt.VIR_DOMAIN_XML_INACTIVE, libvirt.VIR_DOMAIN_AFFECT_CONFIG)]
         return [*inactive, (0, libvirt.VIR_DOMAIN_AFFECT_LIVE)] if domain.isActive() else inactive

@@ -112,7 +112,11 @@ class _Fault(msgspec.Struct):
 
 
 class _Restart(msgspec.Struct):
-    """The time and consecutive count of a crash restart, and the previous record."""
+    """The latest automatic restart of a crashed guest.
+
+    `count` is the number of consecutive restarts. `before` is the previous record, which is
+    restored if this restart fails.
+    """
 
     at_s: float
     count: int
@@ -257,7 +261,10 @@ class Agent:
         return guest is not None and guest.power == CRASHED and starts
 
     def _try_record_restart(self, server_id: str, now_s: float) -> bool:
-        """Return True and record the restart if backoff and the boot limit allow it."""
+        """Record the restart of a crashed guest and return True, if it may restart now.
+
+        Return False if its backoff delay has not passed, or too many other guests are booting.
+        """
         booting = sum(now_s - restart.at_s < BOOT_S for restart in self._restarts.values())
         if self._boots_max is not None and booting >= self._boots_max:
             return False

@@ -27,16 +27,19 @@ SENT_SUFFIX = ".sent"
 
 
 def last_acknowledged(directory: Path) -> int | None:
-    """Return the number of a host's last batch if it was acknowledged, or else None."""
+    """Return the number of the newest batch in an outbox, if the API has acknowledged it.
+
+    Return None if that batch is still queued or the outbox has never held a batch.
+    """
     names = sorted(path.name for path in directory.glob(NUMBER_GLOB + SENT_SUFFIX))
     return int(names[-1].removesuffix(SENT_SUFFIX)) if names else None
 
 
 class Outbox:
-    """The queue of unacknowledged batches of one host.
+    """The queue of one host's meter batches that the API has not acknowledged.
 
-    `first` is the number of the very first batch. It is the current time in seconds, so numbers
-    keep increasing even if the files are lost.
+    If `directory` has no batches, numbering starts at `first`. The caller passes the current Unix
+    time in seconds, so that batch numbers keep increasing even if the files are lost.
     """
 
     def __init__(self, directory: Path, first: int) -> None:

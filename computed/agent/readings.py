@@ -52,9 +52,10 @@ class CpuSample(NamedTuple):
 
 
 def cpu_ns(stats: Statistics) -> int | None:
-    """Return the CPU time that a guest has used since it started, or None if off.
+    """Return a guest's CPU time since it started, in nanoseconds, or None if it is off.
 
-    Without per-vCPU counters, this is the time of the whole domain, including device emulation.
+    The result is the sum of the per-vCPU counters. If any is missing, it is the time of the whole
+    domain, which includes device emulation.
     """
     count = stats.get("vcpu.maximum", 0)
     reported_times = [stats.get(f"vcpu.{index}.time") for index in range(count)]

@@ -320,7 +320,10 @@ def deletion_conditions(
 def filter_predicates(
     fields: dict[str, list[str]],
 ) -> tuple[list[str], list[Callable[[Row], bool]]]:
-    """Return the required columns and predicates for filters that SQL cannot apply."""
+    """Convert the pattern and tag filters, which SQL cannot apply, to row predicates.
+
+    Return the names of the columns that the predicates read, and the predicates.
+    """
     predicates: list[Callable[[Row], bool]] = []
     columns: list[str] = []
     for name, column in REGEX_FILTERS.items():

@@ -130,7 +130,9 @@ class MoveActions:
     async def _start_migration(
         self, db: Connection, call: ApiRequest, row: Row, *, flavor: Row, kind: str, host: str = ""
     ) -> None:
-        """Claim resources on the target host, keep the old claim and start the move.
+        """Select a target host, claim resources on it and start a resize or cold migration.
+
+        The server's claim on its current host is transferred to the migration, for a later revert.
 
         Raises:
             Fault: 400 if no host is suitable.

@@ -349,7 +349,10 @@ class Usage:
     def _page(
         self, call: ApiRequest, server_rows: Sequence[Row], key: str
     ) -> tuple[Sequence[Row], Row]:
-        """Return a page of servers, regardless of project, and the next link (2.40)."""
+        """Return the requested page of `server_rows` and the link to the next page.
+
+        Pages count servers and not projects. Before microversion 2.40, all rows are returned.
+        """
         if call.microversion < (2, 40):
             return server_rows, {}
         page = listing.paginate(call, server_rows)

@@ -88,9 +88,9 @@ class Pattern:
         return matched_atoms
 
     def _epsilon_closure(self, states: int) -> int:
-        """Return the epsilon closure of `states`.
+        """Return the bit mask `states` plus all states reached by skipping optional atoms.
 
-        The carry of an addition propagates each state through the optional atoms that follow it.
+        One addition computes this: its carry runs through each sequence of optional atoms.
         """
         optional = self._optional
         return states | ((states & optional) + optional) ^ optional
@@ -110,9 +110,10 @@ def _parse(text: str) -> list[_Atom]:
 
 
 def _parse_atom(text: str, index: int) -> tuple[CharPredicate | None, int]:
-    """Return the predicate of the atom at `index` and the offset of the next atom.
+    """Parse the atom at `index`, and return its predicate and the index that follows it.
 
-    The predicate is None for a literal, which is the last character read.
+    For a literal character, the predicate is None. The character is then the one just before the
+    returned index.
     """
     char = text[index]
     if char == "\\":

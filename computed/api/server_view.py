@@ -76,7 +76,10 @@ def render_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 
 def host_id(row: Row) -> str:
-    """Return an opaque host ID, identical for one project's servers on one host."""
+    """Return a server's `hostId`: a hash of its project ID and host name, or "" without a host.
+
+    It shows a project which of its servers share a host, without revealing the host's name.
+    """
     if not row["host"]:
         return ""
     return hashlib.sha224((row["project_id"] + row["host"]).encode()).hexdigest()

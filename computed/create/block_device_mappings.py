@@ -33,9 +33,10 @@ class ImageMapping(msgspec.Struct, frozen=True):
 
 
 def image_mappings(image: Image | None) -> list[Row]:
-    """Return the block device mappings in an image's properties.
+    """Return the block device mappings in an image's properties that refer to snapshots.
 
-    An image of a volume-backed server contains nothing else. This function is pure.
+    An image of a volume-backed server has no disk data and consists only of these mappings. This
+    function is pure.
 
     Raises:
         Fault: 400 if the mappings are malformed.

@@ -18,9 +18,12 @@ FORMATS = ("ext2", "ext3", "ext4", "vfat", "xfs", SWAP)
 
 
 def filesystem(guest_format: str, size_mb: int = 0) -> Row:
-    """Return the `filesystem` column for a format; `assign_labels` completes an empty one.
+    """Return the value of a local disk's `filesystem` column.
 
-    Raises Fault 400 for a format that is not in FORMATS.
+    `guest_format` is the file system type. If it is empty, `assign_labels` later sets the default.
+
+    Raises:
+        Fault: 400 if the format is not in FORMATS.
     """
     if guest_format and guest_format not in FORMATS:
         raise bad_request(
@@ -48,7 +51,10 @@ def ephemeral_disks(disks: Iterable[Row]) -> dict[str, Row]:
 
 
 def assign_labels(disks: Iterable[Row], properties: Mapping[str, Any]) -> None:
-    """Give new ephemeral disks their label and, if the request named none, the default format."""
+    """Label the file system of each new ephemeral disk with the disk's name.
+
+    A disk without a requested format gets vfat for a Windows image, and otherwise ext4.
+    """
     default = "vfat" if image_properties.is_windows(properties) else "ext4"
     for name, disk in ephemeral_disks(disks).items():
         if disk["filesystem"] and not disk["volume_id"]:

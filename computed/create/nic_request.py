@@ -166,10 +166,10 @@ async def port_row(
     *,
     tag: str | None = None,
 ) -> Row:
-    """Return the interface row for an existing port of the server's project.
+    """Return a new interface row that uses an existing port.
 
-    Visibility is not enough, because a network's owner sees all its ports and an administrator sees
-    every project's ports.
+    The port must belong to the server's project, `project_id`. It is not enough that the caller can
+    see the port, because network owners and administrators also see other projects' ports.
 
     Raises:
         Fault: 400 if the port is missing or unusable, or 409 if it is in use.

@@ -113,10 +113,9 @@ async def boot_image_metadata(
 ) -> Row:
     """Return the image attributes to store for a new server.
 
-    For a volume-backed server they come from the image in the boot volume, since the guest is the
-    same on either kind of disk.
-
-    A missing volume or snapshot yields an empty dict, and `build_disk_rows` rejects it.
+    If the server boots from a volume or snapshot, return the properties of the image from which
+    that was created. If the volume or snapshot does not exist, return an empty dict;
+    `build_disk_rows` then rejects the request.
 
     Raises:
         Fault: 400 if the image is unusable or requires unsupported hardware.
@@ -216,15 +215,13 @@ def disk_row(service: Service, source: str, source_id: str, **columns: Any) -> R
 
 
 def root_disk_row(service: Service, image: Image, flavor: Row, max_size_gb: int = 0) -> Row:
-    """Return a local root disk that clones an image.
+    """Return the row of a local root disk that clones an image.
 
-    Its size comes from the flavor, or from the image if the flavor specifies none.
-
-    The image's `min_disk` cannot enlarge the disk beyond `max_size_gb`, because no quota covers
-    local disks.
+    The disk has the flavor's size. If that is 0, it has the larger of the image's size and the
+    image's `min_disk`. No quota covers local disks, so `min_disk` is limited.
 
     Raises:
-        Fault: 400 if `min_disk` exceeds the allowed size.
+        Fault: 400 if `min_disk` exceeds the flavor's size, the image's size and `max_size_gb`.
     """
     image_gb = -(-max(image.virtual_size, image.size, 1) // GIB)
     if image.min_disk > max(flavor["disk_gb"], image_gb, max_size_gb):
@@ -340,8 +337,8 @@ async def build_disk_rows(
 def assign_device_names(disks: list[Row]) -> list[Row]:
     """Assign a position and a device name to each disk.
 
-    As in Nova's libvirt driver, a requested name only distinguishes disks within the request. The
-    assigned name matches the disk's bus, and the guest names its disks itself.
+    Each disk gets the next free name on its bus. As in Nova's libvirt driver, names in the request
+    are only checked for duplicates and then replaced. The guest may use different names.
 
     Raises:
         Fault: 400 for duplicate names, or 403 for too many disks.

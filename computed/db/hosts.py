@@ -36,7 +36,11 @@ def is_alive(service: Service, row: Row) -> bool:
 
 
 def heartbeat_age_us(service: Service, heartbeat_us: int) -> int:
-    """Return the age of a host's last heartbeat, excluding an outage of the control plane."""
+    """Return the age of a host's last heartbeat, in microseconds.
+
+    Hosts cannot report during an outage of the control plane. For a host that was alive when an
+    outage began and has not reported since, the age counts from the end of the outage.
+    """
     return service.database.outages.heartbeat_age_us(heartbeat_us, service.now_us())
 
 
@@ -202,8 +206,8 @@ async def load_host_views(
 ) -> list[HostView]:
     """Return the scheduler's view of all hosts for one request.
 
-    Every server creation waits for this, so it reads one row per host. Traits and the hypervisor
-    type are read only if the request needs them.
+    This runs for every new server, so it loads only one row per host. Traits and the hypervisor
+    type are loaded only if the request needs them.
     """
     by_host: dict[str, list[dict[str, str]]] = {}
     for aggregate in await aggregates(db):

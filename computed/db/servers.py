@@ -78,7 +78,10 @@ def notify_host(db: Connection, service: Service, host: str | None) -> None:
 
 
 async def update(db: Connection, service: Service, server_id: str, **columns: Any) -> None:
-    """Update a server's columns and `updated_us`, and notify the host that it is then on."""
+    """Update a server's columns and `updated_us`, and notify its host.
+
+    If the update changes the server's host, only the new host is notified.
+    """
     if not USAGE_COLUMNS.isdisjoint(columns):
         changed(db, "server", server_id)
     changes = {**columns, "updated_us": service.now_us()}
@@ -88,10 +91,10 @@ async def update(db: Connection, service: Service, server_id: str, **columns: An
 
 
 def power_request_columns(row: Row, power: str, command: str = "", argument: str = "") -> Row:
-    """Return the columns that set a server's desired power state.
+    """Return the server columns that set the desired power state to `power`.
 
-    Pass `command` for an action that must run even if that state is already reached. This function
-    is pure.
+    `command` queues a one-time action, such as a reboot, which the host runs even if the guest is
+    already in that power state. This function is pure.
     """
     columns: Row = {"power": power}
     # The host remembers completed commands even if this database was restored from an older backup.
@@ -121,9 +124,10 @@ def check_unlocked(call: ApiRequest, row: Row) -> None:
 
 
 def is_built(row: Row) -> bool:
-    """Return True if a server has ever launched or its host is instructed to create it.
+    """Return True if a server has ever launched, or is in its host's desired state.
 
-    A failed server that was never built gets its resources released. This function is pure.
+    Callers use this to decide whether a failed server's resources can be released: they are
+    released only if it was never built. This function is pure.
     """
     return bool(row["launched_us"] or row["present"])
 
@@ -145,9 +149,8 @@ async def record_action_start(
 ) -> str:
     """Record the start of an instance action and return its ID.
 
-    `event` names an event to record with it.
-
-    Actions are looked up by request ID, so one is generated for an internal action that has none.
+    If `event` is set, the action begins with an unfinished event of that name. The API looks up
+    actions by request ID, so a request ID is generated if `call` has none.
     """
     now_us = service.now_us()
     action_id = service.new_id()

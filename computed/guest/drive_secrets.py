@@ -19,9 +19,10 @@ log = logging.getLogger("ringstack.compute")
 
 
 async def store(db: Connection, service: Service, server: Row, **passwords: str) -> None:
-    """Store `admin_pass` or `rescue_pass` and a new random seed for a server's config drive.
+    """Encrypt and store passwords and a new random seed for a server's config drive.
 
-    A server without a config drive stores neither: Nova does not serve passwords over HTTP.
+    `passwords` holds `admin_pass` or `rescue_pass`. Nothing is stored for a server without a config
+    drive because, as in Nova, the HTTP metadata service does not serve these passwords.
     """
     if not server["config_drive"]:
         return
@@ -33,7 +34,10 @@ async def store(db: Connection, service: Service, server: Row, **passwords: str)
 
 
 def decrypt(service: Service, server: Row) -> dict[str, str]:
-    """Return a server's secrets by name. Omit any that do not decrypt, so that it still starts."""
+    """Return a server's decrypted secrets by name.
+
+    A secret that cannot be decrypted is logged and omitted, so that the server can still start.
+    """
     secrets = {}
     for name, text in (server["drive_secrets"] or {}).items():
         try:

@@ -105,9 +105,13 @@ def domain_of(inputs: MetadataInputs) -> Domain:
 
 
 def _deduplicate(files: Mapping[str, bytes]) -> tuple[dict[str, str], dict[str, str]]:
-    """Split files into distinct contents (Base64 by path) and copies (original by path).
+    """Deduplicate config drive files, to keep the desired state that hosts poll small.
 
-    A config drive repeats the user data for each version, and hosts poll the whole desired state.
+    A config drive repeats the user data for each metadata version.
+
+    Returns:
+        Two dicts. The first maps the path of each distinct file to its Base64 contents. The
+        second maps the path of each duplicate to the path of the file with the same contents.
     """
     originals: dict[bytes, str] = {}
     copies: dict[str, str] = {}

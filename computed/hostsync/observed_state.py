@@ -73,9 +73,10 @@ async def apply_report(db: Connection, service: Service, host: str, report: Host
 async def _reconcile_sent_state(
     db: Connection, service: Service, host: Row, report: HostReport, server_ids: set[str]
 ) -> None:
-    """Purge completed removals from the sent state, and record unknown guests.
+    """Update the record of the servers and devices sent to a host, using its report.
 
-    Unknown guests are left running.
+    Delete the records of items that the host has removed. Also store the IDs of reported guests
+    that match no known server. Those guests are left running.
     """
     if _is_first_idle_report(host, report):
         desired = await desired_state.load_for_host(db, service, host["name"])
@@ -92,7 +93,10 @@ async def _reconcile_sent_state(
 
 
 def _is_first_idle_report(host: Row, report: HostReport) -> bool:
-    """Return True if this is the host's first idle report for its desired version."""
+    """Return True if the host has no steps in progress and reports a new version.
+
+    The version is that of the desired state. It is new if it differs from the one in the host row.
+    """
     return not report.busy and report.version != host["version"]
 
 

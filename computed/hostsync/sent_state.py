@@ -28,7 +28,11 @@ async def load_for_host(db: Connection, host: str) -> dict[str, set[str]]:
 
 
 def with_removals(desired: Sequence[DesiredServer], sent: SentState) -> tuple[DesiredServer, ...]:
-    """Return the desired servers, plus removals for sent items no longer desired."""
+    """Return `desired` with explicit removals for items that were sent but are now unwanted.
+
+    An unwanted device is listed in its server's `gone`. An unwanted server gets an entry without a
+    domain.
+    """
     desired_ids = {server.server_id for server in desired}
     retained = [
         msgspec.structs.replace(server, gone=tuple(sorted(gone)))

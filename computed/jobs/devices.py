@@ -41,9 +41,10 @@ TransactionCallback = Callable[[Connection], Awaitable[None]]
 
 
 def owner_context(service: Service, server: Row, disk: Row) -> RequestContext:
-    """Return the context that owns a disk's volume.
+    """Return a request context for the owner of a disk's volume.
 
-    Local disks belong to the service, and all others to the server's user.
+    The volumes of local disks belong to the compute service. All other volumes belong to the
+    server's project and user.
     """
     if disk["hidden"]:
         return service.context()
@@ -134,10 +135,10 @@ async def wait_for_volume(job: ServerJob, volume_id: str) -> Volume:
 async def sync_with_root_volume(
     db: Connection, service: Service, server_id: str, job_params: Row
 ) -> None:
-    """Stop waiting for a root volume reimage and match the server to the volume.
+    """Cancel a pending reimage of the root volume, and update the server if it had finished.
 
-    The volume keeps its current contents. If those are the new image, the server takes on that
-    image's properties.
+    The volume keeps its current contents. If it already holds the new image, the server's stored
+    image attributes and root disk bus are changed to those of the new image.
     """
     disks, service_context = await servers.get_disks(db, server_id), service.context()
     root = next((disk for disk in disks if disk["boot_index"] == 0), None)
@@ -201,7 +202,10 @@ async def resize_local_disks(job: ServerJob, flavor: Row) -> None:
 
 
 async def _replace_small_swap(job: ServerJob, flavor: Row) -> None:
-    """Replace the swap disk if the new flavor has more swap, because its header has the size."""
+    """Replace the swap disk with a new one if the new flavor has more swap.
+
+    Growing the disk is not enough, because the swap header records the original size.
+    """
     for disk in await job.disks():
         formatted = disk["source_id"] == "swap" and disk["filesystem"]
         if not formatted or disk["filesystem"]["size_mb"] >= flavor["swap_mb"]:
@@ -288,9 +292,9 @@ async def complete_attachments(db: Connection, service: Service, server_id: str)
 async def record_attached(
     db: Connection, service: Service, host: str, attachment_ids: Collection[str]
 ) -> None:
-    """Complete the attachments that a host reports as plugged.
+    """Mark the attachments that a host reports in its guests as complete.
 
-    This applies even if the job that waited for them has failed.
+    This happens even if the job that was attaching the disk has already failed.
     """
     disks, server = servers.DISKS, servers.TABLE
     server_ids_query = sa.select(server.c.id).where(server.c.host == host)
@@ -327,7 +331,10 @@ async def disconnect_disk(job: ServerJob, disk: Row) -> Row:
 
 
 async def reserve_disk(job: ServerJob, disk: Row) -> None:
-    """Keep a volume attached to a server without a host, so that it stays reserved."""
+    """Attach a disk's volume to a shelved server, so that no other server can take it.
+
+    A shelved server has no host, so the attachment uses the placeholder host name `SHELVED`.
+    """
     is_shelved = disk["connection"] is not None and disk["connection"].get("at") == NO_HOST
     if disk["volume_id"] is None or (is_shelved and disk["plugged"]):
         return
@@ -366,10 +373,10 @@ def was_created_for_server(disk: Row) -> bool:
 async def release_disk(
     db: Connection, service: Service, server: Row, disk: Row, *, with_volume: bool
 ) -> None:
-    """Delete a disk's attachment and row, and optionally its volume.
+    """Delete a disk's attachment and row, and also its volume if `with_volume` is set.
 
-    A block storage job deletes the volume. An existing volume that was never attached as this disk
-    is kept.
+    The volume is deleted in the background by a block storage job. A volume that the user supplied
+    is not deleted if the disk never got an attachment.
     """
     was_attached = disk["attachment_id"] is not None
     if was_attached:
@@ -384,7 +391,7 @@ async def release_disk(
 
 
 def binding_of(server: Row) -> Binding:
-    """Return the binding for a server's ports."""
+    """Return the device ID, device owner, host and DNS name to set on a server's ports."""
     owner = f"compute:{server['availability_zone']}"
     hostname = server["hostname"].lower()
     # Older releases accepted host names that are not valid DNS names.
@@ -410,7 +417,7 @@ def address_entries(port: Port) -> list[Row]:
 
 
 async def get_ports(db: Connection, service: Service, nics: Sequence[Row]) -> dict[str, Port]:
-    """Return the interfaces' ports by ID, omitting any that left their server."""
+    """Return the interfaces' ports by ID, omitting ports no longer bound to their server."""
     owners = {nic["port_id"]: nic["server_id"] for nic in nics if nic["port_id"]}
     port_list = await service.networks.ports(db, list(owners)) if owners else []
     return {port.id: port for port in port_list if port.device_id == owners[port.id]}

@@ -254,10 +254,11 @@ async def cancel_jobs(
 async def delete_unfinished_image(
     db: Connection, service: Service, job_params: Row, *, even_if_complete: bool = False
 ) -> None:
-    """Delete an unfinished image and the snapshots taken for it.
+    """Delete the image and the snapshots of a failed or cancelled image job.
 
-    An image that already has its contents is kept unless `even_if_complete` is set, because users
-    may delete the server as soon as the image is active.
+    An image that already has its contents is kept unless `even_if_complete` is set. A user may
+    delete the server as soon as the image is active, which cancels the job and must not delete the
+    image.
     """
     remove = service.images.delete if even_if_complete else service.images.delete_if_incomplete
     await remove(db, job_params["image_id"])

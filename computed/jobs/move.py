@@ -24,8 +24,8 @@ FINAL_STATUSES = frozenset({"confirmed", "reverted", "done", "error"})
 async def define_on_host(job: ServerJob, host: str) -> None:
     """Connect a server's disks and ports to a host and define the guest there.
 
-    The guest must have left its previous host. Every job that starts a server in ERROR does this
-    first.
+    The guest must have left its previous host. Jobs also call this before starting a server that is
+    in ERROR, because the failed action may have left its disks unconnected.
     """
     for disk in await job.disks():
         if disk["connection"] and disk["connection"].get("at") != host:
@@ -48,7 +48,8 @@ async def bring_up_on_host(job: ServerJob, host: str, *, power_on: bool) -> None
 async def resize(service: Service, job_row: Row) -> Finish:
     """Stop the server, move it to its new flavor and host, and restore its power state.
 
-    Both claims are kept until the resize is confirmed or reverted.
+    The resource claims for both the old and the new flavor are kept until the resize is confirmed
+    or reverted.
     """
     job = ServerJob(service, job_row)
     params = job.parameters
@@ -97,7 +98,10 @@ async def _set_migration_status(
 
 
 async def on_resize_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
-    """Put the server in ERROR and keep only the claim for its current placement."""
+    """Put the server in ERROR after a failed resize, and mark the migration as failed.
+
+    The server keeps the resource claim for its current host and flavor. The other is released.
+    """
     job = ServerJob(service, job_row)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None:
@@ -120,7 +124,10 @@ async def on_resize_failure(service: Service, db: Connection, job_row: Row, reas
 async def _fail_migration(
     db: Connection, service: Service, row: Row, migration_id: str, *, moved: bool
 ) -> None:
-    """Mark a migration as failed, keeping only the claim for the current placement."""
+    """Mark a migration as failed, and release one of its two resource claims.
+
+    If the server has `moved`, it keeps the new claim. Otherwise it gets its old claim back.
+    """
     if not moved:
         owner = {"project_id": row["project_id"], "user_id": row["user_id"]}
         await claims.release(db, service, row["id"])
@@ -174,7 +181,10 @@ async def revert(service: Service, job_row: Row) -> Finish:
 
 
 async def on_revert_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
-    """Put the server in ERROR and keep only the claim for its current placement."""
+    """Put the server in ERROR after a failed revert of a resize.
+
+    If the server has not moved back, release the resource claim for its old host and flavor.
+    """
     row = await rows.by_id(db, servers.TABLE, job_row["subject_id"])
     if row is not None and row["old_flavor"] is not None:  # The server has not moved back.
         await claims.release(db, service, job_row["parameters"]["migration_id"])

@@ -76,7 +76,7 @@ async def has_all_devices(job: ServerJob, row: Row) -> bool:
 
 
 async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
-    """Adopt the power state that the host reports, and cancel pending commands."""
+    """Set the desired power state to the one that the host reports, and drop pending commands."""
     job = ServerJob(service, job_row)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None:

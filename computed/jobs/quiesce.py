@@ -41,10 +41,11 @@ def check_possible(server: Row) -> None:
 async def take_snapshots(
     job: ServerJob, create_snapshots: Callable[[], Awaitable[None]], *, started: bool
 ) -> None:
-    """Run `create_snapshots`, which starts and awaits the snapshots, while the guest is frozen.
+    """Freeze the guest if the job requests it, run `create_snapshots`, and thaw the guest.
 
-    `started` means that an earlier attempt at this job started the snapshots. Only that attempt's
-    freeze counts then, because a new one would be too late.
+    `create_snapshots` must start the snapshots and wait for them. Set `started` if an earlier
+    attempt at this job has already started them. The guest is then not frozen again: the snapshots
+    are consistent only if the earlier attempt's freeze still holds.
 
     Raises:
         Refused: The image requires quiescing and the guest was not frozen throughout.

@@ -75,7 +75,7 @@ async def _reimage_root_volume(job: ServerJob, image_id: str) -> None:
 
 
 async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
-    """Put the server in ERROR and match its image to the volume's current contents."""
+    """Put the server in ERROR. If its volume was already reimaged, record the new image."""
     await devices.sync_with_root_volume(db, service, job_row["subject_id"], job_row["parameters"])
     await on_power_failure(service, db, job_row, reason)
 

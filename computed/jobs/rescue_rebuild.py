@@ -140,7 +140,11 @@ async def on_rebuild_failure(service: Service, db: Connection, job_row: Row, rea
 
 
 async def image_columns_to_restore(db: Connection, row: Row) -> Row:
-    """Return the image columns to restore if a rebuild has not yet swapped the disk."""
+    """Return the server's image columns from before a rebuild that is being cancelled.
+
+    Return an empty dict if no rebuild is pending, or if the new root disk has already replaced the
+    old one.
+    """
     table = servers.JOBS.table
     for job_row in await rows.filter_by(db, table, subject_id=row["id"], kind="server.rebuild"):
         for disk in await servers.get_disks(db, row["id"]):

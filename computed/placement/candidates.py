@@ -31,8 +31,8 @@ class ProviderSummary(NamedTuple):
 class RequestGroup(NamedTuple):
     """A request group: resources that are requested together, with constraints.
 
-    `required` and `member_of` are sequences of sets, and at least one member of each set must
-    match.
+    `required` holds sets of traits, and `member_of` holds sets of aggregate IDs. Every set must be
+    satisfied, and any one of its members satisfies it.
     """
 
     suffix: str
@@ -45,7 +45,13 @@ class RequestGroup(NamedTuple):
 
 
 class Candidate(NamedTuple):
-    """An allocation candidate: amounts by provider and class, and providers by group."""
+    """An allocation candidate: one way to satisfy a request within a provider tree.
+
+    Attributes:
+        root_id: The ID of the tree's root provider.
+        amounts: The amounts to allocate, by provider ID and then by resource class.
+        mappings: The IDs of the providers that satisfy each request group, by group suffix.
+    """
 
     root_id: str
     amounts: Mapping[str, Mapping[str, int]]
@@ -142,7 +148,11 @@ def _candidate(
     *,
     isolate: bool,
 ) -> Candidate | None:
-    """Combine one choice per group into a candidate, or return None if they conflict."""
+    """Build a candidate from `choice`, which holds the providers chosen for each group.
+
+    Return None if the combined amounts exceed a provider's capacity, or if `isolate` is set and two
+    numbered groups share a provider.
+    """
     numbered_provider_ids = [selection for selection in choice if isinstance(selection, str)]
     if isolate and len(set(numbered_provider_ids)) != len(numbered_provider_ids):
         return None

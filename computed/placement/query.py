@@ -51,7 +51,10 @@ def parse_resources(raw: str) -> dict[str, int]:
 
 
 def _parse_required(raw: str) -> tuple[list[frozenset[str]], set[str]]:
-    """Parse a `required` value into any-of trait sets and forbidden traits."""
+    """Parse a `required` query value, such as `A,!B` or `in:A,B`.
+
+    Return a list of trait sets and the forbidden traits. One trait from each set is required.
+    """
     if raw.startswith("in:"):
         return [frozenset(raw[3:].split(","))], set()
     required: list[frozenset[str]] = []
@@ -67,7 +70,11 @@ def _parse_required(raw: str) -> tuple[list[frozenset[str]], set[str]]:
 
 
 def _parse_member_of(raw: str) -> tuple[list[frozenset[str]], set[str]]:
-    """Parse a `member_of` value into any-of aggregate sets and forbidden aggregates."""
+    """Parse a `member_of` query value, such as `in:UUID,UUID` or `!UUID`.
+
+    Return a list of aggregate sets and the forbidden aggregates. Membership in one aggregate from
+    each set is required.
+    """
     negated = raw.startswith("!")
     ids = raw.removeprefix("!").removeprefix("in:").split(",")
     if not all(UUID.fullmatch(aggregate_id) for aggregate_id in ids):

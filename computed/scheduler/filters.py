@@ -139,7 +139,10 @@ def has_traits(host: HostView, spec: RequestSpec) -> str:
 
 
 def matches_aggregate_specs(host: HostView, spec: RequestSpec) -> str:
-    """Reject a host unless each aggregate spec of the flavor matches one of its aggregates."""
+    """Reject a host whose aggregates lack metadata that the flavor's extra specs require.
+
+    Each required key must have a matching value in at least one of the host's aggregates.
+    """
     for key, expected in spec.aggregate_specs.items():
         values = {
             value.strip()
@@ -154,7 +157,10 @@ def matches_aggregate_specs(host: HostView, spec: RequestSpec) -> str:
 
 
 def matches(expression: str, values: set[str]) -> bool:
-    """Return True if `values` matches a single value or a list `<or> a <or> b`."""
+    """Return True if `values` contains a value that `expression` accepts.
+
+    The expression is a single value, or alternatives in the form `<or> a <or> b`.
+    """
     choices = {choice.strip() for choice in expression.split("<or>") if choice.strip()}
     return bool(choices & values)
 

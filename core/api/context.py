@@ -88,10 +88,13 @@ class RequestContext:
     def allow(
         self, rule: str | None = None, of: Mapping[str, Any] = EMPTY_TARGET, **target: Any
     ) -> None:
-        """Enforce the request's rule, or `rule`, for a target; raise Fault 403 if denied.
+        """Enforce a policy rule, and raise Fault 403 if it denies the request.
 
-        Rules see `target` as `%(target.<name>.<attribute>)s`. They see path variables and the
-        resource's attributes (`of`) as `%(<name>)s`, with `of` taking precedence.
+        Args:
+            rule: The rule's name. It defaults to the request's rule.
+            of: The resource's attributes, which a rule reads as `%(<name>)s`. Path variables are
+                read the same way, but an attribute overrides a variable of the same name.
+            target: Named objects, which a rule reads as `%(target.<name>.<attribute>)s`.
         """
         name = rule or self.rule
         if not self.is_allowed(name, of, **target):
@@ -101,6 +104,7 @@ class RequestContext:
     def may_see_not_found(self) -> bool:
         """Return True if the caller may get a 404 instead of a 403 for a missing resource.
 
-        Unless access was already granted, the rule is checked without any resource attributes.
+        This is the case if the request has already passed a policy check, if the handler set
+        `not_found_is_public`, or if the request's rule passes without any resource attributes.
         """
         return self.allowed or self.not_found_is_public or self.is_allowed(self.rule)

@@ -1,8 +1,8 @@
 """In-process requests from one API to another, as used by Compute's proxy APIs.
 
 The identity authenticated by the first API is passed along, so no token is created, sent or
-verified again. The target API opens its own transactions, so it must not be called inside a write
-transaction.
+verified again. The target API opens its own transactions. Call it outside any write transaction, or
+inside `Database.shared_transaction`.
 """
 
 from __future__ import annotations

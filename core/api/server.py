@@ -207,7 +207,8 @@ class ApiConnection(Connection):
     ) -> web.BaseRequest:
         """Create aiohttp's request object, a few loop iterations before `_serve` runs.
 
-        The host of an absolute target is dropped, because decoding it can raise.
+        If the request target is an absolute URL, its scheme and host are removed, because decoding
+        an invalid host can raise an exception.
         """
         self._content, self._request_loop, self._dispatch_pending = content, task, True
         if message.url.absolute:
@@ -363,6 +364,9 @@ def _header_bytes(web_request: web.BaseRequest) -> int:
 
 
 def _header_size_error(web_request: web.BaseRequest) -> tuple[int, str] | None:
-    """Check the total header size, since aiohttp limits only each size and the count."""
+    """Return status 431 and a message if the headers are too large in total, or else None.
+
+    aiohttp limits only the size of each header and the number of headers.
+    """
     is_small = _header_bytes(web_request) <= limits.HEADER_BYTES_MAX
     return None if is_small else (431, "the request headers are too large")

@@ -54,8 +54,9 @@ def permits(rules: Iterable[AccessRule], service: str, method: str, path: str) -
 class PathPattern:
     """A compiled path pattern of an access rule.
 
-    As in `computed.api.regex_filter`, all states are tracked in parallel, and bit n means that n
-    atoms have matched.
+    The pattern is a sequence of atoms, each a literal character or a wildcard. As in
+    `computed.api.regex_filter`, matching tracks all possible positions at once in a bit mask. Bit n
+    is set if the first n atoms match the input so far.
     """
 
     def __init__(self, text: str) -> None:

@@ -137,11 +137,11 @@ class IdentityLink:
         return age_us < KEY_FRESH_US and not changed and not self._is_revoked(cached.key)
 
     def _is_revoked(self, key: wire.KeyReply) -> bool:
-        """Return True if any of a key's permissions may have been revoked.
+        """Return True if a cached access key is revoked or its permissions are outdated.
 
-        A role session ends with the key that assumed the role.
-
-        A change to an account's policies does not affect callers that are authorized by roles.
+        A role session's key is also revoked if the key that assumed the role is revoked. A change
+        to the account's IAM policies outdates only keys that are authorized by such policies, and
+        not keys that are authorized by Keystone roles.
         """
         revocations = self.revoked
         return (

@@ -40,9 +40,10 @@ class EventsCall(msgspec.Struct, array_like=True, frozen=True):
 
 
 class EventsReply(msgspec.Struct, array_like=True, frozen=True):
-    """Revocations as (number, kind, key, until in microseconds), oldest first.
+    """A batch of revocation events, oldest first.
 
-    `synced` is True if no more are pending.
+    Each event is a tuple of the fields of `core.auth.revocation.Revocation`: number, kind, key and
+    `until_us`. `synced` is True if the identity service has no further events.
     """
 
     events: tuple[tuple[int, str, str, int], ...]
@@ -60,12 +61,13 @@ class KeyReply(msgspec.Struct, array_like=True, frozen=True):
     """The secret of an access key and the identity that signs with it.
 
     Attributes:
-        policies: Groups of IAM policy documents for bucket access; every group must allow a
-            request. None for users that are authorized by roles.
-        role: The assumed role, with its path.
-        account_number: The project's alternative name in policies.
+        policies: Groups of IAM policy documents for bucket access. A request is allowed only if
+            every group allows it. None for users that are authorized by Keystone roles.
+        role: The assumed IAM role, with its path.
+        account_number: The project's AWS account number, which policies may use to refer to it.
         ends_us: The exclusive expiry time of a temporary key, otherwise 0.
-        parent: The identity whose key a role session ends with.
+        parent: For a role session, the identity that assumed the role. Revoking that identity's
+            key also ends the session.
     """
 
     secret: str
@@ -121,10 +123,13 @@ class ProjectReply(msgspec.Struct, array_like=True, frozen=True):
 
 
 class PrincipalName(msgspec.Struct, array_like=True, frozen=True):
-    """A principal in a policy, where it is written as `text`.
+    """A principal that a policy names, to be resolved to an ID.
 
-    It is a "user" or "role" of an account, given by name or ID. Without a kind, it is the account
-    itself.
+    Attributes:
+        text: The principal as written in the policy.
+        account: The account that the principal belongs to.
+        kind: "user" or "role", or empty if the principal is the account itself.
+        name: The name or ID of the user or role.
     """
 
     text: str

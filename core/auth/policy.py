@@ -35,10 +35,11 @@ class Rule(NamedTuple):
 
 
 class Comparison(oslo.Check):
-    """The `attribute:%(target)s` check, changed so that two missing values differ.
+    """The oslo.policy check `attribute:%(target)s`, except that None does not equal None.
 
-    oslo.policy compares strings, so a target without a domain (None) would equal a caller without
-    one. `domain_id:%(target.domain_id)s` would then admit every project's readers.
+    oslo.policy compares values as strings, so a target without a domain would match a caller
+    without a domain. `domain_id:%(target.domain_id)s` would then pass for project-scoped callers
+    from any project.
     """
 
     def __call__(

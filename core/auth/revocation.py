@@ -1,8 +1,9 @@
 """The token revocation list, which every service stores and checks locally. Pure.
 
-An event revokes all tokens that have a given mark and were issued up to a given time. A token has
-only a few marks, such as its audit IDs, user and project. A check therefore takes a few dict
-lookups, regardless of the list's length.
+A mark is a (kind, key) pair that describes a token, such as ("user", USER_ID). An event revokes all
+tokens that have a given mark and were issued up to a given time. A token has only a few marks, such
+as its audit IDs, user and project. A check therefore takes a few dict lookups, regardless of the
+list's length.
 """
 
 from __future__ import annotations
@@ -45,9 +46,10 @@ KINDS = (
 
 
 class Revocation(NamedTuple):
-    """An event that revokes tokens with mark (kind, key) issued up to `until_us`.
+    """An event that revokes the matching tokens issued at or before `until_us`.
 
-    The bound is inclusive.
+    `kind` and `key` select the tokens. For example, kind "user" with a user ID as the key selects
+    all tokens of that user.
     """
 
     number: int
@@ -57,7 +59,7 @@ class Revocation(NamedTuple):
 
 
 def marks_of(identity: Identity) -> Iterator[tuple[str, str]]:
-    """Yield the (kind, key) marks by which a token can be revoked."""
+    """Yield the (kind, key) pairs, such as ("user", USER_ID), that can revoke a token."""
     yield AUDIT, identity.audit_id
     yield CHAIN, identity.chain_id
     yield USER, identity.user_id

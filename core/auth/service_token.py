@@ -57,10 +57,10 @@ def on_behalf(project_id: str, user_id: str, *, is_admin: bool = False) -> Ident
 
 
 def daemon_of(node: str) -> Identity:
-    """Return the identity of a daemon authenticated by its link.
+    """Return the identity of a daemon that is authenticated by its connection, not a token.
 
-    `node` is its machine, or empty for this machine. The identity has the service role but not the
-    admin role.
+    `node` names the daemon's machine, and is empty for this machine. The identity has the service
+    role but not the admin role.
     """
     return msgspec.structs.replace(SERVICE, roles=("service",), node=node)
 

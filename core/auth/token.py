@@ -88,9 +88,10 @@ _HEX = frozenset("0123456789abcdef")
 
 
 def _pack(text: str) -> bytes:
-    """Pack a dashless UUID as 16 bytes, and other text with a `~` prefix.
+    """Encode a UUID without dashes as its 16 bytes, and any other text as `~` plus UTF-8.
 
-    Packed text is never exactly 16 bytes long.
+    If such text would take exactly 16 bytes, it gets a second `~`. The length alone therefore
+    identifies a UUID.
     """
     if len(text) == 32 and _HEX.issuperset(text):
         return bytes.fromhex(text)

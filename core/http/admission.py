@@ -24,7 +24,10 @@ SITE_PREFIX = 64
 
 
 def has_share(own_count: int, used_count: int, limit: int) -> bool:
-    """Return True if a client may take another slot: it holds fewer than remain free."""
+    """Return True if a client may take another slot.
+
+    It may if it holds fewer slots (`own_count`) than remain free (`limit - used_count`).
+    """
     return own_count < limit - used_count
 
 
@@ -33,11 +36,14 @@ class AdmittedConnection(Protocol):
 
     @property
     def origin(self) -> str:
-        """The source that the connection counts against; see `origin_of`."""
+        """The client address or network whose limit this connection counts toward."""
         ...
 
     def due(self) -> float:
-        """Return the client's deadline in seconds, or infinity while the server is busy."""
+        """Return the time in seconds at which the server stops waiting for the client.
+
+        Return infinity while the server is working on a request and not waiting for the client.
+        """
         ...
 
     def abort(self) -> None:
@@ -49,7 +55,11 @@ V = TypeVar("V", bound=AdmittedConnection)
 
 
 def origin_of(address: str) -> str:
-    """Return the accounting key of an address: the address, or its IPv6 network."""
+    """Return the key under which the connections from a client address are counted.
+
+    The key is the address for IPv4. For IPv6 it is the /64 network, because one client can use all
+    addresses in that network.
+    """
     try:
         parsed = ipaddress.ip_address(address.partition("%")[0])
     except ValueError:

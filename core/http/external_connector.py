@@ -34,7 +34,10 @@ class _TruncationAwareHandler(ResponseHandler):
             limit(high=1, low=0)
 
     def pause_reading(self) -> None:
-        """Pause only the socket, because a paused parser loses its data on disconnect."""
+        """Pause reading from the socket, but do not pause the HTTP parser.
+
+        A paused parser would lose its buffered data if the server disconnected.
+        """
         self._reading_paused = True
         self._pause_transport_reading()
         self._drop_timeout()

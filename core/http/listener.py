@@ -91,7 +91,11 @@ class Connection(asyncio.Protocol, ABC):
             self.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Cancel a read-only request; a mutating one stays counted until `_clear_request` runs."""
+        """Handle a disconnect by cancelling the current request, unless it may change state.
+
+        Such a request runs to completion. The connection counts toward the connection limit until
+        `_clear_request` runs.
+        """
         del exc
         self._closing = self._lost = True
         self._disarm()

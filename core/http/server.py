@@ -150,11 +150,11 @@ class HttpConnection(Connection):
             self._pause()
 
     def _parse(self, data: bytes) -> None:
-        """Feed the parser, continuing past an upgrade offer.
+        """Feed the parser, and treat a request with an `Upgrade` header as an ordinary request.
 
-        The parser ends a request with an upgrade offer at its headers. Until a response accepts the
-        offer, it is an ordinary request (RFC 9110, section 7.8). A new parser, primed with only the
-        body's framing, therefore reads the rest.
+        llhttp stops after the headers of such a request. This server does not switch protocols, so
+        it must still read the body (RFC 9110, section 7.8). A new parser reads the body, after it
+        is fed synthetic headers with the same Content-Length or chunked encoding.
 
         Raises:
             HttpParserError: The input is malformed.

@@ -60,7 +60,10 @@ class TlsTransport(asyncio.Transport):
         return b"".join(pieces)
 
     def _records(self, data: bytes) -> Iterator[memoryview]:
-        """Yield complete records one at a time, so that they can be counted."""
+        """Yield each complete TLS record, and buffer an incomplete one for the next call.
+
+        Records are yielded one at a time so that the caller can count them.
+        """
         view = memoryview(self._partial_record + data)
         while len(view) >= HEAD_BYTES:
             end = HEAD_BYTES + int.from_bytes(view[3:HEAD_BYTES], "big")

@@ -1,13 +1,18 @@
 """Fencing of job attempts, so that an old attempt stops once a newer one starts.
 
-Each attempt has a number, and the job row records which attempt holds it. Every write transaction
-of a job's task first checks this automatically (`core.sql.database.GUARD`). A worker that was
-paused or failed to renew its lease is stopped at that check.
+Each attempt has a number, and the job row records which attempt holds the job. Every write
+transaction of a job's task first checks this automatically (`core.sql.database.GUARD`). A worker
+that was paused or failed to renew its lease is stopped at that check.
 
-Before overwriting or destroying anything outside SQL, an attempt calls `confirm`. The operation
-must also be conditional on a value read before `confirm` that a later attempt changes, such as a
-volume's writer (`volume.contract`). Anything that an attempt creates has a name unique to that
-attempt.
+Changes outside SQL are not checked automatically. To overwrite or destroy data there, an attempt
+takes three steps:
+
+1. Read a value that any later attempt would change, such as a volume's writer
+   (`volume.contract`).
+2. Call `confirm`.
+3. Perform the operation on the condition that the value is unchanged.
+
+Anything that an attempt creates has a name unique to that attempt.
 """
 
 from __future__ import annotations

@@ -87,7 +87,10 @@ class JobQueue:
         self._slow = slow
 
     def share_key(self, row: Row) -> str:
-        """Return the key for a job's share of slots: its project, with slow jobs separate."""
+        """Return the key under which a job's use of worker slots is counted.
+
+        The key is the project ID. Slow kinds add a prefix, so that they are counted separately.
+        """
         return (SLOW if row["kind"] in self._slow else "") + str(row["project_id"])
 
     async def add(self, db: Connection, job: Job, owner: str | None = None) -> Row:
@@ -249,7 +252,11 @@ class JobQueue:
 
 
 def has_free_slot(share: str, slots_by_share: Counter[str], slots: int) -> bool:
-    """Return True if a share key (`JobQueue.share_key`) is entitled to another worker slot."""
+    """Return True if a job with the key `share` (`JobQueue.share_key`) may start now.
+
+    `slots_by_share` counts the running jobs by key, and `slots` is the worker's total. A key must
+    hold fewer slots than remain free. For slow jobs, only half of the total is available.
+    """
     if not share.startswith(SLOW):
         return has_share(slots_by_share[share], slots_by_share.total(), slots)
     slow = sum(count for name, count in slots_by_share.items() if name.startswith(SLOW))

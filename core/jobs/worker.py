@@ -4,10 +4,11 @@ A job is abandoned at its deadline.
 
 A handler's `perform` does all work outside SQL and must be idempotent. It returns a callback whose
 row changes commit together with the deletion of the job. Jobs survive a crash and another process
-continues them, so nothing stays in an `-ing` status.
+continues them, so no resource stays in a transitional status such as `creating`.
 
-An attempt that cannot renew its lease stops, by this process's clock, before another may start. For
-a paused process, see `core.jobs.attempt`.
+If an attempt cannot renew its lease, a local timer stops it before the lease expires and another
+attempt may start. That timer does not help if the process is paused; `core.jobs.attempt` covers
+that case.
 """
 
 from __future__ import annotations
@@ -104,7 +105,7 @@ class JobHandler(NamedTuple, Generic[S]):
 
 
 class _LeasedJob(NamedTuple):
-    """A job that this process holds, and the timeout that ends it unless renewed."""
+    """A job that this process holds, with a timeout that stops it unless the lease is renewed."""
 
     row: Row
     lease: asyncio.Timeout
@@ -229,17 +230,19 @@ class Worker(Generic[S]):
                 leased_job.lease.reschedule(began_s + HOLD_S if job_id in renewed_ids else over_s)
 
     async def begin(self, db: Connection, job: Job) -> Row:
-        """Add a job whose first attempt the caller runs itself, inside `hold`.
+        """Add a job that the caller starts itself, and return its row.
 
-        If the caller dies, the handler continues with attempt 2.
+        The caller runs the first attempt inside `hold`. If the caller's process dies, a worker runs
+        the job's handler as the second attempt.
         """
         return await self._queue.add(db, job, self._owner)
 
     @contextlib.asynccontextmanager
     async def hold(self, row: Row, began_s: float) -> AsyncIterator[None]:
-        """Run the context as the attempt that claimed `row`, renewing its lease.
+        """Hold the job in `row` for the duration of a `with` block, as one attempt.
 
-        `began_s` is the loop time of the claim.
+        The worker renews the lease meanwhile, and the block's database writes are fenced. `began_s`
+        is the event loop's time at which the job was claimed.
 
         Raises:
             AttemptLost: The lease was lost or could not be renewed.

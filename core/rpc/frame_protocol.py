@@ -203,7 +203,7 @@ class FrameProtocol(asyncio.BufferedProtocol):
 
     @property
     def clogged(self) -> bool:
-        """True if the backlog exceeds a healthy peer's; new calls then fail immediately."""
+        """True if over `CLOGGED_BYTES` are waiting to be sent. New calls then fail at once."""
         return (
             self._writable is not None
             and self.transport is not None

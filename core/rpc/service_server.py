@@ -80,9 +80,11 @@ class ServiceCalls:
         reply_head: wire.ReplyHead,
         body: bytes | None,
     ) -> None:
-        """Send one frame of the body and retain the remainder for `REMAINDER_TTL_S` seconds.
+        """Send as much of a response body as fits in one frame.
 
-        A `body` of None means that the requested remainder is no longer available.
+        The remainder is stored for `REMAINDER_TTL_S` seconds, so that the client can fetch it with
+        further calls. If `body` is None, the client requested a remainder that is no longer stored,
+        and the call fails.
         """
         if body is None:
             connection.reply(frame, wire.FAILED)

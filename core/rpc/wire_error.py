@@ -1,6 +1,7 @@
 """Serialisation of `core.errors` exceptions between processes. Pure.
 
-The error family is preserved.
+The receiver gets an exception of the same family, which is a base class such as NotFound or
+Conflict. The code and the message are also preserved.
 """
 
 from __future__ import annotations

@@ -40,7 +40,11 @@ class Clock:
         return self._us + int(self.age_s() * 1e6)
 
     def follow(self, wall_us: int) -> int:
-        """Update the clock from the local wall clock, slewing steps, and return the time."""
+        """Follow the local wall clock and return the time in microseconds.
+
+        A difference of at most `STEP_US_MAX` is corrected gradually. A larger one applies
+        immediately.
+        """
         if self._us:
             passed_us, expected_us = int(self.age_s() * 1e6), self.now_us()
             error_us = wall_us - expected_us

@@ -75,9 +75,9 @@ GUARD: ContextVar[Callable[[AsyncConnection], Awaitable[None]] | None] = Context
 
 
 def after_commit(db: Connection, name: str, wake: Callable[[], None]) -> None:
-    """Call `wake` after this write transaction commits, once per `name`.
+    """Call `wake` after this write transaction commits, but not if it fails.
 
-    It is not called if the transaction fails.
+    If several callbacks are registered under the same `name`, only the last one is called.
     """
     db.info[AFTER][name] = wake
 
@@ -221,7 +221,7 @@ class Database:
                 SHARED_TRANSACTION.reset(token)
 
     def _shared(self) -> AsyncConnection | None:
-        """Return the connection of this task's enclosing `together` block, or None."""
+        """Return the connection of this task's `shared_transaction` block, or None outside one."""
         connection = (
             SHARED_TRANSACTION.get()
         )  # Child tasks inherit the variable and may outlive the block.

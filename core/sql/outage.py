@@ -28,7 +28,11 @@ class OutageTracker:
         self._last_probe_us: int | None = None
 
     def record(self, start_us: int, end_us: int) -> None:
-        """Record an outage. Merge it with the previous one if hosts had no time to recover."""
+        """Record an outage.
+
+        If it began within `HEARTBEAT_TIMEOUT_US` of the end of the previous outage, the two are
+        merged, because hosts may not have sent a heartbeat in between.
+        """
         self._start_us, self._end_us = self._merged(start_us, end_us)
 
     def record_probe(self, now_us: int) -> None:
@@ -41,9 +45,10 @@ class OutageTracker:
         self._last_probe_us = now_us
 
     def heartbeat_age_us(self, heartbeat_us: int, now_us: int) -> int:
-        """Return the age of a heartbeat, counted from the end of an outage that interrupted it.
+        """Return the age of a host's last heartbeat, allowing for the latest outage.
 
-        A host that was already down when the outage began stays down.
+        If the host was up when the outage began and has sent no heartbeat since it ended, the age
+        counts from the end of the outage. A host that was already down gets no such allowance.
         """
         start_us, end_us = self._latest(now_us)
         if start_us - HEARTBEAT_TIMEOUT_US < heartbeat_us < end_us:

@@ -27,7 +27,7 @@ async def migrate(database: Database, schema: Schema) -> None:
 
 
 def _migrate(connection: sa.Connection, schema: Schema) -> None:
-    """Recheck the revision, as another process may have migrated, then migrate."""
+    """Create or upgrade the tables, unless another process has done so in the meantime."""
     current = _revision(connection, schema.version_table)
     if current is None:
         _create(connection, schema)

@@ -17,8 +17,8 @@ ROW_HEIGHT = 36  # Row height in pixels.
 class TopologyNode(NamedTuple):
     """Network, router or server in the diagram.
 
-    `addresses_by_device` maps each attached network's ID to the addresses on it. A network is
-    attached to itself.
+    `addresses_by_network` maps the ID of each attached network to the node's addresses on that
+    network. A network node has an entry for its own ID.
     """
 
     kind: str

@@ -21,7 +21,10 @@ MARKS = (("next", "wait"), ("moving", "now"), ("missing", "lost"))
 
 
 class Stroke(NamedTuple):
-    """Dashed circle. `device` is the device that owns the dashes, if any."""
+    """SVG circle whose dashes mark selected slices of the ring.
+
+    If the dashes mark the slices stored on one device, `device` is that device's number.
+    """
 
     radius: float
     width: float
@@ -98,9 +101,10 @@ def ring(placement: Mapping[str, Any], *, small: bool = False) -> Drawing:
 
 
 def dashes(on: Collection[int], count: int) -> str:
-    """Return an SVG dash array that draws the slices in `on`.
+    """Return an SVG dash array that draws only the slices in `on`, out of `count` slices.
 
-    It has one number per run, starts with an "on" run and ends with the ring's gap.
+    The numbers are lengths in slices, alternately drawn and blank, starting with a drawn length.
+    The last length includes the gap at the top of the ring.
     """
     runs, state = [0], True
     for flag in [*(slice_index in on for slice_index in range(count)), *[False] * LABEL_GAP]:

@@ -138,11 +138,11 @@ class Imports:
         )
 
     async def add_location(self, call: ApiRequest) -> ApiResponse:
-        """Set an image's data to a frozen volume without copying it.
+        """Use an existing volume snapshot as an image's data, without copying it.
 
-        The hash is computed afterwards. As in the Image API's guide on locations, the image becomes
-        active once it has its contents. If the caller supplies a hash, the image becomes active
-        only after verification.
+        The image becomes active as soon as the snapshot is cloned, and its hash is computed
+        afterwards. This follows the Image API's guide on locations. If the caller supplies a hash,
+        the image becomes active only after that hash is verified.
         """
         call.not_found_is_public = True
         body = json_object(call)
@@ -171,9 +171,10 @@ class Imports:
         raise bad_request("The volume snapshot in the location does not exist.")
 
     async def boot_form(self, call: ApiRequest) -> dict[str, Any]:
-        """Request the image's boot form, and return its state and the locations.
+        """Request conversion of an image to raw format (its boot form), without waiting.
 
-        The state is `ready`, `wanted` or `impossible`.
+        Return the state of the boot form and the image's locations. The state is `ready`, `wanted`
+        (conversion is pending) or `impossible`.
         """
         async with self._database.write() as db:
             image = await access.get_authorized_image(call, db)

@@ -137,7 +137,7 @@ async def check_not_in_use(service: Service, image_id: str) -> None:
 
 
 def check_counts(tags: list[str], properties: Mapping[str, str]) -> None:
-    """Raise Fault 413 if the tags or properties exceed the limits for listings."""
+    """Raise Fault 413 if an image has too many tags or properties, or too much property text."""
     if len(tags) > TAG_COUNT_MAX:
         raise Fault(413, f"An image can have at most {TAG_COUNT_MAX} tags.")
     if len(properties) > PROPERTY_COUNT_MAX:
@@ -149,7 +149,11 @@ def check_counts(tags: list[str], properties: Mapping[str, str]) -> None:
 
 
 def _check_formats(row: Row, edited: Row) -> None:
-    """Raise Fault 403 if a format changes after the data was screened against it."""
+    """Raise Fault 403 if the disk or container format changes once the image has data.
+
+    The data is checked against the declared formats. They can therefore change only while the image
+    is `queued` or `uploading` (staged for import).
+    """
     if row["status"] in {states.QUEUED, states.UPLOADING}:
         return
     for name in ("disk_format", "container_format"):

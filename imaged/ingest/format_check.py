@@ -1,4 +1,4 @@
-"""Screening of image data before any other component reads it."""
+"""Format detection and safety checks of image data, before other components read it."""
 
 from __future__ import annotations
 

@@ -123,9 +123,10 @@ class Importer:
         return finish
 
     async def _start_import(self, image_id: str, *, is_download: bool) -> Row:
-        """Move the image to `importing`.
+        """Set the image's status to `importing` and return its row.
 
-        A download gets a new volume, and staged data counts against the size quota from now on.
+        For a download, assign a new volume ID to the image. For staged data, check that the data
+        fits in the project's image size quota.
         """
         async with self._service.database.write() as db:
             row = await images.get(db, image_id)

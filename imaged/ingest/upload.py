@@ -206,7 +206,11 @@ async def roll_back_upload(db: Connection, service: Service, job_row: Row) -> No
 
 
 async def roll_back_abandoned(service: Service, job_row: Row) -> Finish:
-    """Job handler that rolls back an upload whose request no longer holds the job."""
+    """Job handler that rolls back an upload after its process has died or hung.
+
+    The upload request holds the job's lease while it runs, so a worker gets the job only after the
+    request has lost that lease.
+    """
 
     async def finish(db: Connection) -> None:
         await roll_back_upload(db, service, job_row)
@@ -215,7 +219,10 @@ async def roll_back_abandoned(service: Service, job_row: Row) -> Finish:
 
 
 def initial_boot_form(row: Row) -> str:
-    """Return an image's `initial_boot_form` state: WANTED if its format needs conversion."""
+    """Return the value of the `boot_form` column for an image that just received its data.
+
+    It is REQUESTED if the image's format needs conversion to raw, and otherwise unchanged.
+    """
     source_format = boot_source_format(row["disk_format"], row["container_format"])
     return states.REQUESTED if source_format in CONVERTIBLE_FORMATS else str(row["boot_form"])
 

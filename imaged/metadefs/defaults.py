@@ -18,7 +18,7 @@ FLAVOR, AGGREGATE = "OS::Nova::Flavor", "OS::Nova::Aggregate"
 
 
 def choice(title: str, description: str, *values: str) -> Row:
-    """Return a string property limited to `values`, or unrestricted without any."""
+    """Return the definition of a string property. If `values` are given, only they are valid."""
     enum = {"enum": list(values)} if values else {}
     return {"title": title, "description": description, "type": "string", **enum}
 

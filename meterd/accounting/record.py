@@ -49,7 +49,10 @@ class UsageRecorder:
         self._database.accounting_hooks.append(self.record_changes)
 
     async def record_changes(self, db: Connection, changes: Changes) -> None:
-        """Update the usage rows of changed resources. If this fails, `check` repairs it."""
+        """Update the usage rows of changed resources.
+
+        If the update fails, the hourly `check` corrects the rows later.
+        """
         for kind in sorted(changes.keys() & KINDS.keys()):
             await self._write(db, kind, changes[kind], begins_now=kind in BILLED_FROM_UPLOAD)
 

@@ -26,7 +26,10 @@ Method = Callable[
 
 
 def _period_start_days(days: NDArray[np.int64], letter: str) -> NDArray[np.int64]:
-    """Return the first day of each day's calendar period, in days since 1970."""
+    """Round each day down to the start of its calendar period, in days since 1970.
+
+    `letter` selects the period: W (week), M (month), Q (quarter), H (half-year) or Y (year).
+    """
     if letter == "W":
         return (days + 4) // 7 * 7 - 4
     months = days.astype("datetime64[D]").astype("datetime64[M]").astype(np.int64)

@@ -64,10 +64,13 @@ def build_grid(series_list: Sequence[Series], step: int, fill: Fill) -> Grid:
 
 
 def trim_to_overlap(grid: Grid, needed_percent: float, *, open_start: bool, open_end: bool) -> Grid:
-    """Trim a grid's open ends to the timestamps that all metrics share.
+    """Drop the leading and trailing timestamps at which some metric has no value.
+
+    The start is trimmed only if `open_start` is true, meaning that the query gave no start time.
+    `open_end` does the same for the end.
 
     Raises:
-        Unaggregable: Less than `needed_percent` of the timestamps overlap.
+        Unaggregable: Under `needed_percent` of the remaining timestamps have all the values.
     """
     times, values = grid.times, grid.values
     common = np.flatnonzero(~np.isnan(values).any(axis=1))

@@ -1,8 +1,8 @@
 """Offloading of large calculations from the daemon's event loop to threads.
 
-There is one thread per calculation slot, so calculations do not wait for each other. A cancelled
-caller signals its calculation to stop and waits until it has. A slot is thus freed only when its
-thread and memory are.
+At most `CONCURRENT_CALCULATIONS` run at once, and each has its own thread, so they do not wait for
+each other. A cancelled caller signals its calculation to stop and waits until it has stopped. The
+calculation thus counts against the limit until its thread and memory are free.
 """
 
 from __future__ import annotations

@@ -163,7 +163,10 @@ async def _evaluate_job(points: Points, job: Job) -> list[Grid]:
 def _evaluate_grid(
     series_list: Sequence[Series], step: int, fill: Fill, job: Job, check_cancelled: CancelCheck
 ) -> Grid:
-    """Build the grid and evaluate the job. Even few values can take a long time."""
+    """Align the series in a grid and evaluate the job's operations on it.
+
+    Evaluation can be slow even for a small grid, so it calls `check_cancelled` between operations.
+    """
     grid = build_grid(series_list, step, fill)
     if fill is None:
         ends = {"open_start": job.start is None, "open_end": job.stop is None}
@@ -172,7 +175,10 @@ def _evaluate_grid(
 
 
 def _column(grid: Grid, column: int, fill: Fill) -> tuple[Step, NDArray[np.int64], Any]:
-    """Return one series of a grid, without missing values if the fill drops them."""
+    """Return one column of a grid as (step, timestamps, values).
+
+    If `fill` is in `FILLS_THAT_DROP_GAPS`, points without a finite value are omitted.
+    """
     values = grid.values[:, column]
     if isinstance(fill, str) and fill in FILLS_THAT_DROP_GAPS:
         finite = np.isfinite(values.astype(np.float64))
@@ -228,7 +234,12 @@ def overlap_fractions(times: NDArray[np.int64], step: int, window: Window) -> ND
 
 
 async def history(points: Points, request: Any) -> list[dict[str, Any]]:
-    """Sum each group of jobs, weighting steps by their overlap with the job's window."""
+    """Return one summed series for each list of jobs in the request.
+
+    Each list is a group of resources, and each job covers the period that one resource spent in the
+    group. A step that lies only partly within that period contributes the same fraction of its
+    value.
+    """
     results: list[dict[str, Any]] = []
     count = 0
     for jobs in msgspec.convert(request, list[list[Job]], strict=False):

@@ -74,10 +74,11 @@ def _check_value_count(count: int) -> None:
 async def _aggregate_batch(
     points: Points, requests: Sequence[ReadRequest], step: int, window: Window
 ) -> list[Series]:
-    """Aggregate a batch of metrics, reading backwards from their newest points.
+    """Aggregate a batch of metrics, reading their points in chunks from newest to oldest.
 
-    The density of each chunk determines the width of the next. A chunk is aggregated only once the
-    preceding point is known, because the first step's rate needs it.
+    The number of points in one chunk determines the time range of the next, so that chunks have a
+    similar size. A chunk is aggregated only after the next older chunk has been read, because a
+    rate needs the point just before the chunk.
     """
     metric_ids = sorted({request.metric_id for request in requests})
     newest = await points.newest(metric_ids)

@@ -34,7 +34,11 @@ METADATA_HOST = "169.254.169.254"  # Host that stacks advertise in their signal 
 
 
 class InternalAction(NamedTuple):
-    """Path of an in-process API. With `as_owner`, the alarm's owner needs permission."""
+    """Alarm action that signals a stack resource through the in-process API at `path`.
+
+    If `as_owner` is true, the signal relies on the permissions of the alarm's owner. Otherwise a
+    secret in the path authorises it.
+    """
 
     path: str
     as_owner: bool

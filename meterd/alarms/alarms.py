@@ -82,10 +82,11 @@ def render_change(row: Row) -> Row:
 
 
 def due_us(row: Row, now_us: int) -> int | None:
-    """Return when to evaluate a just-changed alarm, or None if it needs no evaluation.
+    """Return when to evaluate an alarm that was just created or changed, or None for never.
 
-    Enabled metric alarms are due immediately. An event or pool alarm that can never fire gets its
-    reason at the next interval. Until then it reports "Not evaluated yet", as clients expect.
+    An enabled metric alarm is due immediately. An event or load balancer pool alarm is evaluated
+    only if it can never fire, in order to record the reason. That evaluation waits one interval,
+    because clients expect a new alarm to report "Not evaluated yet".
     """
     if not row["enabled"] or row["type"] not in NON_METRIC_TYPES:
         return now_us if row["enabled"] else None
@@ -93,7 +94,7 @@ def due_us(row: Row, now_us: int) -> int | None:
 
 
 def never_fires_reason(row: Row) -> str:
-    """Return why an event or pool alarm can never fire, or "" if it can."""
+    """Return why an event or load balancer pool alarm can never fire, or "" if it can."""
     if row["type"] == MEMBER_HEALTH:
         return (
             f"{NEVER_FIRES_PREFIX}this cloud has no load balancers, "
@@ -124,7 +125,10 @@ async def record(
 async def record_failure(
     db: Connection, service: Service, alarm_id: str, url: str, reason: str
 ) -> None:
-    """Record a failed action in the history, once until the alarm next changes."""
+    """Record a failed action in the alarm's history.
+
+    Do nothing if the same URL and reason have already been recorded since the alarm last changed.
+    """
     row, detail = await rows.by_id(db, TABLE, alarm_id), {"action": url, "reason": reason}
     of_alarm = CHANGES.c.alarm_id == alarm_id
     last_change = sa.select(sa.func.max(CHANGES.c.number)).where(

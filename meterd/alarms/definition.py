@@ -282,10 +282,11 @@ def _parse_rule(kind: str, raw_rule: Any) -> Row:
 
 
 def _event_rule(raw_rule: Any) -> Row:
-    """Parse an event rule, rejecting dotted event types that this cloud lacks.
+    """Parse an event rule, raising Fault 400 if its event type is unknown.
 
-    Aodh's tests require accepting any type without a dot, a type missing its `.end`, and any trait.
-    The alarm's reason then explains why it cannot fire.
+    Aodh's tests require three kinds of rule to be accepted even if they can never match: a type
+    without a dot, a known type without its `.end` suffix, and an unknown trait. The alarm's state
+    reason later explains why it cannot fire.
     """
     rule = parse_attributes(_EVENT, raw_rule, "event_rule")
     event_type = rule["event_type"]

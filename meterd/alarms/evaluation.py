@@ -109,10 +109,11 @@ def _reason_data(disposition: str, count: int, last: float | None) -> Row:
 
 
 def _decide_composite(alarm: Row, rule_stats: Sequence[Statistics]) -> Decision:
-    """Decide a composite alarm's state.
+    """Decide a composite alarm's state by combining the states of its threshold rules.
 
-    If the result is otherwise unknown, a rule with mixed values counts as its inferred previous
-    state.
+    A rule with values on both sides of its threshold has no definite state. If the combined state
+    is unknown, such a rule is assumed to be still on the side opposite its latest value. If the
+    alarm currently has insufficient data, the side of the latest value is used instead.
     """
     rules = list(basic_rules(alarm["rule"]))
     results = [

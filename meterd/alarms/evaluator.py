@@ -80,9 +80,10 @@ class Evaluator:
         self._database = service.database
 
     async def repair_schedule(self) -> None:
-        """Make alarms due now if they are scheduled over two intervals ahead.
+        """Make alarms due now if their next evaluation is more than two intervals away.
 
-        That happens when a clock was ahead, and would silence them until then.
+        Such a due time was written while a clock was ahead. Without this repair, the alarm would
+        not be evaluated until that time.
         """
         now_us = self._service.now_us()
         ahead = TABLE.c.due_us > now_us + 2 * EVALUATION_INTERVAL_US
@@ -133,7 +134,10 @@ class Evaluator:
         return len(claimed)
 
     async def _release(self, deferred: Sequence[Row]) -> None:
-        """Make unevaluated alarms due again, unless reclaimed or changed meanwhile."""
+        """Make alarms due again that this process claimed but did not evaluate.
+
+        Skip an alarm if another process has claimed it or it has been changed in the meantime.
+        """
         log.warning(
             "%d alarms deferred: other alarms in their projects are slow to evaluate", len(deferred)
         )

@@ -44,10 +44,11 @@ JOBS = JobQueue(alarm_job, exclusive=(KIND,))
 
 
 async def queue_actions(db: Connection, service: Service, alarm: Row, decision: Decision) -> None:
-    """Queue the actions for an alarm's new state.
+    """Queue a job that notifies the action URLs of an alarm's new state.
 
-    A repeated state is not queued while an earlier notification is pending. Event alarms queue
-    every event unless too many are pending, which is recorded in the history.
+    If the state is unchanged and an earlier notification is still pending, nothing is queued. Event
+    alarms are the exception: they queue a notification for every event. If too many are pending,
+    the notification is dropped and the alarm's history records that.
     """
     urls = alarm["actions"][decision.state]
     if not urls:

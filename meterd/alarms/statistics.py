@@ -108,7 +108,8 @@ def build_request(rule: Row, now_us: int) -> tuple[str, str, Any]:
 def parse_response(rule: Row, body: Any, counted_until_us: int | None = None) -> Statistics:
     """Extract a rule's values from a response, oldest first.
 
-    `counted_until_us` is set for traffic sums, whose idle periods count as 0.
+    If the rule sums a traffic meter, pass the current time as `counted_until_us`. Recent periods
+    without data then count as 0.
     """
     try:
         if rule["type"] == PROMETHEUS:
@@ -131,9 +132,10 @@ def parse_response(rule: Row, body: Any, counted_until_us: int | None = None) ->
 
 
 def _pad_idle_periods(rule: Row, values_by_time: Mapping[str, Any], now_s: int) -> list[Any]:
-    """Pad too few values with 0 for the latest completed periods without data.
+    """Return the values in time order, adding zeros until there are `evaluation_periods`.
 
-    Periods without traffic have no stored points.
+    A period without traffic has no stored point. The zeros fill the most recent completed periods
+    that have no value.
     """
     step_s, periods = rule["granularity"], rule["evaluation_periods"]
     values = {
@@ -189,7 +191,8 @@ def _message(body: Any) -> str:
 async def check_rule(service: Service, alarm: Row) -> None:
     """Raise Fault 400 for a rule whose query can never succeed.
 
-    The query is not run, because a stack may be calling from within its transaction.
+    The query is validated but not run, because the orchestration service may be creating the alarm
+    inside an open database transaction.
     """
     for rule in rules_of(alarm):
         if rule["type"] == BY_METRICS and not rule["metrics"]:

@@ -128,7 +128,10 @@ def is_open(constraint: Row, now_us: int) -> bool:
 
 
 def _last_start(allowed: Schedule, day: dt.date, now: dt.datetime) -> dt.datetime | None:
-    """Return a day's latest start not after `now`, in UTC to avoid DST ambiguity."""
+    """Return the latest scheduled start on `day` that is not after `now`, or None.
+
+    The result is in UTC, because a local time can occur twice when daylight saving time ends.
+    """
     # Later local times are still in the future, unless the clock has just been set back.
     until = (24 if now.fold or day < now.date() else now.hour, now.minute)
     for hour in sorted(allowed.hours, reverse=True):

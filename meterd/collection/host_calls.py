@@ -55,7 +55,11 @@ class HostCalls:
         return ApiResponse(msgspec.json.encode(self._settings.current().servers), headers=(JSON,))
 
     async def store_batch(self, call: ApiRequest) -> ApiResponse:
-        """Store a batch. This is idempotent, as each value has a fixed metric and time."""
+        """Store a host's signed batch of measurements and return the metering settings.
+
+        Resending a batch is harmless, because each value overwrites the same point of the same
+        metric.
+        """
         host = _authorize_host(call)
         try:
             batch, _ = batches.read(call.raw)

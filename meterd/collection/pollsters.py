@@ -134,7 +134,7 @@ def _account_levels(project_id: str, account: Account, now_us: int) -> Iterator[
 
 
 async def database_levels(db: Connection) -> AsyncIterator[Level]:
-    """Yield each volume, snapshot, backup, image and floating IP with its level."""
+    """Yield (resource, meter values) per volume, snapshot, backup, image and floating IP."""
     attached = sa.select(attachment.c.volume_id, sa.func.min(attachment.c.instance_id).label("at"))
     attachments = attached.group_by(attachment.c.volume_id).subquery()
     volumes = (
@@ -179,8 +179,10 @@ async def deleted_resources(
 ) -> list[tuple[str, int]]:
     """Return (resource ID, end time) for metered resources that no longer exist.
 
-    Deleted servers and their devices get the exact deletion time; others get `now_us`. `images` is
-    separate from `existing` because users can choose image IDs.
+    Deleted servers and their devices get the exact deletion time; others get `now_us`.
+
+    `images` holds the IDs of existing images, and `existing` the names of all other resources. The
+    sets are separate because a user can give an image the same ID as another resource.
     """
     instance_id = RESOURCES.c.attributes["instance_id"].as_string().label("of")
     columns = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.type, instance_id
@@ -215,7 +217,7 @@ async def deleted_buckets(db: Connection, existing: set[str], unreadable: set[st
 
 
 class Pollsters:
-    """Polling loop for levels."""
+    """Loop that periodically records levels: current sizes and counts, such as volume size."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -258,7 +260,13 @@ class Pollsters:
             await metrics.sweep(self._service)
 
     async def poll(self) -> None:
-        """Record current levels and end deleted resources, or raise Unavailable."""
+        """Record current sizes and counts, and set the end time of deleted resources.
+
+        Expired resources and Prometheus series are also purged.
+
+        Raises:
+            Unavailable: The database or the meter daemon is unavailable.
+        """
         service = self._service
         await self._registry.sync_policy()
         interval_us = self._settings.current().levels.interval_s * periodic_lease.SECOND_US

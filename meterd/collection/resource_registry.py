@@ -124,7 +124,10 @@ class ResourceRegistry:
         await self._write(samples)
 
     async def write_late(self, samples: Sequence[ResourceSample]) -> None:
-        """Store samples of since-changed or deleted resources, in existing metrics only."""
+        """Store samples that arrived after their resource moved or was deleted.
+
+        Unlike `write`, this neither creates nor updates resources and metrics.
+        """
         await self._refresh_resources(
             [sample for sample in samples if sample.resource.id not in self._cache]
         )
@@ -148,7 +151,11 @@ class ResourceRegistry:
             await self._service.measures.write(batch)
 
     async def _refresh_policies(self, policy_names: Collection[str] = ()) -> None:
-        """Reload the policies' retention if it is stale or lacks a requested policy."""
+        """Reload the cached retention periods of the archive policies, if necessary.
+
+        They are reloaded if the cache has expired or lacks one of `policy_names`. A reload also
+        evicts stale resources from the resource cache.
+        """
         now_us = self._service.now_us()
         has_all = self._retention_s and self._retention_s.keys() >= set(policy_names)
         if has_all and abs(now_us - self._retention_loaded_us) < CACHE_TTL_US:

@@ -116,7 +116,10 @@ async def match_readings(
 async def _previously_hosted(
     db: Connection, host: str, taken_us: int, server_ids: Sequence[str]
 ) -> Mapping[str, Row]:
-    """Return the moved or deleted servers that resource history places on the host."""
+    """Return the rows of the given servers that were on `host` at `taken_us`, by ID.
+
+    The servers have since moved or been deleted, so their resource history is used to decide.
+    """
     if not server_ids:
         return {}
     former = await rows.fetch_all(db, sa.select(RESOURCES).where(RESOURCES.c.id.in_(server_ids)))

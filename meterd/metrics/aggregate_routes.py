@@ -139,7 +139,11 @@ class Aggregates:
         return bodies if query.groups else bodies[0]["measures"]
 
     async def _aggregate_history(self, call: ApiRequest, query: AggregateQuery, body: Row) -> Any:
-        """Aggregate by group, counting each resource in the group it had at each time."""
+        """Aggregate measures by group, using the resources' historical attributes.
+
+        If a resource's group-by attributes changed, each measure counts towards the group that the
+        resource belonged to at the time of the measure.
+        """
         kind, revision_rows = await selection.search_resources(
             self._service,
             call,

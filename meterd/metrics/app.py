@@ -49,9 +49,10 @@ async def prepare(service: Service) -> None:
 
 
 def _allow_not_found(handler: Handler) -> Handler:
-    """Wrap a handler so that any caller may receive a 404.
+    """Wrap a handler so that it may return 404 without having checked a policy rule.
 
-    IDs are not secret, and clients create the resources that are missing.
+    This reveals whether an ID exists, which is not secret. Clients rely on the 404 to detect that
+    they must create a resource.
     """
 
     @wraps(handler)

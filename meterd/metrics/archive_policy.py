@@ -78,9 +78,10 @@ def definition_of(specs: Iterable[Mapping[str, int]]) -> list[Span]:
 
 
 def methods_of(method_specs: Iterable[str]) -> list[str]:
-    """Resolve a list of aggregation methods to sorted names.
+    """Resolve a policy's list of aggregation methods to sorted names.
 
-    `*` means all methods; `-x` and `+x` modify all or the default methods.
+    `*` selects all methods, `+x` adds method x and `-x` removes it. If every entry starts with `+`
+    or `-`, the entries modify the default methods.
     """
     entries = set(method_specs)
     if "*" in entries:
@@ -100,9 +101,10 @@ def spans_of(row: Mapping[str, Any]) -> list[Span]:
 
 
 def retention_s(row: Mapping[str, Any]) -> int:
-    """Return how long raw points are needed, in seconds.
+    """Return how many seconds of raw points an archive policy needs.
 
-    That is the longest span plus two steps, to cover steps that start within it.
+    Each resolution needs its timespan plus two steps, so that the steps at the edges are complete.
+    The result is the largest of these, or `FOREVER_S` if a resolution is unlimited.
     """
     spans = spans_of(row)
     if any(span.points is None for span in spans):

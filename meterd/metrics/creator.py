@@ -49,10 +49,13 @@ def visible(
     project_of_resource: sa.ColumnElement[bool] | None,
     target_key: str = "",
 ) -> sa.ColumnElement[bool]:
-    """Return the SQL condition for the rows that policy lets the caller list.
+    """Return the SQL condition for the rows that the policy rule lets the caller list.
 
-    `project_of_resource` selects rows that belong to the caller's project, and `target_key` is the
-    key under which the rule sees that resource.
+    Args:
+        project_of_resource: The condition that a row's resource belongs to the caller's project,
+            or None if only the row's creator matters.
+        target_key: The key under which the resource's `project_id` is nested in the policy
+            target. If empty, `project_id` is at the top level.
 
     Raises:
         Fault: 403 if no row can be visible.

@@ -81,9 +81,10 @@ async def require_type(db: Connection, name: str, status: int = 404) -> Row:
 def apply_patch(
     row: Row, changes: list[dict[str, Any]], now_ns: int
 ) -> tuple[dict[str, Spec], Row]:
-    """Apply patch operations to a type, and return its attributes and fill values.
+    """Apply JSON patch operations to a resource type and return (attributes, fill values).
 
-    The fill values are for existing resources, in attributes that are new or changed.
+    There is one fill value for each new or changed attribute. Existing resources that lack the
+    attribute receive this value.
     """
     specs, fills = dict(row["attributes"]), dict[str, Any]()
     for number, change in enumerate(changes):
@@ -113,10 +114,10 @@ def apply_patch(
 
 
 def apply_fills(row: Row, fills: Row, old_attributes: Row) -> Row:
-    """Return a resource's attributes with the fill values applied.
+    """Return a resource's attribute values, with missing ones taken from `fills`.
 
-    A stored value for an attribute that the type lacked is left over from a removed attribute, and
-    is dropped.
+    If a filled attribute is not in `old_attributes`, the resource may still hold a value from an
+    earlier attribute of the same name that was removed. That value is discarded first.
     """
     values = dict(row["attributes"])
     for name, fill in fills.items():
@@ -180,8 +181,9 @@ class ResourceTypes:
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Add, change or remove attributes of a resource type.
 
-        Most resources are filled before the type changes, while the new values are still invisible.
-        An interrupted update can safely be repeated.
+        The fill values are first written to existing resources in batches. Clients do not see a new
+        attribute until the last transaction changes the type. An interrupted update can safely be
+        repeated.
         """
         call.allow()
         name = call.variables["name"]
@@ -215,9 +217,12 @@ class ResourceTypes:
         after: tuple[str, int] = ("", 0),
         since_us: int | None = None,
     ) -> tuple[str, int] | None:
-        """Fill a batch of revisions after `after`, or all changed since `since_us`.
+        """Write the fill values to one batch of a type's resource revisions.
 
-        Return the last key of a full batch, or None at the end.
+        The batch starts after the (resource ID, revision) key `after`. If `since_us` is set, all
+        revisions that began at or after that time are processed instead.
+
+        Return the key to pass as `after` for the next batch, or None at the end.
         """
         key = sa.tuple_(RESOURCES.c.id, RESOURCES.c.revision)
         columns = (RESOURCES.c.id, RESOURCES.c.revision, RESOURCES.c.attributes)

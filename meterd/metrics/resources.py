@@ -55,9 +55,10 @@ def _attribute(spec: Spec, name: str, now_ns: int) -> Field:
 
 
 def fields_of(kind: Row, caller: str, now_ns: int) -> FieldOf:
-    """Return the lookup of a type's fields for searching, sorting and grouping.
+    """Return a function that maps a field name to its Field, for one resource type.
 
-    `caller` is the creator string used to resolve resource IDs.
+    Searching, sorting and grouping use it. `caller` is the caller's `user:project` string, which is
+    needed to convert a resource ID that is not a UUID.
     """
     c = RESOURCES.c
     common_fields = {name: Field(c[name], as_text, is_text=True) for name in STRING_COLUMNS}
@@ -125,7 +126,10 @@ async def load_from_path(db: Connection, call: ApiRequest) -> tuple[Row, Row]:
 
 
 def marker_of(row: Mapping[str, Any], *, history: bool) -> str:
-    """Return a row's pagination marker. In a history, the current revision is -1."""
+    """Return a row's pagination marker: its ID, or `ID@REVISION` in a history listing.
+
+    REVISION is -1 for a resource's current revision.
+    """
     revision = -1 if row["revision_end_us"] is None else row["revision"]
     return f"{row['id']}@{revision}" if history else str(row["id"])
 
@@ -231,9 +235,10 @@ def policy_target(row: Row) -> dict[str, Any]:
 
 
 def body_parser(kind: Row, now_ns: int, id_check: Check | None = None) -> Callable[[Any], Row]:
-    """Return a parser that converts a resource body to columns and `metrics`.
+    """Return a parser that converts a resource request body to column values and `metrics`.
 
-    With `id_check`, the body creates a resource and must have all required attributes.
+    For a create request, pass the ID validator as `id_check`. The body must then contain `id` and
+    all required attributes of the type.
     """
     specs: Mapping[str, Spec] = kind["attributes"]
     timestamp = attributes.instant(now_ns)

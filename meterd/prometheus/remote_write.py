@@ -107,7 +107,7 @@ class _FieldCounter:
     _paused = 0
 
     def should_pause(self) -> bool:
-        """Return True if enough fields were decoded since the last pause to pause again."""
+        """Return True once per `FIELDS_PER_BATCH` fields, when other tasks should get to run."""
         if self.fields - self._paused < FIELDS_PER_BATCH:
             return False
         self._paused = self.fields

@@ -185,9 +185,10 @@ Matcher = tuple[str, str, str]  # Label, operator and value.
 
 
 class Source(NamedTuple):
-    """A source of series: a query for IDs, a query for rows by ID, and a row parser.
+    """The SQL queries that list one kind of series: client-written, or the cloud's metrics.
 
-    The lookup by ID does not depend on the total number of rows.
+    `ids` selects the IDs of the candidates. `rows` is then filtered by `key` to fetch one batch at
+    a time, at a cost that does not grow with the table. `read` converts a row to a Series.
     """
 
     ids: sa.Select[Any]

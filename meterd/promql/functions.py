@@ -70,7 +70,11 @@ ELEMENTWISE: Mapping[str, Callable[..., Floats]] = {
 
 
 def _calendar_part(unit: str, within: str) -> Callable[[Floats], Floats]:
-    """Return a function that counts the `unit`s elapsed in the current `within` unit."""
+    """Return a function that extracts a zero-based calendar field from Unix times.
+
+    Both arguments are numpy time units. For example, `unit` "h" and `within` "D" give the hour of
+    the day.
+    """
 
     def count(seconds: Floats) -> Floats:
         moment = seconds.astype("datetime64[s]")
@@ -171,7 +175,10 @@ def label_join(rows: Sequence[Row], label: str, separator: str, *sources: str) -
 
 
 def scalar_of(rows: Sequence[Row], steps: int) -> Floats:
-    """Return the value of the only series at each step, or NaN unless exactly one."""
+    """Implement `scalar`: convert a vector to one number per step.
+
+    If exactly one series has a value at a step, the result is that value. Otherwise it is NaN.
+    """
     if not rows:
         return np.full(steps, np.nan)
     present = np.array([row.present for row in rows])

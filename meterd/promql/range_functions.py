@@ -169,7 +169,10 @@ def _quantile(windows: Windows, phi: Floats) -> Result:
 
 
 def _count_flagged(windows: Windows, change: Flags) -> Result:
-    """Count the flagged samples in each window, excluding its first sample."""
+    """Count the pairs of adjacent samples in each window for which `change` is true.
+
+    `change[i]` describes the pair of samples i and i + 1.
+    """
     present = windows.end > windows.start
     if not present.any():
         return np.zeros(len(present)), present

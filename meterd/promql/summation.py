@@ -26,7 +26,9 @@ OVERFLOW_SCALE = 2.0**64
 def corrected_sums(
     sums: Extended, magnitudes: Extended, terms_of: Callable[[int], Floats]
 ) -> Extended:
-    """Return `sums` with every entry recomputed exactly that lost precision to cancellation.
+    """Return a copy of `sums` in which the imprecise entries are recomputed exactly.
+
+    A sum is imprecise if its positive and negative terms nearly cancel each other.
 
     Args:
         sums: One sum per query step.

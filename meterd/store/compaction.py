@@ -90,7 +90,10 @@ class Compactor:
                 await asyncio.sleep(POLL_INTERVAL_S)
 
     async def seal(self) -> bool:
-        """Seal the log into blocks. Return False if it is empty or another process won."""
+        """Write the points in the log to new blocks, and add the blocks to the manifest.
+
+        Return False if the log is empty or another process changed the manifest first.
+        """
         frozen = await self._journal.freeze()
         if frozen is None:
             return False
@@ -108,9 +111,10 @@ class Compactor:
         )
 
     async def merge(self) -> bool:
-        """Merge runs if there are too many.
+        """Merge the newest runs into one, if there are too many runs.
 
-        Return False if no merge is needed or another process changed the manifest first.
+        A run is a set of blocks that were written together. Return False if no merge is needed or
+        another process changed the manifest first.
         """
         manifest, tag = await self._journal.current()
         start = first_run_to_merge([run.size for run in manifest.runs])
@@ -190,7 +194,11 @@ class Compactor:
 
 
 def _garbage_blocks(listed: Iterable[str], old: Manifest, new: Manifest, now_us: int) -> list[str]:
-    """Return the blocks that were replaced long ago or are old and unreferenced."""
+    """Return the listed blocks that can be deleted.
+
+    A block qualifies if the `new` manifest does not refer to it, and either the `old` manifest did
+    or the block is at least `ORPHAN_AGE_US` old.
+    """
     referenced, before = new.names(), old.names()
     return [
         name

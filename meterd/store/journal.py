@@ -46,7 +46,10 @@ def entry_name(number: int) -> str:
 
 
 class View(NamedTuple):
-    """A consistent snapshot: the runs, and the unsealed points of selected metrics."""
+    """A consistent snapshot of the point store.
+
+    `runs` lists the blocks. `recent` holds the selected metrics' points that are only in the log.
+    """
 
     runs: tuple[Run, ...]
     recent: dict[bytes, Recent]
@@ -110,9 +113,10 @@ class Journal:
 
     @asynccontextmanager
     async def _up_to_date(self) -> AsyncIterator[None]:
-        """Hold the lock, with every entry loaded that was written before the call.
+        """Acquire the lock and load every log entry that was written before this call.
 
-        Callers that wait concurrently share one catch-up.
+        The lock is held until the block ends. One read of the log serves all callers that were
+        already waiting when the read began.
         """
         self._reads_requested += 1
         number = self._reads_requested
@@ -228,7 +232,11 @@ class Journal:
             return self._current
 
     async def freeze(self) -> tuple[TaggedManifest, Head] | None:
-        """Freeze and return the next head to seal, or None if the log is empty."""
+        """Return the manifest and the oldest head, so that its points can be written to blocks.
+
+        A head holds the points of log entries in memory. The returned head no longer changes,
+        because later entries go to a newer head. Return None if the log is empty.
+        """
         async with self._up_to_date():
             if len(self._heads) == 1:
                 if not self._heads[0].entries:
@@ -275,9 +283,10 @@ class Journal:
         return await self._objects.find(CONTAINER, MANIFEST)
 
     def _adopt_manifest(self, current: TaggedManifest) -> None:
-        """Adopt a manifest and drop the heads that its blocks cover.
+        """Switch to a manifest, and drop the in-memory points that its blocks now contain.
 
-        If another process sealed the log at a different entry, the log is read again from there.
+        Blocks written by another process may cover only part of a head. All heads are then dropped,
+        and the log entries that the blocks do not cover are read again.
         """
         self._current = current
         covered = current.manifest.covered

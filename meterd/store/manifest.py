@@ -47,7 +47,7 @@ class Run(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Sealed(msgspec.Struct, array_like=True, frozen=True):
-    """A record that, from `time_us`, blocks cover the log up to entry `covered`."""
+    """A record that all log entries up to number `covered` were in blocks by `time_us`."""
 
     covered: int
     time_us: int

@@ -78,7 +78,11 @@ def parts_of(
 
 
 def _time_ranges(chunks: Iterable[Chunk], points: int) -> Iterator[tuple[int, int]]:
-    """Split all time at chunk starts into ranges of about `points` points at most."""
+    """Yield consecutive (start, stop) ranges that together cover all timestamps.
+
+    Ranges are split only where a chunk starts. Where possible, the chunks that start in one range
+    hold at most `points` points in total.
+    """
     start, count = START_NS, 0
     for chunk in sorted(chunks, key=lambda candidate: candidate.first):
         if count and count + chunk.points > points and chunk.first > start:

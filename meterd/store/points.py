@@ -87,8 +87,8 @@ class RingPoints:
     async def _reload_manifest(self) -> None:
         """Reload the manifest after a read found a block missing.
 
-        Another process replaced the block long ago, and no log entry since then has triggered a
-        reload.
+        This process's copy of the manifest can be outdated if no new log entry has triggered a
+        reload. Another process may have replaced and deleted the block in the meantime.
         """
         await self._journal.current()
 
@@ -115,7 +115,7 @@ class RingPoints:
         return {key: series for key, series in series_by_key.items() if len(series.timestamps)}
 
     async def _locate(self, view: View, keys: Sequence[bytes]) -> dict[bytes, MetricLocation]:
-        """Locate metrics in the blocks, skipping metrics that were deleted since."""
+        """Locate metrics in the blocks, skipping those for which the log records a deletion."""
         old = [key for key in keys if key not in view.recent or not view.recent[key].is_reset]
         locations: dict[bytes, MetricLocation] = {}
         for start in range(0, len(old), METRICS_PER_BATCH):

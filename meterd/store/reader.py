@@ -41,9 +41,10 @@ class ChunkRef(NamedTuple):
 
 
 class MetricLocation(NamedTuple):
-    """The chunks of a metric, oldest run first.
+    """The chunks that hold a metric's points, oldest run first.
 
-    If `is_reset` is true, still older runs hold deleted points of the metric.
+    If `is_reset` is true, the metric was deleted before these chunks were written. Any points of
+    the metric in earlier runs are obsolete.
     """
 
     keep_s: int
@@ -188,7 +189,11 @@ def _blocks_for(run: Run, key: bytes) -> tuple[BlockRef, ...]:
 def _locate(
     key: bytes, runs: Sequence[Sequence[BlockRef]], opened: dict[str, OpenBlock]
 ) -> MetricLocation | None:
-    """Collect a metric's chunks from the newest run back to one marked `is_reset`."""
+    """Return a metric's chunks, or None if no run contains the metric.
+
+    Runs are searched from newest to oldest. The search ends with the first run that records a
+    deletion of the metric (`is_reset`), because points in earlier runs are obsolete.
+    """
     keep_s, is_reset = None, False
     references: list[ChunkRef] = []
     for refs in reversed(runs):

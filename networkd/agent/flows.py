@@ -23,9 +23,10 @@ OnSuccess = Callable[[], None]
 
 
 def delete_stale(router: Router, released: frozenset[str]) -> int:
-    """Delete the connections that a router's current translations do not allow.
+    """Delete the conntrack entries that no longer match a router's NAT configuration.
 
-    This includes connections of the released addresses in `released`.
+    Translated connections of the addresses in `released` are also deleted. These are internal
+    addresses that have been removed from their ports.
 
     Returns:
         The number of connections deleted.
@@ -82,9 +83,11 @@ class ConntrackCleaner:
         return dict(self._failed.values())
 
     def set_ports(self, space: str, owners: dict[str, int]) -> None:
-        """Record the current ports and mark numbers, and delete removed ports' connections.
+        """Record a namespace's current ports, and start deleting removed ports' connections.
 
-        The first call also scans for connections left from before this agent started.
+        `owners` maps each port to the number that marks its connections in conntrack. The first
+        call for a namespace deletes the connections of all other port numbers, which may remain
+        from before this agent started.
         """
         current, tracked = set(owners.items()), self._known_ports.get(space)
         if tracked is None:
@@ -107,9 +110,10 @@ class ConntrackCleaner:
     def set_translations(
         self, space: str, router: Router, port_addresses: Iterable[tuple[str, str]]
     ) -> None:
-        """Record a router's translations and the (address, port) pairs behind it.
+        """Record a router's NAT configuration and the addresses of the ports behind the router.
 
-        If they changed, start deleting the stale connections.
+        `port_addresses` holds (IP address, port ID) pairs. If the configuration has changed or a
+        pair has been removed, start deleting the stale connections.
         """
         current, tracked = set(port_addresses), self._known_addresses.setdefault(space, set())
         tracked |= current

@@ -1,12 +1,13 @@
 """Forwarding rules that let guest traffic leave the machine (`ringstack nat on`).
 
-The agent's own table translates the packets, but a packet passes only if no other table drops it,
-and Docker's forward chain drops unknown traffic. Each such chain therefore gets two accept rules
-per network at its head. The rules are identified by their comment, and obsolete ones are deleted.
+The agent's own nftables table applies NAT, but a packet passes only if no other table drops it.
+Docker's forward chain, for example, drops unknown traffic. The agent therefore inserts two accept
+rules per network at the head of each forward chain whose policy is drop. It recognises these rules
+by their comment, and deletes obsolete ones.
 
-The table of `plan.host_firewall` still protects everything that such a drop policy protected.
-The two rules are kept simple enough for `iptables` to display, because it would lose any further
-conditions.
+Each rule matches only a source or destination network, because `iptables` would lose any further
+conditions. The table of `plan.host_firewall` does the stricter filtering, so it still protects
+everything that the drop policy protected.
 """
 
 from __future__ import annotations

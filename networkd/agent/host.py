@@ -70,7 +70,10 @@ class Host:
         return faults | self._flows.faults
 
     async def _allow_egress(self, plan: Plan) -> dict[str, str]:
-        """Make other firewalls' chains accept the traffic that the machine translates."""
+        """Add rules so that other firewalls, such as Docker's, forward the guests' NAT traffic.
+
+        Return the error by namespace name, or an empty dict on success.
+        """
         try:
             if plan.nat or self._nat != plan.nat:
                 await forwarding.reconcile(host_firewall.name(self._host_space), plan.nat)

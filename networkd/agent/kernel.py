@@ -93,7 +93,13 @@ class Kernel:
         )
 
     async def _unchanged_tables(self, space: str) -> LoadedTables | None:
-        """Return the loaded tables if they are unchanged, else None. Can raise Unavailable."""
+        """Return the nftables tables that the agent last loaded into a namespace.
+
+        Return None if this agent has loaded none, or if the rules have changed since.
+
+        Raises:
+            Unavailable: The namespace or its rules cannot be read.
+        """
         loaded = self._loaded.get(space)
         if loaded is None:
             return None
@@ -211,7 +217,7 @@ class Kernel:
         return failed
 
     async def _announce_again(self, space: str, announced: list[tuple[str, str]]) -> None:
-        """Repeat announcements, because a new interface may not have carried the first."""
+        """Resend gratuitous ARP after short delays, as a new interface may drop the first one."""
         for wait_s in REANNOUNCE_DELAYS_S:
             await asyncio.sleep(wait_s)
             with contextlib.suppress(OSError):  # The namespace may have been deleted.

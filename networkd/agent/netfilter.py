@@ -100,9 +100,10 @@ def tracked_connections(family: int = socket.AF_UNSPEC) -> Iterator[memoryview]:
 
 
 def marks() -> set[int]:
-    """Return the marks of all connections, possibly with false positives.
+    """Return the conntrack marks of all tracked connections.
 
-    The dump is searched for a byte pattern instead of being parsed.
+    The kernel's dump is searched for the mark attribute's byte pattern instead of being parsed. The
+    result may therefore contain extra values that no connection has.
     """
     raw_marks: set[bytes] = set()
     with _open_socket() as netlink:

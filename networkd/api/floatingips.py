@@ -472,9 +472,11 @@ class Forwardings(Resource):
 
 
 def count_shifted_ports(row: Row) -> int:
-    """Return how many ports of a range are each mapped to a different port number.
+    """Return the number of ports that a forwarding maps to a range with other numbers.
 
-    A router has to look these up individually.
+    For example, 8000-8009 forwarded to 9000-9009 counts as 10, because the router needs one lookup
+    entry per port. The result is 0 if the port numbers stay the same, or if all ports map to a
+    single internal port.
     """
     if row["internal_first"] in {row["internal_last"], row["external_first"]}:
         return 0

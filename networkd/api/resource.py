@@ -427,9 +427,10 @@ class Resource:
     def _changing(
         self, db: Connection, name: str, changes: Row
     ) -> AbstractAsyncContextManager[None]:
-        """Return a context that notifies hosts, unless no changed attribute is sent to them.
+        """Return a context manager that wraps an update and notifies the affected hosts.
 
-        An empty update also notifies, because it may have an effect.
+        No host is notified if all changed attributes are in `NOT_SENT_TO_HOSTS`. An update with no
+        attributes does notify hosts, because it may still have an effect.
         """
         if changes and changes.keys() <= NOT_SENT_TO_HOSTS:
             return nullcontext()

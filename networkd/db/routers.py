@@ -158,9 +158,10 @@ async def _move_gateway(db: Connection, row: Row, fixed_ips: Sequence[Mapping[st
 
 
 async def add_gateway_addresses(db: Connection, subnet: Row) -> None:
-    """Allocate an address in a new subnet to each gateway that lacks its IP version.
+    """Give router gateway ports an address in a new subnet of their external network.
 
-    An external network may get its first subnet after gateways were created.
+    Gateway ports that already have an address of the subnet's IP version are skipped. This step is
+    needed because a gateway can be created before the network has a subnet.
     """
     table = port.port
     gateways = await rows.filter_by(

@@ -36,7 +36,11 @@ KINDS = (L2_AGENT, L3_AGENT, DHCP_AGENT, METADATA_AGENT)
 
 
 def is_alive(service: Service, row: Row) -> bool:
-    """Return True if a host has a recent heartbeat, excluding an outage of the control plane."""
+    """Return True if a host's last heartbeat is at most `ALIVE_US` old.
+
+    If a control plane outage interrupted the heartbeats, the age counts from the end of that
+    outage.
+    """
     age_us = service.database.outages.heartbeat_age_us(row["heartbeat_us"], service.now_us())
     return age_us <= ALIVE_US
 
@@ -136,11 +140,14 @@ async def _owner(db: Connection, network_id: str) -> str:
 
 
 async def routing_hosts(db: Connection, service: Service) -> list[str]:
-    """Return the hosts that can accept routers, in order of preference.
+    """Return the live, enabled hosts that can accept routers, in order of preference.
 
-    A host must be alive and not disabled by an operator. Hosts that carry physical networks come
-    first. On other hosts, external networks end in the machine, so the API's own host comes next
-    because users work there. Ties go to the host with the fewest routers.
+    1. Hosts with a bridge to a physical network.
+    2. The API's own host. Without a bridge, an external network is reachable only from the
+       router's machine, and users work on this machine.
+    3. All other hosts.
+
+    Within each class, hosts with fewer routers come first.
     """
     disabled = {
         row["host"] for row in await rows.filter_by(db, AGENTS, kind=L3_AGENT, admin_state_up=False)
@@ -183,10 +190,11 @@ async def schedule_router(db: Connection, service: Service, router_id: str) -> N
 
 
 async def unhosted_routers(db: Connection, service: Service) -> list[Row]:
-    """Return the routers with ports that have no host or whose host is dead.
+    """Return the routers that need scheduling because their host is unset or dead.
 
-    A host counts as dead only if another host kept reporting during that time. After an outage of
-    the API or database, the first host to report would otherwise appear to be the only live one.
+    Routers without ports are omitted. No host counts as dead until some live host has been
+    reporting for `ALIVE_US`. Otherwise, after an API or database outage, all routers would move to
+    the first host that reports.
     """
     host_rows = await rows.fetch_all(db, sa.select(HOSTS))
     steady_since_us = service.now_us() - ALIVE_US

@@ -32,12 +32,13 @@ async def _by_id(db: Connection, table: sa.Table, *where: sa.ColumnElement[bool]
 
 
 class HostSnapshot(NamedTuple):
-    """A host's desired state as of change `number`, with the IDs that it depends on.
+    """A host's desired state, with the data needed to detect that it is outdated.
 
-    The state stays valid until one of `resource_ids` changes.
-
-    `known_ids` lists the ports and routers previously sent to the host
-    (`networkd.hostsync.sent_state`).
+    Attributes:
+        resource_ids: The IDs that the state depends on. It is valid until one of them changes.
+        number: The position in the change log at which the state was built.
+        known_ids: The ports and routers previously sent to the host
+            (`networkd.hostsync.sent_state`).
     """
 
     state: HostState
@@ -47,10 +48,11 @@ class HostSnapshot(NamedTuple):
 
 
 async def build_snapshot(db: Connection, service: Service, name: str) -> HostSnapshot:
-    """Build the current desired state of a host.
+    """Build the current desired state of a host, and collect the IDs that it depends on.
 
-    A dependency on a network covers everything on it. A router covers everything routed through it,
-    and a security group covers its rules or its members' addresses.
+    The dependencies are the host's name and the IDs of its networks, routers, security groups and
+    address groups. Changes to smaller resources are logged under these IDs. For example, a new
+    subnet counts as a change to its network, and a new rule as a change to its security group.
     """
     routers = await _by_id(db, router.router, router.router.c.host == name)
     # On other ports, clients can set any `device_id`.
@@ -202,9 +204,10 @@ def _columns(report: HostReport, now_us: int) -> Row:
 async def must_store_report(
     db: Connection, service: Service, name: str, report: HostReport
 ) -> bool:
-    """Return True if a report must be stored because it differs or the last is old.
+    """Return True if a host's report must be written to the database.
 
-    Storing a report also reschedules routers that need a host.
+    That is the case if no report is stored, the stored report differs, or the stored heartbeat is
+    at least `HEARTBEAT_WRITE_US` old. Storing a report also reschedules routers that need a host.
     """
     before = await rows.fetch_one(db, sa.select(HOSTS).where(HOSTS.c.host == name))
     now_us = service.now_us()

@@ -27,7 +27,10 @@ Query = sa.Select[Any]
 
 
 def _select_columns(*columns: Column, by: Column | None = None) -> Iterable[Query]:
-    """Return one query per column, selecting rows by ID or by the column `by`."""
+    """Return one SELECT per column, for the rows whose ID is in the `names` parameter.
+
+    If `by` is given, that column is matched against `names` instead of the ID.
+    """
     return [
         sa.select(column).where((column.table.c.id if by is None else by).in_(NAMES))
         for column in columns
@@ -83,9 +86,10 @@ async def _affected_ids(db: Connection, kind: str, names: Sequence[str]) -> set[
 
 @contextlib.asynccontextmanager
 async def changing(db: Connection, service: Service, kind: str, *names: str) -> AsyncIterator[None]:
-    """Wrap an update or deletion, and notify the hosts affected before or after it.
+    """Wrap an update or deletion of resources, and then notify the affected hosts.
 
-    The block runs in the caller's transaction.
+    A host is affected if its desired state depends on the resources either before or after the
+    change. The block runs in the caller's transaction.
     """
     before = await _affected_ids(db, kind, names)
     yield

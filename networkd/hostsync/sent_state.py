@@ -26,9 +26,10 @@ async def _sent_ids(db: Connection, name: str) -> set[str]:
 
 
 async def load_for_host(db: Connection, name: str) -> frozenset[str]:
-    """Return the ports and routers that were sent to a host.
+    """Return the IDs of the ports and routers that were sent to a host.
 
-    This includes those that the host reported although they are bound elsewhere.
+    The result also includes ports and routers that appear in the host's last report but that the
+    database does not bind to this host.
     """
     reported = sa.select(host.host.c.ports, host.host.c.routers).where(host.host.c.host == name)
     reported_ids = (await db.execute(reported)).one_or_none() or ((), ())
@@ -69,7 +70,11 @@ async def record_sent(db: Connection, name: str, ids: Collection[str]) -> None:
 async def purge_removed(
     db: Connection, sent_versions: SentVersions, name: str, report: HostReport
 ) -> None:
-    """Delete the records of removed resources once a host has applied its last state."""
+    """Delete the sent-state rows of ports and routers that a host has finished removing.
+
+    A resource counts as removed if it is in neither the desired state nor the host's report. Do
+    nothing unless the report refers to the latest state sent to the host.
+    """
     desired_ids = sent_versions.last(name, report.version)
     if desired_ids is None:
         return

@@ -71,9 +71,10 @@ async def _add(db: Connection, leaving: sa.Select[Any]) -> None:
 
 
 async def lift(db: Connection, port_row: Row) -> None:
-    """End the quarantine of a port's addresses on its host after the guest released it.
+    """End the quarantine of a port's addresses on the port's current host.
 
-    Entries for the port's former hosts remain until those hosts confirm.
+    Call this once the guest has released the port. Quarantine entries for the port's former hosts
+    remain until those hosts confirm the removal.
     """
     await rows.delete(
         db, TABLE, TABLE.c.port_id == port_row["id"], TABLE.c.host == port_row["host"]

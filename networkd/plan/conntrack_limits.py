@@ -46,7 +46,11 @@ SETTINGS = {  # Idle timeouts in seconds (RFC 5382 section 5, RFC 4787 section 4
 
 
 def mark_expressions(half: int, number: int) -> tuple[str, str]:
-    """Return the nft expressions that match and set a port's half of the mark."""
+    """Return two nft expressions: one tests and one sets half of a connection's mark.
+
+    `half` is the bit mask of the initiating port's half or of the destination port's half. `number`
+    is the 16-bit value that identifies the port.
+    """
     value = number << 16 if half == INITIATOR_MASK else number
     rest = ~half & 0xFFFFFFFF
     return (
@@ -56,7 +60,11 @@ def mark_expressions(half: int, number: int) -> tuple[str, str]:
 
 
 def _limits(number: int, conntrack_max: int) -> list[str]:
-    """Return a project's set and chain, for a conntrack table of `conntrack_max` entries."""
+    """Return the nft set and chain that enforce one project's connection limits.
+
+    The chain limits concurrent connections and new connections per second. Both limits are derived
+    from `conntrack_max`, the size of the host's conntrack table.
+    """
     bucket_count = max(conntrack_max // SHARE_DIVISOR // BUCKET_SIZE, 1)
     # A power of two, because a mask selects the bucket.
     buckets = min(1 << (bucket_count.bit_length() - 1), BUCKETS_MAX)

@@ -235,9 +235,11 @@ def _rules(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
 def steps(
     desired: Namespace, observed: ObservedNamespace | None, host_space: str
 ) -> tuple[list[Step], list[Step]]:
-    """Return the creation steps and the wiring steps for a namespace.
+    """Return the steps that turn the observed namespace into the desired one, in two lists.
 
-    Run the wiring steps only after the creation steps of all namespaces.
+    The creation steps cover the namespace, its kernel settings, interfaces and nftables rules. The
+    wiring steps cover VXLAN peers, addresses, interface attributes and routes. Run the creation
+    steps of all namespaces before any wiring steps.
     """
     creation: list[Step] = []
     if observed is None:

@@ -115,9 +115,10 @@ def members_set(group_id: str, version: int) -> str:
 
 
 def _remote_match(rule: Rule, members: Mapping[str, Iterable[str]], prefix: str) -> str | None:
-    """Return the match for a rule's remote side, or None if it matches no address.
+    """Return the nft match for a rule's remote addresses, or None if there are none.
 
-    `prefix` is a prefix that selects the packet's or the connection's address.
+    `prefix` is "" to test the packet's own address, or "ct original " to test the address in the
+    connection's original direction.
 
     Raises:
         ValueError: The ethertype or an address is invalid.

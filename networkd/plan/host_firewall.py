@@ -40,7 +40,10 @@ def name(host_space: str) -> str:
 
 
 def guest_traffic_match(host_space: str) -> str:
-    """Return a match for guest traffic from physical networks that end in the machine."""
+    """Return the nft match for packets that enter the machine from this cloud's guests.
+
+    It matches the machine-side veths of the cloud's physical networks by their name prefix.
+    """
     return f'iifname "rs{names.cloud_suffix(host_space)}*"'
 
 

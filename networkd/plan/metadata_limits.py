@@ -9,7 +9,10 @@ CONNECTIONS_MAX = 16  # Per source address.
 
 
 def lines(*extra_rules: str) -> list[str]:
-    """Return the set and the input chain of a namespace, with `extra_rules` rules appended."""
+    """Return the nft lines that limit metadata connections per source address.
+
+    They define a set and an input chain. `extra_rules` are appended to that chain.
+    """
     return [
         "set askers { type ipv4_addr; size 65535; flags dynamic; }",
         "chain answering { type filter hook input priority 0; policy accept;",

@@ -95,7 +95,10 @@ class Service(msgspec.Struct, frozen=True):
 
 
 class Listener(msgspec.Struct, frozen=True):
-    """A metadata endpoint: a namespace interface that leads to exactly one network."""
+    """The place where the agent listens for one network's metadata requests.
+
+    `link` is an interface in the namespace `space`. Only guests of `network` can reach it.
+    """
 
     space: str
     link: str

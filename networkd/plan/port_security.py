@@ -288,10 +288,11 @@ def table(
 ) -> Table:
     """Return the port security table of a host.
 
-    DHCP requests stay on their host, where they are answered. A frame for a local guest goes only
-    to its tap, even before the bridge has learned the MAC. A flooded copy would make the kernel
-    track a connection that the guest rejects, and mistake the guest's own connection for its
-    replies.
+    DHCP requests are not forwarded to other hosts, because the local host answers them.
+
+    A frame for a local guest goes only to that guest's tap, even before the bridge has learned the
+    MAC. If the frame were flooded, the kernel could track a connection that the guest's rules
+    reject. The guest's own outgoing packets would then be mistaken for replies on that connection.
 
     Args:
         ports: The host's guest ports, by ID.

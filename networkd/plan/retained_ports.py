@@ -68,7 +68,10 @@ def with_retained(state: HostState, previous: HostState) -> HostState:
 
 
 def unlisted_ports(completed: HostState, desired: HostState) -> dict[str, RetainedPort]:
-    """Return the guest and service ports in `completed` that `desired` lacks, by ID."""
+    """Return the ports that the host retains although the desired state omits them, by ID.
+
+    `completed` is the result of `with_retained` for the desired state `desired`.
+    """
     desired_ids = {port.id for network in desired.networks for port in network.ports}
     return {
         port.id: RetainedPort(

@@ -74,7 +74,10 @@ class PlanBuilder:
     def valid_parts(
         self, parts: Iterable[Part], check: Callable[[Part], object], owner: str = ""
     ) -> tuple[Part, ...]:
-        """Return the valid parts, and record errors under `owner` or each part's ID."""
+        """Return the items of `parts` that pass `check`, and record a fault for each other item.
+
+        The fault is recorded under `owner`, or under the item's own ID if `owner` is empty.
+        """
         valid = []
         for part in parts:
             try:

@@ -45,7 +45,11 @@ def apply_blob(device: IndexedLog, damage: DamageTracker, scanned: ScannedRecord
 def apply_drop(
     device: IndexedLog, damage: DamageTracker, scanned: ScannedRecord, target: bytes
 ) -> None:
-    """Remove a blob or piece from the index if it precedes the record's limit."""
+    """Apply one entry of a drop record by removing that blob or piece from the index.
+
+    Only pieces written before the record's limit are removed. The limit is a log position, and
+    defaults to the position of the drop record.
+    """
     limit = records.drop_limit(scanned.key) or scanned.position
     partition = device.partition_of(target[: wire.BLOB_ID_BYTES])
     prefix = rows.blob_prefix(partition, target)

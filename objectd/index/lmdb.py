@@ -84,9 +84,10 @@ class LmdbIndex:
         self._record_change_time()
 
     def _record_change_time(self, ahead_ns: int = 0) -> None:
-        """Record the file's last change time, or allow changes for `ahead_ns` from now.
+        """Record the data file's inode and ctime, so that the next start detects other changes.
 
-        If this fails, the index is rebuilt at the next start.
+        With `ahead_ns`, record a time that far in the future instead. This covers a commit during
+        which the process is killed. If recording fails, the index is rebuilt at the next start.
         """
         with contextlib.suppress(OSError):
             status = (self._path / DATA).stat()
@@ -246,9 +247,10 @@ def _mark_clean(path: Path) -> None:
 
 
 def _is_untouched(path: Path) -> bool:
-    """Return True if the data file has the recorded inode and no later change time.
+    """Return True if the data file was not replaced or changed since this index last wrote it.
 
-    No program can give a copy an earlier change time.
+    The inode must equal the recorded inode, and the ctime must not be later than the recorded time.
+    Programs cannot set a ctime, so a restored copy fails this check.
 
     Raises:
         OSError: A file cannot be read.

@@ -55,7 +55,10 @@ class MemoryIndex:
         self._touched.clear()
 
     def crash(self, *, trusted: bool = False) -> MemoryIndex:
-        """Return the index that a new process would find. `trusted` overrides `distrust`."""
+        """Return the index as a restarted process would find it, with only committed writes.
+
+        After `distrust`, the returned index is empty unless `trusted` is true.
+        """
         return MemoryIndex(self._committed if trusted or not self.distrusted else None)
 
     def distrust(self) -> None:

@@ -59,9 +59,10 @@ def write_list(disk: Disk, sizes: Mapping[int, int], active: int) -> bool:
 
 
 def missing_regions(disk: Disk, sizes: Mapping[int, int]) -> list[LogPosition]:
-    """Return the log regions that are missing, given the actual segment sizes.
+    """Return the log regions that the segment list requires but that are missing on disk.
 
-    If the list itself is damaged, return a position in segment 0, which never exists.
+    `sizes` holds the actual size of each segment. If the list itself is damaged, any region could
+    be missing. The result is then a placeholder position in segment 0, which never exists.
     """
     try:
         data = read_sidecar(disk, PATH)

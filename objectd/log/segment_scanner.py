@@ -42,8 +42,11 @@ UNREADABLE_PAGES_MAX = 64  # Limit per walk. More than this is not just a few ba
 class ScannedRecord(NamedTuple):
     """One record found by a scan.
 
-    `intact` is False if the record does not verify as stored on disk. The header, key and head are
-    correct even then. `flipped` means that at most one of their bits was wrong.
+    Attributes:
+        intact: False if the bytes on disk fail verification. `header`, `key` and `head` are
+            usable even then.
+        flipped: True if the scanner repaired a flipped bit in the header, key or head, or
+            salvaged a damaged DROP record. Recovery does not treat such a record as torn.
     """
 
     position: LogPosition
@@ -273,9 +276,11 @@ class SegmentScanner:
         return following
 
     def _skip_lost_mark(self, offset: int) -> int | None:
-        """Return the offset after a lost mark, if no record was lost with it.
+        """Skip an unreadable group mark and return the offset of the group's first record.
 
-        A mark contains only lengths, so the first record found is the one that follows it.
+        A mark holds no client data, so it is safe to search it for the next record header. Return
+        None if no mark is expected at `offset`, or if records may have been lost together with the
+        mark.
         """
         if self._length_from_mark(offset) != 0:
             return None

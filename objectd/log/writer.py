@@ -105,11 +105,14 @@ class Log:
         *,
         alone: bool = False,
     ) -> None:
-        """Queue a record and pass its position, once durable, or the error to `done`.
+        """Queue a record for the next group commit.
 
-        `durable` is called before any `done` callback of the group, so its response can be sent
-        while those callbacks run. Set `alone` if no concurrent request is likely. Both callbacks
-        may then run before this method returns.
+        Args:
+            done: Called with the record's position once it is durable, or with the error.
+            durable: Called once the record is durable, before any `done` callback of the group.
+                Use it to reply to the client without waiting for those callbacks.
+            alone: True if no concurrent request is likely. The record may then be written, and
+                both callbacks called, before this method returns.
         """
         if self.failed is not None:
             done(self.failed)
@@ -252,8 +255,8 @@ class Log:
     def close_group(self) -> None:
         """Write an empty group if the log is idle.
 
-        Its mark proves to recovery that the previous group was synced, so damage there is not a
-        torn write.
+        The new group's mark proves that the previous group was synced. Recovery then treats errors
+        in the previous group as later damage, instead of truncating it as a torn write.
         """
         is_idle = self._task is None and self.failed is None
         if self._open_group and is_idle and self._files[self.active].size:
@@ -399,10 +402,11 @@ class Log:
         file.truncate(end)
 
     def _find_valid_end(self, file: TolerantReader, offset: int) -> int | None:
-        """Return the end of the active segment, or the offset of the tear in it.
+        """Return the offset at which the active segment's valid data ends.
 
-        Return None if the last group is damaged instead of torn. The only evidence for that is data
-        after the group, which shows that the next group was started.
+        If the last group is torn, this is the offset of the tear. Return None if that group has
+        errors but data follows it. The next group had then been started, so the errors are later
+        damage and not a torn write.
 
         Raises:
             Corrupt: More than one group is unreadable, or a newer release wrote the log.

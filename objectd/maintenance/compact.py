@@ -101,7 +101,7 @@ def candidates(device: Device) -> list[Candidate]:
 
 
 def _is_stuck(device: Device, number: int) -> bool:
-    """Return True if a segment has uncopyable records, none of them replaced yet."""
+    """Return True if compacting a segment failed and its live bytes have not changed since."""
     return device.stuck_segments.get(number) == device.segment_live(number)
 
 
@@ -274,7 +274,7 @@ async def _write_state(device: Device) -> None:
 
 
 def _blobs_by_stamp(device: Device) -> dict[int, list[bytes]]:
-    """Return blob IDs grouped by stamp, for the stamps that still matter."""
+    """Return blob IDs grouped by generation stamp, omitting stamps two or more generations old."""
     blobs_by_stamp: dict[int, list[bytes]] = {}
     for key, value in device.index.scan(rows.BLOB_TABLE, rows.after_table(rows.BLOB_TABLE)):
         stamp = rows.unpack_blob(value).stamp
@@ -318,7 +318,10 @@ def _next_batch(scan: Iterator[ScannedRecord]) -> list[ScannedRecord]:
 
 
 async def _seal_dead_segment(device: Device) -> None:
-    """Start a new segment if the active one is dead enough or too large."""
+    """Seal the active segment early, so that compaction can reclaim its dead records.
+
+    Do nothing if the segment is smaller than `SEAL_BYTES` and too much of it is still live.
+    """
     active = candidate_of(device, device.log.active)
     if (
         active.total_bytes < SEAL_BYTES
@@ -414,9 +417,10 @@ async def _copy_record(device: Device, scanned: ScannedRecord) -> None:
 def _with_current_stamp(
     device: Device, scanned: ScannedRecord, raw: bytes, body: bytes
 ) -> tuple[ScannedRecord, bytes]:
-    """Return a fragment's record updated with its current stamp.
+    """Return a fragment's record with its current generation stamp written into the head.
 
-    The TOUCH record that set the stamp may precede the copy in the log.
+    The stamp may come from a TOUCH record, which will precede the compacted copy in the log. A
+    rebuild would not apply that TOUCH record to the copy, so the copy must carry the stamp itself.
     """
     head = records.decode_blob_head(scanned.head)
     row = device.blob(scanned.key[:-1], scanned.key[-1])

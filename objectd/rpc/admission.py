@@ -20,14 +20,14 @@ _VOTES = frozenset({wire.PREPARE, wire.PREPARE_SERIES, wire.BEGIN_SWEEP, wire.RE
 
 
 def reserve_bytes(message: wire.Accept, size: int, old: RegisterRow | None) -> int:
-    """Return the free space that a record must leave on the disk.
+    """Return the bytes that must remain free on the disk if this record is written.
 
-    Deletions may use the last free space, and updates may use more than additions. For example,
-    deleting a volume starts with a state update. Object versions are also removed by an update,
-    which shrinks the record.
+    Deletions may use the last free space. Small or shrinking updates need a smaller reserve than
+    new records, because freeing space often starts with an update. Examples are deleting a volume
+    and removing an object version.
 
-    A record that one replica accepted just before the others filled up must not block reads of that
-    name.
+    The smaller reserve also applies to a record that another replica already holds
+    (`message.settles`). Its name is unreadable until a majority stores the record.
     """
     shrinks = old is not None and (message.size < old.size or size < old.total_body_bytes)
     if message.settles or shrinks or (old is not None and size <= CHANGED_RECORD_BYTES):
@@ -63,8 +63,9 @@ def _is_vote(call: Frame) -> bool:
 
 
 def allowed_below_floor(message: wire.Accept, floor: bytes) -> bool:
-    """Return True if a record may be stored at or below a floor.
+    """Return True if a record may be stored although its ballot is at or below `floor`.
 
-    It must be chosen, and be either a tombstone or held by a majority since the floor was raised.
+    A majority must be known to hold the record (`message.chosen`). Unless the record is a
+    tombstone, that majority must have been observed after the range reached this tombstone floor.
     """
     return message.chosen and (bool(message.flags & wire.TOMBSTONE) or message.floor >= floor)

@@ -203,9 +203,10 @@ class BlobCalls:
         call: Frame,
         byte_ranges: list[tuple[bytes, int, int, int]],
     ) -> None:
-        """Send byte ranges cut from verified blocks.
+        """Read, verify and send several byte ranges of blobs in one reply.
 
-        The caller requests any missing range separately, and that read records the damage.
+        A range that is missing or corrupt is returned empty, and the damage is not recorded here.
+        The client then requests that range separately, and the separate read records the damage.
         """
         await connection.writable()
         for blob, fragment, start, length in byte_ranges:

@@ -97,4 +97,4 @@ class ReclaimCalls:
 
 
 def _ignore_result(_: OSError | None) -> None:
-    """Ignore the result, because a failure also fails the next record in the log."""
+    """Ignore the result of a floor write. If it fails, the following FORGET write fails too."""

@@ -121,7 +121,10 @@ class RegisterCalls:
             self._raise_ceiling(device, ahead, _noop, _noop)
 
     def _prepare_series(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        """Promise all names of a range to a proposer that adds names from `first` on."""
+        """Handle PREPARE_SERIES: promise one ballot for all names of a range.
+
+        The call is rejected if any name from `first` up to, but excluding, `end` is already stored.
+        """
         message = wire.decode_prepare_series(call.head)
         range_id, ballot = message.range_id, message.ballot
         if max(len(message.first), len(message.end)) > rows.NAME_TRUNCATE_BYTES:
@@ -158,10 +161,14 @@ class RegisterCalls:
         call: Frame,
         message: wire.Prepare | wire.PrepareSeries,
     ) -> bool:
-        """Return False if state must be persisted first; the call is then retried.
+        """Return True if the device's durable state already covers the requested promise.
 
-        Promises are held only in memory. After a restart, the ceiling replaces a promise's clock,
-        and the fence replaces its stage, which outranks any clock.
+        Promises are held only in memory. To honour them after a restart, the device must first
+        store the ballot's stage as a fence, and a promise ceiling that covers the ballot's clock.
+        It must also store the caller's sweep generation if that is newer.
+
+        If one of these is missing, start writing it and return False. The call is retried after the
+        write.
         """
 
         def retry() -> None:
@@ -403,12 +410,10 @@ class RegisterCalls:
     def _write_fence(
         self, device: Device, range_id: bytes, stage: int, done: Callable[[OSError | None], None]
     ) -> None:
-        """Write a fence durably.
+        """Write a fence durably, and reject calls at older stages from now on.
 
-        It takes effect immediately.
-
-        Otherwise, a later accept at an older stage would become durable after the fence, and a
-        listing that follows the fence could miss it.
+        The fence applies before its write finishes. Otherwise, an accept at an older stage could
+        become durable after the fence, and a listing that follows the fence could miss that accept.
         """
         slot = (device.identity.device, range_id)
         self._pending_fences[slot] = max(stage, self._pending_fences.get(slot, 0))

@@ -68,10 +68,11 @@ class RingCalls:
     # -- Epoch changes ----------------------------------------------------------------------------
 
     def admit(self, device: Device) -> None:
-        """Start serving a device once it has cleared partitions it joined while offline.
+        """Start serving a device once it has caught up with the current ring.
 
-        If the device has followed a newer ring than this process, that ring is installed. A device
-        that should hold data but was never written first resynchronises from other replicas.
+        If partitions moved to the device while it was offline, its old data in those partitions is
+        removed first. If the device holds a newer ring than this process, that ring is installed. A
+        device that should hold data but was never written must resynchronise from other replicas.
         """
         epoch = self.placement.epoch
         if _is_unexpectedly_empty(device, epoch):
@@ -273,11 +274,11 @@ def mark_failed(device: Device, error: OSError) -> None:
 
 
 def _is_unexpectedly_empty(device: Device, epoch: Epoch) -> bool:
-    """Return True if a device that should hold data has never been written.
+    """Return True if the ring says that a device holds data, but it has never been written.
 
-    An empty directory was then mistaken for its disk. This happens when the system disk is restored
-    from a copy that predates the device and its mount. Every copy includes the devices of the first
-    epoch.
+    This means that an empty directory was mistaken for the device's disk. It happens when the
+    system disk is restored from a backup that predates the device and its mount point. Partitions
+    unchanged since the first epoch are ignored, because no backup predates their devices.
     """
     if device.state.epoch or device.log.synced != (0, 0):
         return False
@@ -300,9 +301,10 @@ def _newly_joined_partitions(device: Device, epoch: Epoch) -> list[int]:
 
 
 def joined_partitions(epoch: Epoch, device: int, followed_epoch: int) -> list[int]:
-    """Return the partitions moved to a device by a change begun after an epoch.
+    """Return the partitions that the latest ring change moved to a device.
 
-    Later epochs in which nothing moves may have followed that change.
+    The result is empty if that change was aborted, or if it had already begun by epoch number
+    `followed_epoch`. `epoch` may be newer than the change, if the epochs in between moved nothing.
     """
     sources = epoch.sources.get(epoch.index_replicas)
     if sources is None or epoch.aborted:

@@ -84,7 +84,7 @@ class ObjectServer:
         self.ring.admit(device)
 
     def _flush_replies(self, count: int) -> None:
-        """Flush the replies for durable records before doing their follow-up work."""
+        """Send the buffered replies for `count` newly synced records, before they are indexed."""
         self.frames.flush()
         if count == 1:
             self.env.yield_cpu()

@@ -89,12 +89,14 @@ def can_match_by_name(identity: Identity) -> bool:
 
 
 def groups_of(identity: Identity, *, by_name: bool, same_project: bool) -> frozenset[str]:
-    """Return the ACL items that identify a caller, as in Swift's keystoneauth.
+    """Return the ACL items that match a caller, as in Swift's keystoneauth.
 
-    These are `project:user` pairs of IDs, with `*` for either part. If the ACL belongs to the
-    caller's project (`same_project`), role names are included. With `by_name`, project and user
-    names are included too. That requires both, and the granting account, to be in the default
-    domain.
+    The items are `project:user` pairs of IDs, with `*` allowed for either part.
+
+    Args:
+        by_name: Also include pairs with the project and user names. Set this only if the
+            caller's project, the user and the ACL's account are all in the default domain.
+        same_project: The ACL belongs to the caller's project, so role names are included too.
     """
     verified = identity.verified
     if verified is None:

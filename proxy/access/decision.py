@@ -70,7 +70,11 @@ class AccessRequest(NamedTuple):
 
     @property
     def uses_account_grants(self) -> bool:
-        """Whether the principal may use its account's permission for this action."""
+        """Whether a permission granted to the principal's account extends to the principal.
+
+        For an IAM user or role, its identity policies must allow the action. A Keystone user must
+        be an administrator or an operator, or a reader if the action is read-only.
+        """
         principal = self.principal
         if principal.policies is not None:
             return self.permitted
@@ -94,7 +98,7 @@ class AccessDecision(NamedTuple):
 
 
 class _Finding(NamedTuple):
-    """A decision, and whether it is independent of the object."""
+    """An access decision. `conclusive` is False if the object's attributes could change it."""
 
     decision: AccessDecision
     conclusive: bool = True

@@ -25,7 +25,7 @@ SETTINGS = frozenset({ENFORCED, PREFERRED, WRITER})
 
 
 def setting_of(bucket: Mapping[str, str]) -> str:
-    """Return a bucket's ownership setting. An unknown value counts as the strictest."""
+    """Return a bucket's ownership setting, or BucketOwnerEnforced if the value is unknown."""
     setting = bucket.get(ATTRIBUTE, WRITER)
     return setting if setting in SETTINGS else ENFORCED
 

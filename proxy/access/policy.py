@@ -148,9 +148,10 @@ class Policy(NamedTuple):
 
 
 def is_public(policy: Policy) -> bool:
-    """Return True if a policy grants access to unnamed principals.
+    """Return True if a policy allows access to `*` or to federated principals.
 
-    A statement is not public if it requires a fixed value for one of the documented keys.
+    A statement does not count if a condition limits it to narrow source IP ranges, or requires a
+    fixed value for a key in `_FIXED_KEYS`, such as `aws:PrincipalAccount`.
     """
     return any(
         statement.allows
@@ -338,9 +339,9 @@ def _parse_statement(
 def _element_or_negation(
     raw_statement: Mapping[str, Any], name: str, implied: str | None = None
 ) -> tuple[Any, bool]:
-    """Return the value of an element or its `Not` form, and whether it is negated.
+    """Return the value of an element such as `Action` or `NotAction`, and True for the latter.
 
-    If `implied` is set, it is the value and the element must be absent.
+    If `implied` is given, the statement must have neither form, and `implied` is the value.
     """
     opposite = "Not" + name
     if implied is not None:

@@ -57,10 +57,11 @@ class Principals(NamedTuple):
         )
 
     def exempts(self, principal: Principal) -> bool:
-        """Return True if a principal is exempt when these form a `NotPrincipal`.
+        """Return True if this list, used as a `NotPrincipal` element, exempts `principal`.
 
-        An account listed together with its own users does not exempt the whole account. It only
-        completes their names, as Amazon requires.
+        A listed account exempts all its users, unless the list also names individual users or roles
+        of that account. Amazon requires the account to be listed beside those names, so in that
+        case only the named users and roles are exempt.
         """
         if self.matches_identity(principal):
             return True

@@ -33,10 +33,11 @@ async def to_plaintext(
     *,
     is_read: bool = False,
 ) -> StoredObject:
-    """Convert an encrypted object to its plaintext view.
+    """Return an encrypted object with the size, ETag and inline body of its plaintext.
 
-    If the key is unavailable, the inline body is omitted. With `is_read`, an unusable
-    server-side key raises instead, because the MD5 cannot be shown.
+    If the data key is needed but unavailable, the inline body is omitted. With `is_read`, a
+    disabled or missing server-side key raises Refused instead. A missing or wrong customer key
+    (SSE-C) never raises here.
     """
     key_envelope = envelope_of(stored.record.attributes)
     assert key_envelope is not None

@@ -54,10 +54,12 @@ def copy_draft(
     *,
     shows_md5: bool,
 ) -> Draft:
-    """Return the draft for an encrypted copy.
+    """Return the draft for an encrypted copy of an object.
 
-    It keeps the source's entity tag, unless the copy must hide an MD5 or must show one that the
-    source lacks.
+    The copy normally keeps the source's entity tag. It gets a new one in two cases:
+
+    - The source's tag is an MD5, and the copy's encryption method must hide the MD5.
+    - The source's tag is random, and the copy must show an MD5. Multipart objects are exempt.
     """
     draft = draft._replace(size=source.size if draft.size is None else draft.size)
     if draft.etag is not None:
@@ -77,9 +79,10 @@ def copy_draft(
 
 
 def view_independent_fields(record: ObjectRecord) -> tuple[object, ...]:
-    """Return the record fields that are equal in every view.
+    """Return the fields that are the same in an object's stored and decrypted records.
 
-    They include the envelope, which is unique to each body.
+    Comparing them shows whether two records describe the same object. They include the encryption
+    envelope, which is unique to each body.
     """
     sensitive = envelope.sensitive_attributes(record.attributes)
     visible = {name: value for name, value in record.attributes.items() if name not in sensitive}

@@ -128,7 +128,7 @@ class EncryptedStore:
         return self._sse
 
     def with_opaque_tags(self) -> EncryptedStore:
-        """Return a view whose entity tags are MD5s only where S3 documents that."""
+        """Return a view of this store that, like S3, hides the MD5 of SSE-KMS and SSE-C objects."""
         return self._with_view(self._view._replace(shows_md5=False))
 
     def for_request(self, parameters: SseParameters) -> EncryptedStore:
@@ -444,10 +444,10 @@ class EncryptedStore:
         check: Check | None = None,
         policy: str | None = None,
     ) -> StoredObject:
-        """Copy an object.
+        """Copy an object, encrypting the copy if the source or the destination requires it.
 
-        Between server-side keys, only the data key is rewrapped. Otherwise, an encrypted copy
-        rewrites the body.
+        If the source and the copy both use server-side keys, the copy shares the source's blobs and
+        only the data key is rewrapped. Any other encrypted copy reads and rewrites the body.
         """
         key_envelope = envelope_of(source.record.attributes)
         method = await self._choose_method(where)

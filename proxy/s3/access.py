@@ -42,7 +42,10 @@ async def _bucket_attributes(call: Call) -> Mapping[str, str]:
 async def _update_bucket(
     call: Call, change: Mapping[str, str | None], *, foreign: bool = False
 ) -> None:
-    """Change bucket attributes. `foreign` records that other accounts may now write."""
+    """Change a bucket's attributes.
+
+    With `foreign`, also mark the bucket as possibly holding objects that other accounts wrote.
+    """
     more = {FOREIGN_ATTRIBUTE: "1"} if foreign else {}
     await call.store.update_container(call.account, call.bucket, {**change, **more})
 

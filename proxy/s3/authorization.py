@@ -123,10 +123,14 @@ async def authorize_with_body(
     reading: Awaitable[_Value],
     extract_conditions: Callable[[_Value], ConditionValues],
 ) -> _Value:
-    """Read a request document, authorize with its condition values and return it.
+    """Authorize an operation whose policy condition values come from the request body.
 
-    The callback extracts the condition values from the result of `reading`. If the document is
-    invalid, an unauthorized caller gets AccessDenied instead of the parse error.
+    `reading` reads and parses the body, and `extract_conditions` takes the condition values from
+    the parsed document. If the document is invalid, an unauthorized caller gets AccessDenied
+    instead of the parse error.
+
+    Returns:
+        The parsed document.
     """
     try:
         parsed = await reading

@@ -112,7 +112,10 @@ class Call:
         return ObjectName(self.location.account, self.bucket, self.key)
 
     def snapshot(self, version_id: bytes | None = None) -> Snapshot:
-        """Return the addressed object or version, read once for authorization and handler."""
+        """Return a `Snapshot` of the object or version that the request addresses.
+
+        The snapshot is cached, so that authorization and the handler see the same record.
+        """
         if self._snapshot is None or self._snapshot.version_id != version_id:
             self._snapshot = Snapshot(self.store, self.where, version_id)
         return self._snapshot

@@ -278,11 +278,13 @@ async def _open_parts(call: Call, parts: Sequence[Part]) -> list[StoredObject]:
 async def _mark_completing(
     call: Call, upload_object: StoredObject, parts: Sequence[Part], *, forgotten: bool = False
 ) -> StoredObject:
-    """Check the write condition, then mark the upload `completing` with its parts.
+    """Check the write condition, then set the upload to `completing` with the chosen parts.
 
-    An earlier, unfinished selection of parts is cancelled. `forgotten` means that an earlier
-    attempt is too old for its outcome to be known. The object is then composed again, and shares
-    its blobs with any object from that attempt.
+    If an unfinished earlier attempt chose different parts, that attempt is cancelled.
+
+    `forgotten` means that an earlier attempt is so old that the store no longer has its outcome.
+    The object is then composed again under a new request ID. If the earlier attempt did create an
+    object, both objects share the same blobs.
     """
     condition = write_condition(call.headers)
     if condition is not None:
@@ -312,10 +314,13 @@ async def _mark_completing(
 
 
 async def _cancel_previous(call: Call, request: str) -> bool:
-    """Prevent an earlier attempt from creating an object.
+    """Prevent an earlier completion attempt from creating an object.
 
-    Return False if it is unknown whether the attempt created one. Raise NoSuchUpload if its object
-    exists.
+    Returns:
+        True if the attempt created no object, or False if its outcome is unknown.
+
+    Raises:
+        S3Error: NoSuchUpload if an object created by this upload already exists.
     """
     try:
         return await cancel_completion(call, request)

@@ -133,7 +133,11 @@ def entry_condition(
 
 
 def reveals_object(headers: Mapping[bytes, bytes]) -> bool:
-    """Return True if a conditional write reveals more than the object's existence."""
+    """Return True if a write's conditions test more than whether the object exists.
+
+    A condition on the ETag, for example, reveals information about the object. Such a write also
+    requires read permission.
+    """
     return any(headers.get(name, b"*").strip() != b"*" for name in _REVEALING_HEADERS)
 
 

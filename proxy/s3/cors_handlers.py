@@ -30,11 +30,12 @@ NOT_ALLOWED = (
 
 
 class CorsHandler:
-    """CORS handling for one endpoint.
+    """Handler for the CORS preflights and CORS response headers of one endpoint.
 
-    In the methods, `account` is the signer's account, or "" for an unsigned request.
-    `verifies_presigned` means that the endpoint verifies presigned URLs. Otherwise it treats them
-    like any other URL.
+    If `verifies_presigned` is False, the endpoint does not verify presigned URLs, so they get no
+    exemption from the bucket's CORS rules.
+
+    The methods take `account`, the account that signed the request, or "" if it is unsigned.
     """
 
     def __init__(self, directory: BucketDirectory, *, verifies_presigned: bool = True) -> None:
@@ -88,9 +89,10 @@ class CorsHandler:
         return () if location is None else cors.rules_of(location.attributes)
 
     def _is_open(self, query: str, origin: str, rules: Sequence[cors.Rule]) -> bool:
-        """Return True if a presigned URL is open to this origin regardless of the rules.
+        """Return True if `origin` may use a presigned URL without a matching CORS rule.
 
-        The signature is verified elsewhere, and an invalid one is rejected.
+        This is the case if the bucket has no rules, or if a Signature Version 4 URL names the
+        origin in its `FOR_ORIGIN` parameter. The signature itself is verified elsewhere.
         """
         if not self._verifies_presigned or "Signature=" not in query:
             return False

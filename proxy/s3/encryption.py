@@ -61,14 +61,19 @@ BLOCK_NONE = "NONE"
 
 
 def s3_view(store: Store) -> Store:
-    """Return the view of a store that the S3 API uses, with opaque entity tags."""
+    """Return the store as the S3 API uses it.
+
+    With an encrypting store, an object's ETag is then its MD5 only in the cases where S3 documents
+    that. Any other store is returned unchanged.
+    """
     return store.with_opaque_tags() if isinstance(store, EncryptedStore) else store
 
 
 def store_for_request(store: Store, operation: str, headers: Mapping[bytes, bytes]) -> Store:
-    """Return the store view for a request's encryption headers.
+    """Return a view of the store that uses the request's encryption method and customer keys.
 
-    Raise S3Error if the headers are invalid.
+    Return `store` itself if the request has no encryption headers or the operation uses none. Raise
+    S3Error if the headers are invalid.
     """
     if HEADERS.isdisjoint(headers) or operation not in KEY_OPERATIONS:
         return store
@@ -229,9 +234,10 @@ async def check_source(call: Call, source: StoredObject) -> None:
 
 
 async def enter_upload(call: Call, upload: StoredObject, number: int) -> None:
-    """Switch the call's store to writing a part of an upload.
+    """Replace `call.store` with a view that encrypts data as part `number` of `upload`.
 
-    Raise InvalidRequest if the request's key differs from the upload's.
+    A store without encryption is left unchanged. Raise InvalidRequest unless the request has the
+    same customer key as the request that created the upload, or neither has one.
     """
     store = call.store
     envelope = envelope_of(upload.record.attributes)

@@ -122,9 +122,10 @@ class LifecycleWorker:
     async def run_forever(
         self, is_responsible: Callable[[], bool], now_us: Callable[[], Awaitable[int]]
     ) -> None:
-        """Run passes periodically while `is_responsible` returns True.
+        """Run lifecycle passes periodically until cancelled.
 
-        `now_us` is a clock that is never ahead.
+        A pass is skipped if `is_responsible` returns False. `now_us` must never return a time later
+        than the true time, or objects would expire early.
         """
         pause_s = min(POLL_S, self._day_us / SECOND_US / 2)
         while True:

@@ -43,18 +43,23 @@ class Transition(msgspec.Struct, frozen=True, omit_defaults=True):
     kept: int = 0
 
     def is_due(self, since_us: int, now_us: int, day_us: int) -> bool:
-        """Return True if due for an object modified, or made noncurrent, at `since_us`."""
+        """Return True if the transition is due at `now_us`.
+
+        The days count from `since_us`, when the object was modified or became noncurrent.
+        """
         return (self.date_us or _deadline_us(since_us, self.days, day_us)) <= now_us
 
 
 class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
     """One lifecycle rule.
 
-    `days`, `date_us` and `abort_days` are 0 if the action is absent. `noncurrent_days`,
-    `noncurrent_kept` and `markers` apply to versions.
+    `days`, `date_us` and `abort_days` are 0 if the rule does not have that action.
+    `noncurrent_days` and `noncurrent_kept` control the expiry of noncurrent versions. `markers` is
+    the value of ExpiredObjectDeleteMarker, or None if it is absent.
 
-    `plain` means that the prefix was outside a filter, and `blank` that the filter has an empty
-    prefix. Both are preserved because Terraform waits to read back exactly the rule it sent.
+    `plain` and `blank` record how the client wrote the prefix: outside a `<Filter>` (`plain`), or
+    as an empty prefix inside one (`blank`). Terraform waits until it reads back exactly the rule
+    that it sent.
     """
 
     id: str
@@ -148,10 +153,10 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
 def expired_versions(
     rules: Sequence[Rule], key: str, versions: Sequence[ObjectRecord], now_us: int, day_us: int
 ) -> list[ObjectRecord]:
-    """Return the expired versions among an object's `versions` (newest first).
+    """Return the versions of an object that the rules expire. `versions` is newest first.
 
-    The delete marker is included if nothing else would remain and a rule removes it. Object locks
-    are evaluated with the same clock, which does not jump.
+    A version that Object Lock protects at `now_us` never expires. A current delete marker is
+    included if all older versions expire and a rule removes expired delete markers.
     """
     expired = [
         version

@@ -48,7 +48,10 @@ def name_encoder_of(query: Mapping[str, str]) -> NameEncoder:
 
 
 def limit_of(query: Mapping[str, str], name: str) -> int:
-    """Parse a page size from 0, capped at 1000. Raise InvalidArgument if invalid."""
+    """Return the page size in the query parameter `name`, from 0 to 1000.
+
+    A missing or larger value gives 1000. Raise InvalidArgument if the value is invalid.
+    """
     text = query.get(name)
     if not text:
         return KEYS_MAX
@@ -79,7 +82,11 @@ def _render_owner(call: Call) -> str:
 def _contents(
     page: ObjectPage, encoder: NameEncoder, row: Callable[[str, Summary], str], *variant: str
 ) -> str:
-    """Render keys and then common prefixes, cached per variant of an unchanged page."""
+    """Render a page's keys, followed by its common prefixes, as XML.
+
+    The result is cached with the page. The name encoding and `variant` form the cache key, so
+    `variant` must distinguish different `row` formats.
+    """
     memo = {} if page.memo is None else page.memo
     key = ("s3", encoder.encoding, *variant)
     cached: str | None = memo.get(key)

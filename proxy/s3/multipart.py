@@ -168,10 +168,10 @@ async def _new_part_name(call: Call, number: int) -> ObjectName:
 
 
 async def _confirm_part(call: Call, part: StoredObject) -> None:
-    """Delete a part that arrived after its upload ended, and raise NoSuchUpload.
+    """Check that the upload is still open after a part has been stored.
 
-    A part that the completion has chosen is preserved. The client can have its etag from a retried
-    request.
+    Otherwise, delete the part and raise NoSuchUpload. The exception is a part that a completion in
+    progress has already chosen, which is possible if the client got the ETag from a retry.
     """
     upload_id = call.query["uploadId"]
     try:
@@ -243,9 +243,10 @@ async def _store_copy(
 
 
 def _part_etag(source: Source, span: Span) -> str:
-    """Return the entity tag of a part copied by reference.
+    """Return the ETag of a part that references its source's data instead of copying it.
 
-    A whole plain object keeps the source's tag.
+    If the part is the whole source and the source's ETag has the form of an MD5, that ETag is
+    reused. Otherwise, the ETag is a hash of the source's version, its ETag and the byte range.
     """
     etag = source.etag
     # `is_id` also recognizes a plain MD5, because both have 32 hexadecimal digits.
@@ -283,7 +284,10 @@ async def delete_part(call: Call, name: str) -> None:
 
 
 async def _discard_parts(call: Call, names: Sequence[str]) -> None:
-    """Delete, in one round, part records whose blobs now belong to the object."""
+    """Delete the records of parts whose blobs now belong to the completed object.
+
+    The records are deleted in one batch, or one by one if the outcome of the batch is unknown.
+    """
     try:
         await call.store.discard_objects(call.account, call.bucket, names, space=PARTS)
     except UnknownOutcome:  # Another completion is running concurrently.

@@ -196,7 +196,11 @@ async def _rows(call: Call, key_marker: str, id_marker: str) -> AsyncIterator[Up
 async def _upload_records(
     call: Call, prefix: str, key_marker: str, id_marker: str
 ) -> AsyncIterator[ObjectRow]:
-    """Yield the upload records after the markers. DEL sorts after every upload ID."""
+    """Yield the upload records that sort after `key_marker` and `id_marker`.
+
+    Without `id_marker`, all uploads of `key_marker` are skipped. The listing then starts at the
+    ASCII character DEL (0x7F), which sorts after every upload ID.
+    """
     marker = upload.upload_name(key_marker, id_marker or "\x7f") if key_marker else ""
     while True:
         page = await call.store.list_objects(

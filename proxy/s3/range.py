@@ -85,8 +85,9 @@ def unsatisfiable(header: str, size: int) -> S3Error:
 
 
 def _is_number(text: str) -> bool:
-    """Return True for a decimal number, even a huge one.
+    """Return True for a decimal number of fewer than 40 digits.
 
-    Some clients request the end of an object as the last byte of 2^64.
+    The limit is this high because some clients read to the end of an object by requesting a range
+    that ends near 2^64.
     """
     return text.isascii() and text.isdigit() and len(text) < 40

@@ -71,9 +71,10 @@ def invalid(name: str) -> S3Error:
 
 
 def requested_class(headers: Mapping[bytes, bytes]) -> dict[str, str]:
-    """Return a new object's storage class attribute, which STANDARD omits.
+    """Return the attributes that store the storage class requested for a new object.
 
-    Raise InvalidStorageClass for an unsupported class.
+    The result is empty for STANDARD, which is the default. Raise InvalidStorageClass for an
+    unsupported class.
     """
     value = headers.get(HEADER.encode())
     if value is None:

@@ -79,7 +79,10 @@ class Part(NamedTuple):
 
     @property
     def rank(self) -> int:
-        """The rank, which exceeds that of all same-numbered parts that preceded this one."""
+        """The position of this record among repeated uploads of the same part number.
+
+        It is higher than the rank of every such record that existed when this part upload started.
+        """
         return rank_of(self.record_name)
 
     @property
@@ -123,7 +126,8 @@ def split_name(name: str) -> tuple[str, str]:
 def part_of(row: ObjectRow) -> Part:
     """Convert a listing row to a `Part`.
 
-    The checksum is stored in the content type, because listings include that.
+    A part record stores its checksum in the content type field, because listing rows include that
+    field.
     """
     assert row.summary is not None
     number = int(row.name.split("/")[1])
@@ -149,7 +153,11 @@ def current_parts(rows: Sequence[ObjectRow]) -> dict[int, list[Part]]:
 def current_parts_with_chosen(
     chosen: Sequence[ObjectRow], rows: Sequence[ObjectRow]
 ) -> dict[int, list[Part]]:
-    """Return the same as `current_parts`, with a completion's chosen parts placed first."""
+    """Return the candidate records for each part number, including already chosen ones.
+
+    The records in `chosen`, which an earlier completion selected, come first. The highest-ranked
+    records in `rows` follow.
+    """
     result = current_parts(rows)
     for part in map(part_of, chosen):
         result[part.number].insert(0, part)
@@ -203,7 +211,11 @@ def final_attributes(record: ObjectRecord, upload_id: str) -> dict[str, str]:
 
 
 class Completion(NamedTuple):
-    """The completion data stored in an upload record. For `repeated`, see REPEATED."""
+    """The chosen parts and the request ID that a completion stores in the upload record.
+
+    `repeated` is True if an earlier completion request may have taken effect, but its outcome is no
+    longer known.
+    """
 
     chosen: str  # Comma-separated tokens of the parts.
     request: str
@@ -211,13 +223,14 @@ class Completion(NamedTuple):
 
 
 def completing_draft(record: ObjectRecord, completion: Completion, instead_of: str = "") -> Draft:
-    """Return the draft that enters `completing`, or keeps the existing completion.
+    """Return a draft of the upload record in the state `completing`.
 
-    `instead_of` is the ID of a cancelled request that may be replaced.
+    If the record already holds a completion with the same parts, that completion is preserved. If
+    its request ID is `instead_of`, `completion` replaces it regardless of the parts.
 
     Raises:
-        S3Error: NoSuchUpload if the upload is aborting, or OperationAborted if other parts were
-            chosen.
+        S3Error: NoSuchUpload if the upload is being aborted, or OperationAborted if another
+            completion has chosen different parts.
     """
     existing_request = record.attributes.get(REQUEST, "")
     if state_of(record) == ABORTING:

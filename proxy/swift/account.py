@@ -103,7 +103,10 @@ async def put(call: Call) -> Response:
 
 
 def not_allowed(call: Call) -> SwiftError:
-    """Return a 405 error for administrators, and an access error for all others."""
+    """Return the error for a request to create or delete an account.
+
+    The status is 405 for an administrator, and 401 or 403 for any other caller.
+    """
     if not call.is_owner:
         return denied(call)
     if call.identity is None or not call.identity.admin:

@@ -135,7 +135,10 @@ def denied(call: Call) -> SwiftError:
 
 
 def require_owner(call: Call, method: str, container: str) -> None:
-    """Require account ownership to create a container for an extracted archive."""
+    """Raise SwiftError unless the caller owns the account and its token allows the request.
+
+    Archive extraction uses this check before it creates a container.
+    """
     if not call.is_owner:
         raise denied(call)
     check_access_rules(call, ObjectName(call.account, container, ""), method)
@@ -214,13 +217,15 @@ async def account_grant(call: Call, account: str) -> account_acl.Grant:
 
 
 async def authorize_target(call: Call, target: Snapshot, method: str) -> None:
-    """Authorize `method` on an object that any part of the request names.
+    """Authorize `method` on an object, which may differ from the one in the request path.
 
-    A target without an object name means the container's listing. A read must then use the same
-    snapshot, and a write must use `commit_check`.
+    If `target` has no object name, the container's listing is authorized. To ensure that the
+    decision applies to the record that is actually used, a read must then use the same `target`
+    snapshot. A write must pass `commit_check` to the store.
 
     Raises:
-        SwiftError: 401 or 403, also for a missing container that the caller may not learn about.
+        SwiftError: 401 or 403. A caller without access to the account also gets this error
+            if the container is missing.
     """
     check_access_rules(call, target.where, method)
     if call.scope is not None:
@@ -229,9 +234,9 @@ async def authorize_target(call: Call, target: Snapshot, method: str) -> None:
 
 
 async def check_container_rules(call: Call, target: Snapshot, method: str) -> None:
-    """Check the container's rules for a request, or raise SwiftError.
+    """Raise SwiftError unless the container's ACLs and policy allow `method` on `target`.
 
-    A request with a signature is checked as the signing account.
+    A temporary URL or form upload is evaluated as a member of the account that signed it.
     """
     if method in READS:
         await _require(call, action_of(target, method), target)
@@ -387,7 +392,10 @@ async def _require(
 
 
 def _effective_identity(call: Call, account: str) -> Identity:
-    """Return the caller's identity, with admin rights only for project accounts."""
+    """Return the identity with which to authorize the caller's access to `account`.
+
+    Administrator rights are removed unless `account` is a project account (`AUTH_...`).
+    """
     identity = call.identity or ANONYMOUS_IDENTITY
     return identity if account.startswith(ACCOUNT_PREFIX) else identity._replace(admin=False)
 
@@ -427,7 +435,11 @@ def _context(call: Call, action: str, target: Snapshot) -> Mapping[str, Sequence
 
 
 def _write_conditions(call: Call, where: ObjectName, method: str) -> Mapping[bytes, bytes]:
-    """Return the request headers if their conditions guard this write, else nothing."""
+    """Return the request headers if their preconditions apply to this write, or else {}.
+
+    Preconditions such as If-Match apply only to the request's own method and object. They do not
+    apply to bulk requests or to the deletion of a manifest with its segments.
+    """
     is_bulk = "extract-archive" in call.params or "bulk-delete" in call.params
     with_segments = method == "DELETE" and call.params.get("multipart-manifest") == "delete"
     guarded = call.method == method and where == call.where and not (is_bulk or with_segments)
@@ -454,7 +466,11 @@ def _copy_source(call: Call) -> str:
 
 
 def _check_scope(call: Call, scope: tuple[str, str], where: ObjectName, *, write: bool) -> None:
-    """Limit a temporary URL's access beyond its own object to reads in its scope."""
+    """Restrict the other objects, such as segments, that a signed request may access.
+
+    Only a GET or HEAD may access them, only for reading, and only within `scope`. `scope` is
+    (account, container), where an empty container means the whole account.
+    """
     reading = call.method in READS and not write
     if not reading or where.account != scope[0] or scope[1] not in {"", where.container}:
         raise denied(call)

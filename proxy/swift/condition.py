@@ -92,9 +92,10 @@ def check_put_if_none_match(headers: Mapping[bytes, bytes]) -> None:
 
 
 def write_check(headers: Mapping[bytes, bytes]) -> Check | None:
-    """Return the condition of a PUT or DELETE, or None if it has none.
+    """Return a callback that enforces If-Match and If-None-Match on a PUT or DELETE.
 
-    The store evaluates it on the confirmed record.
+    Return None if the request has neither header. The store calls the callback with the object's
+    current record, and the callback raises SwiftError 412 if a condition fails.
     """
     none_match = headers.get(b"if-none-match")
     match = headers.get(b"if-match")

@@ -126,10 +126,11 @@ def container_headers(call: Call, info: ContainerInfo) -> list[tuple[str, str]]:
 
 
 def permitted_headers(call: Call) -> Mapping[bytes, bytes]:
-    """Return the request headers, without owner-only ones unless they are permitted.
+    """Return the request headers that the caller may apply to the container.
 
-    Write access to an account does not allow granting access to others. As in Swift, the rest of
-    the request is still applied.
+    Owner-only headers, such as ACLs, are dropped unless the caller owns the account or may change
+    access. Write access alone must not allow granting access to others. As in Swift, dropping a
+    header is not an error.
     """
     if call.is_owner or call.may_change_access:
         return call.headers

@@ -20,7 +20,7 @@ CONCURRENCY = 16
 
 
 async def fill_links(call: Call, entries: Sequence[Entry]) -> bool:
-    """Fill in the link entries of a listing, and return True if there were any."""
+    """Add target details to the symlink entries of a listing. Return True if it has any."""
     links = [entry for entry in entries if type(entry) is LinkEntry]
     for start in range(0, len(links), CONCURRENCY):
         group = links[start : start + CONCURRENCY]

@@ -68,11 +68,11 @@ async def report_response(
     *,
     immediately: bool = False,
 ) -> Response:
-    """Return a response with the report of `operation`, after heartbeats if it is slow.
+    """Run `operation` and return a chunked response that contains its report.
 
-    Nothing is sent before the first heartbeat, so a client that waits for `100 Continue` can still
-    send its body. The response is always chunked, as clients expect. With `immediately`, it starts
-    immediately.
+    If the operation takes longer than `HEARTBEAT_S`, the response starts and sends whitespace until
+    the report is ready. The initial wait lets a client that expects `100 Continue` send its body
+    first. With `immediately`, the response starts without that wait.
     """
     content_type = report_type(accept)
     head = [("Content-Type", content_type)]

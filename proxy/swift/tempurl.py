@@ -131,9 +131,10 @@ def is_applicable(url_params: TempUrlParams, target: Target, *, now_s: float, pe
 def signing_scope(
     url_params: TempUrlParams, method: str, target: Target, keys: Mapping[str, list[str]]
 ) -> str | None:
-    """Return the scope in `keys` whose key produced the signature, or None.
+    """Return the scope of the key that signed the URL, or None if no key matches.
 
-    Every candidate is computed and compared in full, even after a match.
+    `keys` maps each scope (account or container) to its keys. All keys are tried even after a
+    match, so that the response time does not reveal which key matched.
     """
     matched_scope: str | None = None
     for scope, secrets in keys.items():

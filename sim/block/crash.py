@@ -1,7 +1,7 @@
 """Crash test that recovers a volume workload at every point and checks a model.
 
 `check(seed, ...)` records a workload (`sim.block.workload`) on in-memory objects in virtual time.
-For each crash point and for subsets of the in-flight changes, a new volume library instance
+For each crash point and for subsets of the in-flight changes, a new volume engine instance
 recovers from the stored objects.
 
 Every volume must be in a state that its history allows, and every snapshot must be unchanged. A

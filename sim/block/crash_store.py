@@ -26,7 +26,7 @@ SUBSETS_MAX = 8
 
 
 class StoredObject(NamedTuple):
-    """Stored object with its mark and ETag."""
+    """In-memory object with its body, its type label (`mark`) and its ETag (`tag`)."""
 
     body: bytes
     mark: str

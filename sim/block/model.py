@@ -83,9 +83,10 @@ class VolumeModel:
         self.history.append(content)
 
     def reset_to(self, actual: Content) -> str | None:
-        """Reset the history to the content that a new attachment read.
+        """Restart the history from `actual`, the content that a new attachment read.
 
-        Later writes count as lost. Return a violation message, or None.
+        Writes that `actual` does not contain count as lost. Return a violation message if the old
+        history did not allow `actual`, or else None.
         """
         violation = self.allowed().violation(actual)
         self.history = [actual]

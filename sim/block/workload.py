@@ -267,9 +267,10 @@ class Workload:
         contents: list[Content],
         flushes: list[tuple[int, str, Content]],
     ) -> None:
-        """Check that a group snapshot is a consistent cut.
+        """Check that the volumes of a group snapshot are consistent with each other.
 
-        No member may contain a write issued after another member's flush that the cut omits.
+        If any volume's snapshot contains a write, the group must also contain all writes that were
+        flushed to either volume before that write was issued.
         """
         newest = max(int(content.max()) for content in contents)
         for number, name, content in flushes:

@@ -1,6 +1,6 @@
 """Write amplification measurement for the volume garbage collector.
 
-It runs the real volume library on objects that discard their data. `amplification` overwrites a
+It runs the real volume engine on objects that discard their data. `amplification` overwrites a
 full volume uniformly at random and counts the blocks logged per block written. Checkpoints are
 counted separately in bytes.
 """

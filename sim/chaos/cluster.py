@@ -56,7 +56,10 @@ class Health(msgspec.Struct, frozen=True):
 
     @property
     def orphans_only(self) -> bool:
-        """True if the only problem is missing pieces, which may be unfinished stripes."""
+        """True if there is no problem other than possibly missing pieces.
+
+        Missing pieces can be harmless, because they may belong to a stripe that was never finished.
+        """
         return not (self.silent or self.misplaced or self.differing)
 
 
@@ -248,7 +251,7 @@ class LiveCluster:
             cluster.close()
 
     async def health(self) -> Health:
-        """Compare the tables of all devices, as repair does."""
+        """Count replication problems by comparing the devices' contents, as repair does."""
         with self.links() as cluster:
             await cluster.wait_up(CONNECT_TIMEOUT_S)
             tables = await fetch_all(cluster.targets)

@@ -158,7 +158,10 @@ class DurabilityCheck:
         self.progress(format_row(result))
 
     def _start_contenders(self) -> tuple[History, list[asyncio.Task[None]]]:
-        """Start clients that contend for the same object names, new for each fault."""
+        """Start clients that compete for the same object names. Return their history and tasks.
+
+        Each call uses new names, so that each fault has an independent history.
+        """
         history, last_etags = History(), dict[str, str | None]()
         self._phase += 1
         tasks = []
@@ -178,10 +181,10 @@ class DurabilityCheck:
         return history, tasks
 
     async def _wait_replicated(self, load: Load, since: float) -> float | None:
-        """Return the seconds until full replication, or None on timeout.
+        """Return the seconds from `since` until full replication, or None on timeout.
 
-        A killed writer can leave pieces of a stripe that no record references and that cannot be
-        completed. Missing pieces count as such orphans if their number stays constant and fsck
+        A killed writer can leave an incomplete stripe that no record references and that repair
+        cannot complete. Missing pieces are therefore ignored if their count stays constant and fsck
         finds every referenced piece.
         """
         loop = asyncio.get_running_loop()
@@ -299,7 +302,11 @@ HEADER = (
 
 
 async def create_buckets(endpoints: Endpoints, *, coded: str) -> None:
-    """Create the contenders' bucket and the load's replicated and erasure buckets."""
+    """Create the test's three buckets.
+
+    The competing clients use one. The background load uses a replicated bucket and a bucket with
+    the erasure coding policy `coded`.
+    """
     async with S3Client(
         endpoints.s3_url, endpoints.access_key, endpoints.secret_key, endpoints.region
     ) as client:

@@ -155,7 +155,10 @@ class Load:
                 entry.fault_ended(until)
 
     def pending_until(self, now: float) -> float:
-        """Return the time after which a write that is unacknowledged now cannot apply."""
+        """Return the latest time at which a write that failed at `now` may still take effect.
+
+        While a fault is active, there is no limit and the result is infinity.
+        """
         return float("inf") if self._in_fault else now + PENDING_WRITE_MAX_S
 
     async def run(self) -> None:

@@ -191,7 +191,11 @@ class RebalanceCheck:
         self.progress(format_row(result))
 
     async def _watch(self, result: RingChangeResult, disturb: Disturb | None) -> float | None:
-        """Wait until all data has moved and return the finish time predicted at 10%."""
+        """Wait until all data has moved, and return the predicted finish time, if any.
+
+        The prediction is the first one made after 10% of the planned bytes have moved. `disturb` is
+        called once, after 25%.
+        """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self.options.whole_s * 3
         predicted_end: float | None = None
@@ -219,7 +223,11 @@ class RebalanceCheck:
         return predicted_end
 
     async def _inject_faults(self, result: RingChangeResult, monitor: RebalanceMonitor) -> None:
-        """Kill `ring follow`, pause, kill the primary node's noded, then resume."""
+        """Interrupt a running rebalance, and record how many bytes move while it is paused.
+
+        The steps are: kill a `ring follow` command, pause the rebalance, kill the primary node's
+        noded, and resume the rebalance.
+        """
         primary_node = self.cluster.nodes[0]
         await asyncio.to_thread(primary_node.kill_command, "ring", "follow")
         await asyncio.to_thread(self._ring_command, "pause")

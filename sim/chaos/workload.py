@@ -41,12 +41,11 @@ class Endpoints(NamedTuple):
 
 
 class LiveClient:
-    """Test client with an S3 and a Swift connection.
+    """Test client with an S3 and a Swift connection. `violations` lists invalid responses.
 
-    `violations` lists invalid responses.
-
-    Clients share the last ETag observed for each name and use it in their conditions. Many
-    conditions therefore hold, and many others fail only narrowly.
+    All clients share the last ETag observed for each name and use it in conditional requests. Many
+    conditions therefore hold, and many others fail only because another client has just written the
+    object.
     """
 
     def __init__(  # noqa: PLR0913

@@ -21,9 +21,10 @@ Commit = Callable[[Callable[[], Any]], Awaitable[Any]]
 
 
 class _InlineQueue:
-    """Synchronous replacement for aiosqlite's worker queue.
+    """Replacement for aiosqlite's worker queue that runs each call immediately.
 
-    SQLAlchemy enqueues calls there directly (`isolation_level`).
+    The queue itself must be replaced, because SQLAlchemy adds calls to it directly when it sets
+    `isolation_level`.
     """
 
     def put_nowait(self, item: tuple[asyncio.Future[Any] | None, Callable[[], Any]]) -> None:
@@ -34,7 +35,11 @@ class _InlineQueue:
 
 
 class Connection(sqlite.Connection):
-    """Database connection of one process. Each commit runs through `commit`."""
+    """Database connection of one simulated process.
+
+    Each commit runs through the `commit` callback, which lets the simulator delay the commit or
+    kill the process.
+    """
 
     def __init__(self, path: str, commit: Commit, random: Callable[[], float]) -> None:
         super().__init__(lambda: sqlite3.connect(path), CHUNK_ROWS)

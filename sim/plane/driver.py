@@ -54,7 +54,8 @@ class Simulation:
     async def run_script(self, script: Callable[[Simulation], Awaitable[None]]) -> list[str]:
         """Run a script, heal the cloud, wait until it is idle and return the violations.
 
-        If there are none, delete all resources and return the leftovers instead.
+        If there are no violations, all resources are then deleted, and anything that remains is
+        reported as a violation.
         """
         await self.start()
         await script(self)

@@ -47,7 +47,7 @@ class Stream(SimTransport):
         self._net.loop.run_as(KERNEL, super().abort)
 
     def pump(self) -> None:
-        """Schedule the next delivery in the kernel's context."""
+        """Schedule the next delivery as the simulated kernel, so that it outlives the sender."""
         self._net.loop.run_as(KERNEL, super().pump)
 
     def _end(self) -> None:

@@ -22,11 +22,13 @@ from volume.memory import MemoryVolumes
 
 
 class UnreliableProxy:
-    """Proxy that makes calls slow, fails them or loses their responses.
+    """Wrapper that delays an object's async calls, fails them or loses their responses.
 
-    A `daemon` completes a call even if the caller has died or stopped waiting. Volumes are not a
-    daemon, because their library runs in the calling process. The ring rejects that library's
-    unfinished writes once another process has taken over.
+    With `daemon`, the object stands for a separate process, so a call completes even if the caller
+    has died or stopped waiting.
+
+    The volume engine is wrapped without `daemon`, because it runs in the calling process. The
+    object store rejects its unfinished writes once another process has taken over the volume.
     """
 
     def __init__(

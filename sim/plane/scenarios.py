@@ -101,9 +101,10 @@ async def snapshots_outlive_a_server(simulation: Simulation) -> None:
 
 
 async def failed_build_keeps_shared_volume(simulation: Simulation) -> None:
-    """Request two servers with the same volume.
+    """Check that a failed build does not delete a volume that it never attached.
 
-    The server that fails to get the volume must not delete it when the other server releases it.
+    Two servers request the same volume, the second with delete-on-termination. The volume must
+    survive when the first server is deleted.
     """
     user = ScriptedUser(simulation)
     volume = await user.new_volume()
@@ -216,9 +217,9 @@ async def concurrent_volume_attachments(simulation: Simulation) -> None:
 
 
 async def deleted_while_built(simulation: Simulation) -> None:
-    """Delete servers twice while they build.
+    """Send two delete requests for each of several servers that are still building.
 
-    Each must stay in deletion from the first acknowledgement on.
+    Once a delete request is acknowledged, the server must remain deleting or deleted.
     """
     user = ScriptedUser(simulation)
     servers = [await user.boot() for _ in range(6)]
@@ -393,7 +394,7 @@ async def concurrent_backups(simulation: Simulation) -> None:
 
 
 async def quota_reserved_by_extend_and_resize(simulation: Simulation) -> None:
-    """Check that quota reserved by one extend or resize is unavailable to the next."""
+    """Check that overlapping volume extends or server resizes cannot exceed a quota together."""
     user, admin = ScriptedUser(simulation), simulation.caller("admin")
     volumes, servers = [await user.new_volume() for _ in range(2)], [await user.boot()]
     servers.append(await user.boot())

@@ -68,7 +68,10 @@ class MachineEnv(SimEnv):
 
 
 def _without_zeros(function: Any) -> Any:
-    """Hash only the length of a run of zeros, because 1 GiB takes half a second."""
+    """Replace a call of `Hasher.add_zeros` with one that hashes only the number of zeros.
+
+    Hashing 1 GiB of zeros would take half a second. Other functions are returned unchanged.
+    """
     hashes = getattr(getattr(function, "func", None), "__self__", None)
     if not isinstance(hashes, Hasher) or function.func.__name__ != "add_zeros":
         return function

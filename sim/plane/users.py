@@ -329,9 +329,10 @@ class User(Caller):
             self._mark_deleted_with(volume, name)
 
     def _mark_deleted_with(self, volume: str, server: str | None) -> None:
-        """Record that deleting a server may delete a volume.
+        """Record that `volume` may be deleted together with `server`.
 
-        A server with an unknown ID may exist and may be deleted at any time.
+        `server` is None if the client did not receive the server's ID. The volume may then be
+        deleted at any time.
         """
         self.ledger.deleted_with.setdefault(volume, set()).add(server or "?")
         self.ledger.deleting["?"] = 1

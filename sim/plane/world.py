@@ -18,7 +18,7 @@ from sim.plane.net import ProcessNet
 
 
 class ScheduledKill(NamedTuple):
-    """Scheduled kill at a process's commit with this number.
+    """A plan to kill a process when it reaches its database commit number `commit`.
 
     The process dies after the commit if `after_commit` is true, and before it otherwise.
     """
@@ -89,7 +89,11 @@ class World:
         return await self.loop.create_future()  # The killed process never resumes.
 
     async def pause(self, call_name: str) -> None:
-        """Delay an external call: briefly, occasionally up to 40 s, or as a story sets."""
+        """Sleep to simulate the latency of a call to storage or a host.
+
+        The delay is at most 10 ms, or occasionally up to 40 s with the `late` fault. A scenario can
+        add a one-time delay for `call_name` in `extra_delays`.
+        """
         for text in [text for text in self.extra_delays if text in call_name]:
             await asyncio.sleep(self.extra_delays.pop(text))
         late = self.rng.random() < self.faults.late / 2

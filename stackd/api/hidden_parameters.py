@@ -29,7 +29,10 @@ DEFAULT_KEYS = {"default", "Default"}
 
 
 def is_read_only(call: ApiRequest) -> bool:
-    """Return True if the caller may not export stacks, which reveals all values."""
+    """Return True if the caller lacks the `stacks:export` permission.
+
+    An export includes hidden values, so this permission decides whether a caller is read-only.
+    """
     return not call.is_allowed("stacks:export", {"project_id": call.identity.project_id})
 
 
@@ -62,9 +65,10 @@ async def masked_template_of(db: Connection, call: ApiRequest, row: Row) -> dict
 
 
 async def may_derive_from_hidden(db: Connection, call: ApiRequest, row: Row) -> bool:
-    """Return True if a stack's whole template and all parameters must be withheld.
+    """Return True if a stack's whole template and all its parameters must be withheld.
 
-    This applies if a parent stack supplied them, even if the stack is no longer nested.
+    This applies to a current or former nested stack if `must_withhold` is true. The parent stack
+    may have derived any of these inputs from its hidden parameters.
     """
     is_from_parent = row["owner_id"] is not None or bool(row["definition"].get("facade"))
     return is_from_parent and await must_withhold(db, call, row)
@@ -162,7 +166,8 @@ def _mask_resources(resources: Row, secrets: masking.SecretMatcher) -> Row:
 def masked_config(call: ApiRequest, document: Row) -> Row:
     """Return a software config, masked if the caller has read-only access.
 
-    Its origin is not tracked, because it can be copied into other configs and outlive its stack.
+    Every config is masked, because the service cannot determine which ones contain hidden values. A
+    config can be copied into other configs and can outlive its stack.
     """
     if not is_read_only(call):
         return document

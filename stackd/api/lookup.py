@@ -61,9 +61,10 @@ async def find_stack(db: Connection, call: ApiRequest) -> Row:
 
 
 def stack_owner(call: ApiRequest) -> Row:
-    """Return the caller's identity as stored for a stack's owner.
+    """Return the caller's identity in the format that is stored for a stack's owner.
 
-    `is_narrow` marks a trust or a credential with access rules, which must not gain member rights.
+    `is_narrow` is True if the caller uses a trust or a credential with access rules. Such a caller
+    must not gain full member rights through the stack.
     """
     identity = call.identity
     is_narrow = bool(identity.access_limited or identity.trust_id)

@@ -415,9 +415,9 @@ class Resources:
         await stacks.interrupt(db, self._service, row["id"])
 
     async def _stop_removals(self, db: Connection, stack_id: str) -> None:
-        """Stop waiting for nested stack and guest deletions, so the next delete retries.
+        """Mark the deletions of nested stacks and of resources that only wait as failed.
 
-        Deletions already started in other services continue regardless.
+        The next delete retries them. Deletions already started in other services continue.
         """
         interrupted = {"status": stacks.FAILED, "reason": stacks.INTERRUPTED}
         resource_columns, table = stacks.RESOURCES.c, stacks.TABLE.c
@@ -473,7 +473,11 @@ async def _paused_retired(db: Connection, stack_id: str, name: str) -> list[Row]
 
 
 def _visible(resources: list[Row]) -> list[Row]:
-    """Return the current resources, and the dropped ones whose hook a client must clear."""
+    """Return the resources that the API shows for a stack.
+
+    These are the current resources, plus removed resources whose deletion is paused at a hook.
+    Clients need to see the latter to clear the hook.
+    """
     current = {row["name"]: row for row in resources if not row["replaced"]}
     paused = {row["name"]: row for row in resources if _is_paused_retired(row)}
     return [*current.values(), *(row for name, row in paused.items() if name not in current)]

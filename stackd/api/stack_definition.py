@@ -47,7 +47,11 @@ async def requested_definition(
 async def definition_to_store(
     service: Service, call: ApiRequest, definition: StackDefinition, resolved: ResolvedTemplate
 ) -> Row:
-    """Return the definition to store. Authors of imported values count as contributors."""
+    """Return the stack definition to store for a create or update request.
+
+    The definition loses its administrator rights if it imports a value from a stack to which a
+    non-administrator contributed.
+    """
     stored: Row = await service.offload(stored_definition, definition, resolved)
     if stored["admins"] and stored["imports"]:
         project_id = call.variables["project_id"]

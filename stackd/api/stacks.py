@@ -481,8 +481,8 @@ class Stacks:
     async def environment(self, call: ApiRequest) -> dict[str, Any]:
         """Return the stack's environment with hidden values masked.
 
-        Read-only callers get no defaults for nested stacks, because those stacks may declare them
-        hidden.
+        For read-only callers, values of parameters that this stack does not declare are also
+        masked, because a nested stack may declare them as hidden.
         """
         row, is_withheld = await self._load_for_caller(call)
         document = dict(row["definition"]["environment"])

@@ -71,7 +71,10 @@ def links(call: ApiRequest, row: Row, *subpath: str) -> list[dict[str, str]]:
 
 
 def masked(row: Row, value: Any) -> Any:
-    """Mask the values that a parent stack hides. This can be slow for large templates."""
+    """Return `value` with the hidden values that the stack received from its parent masked.
+
+    This can be slow for large templates.
+    """
     secrets = row["definition"].get("secrets")
     return masking.masked(value, masking.SecretMatcher(secrets)) if secrets else value
 

@@ -121,7 +121,7 @@ class ChangeSetActions:
     def _review_stack_row(
         self, call: ApiRequest, name: str, body: Row, definition: StackDefinition
     ) -> Row:
-        """Build a row for a stack in review, which has only a change set."""
+        """Build the row of a new stack that has no resources until its change set is executed."""
         identity = call.identity
         return stacks.new_row(
             self._service,

@@ -44,10 +44,10 @@ async def insert(
     changes: Any,
     **columns: Any,
 ) -> Row:
-    """Insert a change set, replacing a failed one of the same name.
+    """Insert a change set, replacing a failed change set of the same name.
 
-    `aws cloudformation deploy` names change sets by the second, and this service can handle two
-    within one second.
+    `aws cloudformation deploy` derives the name from the current time in seconds, so two
+    deployments within one second use the same name.
 
     Raises:
         QueryFault: The name is taken, or the stack has too many change sets.

@@ -86,7 +86,10 @@ async def remove(db: Connection, stack_id: str) -> None:
 async def contributors_of(
     service: Service, project_id: str, names: Collection[str]
 ) -> list[Admins]:
-    """Return the contributing administrators of each stack that exports these names."""
+    """Return, for each named export, the administrators that supplied its stack's inputs.
+
+    An entry is empty if a non-administrator contributed to that stack.
+    """
     statement = (
         sa.select(STACKS.c.definition)
         .join(TABLE, TABLE.c.stack_id == STACKS.c.id)

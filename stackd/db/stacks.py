@@ -202,7 +202,7 @@ def require_root_stack(row: Row) -> None:
 async def enqueue(db: Connection, service: Service, row: Row, *, force: bool = False) -> None:
     """Ensure that a stack has a job and wake its worker.
 
-    With `force`, add a job even if one exists, because that job is about to end.
+    `force` adds a job even if one exists. Use it when the existing job is about to end.
     """
     require_root_stack(row)
     if force or not await JOBS.has(db, row["root_id"], "stack.advance"):
@@ -266,7 +266,10 @@ async def set_rollback_point(db: Connection, stack_id: str) -> None:
 
 
 async def groups_with_removals(db: Connection, stack_id: str) -> list[Row]:
-    """Return the groups in a stack tree that applied removal policies since the rollback point."""
+    """Return the resource groups in a stack tree whose member removals a rollback must undo.
+
+    These groups have applied `removal_policies` since the last `set_rollback_point`.
+    """
     columns = RESOURCES.c
     statement = sa.select(columns.id, columns.data).where(
         columns.stack_id.in_(tree(stack_id)), columns.resolved_type == "OS::Heat::ResourceGroup"

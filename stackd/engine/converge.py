@@ -264,9 +264,10 @@ class ConvergePass(ReconcilePass):
             resolved.reset_budget(YaqlEvaluator())
 
     def _must_pause(self, row: Row | None, predecessors: Iterable[Row]) -> bool:
-        """Return True if a group member must pause after its predecessors.
+        """Return True if a group member must still wait for the pause between batches.
 
-        There is no pause if the group only grows or nothing has changed.
+        This is the case if this operation changed a predecessor within the last `pause_s` seconds.
+        A member that an update adds never waits.
         """
         pause_s = self.stack["definition"].get("pause_s")
         if not pause_s or (row is None and self.stack["action"] != CREATE):

@@ -25,9 +25,10 @@ def dependencies_of(row: Row) -> set[str]:
 
 
 def unused_associations(dropped: list[Row], resources: list[Row]) -> list[Row]:
-    """Return the `dropped` attachments and associations that no other resource depends on.
+    """Return the attachments and associations in `dropped` that can be deleted early.
 
-    A later nested stack may need their volume or address, and a rollback can create them again.
+    No other resource depends on them. Deleting them early frees their volume or address for a
+    nested stack that is updated later. A rollback can create them again without data loss.
     """
     needed = {name for row in resources for name in dependencies_of(row)}
     return [
@@ -40,7 +41,7 @@ def unused_associations(dropped: list[Row], resources: list[Row]) -> list[Row]:
 
 
 def failed_resources(resources: Iterable[Row], revision: int) -> list[Row]:
-    """Return the resources that failed in `revision`, or whose update it rejected."""
+    """Return the resources that failed, or whose update was rejected, in stack `revision`."""
     failed = []
     for row in resources:
         rejected_in, reason = row["data"].get(UPDATE_REJECTED, (None, ""))
@@ -88,9 +89,10 @@ def is_deleting(row: Row) -> bool:
 
 
 def is_in_progress(row: Row | None, revision: int) -> bool:
-    """Return True if a resource has an operation that must finish first.
+    """Return True if a resource has an operation that must finish before another can start.
 
-    A new revision need not wait for a resource whose type sets `only_waits`.
+    If the resource type only waits (`only_waits`), such as a wait condition, an operation from an
+    earlier stack revision does not count. A deletion always counts.
     """
     if row is None or row["status"] != IN_PROGRESS:
         return False

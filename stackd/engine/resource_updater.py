@@ -219,14 +219,20 @@ class ResourceUpdater:
         return True
 
     async def _reclaim_ports(self, row: Row) -> bool:
-        """Return True once the replacements of `row` have detached the ports that it released."""
+        """Detach the ports of the reinstated server `row` from the servers that replaced it.
+
+        Return True once the ports are free. If `row` is unhealthy, mark it failed and return False.
+        """
         if reason := await retirement.health_problem(self._pass.context_for(row)):
             await self._pass.set_resource_status(row, action=CHECK, status=FAILED, reason=reason)
             return False
         return all([await self._prepare_for_replace(other) for other in self._retired[row["name"]]])
 
     async def _reject(self, row: Row, reason: str) -> None:
-        """Fail the stack operation. As in Heat, the untouched resource keeps its status."""
+        """Record that the update of a resource was rejected, which fails the stack operation.
+
+        As in Heat, the resource's own status does not change, because it was not modified.
+        """
         event = {**row, "action": UPDATE, "status": FAILED, "reason": reason}
         async with self._pass.transaction() as db:
             data = (await self._pass.reload(db, row))["data"]
@@ -277,10 +283,11 @@ class ResourceUpdater:
         }
 
     async def _prepare_for_replace(self, row: Row) -> bool:
-        """Return True once `row` has released everything that its replacement needs.
+        """Make `row` release anything that its replacement needs. Return True once it has.
 
-        A server that detaches its ports reattaches them after a rollback. Any other resource is
-        marked as failed, so that a rollback creates it again.
+        While a server detaches its ports, it is flagged so that a rollback reattaches them. Any
+        other resource that must release something is marked as failed, so that a rollback recreates
+        it.
         """
         if row["physical_id"] is None:
             return True
@@ -368,10 +375,10 @@ class ResourceUpdater:
         changes: Mapping[str, str],
         pending_restore: Row,
     ) -> None:
-        """Update a resource in place, which may change only its row.
+        """Update a resource in place. If no property changed, usually only its row is written.
 
-        If `pending_restore` is a restore entry, the contents are overwritten from its snapshot. A
-        previously failed update is retried.
+        The physical resource is also updated if it has failed or is flagged with NEEDS_UPDATE. A
+        non-empty `pending_restore` names the snapshot data that overwrites the resource's contents.
         """
         copied_columns = {
             "revision",

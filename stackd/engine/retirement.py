@@ -113,17 +113,22 @@ async def stacks_to_clean_up(db: Connection, stack_id: str) -> set[str]:
 
 
 async def drop_retired_dependencies(db: Connection, row_id: str) -> None:
-    """Drop the extra dependencies of a nested stack whose retired resources are deleted."""
+    """Remove the dependencies that a nested stack retained only for its retired resources.
+
+    Call this after those resources are deleted. `row_id` is the nested stack's resource row.
+    """
     row = await rows.by_id(db, RESOURCES, row_id)
     if row is not None and row["data"].pop(stacks.RETIRED_DEPENDENCIES, None):
         await rows.update(db, RESOURCES, row_id, {"data": row["data"]})
 
 
 def survives_rollback(root: Row, resource: Row) -> bool:
-    """Return True if `root` is rolling back an update that is newer than `resource`.
+    """Return True if `root` is rolling back and must not delete `resource`.
 
-    After a failed or cancelled update, the rollback target is a definition that never completed.
-    The resources that this definition drops or replaces stay until an update succeeds.
+    A rollback preserves healthy resources that existed before the update began. This matters if an
+    earlier update failed or was cancelled, because the rollback then targets a definition that
+    never completed. Resources that this definition removes or replaces stay until an update
+    succeeds.
     """
     if root["action"] != stacks.ROLLBACK or resource["action"] == DELETE:
         return False
@@ -137,11 +142,14 @@ def is_committed(stack: Row) -> bool:
 
 
 async def commit_update(db: Connection, stack: Row) -> None:
-    """Make the update of a root stack final, and update `stack` accordingly.
+    """Make a root stack's update final, so that it can no longer be rolled back.
 
-    A rollback after the first deletion would return empty resources. CloudFormation likewise cannot
-    cancel an update in UPDATE_COMPLETE_CLEANUP_IN_PROGRESS. Nested stacks and other actions are
-    unaffected.
+    This is required before the update deletes its first retired resource, because a rollback could
+    only recreate that resource without its data. CloudFormation likewise cannot cancel an update in
+    UPDATE_COMPLETE_CLEANUP_IN_PROGRESS.
+
+    Both the database row and `stack` are modified. For a nested stack, or an action other than
+    UPDATE, this does nothing.
     """
     if stack["owner_id"] is not None or stack["action"] != stacks.UPDATE or is_committed(stack):
         return

@@ -45,7 +45,10 @@ async def restore_replaced(
 
 
 async def _require_update(db: Connection, resources: list[Row], stack_ids: set[str]) -> None:
-    """Flag the given nested stacks and their ancestors, whose own properties may be unchanged."""
+    """Set NEEDS_UPDATE on the resources that represent these nested stacks and their ancestors.
+
+    Without the flag, the next pass would skip any whose properties are unchanged.
+    """
     parents = {row["physical_id"]: row for row in resources}
     while stack_ids:
         parent = parents.pop(stack_ids.pop(), None)
@@ -56,9 +59,10 @@ async def _require_update(db: Connection, resources: list[Row], stack_ids: set[s
 
 
 def _original_resource(retired: list[Row]) -> Row | None:
-    """Return the resource that the last update began with, if it is healthy.
+    """Choose the retired resource that a rollback reinstates, or None if none is healthy.
 
-    Otherwise, return the newest healthy earlier one, or None.
+    The resource that was current when the last update began is preferred. The fallback is the
+    newest healthy resource that was replaced by an earlier update.
     """
     first = [row for row in retired if REPLACED_EARLIER not in row["data"]][:1]
     candidates = first + [row for row in reversed(retired) if REPLACED_EARLIER in row["data"]]

@@ -37,7 +37,12 @@ class StackActionPass(ReconcilePass):
     """Pass that acts on resources in dependency order, or in reverse for suspend."""
 
     async def reconcile(self, resource_rows: list[Row]) -> None:
-        """Poll started resources, then start ready ones in batches while they complete."""
+        """Advance the action on each resource, and set the stack's final status when all are done.
+
+        Resources in progress are polled first. Then each resource whose predecessors have finished
+        is started, until none is ready or the pass has used its time slice. A timeout also ends the
+        action.
+        """
         action, revision = self.stack["action"], self.stack["revision"]
         resource_rows = [row for row in resource_rows if not row["replaced"]]
         existing = [row for row in resource_rows if exists(row) or row["revision"] == revision]
@@ -82,7 +87,11 @@ class StackActionPass(ReconcilePass):
         await self._set_stack_status(status, reason)
 
     async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:
-        """End the stack action and its snapshot, on both success and failure."""
+        """Store the final status of the stack action.
+
+        For a snapshot action, also store that status in the snapshot, whether it succeeded or
+        failed.
+        """
         async with self.transaction() as db:
             if self.stack["action"] == SNAPSHOT:
                 await snapshots.end(db, self.service, self.stack, status, reason)

@@ -164,7 +164,11 @@ class Instance(ResourceType):
     def update_behaviours(
         self, before: Mapping[str, Any], after: Mapping[str, Any]
     ) -> dict[str, str]:
-        """Return the update behaviours, including those that depend on the changed part."""
+        """Return the update behaviour of each changed property.
+
+        Two changes are UNSUPPORTED: changing only `DeleteOnTermination` in `BlockDeviceMappings`,
+        and giving a volume in `Volumes` another device name.
+        """
         changes = super().update_behaviours(before, after)
         for name, needs_rejection in (
             ("BlockDeviceMappings", instance_updates.differ_only_in_termination),
@@ -176,7 +180,10 @@ class Instance(ResourceType):
         return changes
 
     async def adopt(self, context: ResourceContext) -> str:
-        """Adopt an existing server. Heat's data does not list ports or addresses."""
+        """Adopt an existing server and return its ID.
+
+        Adoption data from Heat lists no owned ports or floating IPs, so both default to empty.
+        """
         await self.live_properties(context)
         context.data |= {name: context.data.get(name, []) for name in ("ports", "addresses")}
         return context.id
@@ -324,7 +331,7 @@ class Instance(ResourceType):
         context.data["interfaces"] = ports + unmanaged
 
     async def release_for_replacement(self, context: ResourceContext) -> bool:
-        """Release the ports and fixed IPs named in the template, for a replacement."""
+        """Free the ports and fixed IPs that the replacement needs; return True when done."""
         values = context.properties
         interfaces = _interfaces(values)
         exclusive_ports = {interface.get("NetworkInterfaceId") for interface in interfaces} - {None}
@@ -354,7 +361,7 @@ class Instance(ResourceType):
                 raise
 
     async def is_deleted(self, context: ResourceContext) -> bool:
-        """Return True once the server is gone, then delete its floating IPs and ports."""
+        """If the server is gone, delete the floating IPs and ports it owned, and return True."""
         if not await self._server.is_deleted(context):
             return False
         for floating_ip_id in context.data["addresses"]:

@@ -197,7 +197,7 @@ class VpcGatewayAttachment(ResourceType):
         await find_stack_resource(context, context.properties["InternetGatewayId"], GATEWAY)
 
     async def remove(self, context: ResourceContext) -> None:
-        """Clear the router's external gateway, which no floating IP may still use."""
+        """Clear the router's external gateway. This fails while a floating IP uses the gateway."""
         body: dict[str, Any] = {"router": {"external_gateway_info": {}}}
         await context.request("PUT", f"{BASE}/routers/{context.data['router']}", body)
 
@@ -264,9 +264,10 @@ class RouteTable(ResourceType):
 
 
 class SubnetRouteTableAssociation(ResourceType):
-    """AWS::EC2::SubnetRouteTableAssociation: a check that both share one VPC.
+    """AWS::EC2::SubnetRouteTableAssociation: links a subnet to a route table.
 
-    The VPC's router already connects them.
+    Nothing is created, because all subnets and route tables of a VPC share one router. The resource
+    only checks that the subnet and the route table belong to the same VPC.
     """
 
     properties: ClassVar = {

@@ -97,7 +97,10 @@ class Member(Instance):
         return changes
 
     def ignored_properties(self, after: Mapping[str, Any]) -> Collection[str]:
-        """Return the launch properties, unless the group has a rolling update policy."""
+        """Return the properties whose changes do not affect a running instance (`LAUNCH_ONLY`).
+
+        If the group has a rolling update policy, no property is ignored.
+        """
         return () if after.get("RollingUpdate") else LAUNCH_ONLY
 
     async def create(self, context: ResourceContext) -> str:
@@ -142,7 +145,11 @@ class BaseInstanceGroup(AutoScalingGroup):
     attributes: ClassVar = {"InstanceList": "the comma-separated IP addresses of the instances"}
 
     async def prepare_update(self, context: ResourceContext) -> dict[str, Any]:
-        """Return the resource data entry that defines new members. Raises NotFound."""
+        """Build the resource definition for new members, and return it as a resource data entry.
+
+        Raises:
+            NotFound: The launch configuration does not exist.
+        """
         definition = context.properties["resource"]
         properties = definition["properties"]
         member_type = _mapped_member_type(context)
@@ -168,7 +175,11 @@ class BaseInstanceGroup(AutoScalingGroup):
         await super().prepare_create(context)
 
     async def plan_nested_update(self, context: ResourceContext) -> None:
-        """Resolve the member definition, and pin the members that the update must not change."""
+        """Build the definition for new members, and decide which members keep their old one.
+
+        Existing members keep their definition, apart from tags, if the resource registry overrides
+        the member type and the group has no rolling update policy.
+        """
         context.data |= await self.prepare_update(context)
         context.data[PINNED] = {}
         definition = context.data[MEMBER_DEFINITION]

@@ -1,6 +1,7 @@
 """`AWS::IAM::*` types: S3 users and their access keys, for administrators only.
 
-Policies are not supported here, because every reader of a stack can read its keys.
+IAM policies cannot be set in a template. Every user who can read a stack can also read its access
+keys, and would gain the permissions that a policy grants.
 """
 
 from __future__ import annotations

@@ -177,7 +177,11 @@ class ResourceContext:
             raise NeedsAdmin("Forbidden", text)
 
     async def _has_admin_rights(self) -> bool:
-        """Return True if administrators requested this operation and still hold the role."""
+        """Return True if this resource may call other services with administrator rights.
+
+        Only administrators may have requested the current operation. They and the stack owner must
+        still have the admin role. A resource that a non-administrator adopted does not qualify.
+        """
         admins = admin_rights.admins_of(self.stack)
         if not admins or self.data.get(admin_rights.MEMBER_SUPPLIED):
             return False
@@ -282,7 +286,11 @@ class ResourceType:
     def rollback_properties(
         self, current: Mapping[str, Any], restored: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Return the properties that decide whether a rollback to `restored` is done in place."""
+        """Return the properties to compare with `current` when planning a rollback.
+
+        The comparison decides between an in-place update and a replacement. By default, the result
+        is `restored`, the properties that the rollback returns to.
+        """
         del current
         return dict(restored)
 
@@ -307,7 +315,10 @@ class ResourceType:
         return current_attributes | dict.fromkeys(current_attributes.keys() & changed, UNKNOWN)
 
     def supports_snapshot(self, properties: Mapping[str, Any]) -> bool:
-        """Return True if SNAPSHOT saves all data, allowing the Snapshot deletion policy."""
+        """Return True if a snapshot captures all of the resource's data.
+
+        Only such a resource may use the Snapshot deletion policy.
+        """
         del properties
         return False
 

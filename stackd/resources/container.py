@@ -182,10 +182,10 @@ def _generated_name(context: ResourceContext) -> str:
 
 
 def _was_created_by_resource(context: ResourceContext, head: Reply) -> bool:
-    """Return True if the container belongs to this resource.
+    """Return True if this stack resource created the container.
 
-    It must have either the unique generated name or the resource's mark, which an adoption
-    preserves.
+    Either the container has the resource's unique generated name, or its `OWNER_HEADER` equals the
+    `mark` in the resource data. The mark survives abandoning and adopting the stack.
     """
     mark = context.data.get("mark")
     return context.id == _generated_name(context) or (

@@ -289,7 +289,7 @@ class DeploymentGroup(ResourceGroup):
         }
 
     def sample_members(self, context: ResourceContext) -> dict[str, Any]:
-        """Return no examples, because members use the group's own properties."""
+        """Return no members to validate, because members only repeat the group's properties."""
         del context
         return {}
 

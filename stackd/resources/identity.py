@@ -185,7 +185,10 @@ class RoleAssignee(IdentityResource):
     async def sync_assignments(
         self, context: ResourceContext, assignee_id: str, values: Mapping[str, Any]
     ) -> None:
-        """Add the requested assignments and memberships, and remove earlier ones."""
+        """Add the requested role assignments and group memberships.
+
+        Remove those that this resource added earlier and no longer lists.
+        """
         before, after = (
             set(context.data.get("links", ())),
             await self.assignment_paths(context, assignee_id, values),

@@ -22,7 +22,10 @@ IN_EFFECT = "in_effect"
 def record(
     context: ResourceContext, resource_type: ResourceType, requested: Mapping[str, Any]
 ) -> None:
-    """Store in the resource data which values stay in effect after an update to `requested`."""
+    """Remember the old value of each property whose change to `requested` is ignored.
+
+    A digest of the old value is stored in the resource data, for `still_in_effect`.
+    """
     in_effect = dict(context.data.pop(IN_EFFECT, {}))
     ignored = resource_type.ignored_properties(requested)
     for name in {*ignored, *in_effect}:
@@ -38,7 +41,10 @@ def record(
 
 
 def still_in_effect(row: Row, requested: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the `requested` values that the resource `row` kept through an ignored change."""
+    """Return the `requested` properties whose values the real resource already has.
+
+    The resource still has these values because an earlier update ignored a change to them.
+    """
     return {
         name: requested.get(name)
         for name, digest in row["data"].get(IN_EFFECT, {}).items()

@@ -65,7 +65,10 @@ class KeyPair(RestResource):
         return str(key_pair["name"])
 
     async def adopt(self, context: ResourceContext) -> str:
-        """Adopt the key pair as the adopting user's, ignoring any supplied owner."""
+        """Adopt the key pair, and record the stack owner as its user.
+
+        Any user ID in the adoption data is ignored.
+        """
         context.data["user_id"] = context.stack["user_id"]
         return await super().adopt(context)
 

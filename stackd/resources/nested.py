@@ -182,7 +182,7 @@ class NestedStack(ResourceType):
         return bool(nested["status"] == stacks.COMPLETE)
 
     async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
-        """Report the sources as changed, so that nested resources are checked for drift."""
+        """Report a fake change, so that the update checks the nested resources for drift too."""
         await self.nested_stack(context)
         return {SOURCES: None}
 
@@ -573,9 +573,9 @@ def _restore_order(context: ResourceContext) -> Row:
 
 
 def _apply_snapshot_membership(context: ResourceContext) -> bool:
-    """Apply a snapshot's membership and return True if the group is being restored.
+    """If the group is being restored, use the snapshot's member list and return True.
 
-    If a failed restore is abandoned, the earlier membership is put back.
+    If a later update gives up a failed restore, the group gets its earlier member list back.
     """
     restored, before = _restore_order(context), context.data.pop("unrestored", None)
     members = {name: context.data.pop(name) for name in MEMBERSHIP if name in context.data}

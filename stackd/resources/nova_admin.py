@@ -59,7 +59,10 @@ class Flavor(RestResource):
         }
 
     async def _sync_access(self, context: ResourceContext, flavor_id: str) -> None:
-        """Grant access to the requested projects and revoke earlier grants."""
+        """Grant the requested projects access to the flavor.
+
+        Revoke the access of projects that this resource added earlier and no longer lists.
+        """
         requested = await self._projects(context, context.properties)
         before = set(context.data.get("projects", ()))
         for verb, project_ids in (("add", requested - before), ("remove", before - requested)):
@@ -94,7 +97,10 @@ class HostAggregate(RestResource):
     async def _sync_hosts_and_metadata(
         self, context: ResourceContext, aggregate_id: str, values: Mapping[str, Any]
     ) -> None:
-        """Set the aggregate's hosts and metadata, removing those set earlier."""
+        """Add the requested hosts and metadata to the aggregate.
+
+        Remove the hosts and metadata keys that this resource added earlier and no longer lists.
+        """
 
         async def act(**action: Any) -> None:
             await self.request(context, "POST", f"{self.path}/{aggregate_id}/action", action)

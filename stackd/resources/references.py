@@ -83,10 +83,10 @@ class _Resolver:
 
 
 async def record(context: ResourceContext, resource_type: ResourceType) -> None:
-    """Store in the resource data the IDs behind the names in the properties.
+    """Resolve the object names in the properties, and store their IDs in the resource data.
 
-    An earlier name stays recorded while the resource refers to its object, because a rollback
-    requests that name again.
+    A name from an earlier template stays stored as long as the resource refers to the same object,
+    because a rollback would request that name again.
 
     Raises:
         Unavailable: A service that resolves names does not respond.

@@ -206,11 +206,11 @@ def validate_resources(
 ) -> dict[str, str]:
     """Raise TemplateFault for invalid resource properties or unknown attributes.
 
-    Errors whose code is in `warning_codes` are returned by resource name instead, and those
-    resources are not checked further.
+    An error whose code is in `warning_codes` is not raised. Its message is returned, keyed by
+    resource name, and that resource is not checked further.
 
-    A nested stack's outputs may reference attributes that a template resource lacks. That template
-    is often one of several for a type, and Heat creates such stacks.
+    With `is_nested`, an output may read an attribute that a template resource does not define. Heat
+    allows this too, because one type often has several alternative templates.
     """
     warnings = {}
     for name in resolved.resources:
@@ -316,8 +316,9 @@ def plan_update(
 def is_same_type(first: str, second: str) -> bool:
     """Return True if two resolved type names have the same implementation.
 
-    Aliases of a type are the same type. So are all template files: clients name them by absolute
-    path, and the nested stack compares the resources in them.
+    Aliases of a type count as the same type. All template files also count as one type, because
+    clients name them by absolute path, which can change. The update of the nested stack then
+    compares the resources inside the files.
     """
     return first == second or type(resource_type_of(first, "")) is type(
         resource_type_of(second, "")
@@ -325,7 +326,7 @@ def is_same_type(first: str, second: str) -> bool:
 
 
 class UnsupportedUpdate(TemplateFault):
-    """An update that can neither be applied in place nor justify a replacement."""
+    """Error for a property change that supports neither an in-place update nor a replacement."""
 
 
 def check_supported(
@@ -349,9 +350,11 @@ def check_supported(
 def is_broken(row: Row) -> bool:
     """Return True if a resource must be replaced regardless of its properties.
 
-    This applies if it was never created or was found or marked unhealthy. A resource still has its
-    data after a failed update or suspend, a rejected deletion or an interrupted check. In a nested
-    stack, each resource is assessed individually.
+    This applies if its creation failed, a check found it unhealthy, or a user marked it unhealthy.
+
+    A failed update or suspend, a rejected deletion or an interrupted check does not count, because
+    the resource still has its data. A nested stack is broken only if it was never created or was
+    marked unhealthy. Otherwise each of its resources is assessed individually.
     """
     if row["status"] != "FAILED" or row["action"] in {"UPDATE", "SUSPEND", "RESUME", "SNAPSHOT"}:
         return False

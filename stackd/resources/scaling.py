@@ -82,12 +82,18 @@ class AutoScalingGroup(ResourceGroup):
         )
 
     def member_spec(self, context: ResourceContext) -> tuple[int, Mapping[str, Any], str, set[str]]:
-        """Describe the members as a ResourceGroup does. The oldest members are removed last."""
+        """Return the member count, definition, index placeholder and removed names (always none).
+
+        When the group shrinks, its newest members are removed first.
+        """
         definition = context.data.get(MEMBER_DEFINITION) or context.properties["resource"]
         return self.size(context), definition, "%index%", set()
 
     def member_definitions(self, context: ResourceContext) -> dict[str, Any]:
-        """Return the member definitions by name. Pinned members keep their definition."""
+        """Return the member definitions by name.
+
+        A member listed under `PINNED` in the resource data uses the definition stored there.
+        """
         pinned = context.data.get(PINNED, {})
         members = super().member_definitions(context)
         return {name: pinned.get(name, definition) for name, definition in members.items()}

@@ -174,7 +174,11 @@ class Server(RestResource):
     def rollback_properties(
         self, current: Mapping[str, Any], restored: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Undo an in-place change in place, even if the restored update policy is REPLACE."""
+        """Return `restored`, with each REPLACE update policy changed to the current policy.
+
+        A change that the failed update made in place is then also rolled back in place, without
+        replacing the server.
+        """
         policies = (f"{name}_update_policy" for name in ("image", "flavor", "user_data"))
         replacing = [policy for policy in policies if restored[policy] == POLICY_REPLACE]
         return {**restored, **{policy: current.get(policy, POLICY_REPLACE) for policy in replacing}}
@@ -282,10 +286,10 @@ class Server(RestResource):
             return value
 
     async def release_for_replacement(self, context: ResourceContext) -> bool:
-        """Detach the template's ports for a replacement, and return True when done.
+        """Detach the ports that the template names, so that the replacement can use them.
 
-        A port belongs to one server at a time. A failed server releases its ports only when it is
-        deleted.
+        Return True when all are detached. A failed server cannot detach ports, so it is deleted
+        instead. If its deletion policy forbids that, Refused is raised.
         """
         template_ports = {entry.get("port") for entry in context.properties["networks"] or ()} - {
             None

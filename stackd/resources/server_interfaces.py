@@ -21,10 +21,10 @@ from stackd.resources.server_properties import (
 
 
 async def network_request(context: ResourceContext, entry: Mapping[str, Any]) -> dict[str, Any]:
-    """Build one `networks` entry for the Compute API.
+    """Convert one `networks` entry of the template to the Compute API's format.
 
-    If the entry specifies more than a network and address, it uses a port. A port created here
-    is deleted with the server.
+    If the entry has a port, subnet, floating IP or extra port properties, the result names a port.
+    That port is created if necessary, and a created port is deleted with the server.
     """
     spec, tag = (
         await resolve_network_spec(context, entry),

@@ -107,9 +107,10 @@ def creates_volumes(properties: Mapping[str, Any]) -> bool:
 
 
 def is_port(entry: Mapping[str, Any]) -> bool:
-    """Return True if a `networks` entry is certain to use a port.
+    """Return True if a `networks` entry is certain to name an existing port.
 
-    An unresolved port may turn out to be empty if the entry also names a network or subnet.
+    The result is False if `port` is still UNKNOWN and the entry also names a network or subnet,
+    because `port` may then resolve to an empty value.
     """
     may_be_none = entry.get("port") is UNKNOWN and any(
         map(entry.get, ("network", "uuid", "subnet"))

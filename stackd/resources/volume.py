@@ -114,7 +114,7 @@ class Volume(RestResource):
         return changes
 
     def ignored_properties(self, after: Mapping[str, Any]) -> Collection[str]:
-        """Return `backup_id` if `after` omits it."""
+        """Ignore the removal of `backup_id` from the template, so that the volume is kept."""
         return () if after.get("backup_id") else ("backup_id",)
 
     async def remove(self, context: ResourceContext) -> None:
@@ -255,7 +255,11 @@ class VolumeAttachment(RestResource):
         return response["volume"]["status"] not in {"in-use", "detaching"}
 
     async def remove(self, context: ResourceContext) -> None:
-        """Detach the volume, unless the replacement represents the same attachment."""
+        """Detach the volume from the server.
+
+        If this resource was replaced by one that attaches the same volume to the same server, the
+        volume stays attached and NotFound is raised.
+        """
         if context.row["replaced"]:
             async with context.service.database.read() as db:
                 current_rows = await resources_by_name(db, context.stack["id"], context.row["name"])

@@ -219,10 +219,10 @@ def _without_expressions(expression: str, data: Any, path: str) -> Any:
 
 
 class ResolvedTemplate:
-    """A validated template with parameter values: the scope of its functions.
+    """A validated template with its parameter values, in which functions are evaluated.
 
-    The constructor takes the pseudo parameters, such as OS::stack_name, and in `unknown` the names
-    of the parameters without a value yet. It raises TemplateFault for an invalid template.
+    The constructor takes the pseudo parameters, such as OS::stack_name. Its `unknown` argument
+    names the parameters that have no value yet. It raises TemplateFault for an invalid template.
     """
 
     def __init__(
@@ -297,7 +297,7 @@ class ResolvedTemplate:
 
     @functools.cached_property
     def nested_references(self) -> dict[str, set[str]]:
-        """Members that resources refer to as `resource.NAME`, by nested stack name."""
+        """Return, for each nested stack, the members that are read as `resource.NAME`."""
         members: dict[str, set[str]] = {}
         values = [[resource.properties, resource.metadata] for resource in self.resources.values()]
         for name, attribute in attributes_in(values):
@@ -355,7 +355,11 @@ class ResolvedTemplate:
             raise TemplateFault(TOO_DEEP, path) from None
 
     def restricted_action(self, name: str, changes: Collection[str], *, in_place: bool) -> str:
-        """Return the action a resource needs if the environment restricts it, else ""."""
+        """Return "update" or "replace" if the resource needs that action but may not have it.
+
+        The environment's `restricted_actions` lists the forbidden actions. Return "" if the change
+        is allowed.
+        """
         action = ("update" if changes else "") if in_place else "replace"
         return (
             action

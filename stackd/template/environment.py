@@ -83,10 +83,11 @@ class Environment(msgspec.Struct, frozen=True):
         }
 
     def for_nested_stack(self, name: str, target: str) -> dict[str, Any]:
-        """Return the registry for the nested stack of resource `name`.
+        """Return the `resource_registry` for the nested stack of resource `name`.
 
-        Entries under the resource's name apply to the nested stack's resources. Inside a template
-        that implements a type, that type is no longer mapped to the template.
+        The entries nested under `resources.<name>` become the nested stack's `resources` entries.
+        If `target` is a template file, mappings to that file are removed. The template can then use
+        the original type without including itself.
         """
         by_resource = section(
             self.resource_registry.get("resources"), "resource_registry.resources"
@@ -223,8 +224,9 @@ def merge_environments(
 ) -> Environment:
     """Merge the environment files in order, then the request's inline environment.
 
-    The inline environment wins, except for values combined by a merge strategy. Clients send it
-    with the files, as their own merge of those files.
+    Inline values override those from the files, except for parameters that a merge strategy
+    combines. Clients build the inline environment by merging the same files themselves, so
+    combining it too would add those values twice.
 
     Raises:
         TemplateFault: An environment is missing or invalid.

@@ -49,10 +49,11 @@ def validate_tree(service: Service, stack: Row, resolved: ResolvedTemplate) -> N
 def validate(
     service: Service, stack: Row, resolved: ResolvedTemplate, warning_codes: Collection[str]
 ) -> dict[str, str]:
-    """Validate nested stacks only to the depth that Heat's validation does.
+    """Validate a stack's resources, and the parameters that they pass to template files.
 
-    Each referenced file must be a template that declares the parameters passed to it. The result
-    and errors are those of `registry.validate_resources`.
+    Each referenced file must be a template that declares those parameters. As in Heat's template
+    validation, the resources inside these files are not checked. The result and errors are those of
+    `registry.validate_resources`.
     """
     ignored_errors = validate_resources(resolved, warning_codes)
     template_in = functools.cache(lambda text: parse_template(load_document(text)))

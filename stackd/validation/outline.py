@@ -38,11 +38,11 @@ CHARS_MAX = (
 
 
 class ResourceBudget:
-    """Remaining resource allowance of a stack and its nested stacks.
+    """Limit on the number and total size of resources in a stack and its nested stacks.
 
-    The limit is the same as at creation, and is needed because a few templates that include each
-    other can produce any number of resources. One request resolves and holds all of them, so their
-    total size is limited too.
+    A few templates that include each other can produce any number of resources, so the count has
+    the same limit as at stack creation. The size is limited because one request holds all of these
+    resources in memory.
     """
 
     def __init__(self) -> None:

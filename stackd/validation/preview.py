@@ -73,11 +73,13 @@ def steps(
     result: Changes,
     live: Mapping[str, Row] | None,
 ) -> Iterator[tuple[Row, NestedStack, dict[str, Any]]]:
-    """Fill `result` as `changes` does, yielding each nested stack updated in place.
+    """Add each resource's planned change to `result`, in the format that `changes` returns.
 
-    The caller may inspect that stack and call `record_prediction` before resuming. `live` holds the
-    drifted properties by resource ID. If `live` is None, references were not resolved, so
-    unsupported updates are not detected.
+    The generator yields at each nested stack that is updated in place. The caller may then preview
+    that stack and call `record_prediction` before resuming.
+
+    `live` holds the drifted properties by resource ID. None means that the caller has not resolved
+    object names to IDs, so the check for unsupported updates is skipped.
     """
     current = {row["name"]: row for row in resource_rows if not row["replaced"]}
     result |= {name: [] for name in (UNCHANGED, UPDATED, REPLACED, ADDED, DELETED)}

@@ -94,9 +94,10 @@ async def _preview_stack(
 async def _unchanged_references(
     service: Service, stack: Row, resolved: ResolvedTemplate, resources: list[Row]
 ) -> dict[str, Row]:
-    """Return `references.equivalent_properties` by row ID.
+    """Return, by resource row ID, the changed properties that still refer to the same object.
 
-    Only values that do not depend on another resource are included.
+    An example is an image that changes from its name to its ID. Values that depend on another
+    resource are not included. See `references.equivalent_properties`.
     """
     result = {}
     for row in resources:
@@ -140,7 +141,8 @@ async def _drift_by_row(
 ) -> dict[str, Row]:
     """Return the drifted properties by resource ID.
 
-    A missing resource is marked in `resource_rows` as the update would mark it.
+    If a resource no longer exists, its row in `resource_rows` is set to CHECK FAILED in memory, as
+    the real update would set it.
 
     Raises:
         Refused: A service rejected the lookup.

@@ -279,7 +279,10 @@ class CatchUp:
             raise QuorumNotReady(partition.number)
 
     async def _stored_ballot(self, target: Target, register: Register) -> bytes:
-        """Return a device's ballot for a name, which a joint decision may have raised."""
+        """Return the ballot of the record that a device stores for a name.
+
+        A write during the joint epoch may have raised this ballot since the name was listed.
+        """
         range_id, name, _ = register
         read = wire.Read(range_id, name, wire.ANY_STAGE, wire.WANT_BALLOT, wire.ANY_CONFIG)
         return wire.decode_replica_state(
@@ -291,9 +294,11 @@ class CatchUp:
     async def _list_ranges(
         self, target: Target, partition: int, *, counted: bool = False
     ) -> dict[bytes, maintenance_wire.RangeRow] | None:
-        """Return the ranges of a partition that a device holds.
+        """Return the ranges that a device holds for a partition, keyed by range ID.
 
-        Return None if the device does not obey the joint epoch or, with `counted`, is in doubt.
+        Return None if the device does not respond or has not installed the joint epoch. `counted`
+        means that the response counts towards a majority. The result is then also None for a device
+        in doubt, which may have lost registers.
         """
         rows_by_range: dict[bytes, maintenance_wire.RangeRow] = {}
         after = b""

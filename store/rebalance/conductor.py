@@ -69,7 +69,7 @@ class RingRepository(Protocol):
 
     @property
     def aborting(self) -> bool:
-        """Whether the goal is the original ring, so that pending moves can be skipped."""
+        """Whether the change is being rolled back, so that pending moves need not finish."""
         ...
 
     @property
@@ -179,10 +179,10 @@ class Conductor:
         )
 
     def _has_newer_peer(self, epoch: Epoch) -> bool:
-        """Return True if a device has a newer ring, so this one must decide nothing.
+        """Return True if a device has a newer ring than `epoch`.
 
-        This happens after the primary node's disk is restored from an older copy. The newer ring
-        arrives shortly.
+        This happens after the primary node's disk is restored from an older copy. The conductor
+        must then wait for the newer ring before it decides anything.
         """
         return any(target.link.peer_epoch > epoch.number for target in self._cluster.targets)
 

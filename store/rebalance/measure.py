@@ -74,13 +74,13 @@ def movement(
 ) -> Movement:
     """Measure the data that the last ring change must still move.
 
-    A piece is released only once all of its primaries hold it, so the data left on the old device
-    is the data to move. While one of the devices is silent nothing is released, and the new
-    device's shortfall is counted instead. Because clients keep writing, a new device counts as
-    complete with FULL_SHARE of the pieces.
+    An old device deletes a piece only once all primary devices hold it, so the data left on the old
+    device is the data to move. While one of these devices does not respond, nothing is deleted, so
+    the data that the new device lacks is counted instead. Because clients keep writing, a new
+    device counts as complete once it has FULL_SHARE of the pieces.
 
-    `goal_devices` are the devices that should hold data. Moves to any other device are ignored if
-    it is silent, because the next change redirects them.
+    `goal_devices` are the devices that hold data in the goal ring. A move is ignored if its
+    destination is not among them and does not respond, because the next change redirects it.
     """
     parts = pieces = size = registers = 0
     abandoned = {

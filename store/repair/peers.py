@@ -60,10 +60,11 @@ def newest_common_floor(floors: Iterable[bytes]) -> bytes:
 
 
 async def share_generation(device: Target, source: Target) -> None:
-    """Start on `source` the sweep generation that `device` is already in.
+    """Raise the garbage collection generation of `source` to that of `device`.
 
-    Otherwise `device` rejects data read in an earlier generation. A sweep interrupted at its start
-    resumes only when all devices are up, and copying must not wait for that.
+    `device` would otherwise reject data copied from `source` as coming from an earlier generation.
+    The generations differ after a sweep was interrupted at its start. That sweep resumes only when
+    all devices are up, and copying must not wait for it.
 
     Raises:
         Unavailable: One of the devices does not respond.

@@ -61,7 +61,7 @@ async def resync_device(
 
 
 async def _fetch_doubts(target: Target) -> dict[int, int]:
-    """Return the doubt clock of each device of one process, with 0 for no doubt.
+    """Return the result of `doubts_of` for the devices of the objectd that serves `target`.
 
     Raises:
         Unavailable: The process does not respond.
@@ -71,7 +71,10 @@ async def _fetch_doubts(target: Target) -> dict[int, int]:
 
 
 async def doubts_of(targets: Iterable[Target]) -> dict[int, int]:
-    """Return the clock up to which each responding device is in doubt, or 0."""
+    """Return, by device ID, the time (microseconds) up to which a device may have lost registers.
+
+    The value is 0 for a device that is not in doubt. Devices that do not respond are omitted.
+    """
     results = await asyncio.gather(*map(_fetch_doubts, targets), return_exceptions=True)
     doubts: dict[int, int] = {}
     for result in results:
@@ -192,7 +195,10 @@ class Resync(CatchUp):
     async def _has_intact_majority(
         self, partition: PartitionMove, responders: Sequence[Target]
     ) -> bool:
-        """Return True if a majority was free of doubt before and after listing rows.
+        """Return True if a majority of the replicas cannot have lost any registers.
+
+        A replica counts only if it was not in doubt before its rows were listed, and is not in
+        doubt now.
 
         Raises:
             Unavailable: A replica did not report its state.

@@ -193,7 +193,11 @@ class OrphanSweep:
                 return
 
     async def _next_slice(self, after: bytes) -> tuple[dict[bytes, _Candidate], bytes]:
-        """Return the next blobs that are old on every device, and the following cursor."""
+        """Return the next batch of deletion candidates, and the cursor for the following batch.
+
+        A blob is a candidate if no device has written or touched it recently. The cursor is b""
+        after the last batch.
+        """
         limit = max(1, self._slice_blobs // max(1, len(self._targets)))
         candidates: dict[bytes, _Candidate] = {}
         young: set[bytes] = set()
@@ -299,7 +303,8 @@ class OrphanSweep:
 def _unfinished_generation(states: Collection[maintenance_wire.GenerationState]) -> int | None:
     """Return the generation of a pass that can be resumed, or None.
 
-    Every device in that generation must still know which records it held.
+    Each device that has reached that generation must still be able to list the records that it held
+    when the generation began.
     """
     number = max(state.number for state in states)
     is_intact = all(state.complete for state in states if state.number == number)

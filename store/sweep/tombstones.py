@@ -159,10 +159,11 @@ class TombstoneSweep:
             after = page.after
 
     def _old_enough(self, names: Sequence[Name]) -> list[Name]:
-        """Return the tombstones that are too old for any proposer to look up.
+        """Return the tombstones that are so old that no retrying proposer can still need them.
 
-        A ballot ahead of the wall clock came from a proposer that had seen such ballots. Its age is
-        measured by the hybrid clock, starting at the first pass that encounters it.
+        Age is normally measured by the wall clock. A ballot can be dated in the future if its
+        proposer had seen ballots from a fast clock. The age of such a tombstone is measured by the
+        hybrid clock, from the first pass that encounters it.
         """
         clock, wall_us = self._cluster.clock, self._cluster.env.wall_us()
         clock.observe(max((clock_of(ballot) for _, ballot in names), default=0))

@@ -89,7 +89,11 @@ class Disk(NamedTuple):
 def disks_of(
     server: dict[str, Any], volumes: list[dict[str, Any]], detaching_id: str = ""
 ) -> list[Disk]:
-    """Return a server's volumes, taking names and devices from `volumes` if listed."""
+    """Return a Disk for each volume attached to a server.
+
+    Volume names and device names come from the listing `volumes`. A volume that is missing from the
+    listing is named by its ID. The volume `detaching_id` is marked as detaching.
+    """
     disks_by_id = {}
     for volume in volumes:
         devices = (
@@ -107,16 +111,17 @@ def disks_of(
 
 
 def detach_query(context: PageRequest, volume_id: str) -> str:
-    """Return the query string that makes a page wait for a volume to detach.
+    """Return a query string that marks a volume as detaching for `DETACH_S` seconds.
 
-    No API reports a detach that is in progress or that the guest rejects.
+    The URL has to carry this state, because no API reports that a detach is in progress or that the
+    guest has rejected it.
     """
     until_s = context.console.env.wall_us() // 1_000_000 + DETACH_S
     return urlencode({"leaving": volume_id, "until": until_s})
 
 
 def detaching_volume_id(context: PageRequest) -> str:
-    """Return the ID of the volume that the page waits for, or ""; see `detaching`."""
+    """Return the volume ID that `detach_query` put in the URL, or "" if absent or expired."""
     until_s = context.query.get("until", "")
     is_waiting = is_number(until_s) and context.console.env.wall_us() < int(until_s) * 1_000_000
     return context.query.get("leaving", "") if is_waiting else ""
@@ -131,7 +136,8 @@ async def _call_api(context: PageRequest, method: str, path: str, body: Any = No
 async def first_port(context: PageRequest, server_id: str) -> str:
     """Return the ID of a server's first port, or raise Refused if it has none.
 
-    The compute API is queried because a port's own device fields are set by the port's creator.
+    This queries the Compute API. A port's `device_id` in the Networking API is not reliable,
+    because the port's creator can set it.
     """
     path = f"/servers/{quote(server_id, safe='')}/os-interface"
     ports = (await _call_api(context, "GET", path))["interfaceAttachments"]
@@ -218,9 +224,10 @@ async def new_server(context: PageRequest, message: str = "") -> Response:
 def list_usable_networks(
     context: PageRequest, networks: list[dict[str, Any]]
 ) -> list[dict[str, Any]]:
-    """Return the project's own, shared and external networks.
+    """Return the networks that belong to the project, are shared or are external.
 
-    The API returns all projects' networks to administrators, and their names can be misleading.
+    The API lists every project's networks for an administrator, who could otherwise select another
+    project's network because of its name.
     """
     project_id = context.session.project_id
     return [
@@ -231,9 +238,11 @@ def list_usable_networks(
 
 
 async def _images(context: PageRequest) -> list[dict[str, Any]]:
-    """Return the images to offer: the project's own, then public, then shared ones.
+    """Return the active images to offer in the server creation form.
 
-    The API returns all projects' images to administrators, and their names can be misleading.
+    The API lists every project's images for an administrator, who could select one with a
+    misleading name. Administrators therefore get only the project's own images, then public ones,
+    then shared ones.
     """
 
     async def listed(query: str) -> list[dict[str, Any]]:

@@ -37,7 +37,7 @@ async def call_api(context: PageRequest, method: str, path: str, body: Any = Non
 
 
 def _path(name: str) -> str:
-    """Return a stack's API path, using its ID as the name too."""
+    """Return the API path `/stacks/NAME/ID`, with the stack's ID in both positions."""
     quoted_id = quote(name, safe="")
     return f"/stacks/{quoted_id}/{quoted_id}"
 

@@ -56,9 +56,10 @@ async def providers(context: PageRequest, message: str = "") -> Response:
 
 
 def rules_of(claim: str, groups: list[str], domain_id: str) -> list[dict[str, Any]]:
-    """Return mapping rules that take the user name from `claim`.
+    """Return federation mapping rules that take the user name from the claim `claim`.
 
-    The user joins those of `groups` that the provider also asserts.
+    The user becomes a member of each group that is both in `groups` and in the provider's `groups`
+    claim.
     """
     member = {"groups": "{0}", "domain": {"id": domain_id}}
     return [

@@ -188,9 +188,11 @@ async def _put_policy(bucket: Bucket, policy: str) -> None:
 
 
 def error_line_suffix(text: str, message: str) -> str:
-    """Return " (line N)" for an error in a policy, or "" if it cannot be located.
+    """Return a suffix such as " (line 3)" that locates an error in the policy `text`.
 
-    For valid JSON, the search term is the part of `message` after its last colon.
+    A JSON syntax error has its own line number. Otherwise, the API's `message` is assumed to end
+    with a colon and the offending value, and `text` is searched for that value. Return "" if the
+    error cannot be located.
     """
     try:
         json.loads(text)

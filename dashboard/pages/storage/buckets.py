@@ -231,10 +231,10 @@ async def object_detail(context: PageRequest, link: str = "", lifetime: str = ""
 
 
 class Preview(NamedTuple):
-    """Inline preview of an object.
+    """Inline preview of an object, shown in the HTML element `element`.
 
-    `content` is a URL for media elements, the start of the text for `pre`, or an error message for
-    `p`.
+    For a media element, `content` is a URL. For `<pre>`, it is the start of the object's text. For
+    `<p>`, it is an error message.
     """
 
     element: str
@@ -277,9 +277,9 @@ async def _preview(
 
 
 async def _account(context: PageRequest) -> Account | None:
-    """Return the user's S3 account, or None if no key exists or can be created.
+    """Return the user's S3 account, creating an access key if necessary.
 
-    A user without a key can still browse.
+    Return None if the user has no key and may not create one. Such a user can still browse.
     """
     try:
         return await get_or_create_account(context)
@@ -321,7 +321,8 @@ def _object_properties(headers: dict[str, str]) -> dict[str, str]:
 async def _lock_properties(context: PageRequest, bucket: Bucket, name: str) -> dict[str, str]:
     """Return the latest version's retention and legal hold for display.
 
-    The result is empty if the object can only be read with its own encryption key.
+    The result is empty if the HEAD request is rejected, as it is for an object encrypted with a
+    customer-provided key (SSE-C).
     """
     try:
         headers = (await bucket.request("HEAD", name)).headers

@@ -34,7 +34,10 @@ _GRANTS = {  # Permissions of the bucket ACL.
 
 
 class Permission(NamedTuple):
-    """A permission. `statement` is the `statement_hash` of the policy statement that grants it."""
+    """One line of the summary: the actions that a principal may or may not perform.
+
+    If the line comes from a policy statement, `statement` is that statement's `statement_hash`.
+    """
 
     principal: str
     actions: str
@@ -46,7 +49,7 @@ class Permission(NamedTuple):
 
     @property
     def sentence(self) -> str:
-        """The description without its subject."""
+        """The text that follows the principal's name: "may" or "may not", actions, resources."""
         may = "may not" if self.denies else "may"
         suffix = ", with conditions" if self.conditional else ""
         return f"{may} {self.actions} {self.resources}{suffix}"

@@ -68,7 +68,11 @@ async def volumes(context: PageRequest, message: str = "") -> Response:
 
 
 async def create_volume(context: PageRequest) -> Response:
-    """Create an empty volume, or one from a snapshot with its size and default name."""
+    """Create an empty volume, or a volume from a snapshot.
+
+    A volume from a snapshot has the snapshot's size. If the form gives no name, it also has the
+    snapshot's name.
+    """
     size, snapshot = context.field("size"), context.field("snapshot")
     volume_spec: dict[str, Any] = {"name": context.field("name")}
     if snapshot:

@@ -146,7 +146,11 @@ def volume_expression(volume_info: Mapping[str, Any], step_s: int) -> str:
 
 
 def bucket_expression(selector: str, step_s: int) -> str:
-    """Return one PromQL query for a bucket's series. Traffic samples are deltas."""
+    """Return one PromQL query for all of a bucket's series.
+
+    Each traffic sample is the amount since the previous sample, so the query sums the samples over
+    a window and divides by its length to get a rate per second.
+    """
     counters = f'{{__name__=~"ceilometer_storage_containers_(.*_bytes|api_request)",{selector}}}'
     span_s = max(step_s, RATE_WINDOW_S)
     return (
@@ -238,7 +242,11 @@ async def volume(context: PageRequest) -> Response:
 
 
 async def bucket(context: PageRequest) -> Response:
-    """Render a bucket's charts. A step with a size but no traffic sample counts as idle."""
+    """Render a bucket's charts.
+
+    At times when the bucket has an object count but no traffic sample, its traffic and request
+    rates are drawn as 0.
+    """
     name, time_range = context.path_params["bucket"], _time_range(context)
     selector = _selector(f"{context.session.project_id}_{name}")
     lines = await _query_range(context, bucket_expression(selector, time_range.step_s), time_range)

@@ -99,7 +99,7 @@ class Alarms:
     def _conditions(
         self, call: ApiRequest, filters: list[QueryFilter]
     ) -> tuple[list[Condition], str | None]:
-        """Return the SQL conditions for the filters, and the project to list or None."""
+        """Return the filters' SQL conditions and the project to list. None means all projects."""
         caller_project = call.identity.project_id
         conditions, project_id, all_projects = list[Condition](), caller_project, False
         for field, op, value in filters:

@@ -25,9 +25,10 @@ def caller_actor(call: ApiRequest) -> Actor:
 
 
 def reject_restricted_token(call: ApiRequest) -> None:
-    """Raise Fault 403 for a token from a trust or a credential with access rules.
+    """Raise Fault 403 if the token comes from a trust or a credential with access rules.
 
-    An alarm acts with a member's rights, which a restricted credential must not confer.
+    Alarm actions run with the rights of a project member. The holder of a restricted token could
+    otherwise gain those rights by creating an alarm.
     """
     if call.identity.access_limited or call.identity.trust_id:
         raise forbidden(

@@ -24,7 +24,7 @@ IDLE_S = 10
 
 
 class Site:
-    """A volume library on an in-memory store, with one volume named "volume"."""
+    """A volume engine on an in-memory store, with one volume named "volume"."""
 
     def __init__(self, world: World) -> None:
         env = world.env()
