@@ -33,7 +33,7 @@ def wait_until(what: Callable[[], Any]) -> Any:
         if result:
             return result
         time.sleep(0.2)
-    raise AssertionError("it took too long")
+    raise AssertionError("timed out waiting for the condition")
 
 
 def connection(cloud: RunningCloud) -> Connection:

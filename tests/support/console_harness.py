@@ -242,7 +242,7 @@ class ConsoleUser:
                     check_page(text)
                 return LoadedPage(response.status, urljoin(ADDRESS, path), text)
             method, path, data = "GET", response_headers["Location"], b""
-        raise AssertionError(f"{path} leads nowhere")
+        raise AssertionError(f"too many redirects for {path}")
 
     def until(self, path: str, words: str) -> LoadedPage:
         """Reload a page until it contains `words`, letting the services run meanwhile."""

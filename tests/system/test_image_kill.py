@@ -78,7 +78,7 @@ def wait_until(what: Callable[[], Any]) -> Any:
         if result:
             return result
         time.sleep(0.1)
-    raise AssertionError("it took too long")
+    raise AssertionError("timed out waiting for the condition")
 
 
 @pytest.fixture(scope="module")

@@ -55,10 +55,10 @@ def test_session_cannot_create_anything_that_outlives_it(site: IamHarness) -> No
     session = key_of(site.aws("GetSessionToken", DurationSeconds=900))
     assert error_code(site.aws("GetSessionToken", session)) == "AccessDenied"
     assert error_code(site.aws("CreateUser", session, UserName="x")) == "AccessDenied"
-    expires_us = look_up_key(site, session).expires_us
+    expires_us = look_up_key(site, session).ends_us
     arn = create_role(site, site.aws("GetCallerIdentity")["Account"])
     role_session = key_of(site.aws("AssumeRole", session, RoleArn=arn, RoleSessionName="one"))
-    assert look_up_key(site, role_session).expires_us == expires_us
+    assert look_up_key(site, role_session).ends_us == expires_us
 
 
 @pytest.mark.parametrize("part", ["access", "secret", "token"])

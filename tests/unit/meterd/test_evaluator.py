@@ -121,7 +121,7 @@ def test_invalid_resource_query_is_rejected_on_creation(
     rule = threshold(metric="cpu", resource_type="instance", query='{"shape": 1}')
     reply = site.alarming("POST", "/v2/alarms", {"name": "a", "type": kind, f"{kind}_rule": rule})
     assert reply.status == 400
-    assert reply.body["error_message"]["faultstring"].endswith("refused: extra keys not allowed")
+    assert reply.body["error_message"]["faultstring"].endswith("rejected: extra keys not allowed")
     assert metrics.asked == []
 
 

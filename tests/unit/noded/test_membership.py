@@ -73,7 +73,7 @@ def test_a_joining_node_receives_only_the_shared_keys(alpha: Installation, tmp_p
 
 def test_an_interrupted_join_can_be_repeated(alpha: Installation, tmp_path: Path) -> None:
     add_node(alpha, tmp_path / "interrupted", "beta")
-    with pytest.raises(Conflict, match="a node beta already"):
+    with pytest.raises(Conflict, match="node beta already exists"):
         add_node(alpha, tmp_path / "namesake", "beta", "127.0.0.1:7300")
     add_node(alpha, tmp_path / "beta", "beta")
     assert [member.name for member in primary.membership_of(alpha).members] == ["alpha", "beta"]
@@ -116,7 +116,7 @@ def test_join_token_is_single_use_and_expires(alpha: Installation, tmp_path: Pat
 def test_rejected_node_can_retry_with_the_same_token(alpha: Installation, tmp_path: Path) -> None:
     """A name conflict does not consume the token."""
     token = primary.create_token(alpha, NOW_US)
-    with pytest.raises(Conflict, match="a node alpha already"):
+    with pytest.raises(Conflict, match="node alpha already exists"):
         primary.admit(
             alpha, build_join_request(Installation(tmp_path / "b"), "alpha", token), NOW_US
         )
@@ -130,7 +130,7 @@ def test_only_the_primary_node_changes_membership(alpha: Installation, tmp_path:
         lambda: primary.create_token(beta, NOW_US),
         lambda: primary.remove(beta, "alpha", lost=True),
     ):
-        with pytest.raises(Refused, match="ask node alpha at tls:127"):
+        with pytest.raises(Refused, match="use node alpha at tls:127"):
             operation()
 
 

@@ -467,7 +467,7 @@ def test_object_lock_container_rejects_manifests_and_symlinks(box, site):
     ]
     assert {response.status for response in rejected} == {409}
     assert {response.body.partition(b":")[0] for response in rejected} == {
-        b"Segmented objects and links cannot be locked"
+        b"Segmented objects and symlinks cannot be locked"
     }
     for name in ("big", "many", "link"):
         assert box("COPY", "c", name, headers={"Destination": f"l/{name}"}).status == 201

@@ -43,7 +43,7 @@ def test_returned_lost_devices_do_not_count_towards_width() -> None:
     draft = rings.draft(rings.devices(1, 3, 1))
     epoch = build(draft, None).epoch
     degraded = epoch.with_lost_devices({device.id for device in draft.devices[1:]})
-    with pytest.raises(Refused, match=r"there are 1\..*come back.*ring replace"):
+    with pytest.raises(Refused, match=r"there are 1\..*have returned.*ring replace"):
         build(draft, degraded)
 
 
