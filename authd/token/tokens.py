@@ -166,6 +166,9 @@ async def _default_scope(db: Connection, auth_result: AuthResult) -> dict[str, A
     project = await rows.by_id(db, projects.TABLE, project_id) if project_id else None
     if project is None or not project["enabled"]:
         return {}
+    domain = await rows.by_id(db, domains.TABLE, project["domain_id"] or project["id"])
+    if domain is None or not domain["enabled"]:
+        return {}
     role_rows = await grants.effective_roles(
         db, user["id"], "project", project["id"], group_ids=_federated_group_ids(auth_result)
     )

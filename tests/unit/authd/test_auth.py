@@ -243,3 +243,17 @@ def test_project_list_uses_a_constant_number_of_queries(site: IdentityHarness) -
         statements.clear()
     assert [projects for projects, _ in counts] == [2, 12]
     assert counts[0][1] == counts[1][1]
+
+
+def test_default_project_in_a_disabled_domain_is_ignored(site: IdentityHarness) -> None:
+    """The login succeeds with an unscoped token."""
+    domain = site.make("domain", name="closing")
+    project = site.make("project", name="closing", domain_id=domain["id"])
+    user = site.make(
+        "user", name="visitor", password=DEMO_PASSWORD, default_project_id=project["id"]
+    )
+    role = site.make("role", name="visiting")
+    site.admin("PUT", f"/v3/projects/{project['id']}/users/{user['id']}/roles/{role['id']}")
+    assert site.login("visitor", DEMO_PASSWORD).body["token"]["project"]["id"] == project["id"]
+    site.admin("PATCH", f"/v3/domains/{domain['id']}", {"domain": {"enabled": False}})
+    assert "project" not in site.login("visitor", DEMO_PASSWORD).body["token"]
