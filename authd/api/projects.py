@@ -6,6 +6,7 @@ from typing import Any
 
 from authd.api import immutable
 from authd.assignment import escalation
+from authd.assignment.available_scopes import list_available
 from authd.resource import domains, projects, tags
 from authd.service import Service
 from core.api.call import ApiRequest
@@ -25,6 +26,7 @@ from core.api.schema import (
 )
 from core.auth.identity import Identity
 from core.sql import rows
+from core.sql.database import Connection
 from core.sql.rows import Row
 
 ATTRIBUTES: Attributes = {
@@ -159,7 +161,10 @@ class Projects:
         }
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Show a project, optionally with its parents and subtree."""
+        """Show a project, optionally with its parents and subtree.
+
+        As in Keystone, the `*_as_list` forms include only projects on which the caller has a role.
+        """
         async with self._database.read() as db:
             row = await projects.get(db, call.variables["project_id"])
             call.allow(project=policy_target(row))
@@ -174,10 +179,11 @@ class Projects:
                 find = projects.parents if field == "parents" else projects.subtree
                 relatives = await tags.with_tags(db, await find(db, row))
                 if as_list:
+                    visible_ids = await _project_ids_with_role(db, call.identity)
                     body[field] = [
                         {"project": render(call, relative)}
                         for relative in relatives
-                        if not relative["is_domain"]
+                        if not relative["is_domain"] and relative["id"] in visible_ids
                     ]
                 else:
                     body[field] = nested_ids(row["id"], relatives, field)
@@ -234,6 +240,11 @@ def check_hierarchy_unchanged(row: Row, attributes: dict[str, Any]) -> None:
         raise bad_request("Update of `is_domain` is not allowed.")
     if "parent_id" in attributes and (attributes["parent_id"] or "") != row["parent_id"]:
         raise forbidden("Update of `parent_id` is not allowed.")
+
+
+async def _project_ids_with_role(db: Connection, identity: Identity) -> set[str]:
+    group_ids = identity.federation[2] if identity.federation else ()
+    return {row["id"] for row in await list_available(db, identity.user_id, "project", group_ids)}
 
 
 def nested_ids(project_id: str, relatives: list[Row], field: str) -> dict[str, Any] | None:

@@ -96,3 +96,21 @@ def test_immutable_project_cannot_be_updated_or_deleted(site: IdentityHarness) -
     lifted = site.admin("PATCH", path, {"project": {"options": {"immutable": None}}})
     assert lifted.status == 200, lifted
     assert site.admin("DELETE", path).status == 204
+
+
+def test_parents_and_subtree_lists_require_a_role(site: IdentityHarness) -> None:
+    """As in Keystone, the `*_as_ids` forms are not filtered."""
+    ids = [site.make("project", name="tier0")["id"]]
+    for level in range(1, 5):
+        ids.append(site.make("project", name=f"tier{level}", parent_id=ids[-1])["id"])
+    user = site.make("user", name="climber", password="a long password")
+    role_id = site.admin("GET", "/v3/roles?name=member").body["roles"][0]["id"]
+    for project_id in ids[::2]:
+        site.admin("PUT", f"/v3/projects/{project_id}/users/{user['id']}/roles/{role_id}")
+    login = site.login("climber", "a long password", {"project": {"id": ids[2]}})
+    token, path = login.headers["x-subject-token"], f"/v3/projects/{ids[2]}"
+    body = site.call("GET", f"{path}?parents_as_list&subtree_as_list", token=token).body["project"]
+    assert [entry["project"]["id"] for entry in body["parents"]] == [ids[0]]
+    assert [entry["project"]["id"] for entry in body["subtree"]] == [ids[4]]
+    body = site.call("GET", f"{path}?subtree_as_ids", token=token).body["project"]
+    assert list(body["subtree"]) == [ids[3]]
