@@ -314,7 +314,8 @@ class IdentityProviders(_ClientNamedResource):
             if "mapping_id" in attributes:
                 await check_mapping(db, attributes["mapping_id"])
             where = (table.c.id == row["id"]) & (table.c.idp_id == row["idp_id"])
-            await db.execute(sa.update(table).where(where).values(attributes))
+            if attributes:
+                await rows.update_where(db, table, attributes, where)
         return {"protocol": render_protocol(call, {**row, **attributes})}
 
     async def delete_protocol(self, call: ApiRequest) -> None:

@@ -148,3 +148,17 @@ def test_oauth_clients_are_application_credentials(site: IdentityHarness) -> Non
     ):
         refused = request_token(raw)
         assert (refused.status, refused.body["error"]) == (status, error)
+
+
+def test_update_with_only_an_id_changes_nothing(site: IdentityHarness) -> None:
+    urls = {"auth_url": "https://a/v3", "sp_url": "https://a/sp"}
+    put(site, "mappings/same", "mapping", rules=RULES)
+    resources: list[tuple[str, str, dict[str, str]]] = [
+        ("identity_providers/same", "identity_provider", {}),
+        ("identity_providers/same/protocols/same", "protocol", {"mapping_id": "same"}),
+        ("service_providers/same", "service_provider", urls),
+    ]
+    for path, kind, attributes in resources:
+        created = put(site, path, kind, **attributes)
+        reply = site.admin("PATCH", f"{BASE}/{path}", {kind: {"id": "same"}})
+        assert (reply.status, reply.body) == (200, {kind: created})
