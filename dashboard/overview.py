@@ -22,13 +22,18 @@ from dashboard.pages.admin.common import (
     headline,
 )
 from dashboard.render import show, size
-from dashboard.request_context import PREFIX, PageRequest, Reply, raise_for_status
+from dashboard.request_context import (
+    PREFIX,
+    PageRequest,
+    Reply,
+    account_quota_bytes,
+    raise_for_status,
+)
 
 SLICES = 128
 ITEMS_MAX = 8
 NEARLY_FULL_PERCENT = 80
 REDUNDANCY = "redundancy"  # This finding is shown beside the capacity, where copies are counted.
-QUOTA_HEADER = "x-account-meta-quota-bytes"
 
 
 class AttentionItem(NamedTuple):
@@ -165,9 +170,9 @@ def limits_of(
         if values.get(max_key, -1) >= 0
     ]
     headers = account.headers if account else {}
-    if headers.get(QUOTA_HEADER, "").isdecimal():
+    if (quota_bytes := account_quota_bytes(headers)) >= 0:
         stored = int(headers.get("x-account-bytes-used", 0))
-        limits.append(Limit("Buckets", stored, int(headers[QUOTA_HEADER]), "B"))
+        limits.append(Limit("Buckets", stored, quota_bytes, "B"))
     return sorted(limits, key=lambda limit: -limit.percent)
 
 

@@ -190,6 +190,16 @@ class PageRequest:
         return raise_for_status("The object store", reply, response.body.decode("utf-8", "replace"))
 
 
+def account_quota_bytes(headers: Mapping[str, str]) -> int:
+    """Return the byte quota in a Swift account's response headers, or -1 if it is unlimited.
+
+    The proxy enforces both quota headers, so the lower value applies.
+    """
+    names = ("x-account-quota-bytes", "x-account-meta-quota-bytes")
+    values = (headers.get(name, "") for name in names)
+    return min((int(value) for value in values if value.isdecimal()), default=-1)
+
+
 def error_message_of(body: Any) -> str:
     """Return the error message in a response body's top two levels, or ""."""
     if not isinstance(body, dict):

@@ -9,9 +9,10 @@ import pytest
 
 from core.installation import Installation
 from dashboard.charts import ring_chart
-from dashboard.overview import Limit, health_items, limit_warnings, summary
+from dashboard.overview import Limit, health_items, limit_warnings, limits_of, summary
 from dashboard.pages.admin.common import headline
 from dashboard.pages.admin.requests import waterfall
+from dashboard.request_context import Reply
 from tests.dashboard.visitor import Visitor
 from tests.support.running_cloud import RunningCloud
 
@@ -172,3 +173,20 @@ def test_space_chart_extends_to_projected_full_time() -> None:
     assert chart.line.startswith("0.0 80.0L")
     assert chart.projection == "M375.0 40.0L600.0 16.0"
     assert ring_chart.capacity_chart(history[:2], None) is None
+
+
+@pytest.mark.parametrize(
+    ("headers", "expected"),
+    [
+        ({}, []),
+        ({"x-account-quota-bytes": "0"}, [0]),
+        ({"x-account-meta-quota-bytes": "7"}, [7]),
+        ({"x-account-quota-bytes": "5", "x-account-meta-quota-bytes": "7"}, [5]),
+        ({"x-account-quota-bytes": "10", "x-account-meta-quota-bytes": "7"}, [7]),
+    ],
+)
+def test_overview_shows_the_lower_account_quota(
+    headers: dict[str, str], expected: list[int]
+) -> None:
+    account = Reply(204, {"x-account-bytes-used": "3", **headers}, None)
+    assert limits_of(account, {}, {}) == [Limit("Buckets", 3, quota, "B") for quota in expected]

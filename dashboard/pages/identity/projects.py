@@ -13,7 +13,7 @@ from dashboard import login
 from dashboard.pages.identity.client import SERVICE, identity_client, is_forbidden
 from dashboard.pages.identity.project_members import ROWS_MAX, members_url
 from dashboard.render import show
-from dashboard.request_context import PREFIX, PageRequest, raise_for_status
+from dashboard.request_context import PREFIX, PageRequest, account_quota_bytes, raise_for_status
 
 NEARLY_FULL = 0.8
 GB = 1_000_000_000
@@ -137,12 +137,9 @@ async def _limits(context: PageRequest, project_id: str, service: str) -> list[L
     try:
         if service == "Objects":
             headers = (await context.objects("HEAD", account=f"AUTH_{project_id}")).headers
-            quota = headers.get("x-account-quota-bytes") or headers.get(
-                "x-account-meta-quota-bytes"
-            )
             quotas: Mapping[str, Any] = {
                 "bytes": {
-                    "limit": int(quota or -1),
+                    "limit": account_quota_bytes(headers),
                     "used": int(headers.get("x-account-bytes-used", 0)),
                 }
             }
