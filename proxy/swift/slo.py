@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Sequence
 from core.errors import NotFound, RingstackError
 from core.http.server import Response
 from proxy.large_objects import (
+    DEPTH_MAX,
     SLO,
     LargeObject,
     Segment,
@@ -225,7 +226,7 @@ async def _collect(
     call: Call, manifest_object: StoredObject, paths: dict[str, None], depth: int
 ) -> None:
     manifest_path = f"/{manifest_object.where.container}/{manifest_object.where.name}"
-    if SLO in manifest_object.record.attributes and depth < CONCURRENCY:
+    if SLO in manifest_object.record.attributes and depth < DEPTH_MAX:
         large = LargeObject(call.store, manifest_object, permit=None, depth=0)
         for segment in await large.segments():
             if not segment.name or segment.name in paths:

@@ -8,6 +8,7 @@ import json
 
 import pytest
 
+from proxy.large_objects import DEPTH_MAX
 from store.object_lock import BUCKET, BucketLock, bucket_attribute
 
 
@@ -473,3 +474,17 @@ def test_object_lock_container_rejects_manifests_and_symlinks(box, site):
         assert box("COPY", "c", name, headers={"Destination": f"l/{name}"}).status == 201
     box("DELETE", "s", "a")
     assert box("GET", "l", "big").body == WHOLE
+
+
+def test_deletion_reaches_the_segments_of_the_deepest_readable_manifest(box, monkeypatch):
+    """The nesting limit does not depend on the concurrency limit."""
+    monkeypatch.setattr("proxy.swift.slo.CONCURRENCY", 1)
+    path = "/s/e"
+    for level in range(DEPTH_MAX):
+        assert put_manifest(box, f"level{level}", [{"path": path}]).status == 201
+        path = f"/c/level{level}"
+    outermost = path.removeprefix("/c/")
+    assert box("GET", "c", outermost).body == SEGMENTS["e"]
+    assert box("DELETE", "c", outermost, query="multipart-manifest=delete").status == 200
+    assert box("GET", "c").body == b""
+    assert box("HEAD", "s", "e").status == 404
