@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from computed import states
 from computed.contract import RUNNING, STOPPED
-from computed.db import claims, servers
+from computed.db import claims, hosts, servers
 from computed.jobs import devices
 from computed.jobs.images import delete_unfinished_image, fill_image
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action
@@ -83,6 +83,7 @@ async def _apply_flavor(
             "old_flavor": row["flavor"],
             "old_host": row["host"],
             "host": host,
+            "availability_zone": hosts.zone_of(await hosts.aggregates(db), host),
             "observed_power": row["observed_power"] if host == row["host"] else "absent",
         }
         await _set_migration_status(db, job.service, migration_id, "post-migrating")
@@ -159,6 +160,7 @@ async def revert(service: Service, job_row: Row) -> Finish:
                 flavor=row["old_flavor"],
                 flavor_id=row["old_flavor"]["id"],
                 host=params["host"],
+                availability_zone=hosts.zone_of(await hosts.aggregates(db), params["host"]),
                 old_flavor=None,
                 old_host=None,
                 observed_power=row["observed_power"] if row["host"] == params["host"] else "absent",

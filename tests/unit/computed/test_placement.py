@@ -160,3 +160,17 @@ def test_scheduler_honours_traits_hypervisor_type_and_zone(site: ComputeHarness)
     assert site.boot(availability_zone="east")["OS-EXT-SRV-ATTR:host"] == "host2"
     site.images.add(OTHER, name="odd", properties={"img_hv_type": "other"})
     assert site.boot(imageRef=OTHER)["OS-EXT-SRV-ATTR:host"] == "other"
+
+
+def test_availability_zone_follows_a_migration_and_its_revert(small: ComputeHarness) -> None:
+    for host in ("host1", "host2"):
+        body = {"aggregate": {"name": host, "availability_zone": f"zone-{host}"}}
+        aggregate_id = small.admin("POST", "/os-aggregates", body).body["aggregate"]["id"]
+        small.admin("POST", f"/os-aggregates/{aggregate_id}/action", {"add_host": {"host": host}})
+    server_id = small.boot()["id"]
+    for action in ("migrate", "revertResize"):
+        source = small.show(server_id)["OS-EXT-SRV-ATTR:host"]
+        assert small.act(server_id, action, who="admin").status == 202
+        server = small.show(server_id)
+        assert server["OS-EXT-SRV-ATTR:host"] != source
+        assert server["OS-EXT-AZ:availability_zone"] == f"zone-{server['OS-EXT-SRV-ATTR:host']}"
