@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from computed import states
-from computed.access import get_authorized_server
+from computed.access import get_authorized_server, policy_target
 from computed.api.schemas import empty, flag
 from computed.api.server_schemas import DISK_CONFIG
 from computed.create import request as create_request
@@ -117,6 +117,8 @@ class MoveActions:
             host = (fields or {}).get("host") or ""
         async with self._database.write() as db:
             row = await self._server_for_action(db, call, "migrate")
+            if host:
+                call.allow(f"{API}os-migrate-server:migrate:host", of=policy_target(row))
             servers.check_on_host(row)
             if host and await hosts.get_by_name(db, host) is None:
                 raise bad_request(f"Compute host {host[:80]} could not be found.")

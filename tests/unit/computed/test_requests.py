@@ -423,3 +423,15 @@ def test_requested_device_names_are_replaced_by_valid_ones(small: ComputeHarness
         candidate for fake in small.fakes.values() for candidate in fake.machines.values()
     ]
     assert sorted(disk.device for disk in machine.disks.values()) == ["sda", "vda", "vdb", "vdc"]
+
+
+def test_migration_to_a_named_host_has_its_own_policy_rule(small: ComputeHarness) -> None:
+    """A member who may migrate cannot choose the host or find out whether a host exists."""
+    small.policy_file.parent.mkdir(exist_ok=True)
+    small.policy_file.write_text(
+        '"os_compute_api:os-migrate-server:migrate": "rule:project_member_or_admin"'
+    )
+    server_id = small.boot()["id"]
+    for host in ("host1", "host2", "unknown"):
+        assert small.act(server_id, "migrate", {"host": host}).status == 403
+    assert small.act(server_id, "migrate").status == 202
