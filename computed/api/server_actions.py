@@ -357,6 +357,9 @@ class ServerActions:
         ):
             if key in fields:
                 columns[column] = fields[key]
+        for column in ("access_ipv4", "access_ipv6"):
+            if column in columns:
+                columns[column] = create_request.canonical_address(columns[column])
         if "key_name" in fields:
             pair = await transaction.get_keypair(db, call, fields["key_name"])
             columns["key_name"] = pair["name"] if pair else None

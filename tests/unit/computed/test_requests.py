@@ -435,3 +435,11 @@ def test_migration_to_a_named_host_has_its_own_policy_rule(small: ComputeHarness
     for host in ("host1", "host2", "unknown"):
         assert small.act(server_id, "migrate", {"host": host}).status == 403
     assert small.act(server_id, "migrate").status == 202
+
+
+def test_rebuild_canonicalizes_access_addresses(small: ComputeHarness) -> None:
+    server_id = small.boot(accessIPv4="192.0.2.1")["id"]
+    fields = {"imageRef": IMAGE, "accessIPv6": "2001:DB8:0:0::0001"}
+    assert small.act(server_id, "rebuild", fields).status == 202
+    server = small.show(server_id)
+    assert (server["accessIPv4"], server["accessIPv6"]) == ("192.0.2.1", "2001:db8::1")
