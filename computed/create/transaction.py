@@ -199,25 +199,26 @@ async def create(
 ) -> list[Row]:
     """Insert the requested servers and return their rows.
 
+    As in Nova, the count is the largest from `min_count` to `max_count` that the quotas allow.
+
     Raises:
         Fault: 400 for an invalid request, or 403 for an exceeded quota. Nothing is written then.
     """
     fields, identity = resolved.fields, call.identity
     flavor = await flavors.get(db, resolved.flavor["id"])
     keypair = await get_keypair(db, call, fields.get("key_name"))
-    group = await get_server_group(db, call, resolved.hints, resolved.max_count)
-    await check_per_server_quotas(db, identity.project_id, fields)
+    per_server = {"instances": 1, "cores": flavor["vcpus"], "ram": flavor["ram_mb"]}
     count = resolved.max_count
-    await quotas.check(
-        db,
-        identity.project_id,
-        identity.user_id,
-        {
-            "instances": count,
-            "cores": count * flavor["vcpus"],
-            "ram": count * flavor["ram_mb"],
-        },
-    )
+    if resolved.min_count < count:
+        allowed = await quotas.servers_within_quota(
+            db, identity.project_id, identity.user_id, per_server, count
+        )
+        count = max(allowed, resolved.min_count)
+        resolved = resolved._replace(max_count=count)
+    group = await get_server_group(db, call, resolved.hints, count)
+    await check_per_server_quotas(db, identity.project_id, fields)
+    requested = {name: count * amount for name, amount in per_server.items()}
+    await quotas.check(db, identity.project_id, identity.user_id, requested)
     reservation_id = "r-" + service.env.random_bytes(4).hex()
     number = await hosts.next_number(db, servers.TABLE)
     created = []

@@ -92,15 +92,37 @@ async def count_keypairs(db: Connection, user_id: str) -> int:
     return await rows.count(db, flavors.keypair, flavors.keypair.c.user_id == user_id)
 
 
+async def _quota_scopes(db: Connection, project_id: str, user_id: str) -> tuple[str, ...]:
+    """Return "" for the project's quota, and the user ID if the user has a quota there."""
+    has_user_quota = await rows.count(
+        db, TABLE, TABLE.c.project_id == project_id, TABLE.c.user_id == user_id
+    )
+    return ("", user_id) if has_user_quota else ("",)
+
+
+async def servers_within_quota(
+    db: Connection, project_id: str, user_id: str, per_server: dict[str, int], max_count: int
+) -> int:
+    """Return how many new servers, from 0 to `max_count`, fit the project and user quotas.
+
+    `per_server` maps each quota name to the amount that one server uses.
+    """
+    count = max_count
+    for scope_user_id in await _quota_scopes(db, project_id, user_id):
+        limits = await get_limits(db, project_id, scope_user_id)
+        used = await get_usage(db, project_id, scope_user_id)
+        for name, amount in per_server.items():
+            if limits[name] >= 0 and amount > 0:
+                count = min(count, (limits[name] - used[name]) // amount)
+    return max(count, 0)
+
+
 async def check(db: Connection, project_id: str, user_id: str, requested: dict[str, int]) -> None:
     """Raise Fault 403 if the requested amounts would exceed a quota.
 
     The project's quota is always checked, and the user's if one is set in that project.
     """
-    has_user_quota = await rows.count(
-        db, TABLE, TABLE.c.project_id == project_id, TABLE.c.user_id == user_id
-    )
-    for scope_user_id in ("", user_id) if has_user_quota else ("",):
+    for scope_user_id in await _quota_scopes(db, project_id, user_id):
         limits = await get_limits(db, project_id, scope_user_id)
         used = await get_usage(db, project_id, scope_user_id)
         exceeded = [

@@ -443,3 +443,29 @@ def test_rebuild_canonicalizes_access_addresses(small: ComputeHarness) -> None:
     assert small.act(server_id, "rebuild", fields).status == 202
     server = small.show(server_id)
     assert (server["accessIPv4"], server["accessIPv6"]) == ("192.0.2.1", "2001:db8::1")
+
+
+@pytest.mark.parametrize(
+    ("query", "quota", "expected"),
+    [
+        ("", {"instances": 3}, 3),
+        ("", {"cores": 2, "instances": -1}, 2),
+        ("", {"ram": 1600}, 3),
+        ("", {"instances": 9}, 4),
+        ("", {"instances": 1}, 0),
+        ("?user_id={user_id}", {"instances": 2}, 2),
+    ],
+)
+def test_server_count_is_reduced_to_fit_the_quota(
+    small: ComputeHarness, query: str, quota: dict[str, int], expected: int
+) -> None:
+    """The request fails only if `min_count` servers do not fit."""
+    owner = small.boot()
+    small.call("DELETE", f"/servers/{owner['id']}")
+    small.run_until_idle()
+    path = f"/os-quota-sets/{owner['tenant_id']}{query.format(user_id=owner['user_id'])}"
+    assert small.admin("PUT", path, {"quota_set": quota}).status == 200
+    server = {"name": "batch", "flavorRef": "1", "imageRef": IMAGE, "networks": "none"}
+    reply = small.call("POST", "/servers", {"server": {**server, "min_count": 2, "max_count": 4}})
+    assert reply.status == (202 if expected else 403)
+    assert len(small.call("GET", "/servers").body["servers"]) == expected
