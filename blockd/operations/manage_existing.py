@@ -12,6 +12,7 @@ from typing import Any
 import sqlalchemy as sa
 
 from blockd.access import caller_project_id
+from blockd.api.schemas import as_bool
 from blockd.db import quotas, references, snapshots, volume_types, volumes
 from blockd.operations.create_volume import new_row
 from blockd.service import GIB, Service
@@ -106,7 +107,7 @@ async def manage_volume(
     row.update(
         status="available",
         engine_id=unmanaged_row["engine_id"],
-        bootable=unmanaged_row["bootable"] or bool(body.get("bootable")),
+        bootable=as_bool(body.get("bootable", unmanaged_row["bootable"])),
         encrypted=unmanaged_row["encrypted"],
         encryption_key_id=unmanaged_row["encryption_key_id"],
     )

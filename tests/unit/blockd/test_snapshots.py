@@ -188,3 +188,16 @@ def test_volumes_can_be_added_to_and_removed_from_groups(site: BlockStorageHarne
     assert site.call("PUT", f"/groups/{other}", already_grouped).status == 400
     unknown = {"group": {"add_volumes": "none"}}
     assert site.call("PUT", f"/groups/{other}", unknown).status == 404
+
+
+def test_manage_applies_the_bootable_flag(site: BlockStorageHarness) -> None:
+    """The flag may be a string. Without it, the volume keeps its previous value."""
+    volume_id = site.make("volume", size=1)["id"]
+    for flag, expected in (("false", "false"), ("true", "true"), (None, "true"), (False, "false")):
+        assert site.admin("POST", f"/volumes/{volume_id}/action", {"os-unmanage": {}}).status == 202
+        assert site.status("volume", volume_id) == "gone"
+        fields = {"host": "node1@ringstack#ringstack", "ref": {"source-name": volume_id}}
+        body = {"volume": fields if flag is None else {**fields, "bootable": flag}}
+        volume = site.admin("POST", "/manageable_volumes", body).body["volume"]
+        assert volume["bootable"] == expected
+        volume_id = volume["id"]
