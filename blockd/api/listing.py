@@ -76,7 +76,7 @@ def parse_query_integer(call: ApiRequest, name: str, maximum: int) -> int | None
 
 def all_projects(call: ApiRequest) -> bool:
     """Return True if an administrator requests the resources of all projects."""
-    flag_value = call.query.get("all_tenants") or call.query.get("all_projects")
+    flag_value = call.query.get("all_tenants" if "all_tenants" in call.query else "all_projects")
     admin = call.is_allowed("context_is_admin")
     return admin and flag_value is not None and parse_boolean(flag_value or "1", "all_tenants")
 

@@ -286,3 +286,15 @@ def test_summary_reports_count_size_and_metadata(site: BlockStorageHarness) -> N
         not in site.call("GET", "/volumes/summary", version="3.12").body["volume-summary"]
     )
     assert site.call("GET", "/volumes/summary", version="3.11").status == 404
+
+
+def test_all_tenants_without_a_value_lists_all_projects(site: BlockStorageHarness) -> None:
+    volume_id = site.make("volume", size=1)["id"]
+    for query, expected in (
+        ("all_tenants", True),
+        ("all_projects", True),
+        ("all_tenants=0", False),
+    ):
+        listed = site.admin("GET", f"/volumes?{query}").body["volumes"]
+        assert (volume_id in {volume["id"] for volume in listed}) == expected
+    assert site.call("GET", "/volumes?all_tenants", who="other").body["volumes"] == []
