@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from core.ballot import ZERO
+from core.errors import Corrupt
 from core.rpc.frame import Frame
 from core.rpc.link import ServerConnection
 from objectd import wire
@@ -42,6 +43,34 @@ def encode_replica_state(row: RegisterRow, fence: RangeFence) -> bytes:
     )
 
 
+def _register_of(call: Frame) -> tuple[bytes, bytes]:
+    """Return the range ID and register name of a read or prepare call."""
+    decode = wire.decode_read if call.operation == wire.READ else wire.decode_prepare
+    message = decode(call.head)
+    return message.range_id, message.name
+
+
+def reply_unreadable(
+    device: Device,
+    connection: ServerConnection,
+    call: Frame,
+    row: RegisterRow,
+    error: OSError | Corrupt,
+) -> None:
+    """Reply to a call whose read from the log failed.
+
+    On a bad sector, queue the register for repair and reply CORRUPT. Otherwise reply FAILED.
+    """
+    range_id, name = _register_of(call)
+    # Compaction or an accept may have replaced the record during the read.
+    is_current = device.register(range_id, name) == row
+    if is_current and isinstance(error, OSError) and device.damage.record_read_error(error):
+        device.damage.report_register(range_id, name, row)
+        connection.reply(call, wire.CORRUPT)
+    else:
+        connection.reply(call, wire.FAILED)
+
+
 def reply_verified(
     device: Device,
     connection: ServerConnection,
@@ -54,9 +83,7 @@ def reply_verified(
 ) -> None:
     """Verify a whole body read from the log, then send the requested part."""
     if wire.digest_of(data) != row.digest:
-        decode = wire.decode_read if call.operation == wire.READ else wire.decode_prepare
-        message = decode(call.head)
-        device.damage.report_register(message.range_id, message.name, row)
+        device.damage.report_register(*_register_of(call), row)
         connection.reply(call, wire.CORRUPT)
         return
     prefix_bytes = row.summary_bytes + row.meta_bytes

@@ -28,6 +28,7 @@ from objectd.rpc.register_replies import (
     RangeFence,
     encode_replica_state,
     range_fence_of,
+    reply_unreadable,
     reply_verified,
 )
 from objectd.rpc.ring import RingCalls, Slot
@@ -383,7 +384,7 @@ class RegisterCalls:
             )
         except (OSError, Corrupt) as error:
             log.error("a register cannot be read from %s: %s", device.identity.name, error)
-            connection.reply(call, wire.FAILED)
+            reply_unreadable(device, connection, call, row, error)
             return
         reply_verified(device, connection, call, row, want=want, fence=fence, data=data)
 

@@ -293,3 +293,22 @@ def test_device_with_missing_directory_accepts_no_more_writes() -> None:
         assert (await node.accept(b"m", ballot(5), body_parts(2))).status == wire.FAILED
 
     run(main)
+
+
+@pytest.mark.parametrize("operation", ["read", "prepare"])
+def test_register_on_a_bad_sector_is_queued_for_repair(operation: str) -> None:
+    async def main(world: World) -> None:
+        node = await Node(world).start()
+        parts = body_parts(1, inline_bytes=5000)
+        assert (await node.accept(b"name", ballot(1), parts)).status == wire.OK
+        for path, data in node.platter.files.items():
+            if (offset := data.find(parts[2])) >= 0:
+                node.platter.unreadable[path] = range(offset, offset + 1)
+        call = node.read(b"name") if operation == "read" else node.prepare(b"name", ballot(2))
+        assert (await call).status == wire.CORRUPT
+        assert [lost.name for lost in node.device.damage.registers.values()] == [b"name"]
+        assert (await node.accept(b"name", ballot(3), body_parts(2))).status == wire.OK
+        assert (await node.read(b"name")).status == wire.OK
+        assert not node.device.damage.registers
+
+    run(main)
