@@ -88,7 +88,7 @@ class CloudApi:
         """Return the slowest recent requests that this node served."""
         call.allow()
         count = call.query.get("limit") or "20"
-        if not count.isdecimal() or not 0 < int(count[:9]) <= COUNT_MAX:
+        if not count.isdecimal() or len(count) > 9 or not 0 < int(count) <= COUNT_MAX:
             raise bad_request(f"limit must be a number from 1 to {COUNT_MAX}")
         return {"requests": (await self._service.slow.get())[: int(count)]}
 

@@ -102,7 +102,7 @@ class RingApi:
         body["space"] |= await self._service.space.get()
         slices = call.query.get("slices")
         if slices:
-            if not slices.isdecimal() or not 0 < int(slices[:9]) <= SLICES_MAX:
+            if not slices.isdecimal() or len(slices) > 9 or not 0 < int(slices) <= SLICES_MAX:
                 raise bad_request(f"slices must be a number from 1 to {SLICES_MAX}")
             body["places"] = placement_map(snapshot.live, snapshot.moving, int(slices))
         return body

@@ -279,3 +279,12 @@ def test_concurrent_callers_share_one_cache_refresh() -> None:
         assert (await recent.get(), len(looks)) == (3, 3)
 
     run(main)
+
+
+def test_long_numbers_do_not_bypass_range_checks(tmp_path: Path) -> None:
+    async def work(site: OperateHarness) -> None:
+        for path in ("/v1/requests?limit=", "/v1/ring?slices="):
+            for value in ("000000001" + "9999", "000000001" + "9" * 4400):
+                assert (await site.call("GET", path + value)).status == 400
+
+    on_cluster(tmp_path, work)
