@@ -10,6 +10,7 @@ that all machines agree on lease expiry.
 
 from __future__ import annotations
 
+import hashlib
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
@@ -18,7 +19,14 @@ import sqlalchemy as sa
 
 from core.http.admission import has_share
 from core.sql import rows
-from core.sql.columns import id_column, number_column, object_column, text_column, time_column
+from core.sql.columns import (
+    ID_CHARS,
+    id_column,
+    number_column,
+    object_column,
+    text_column,
+    time_column,
+)
 from core.sql.database import Connection
 from core.sql.rows import Row
 
@@ -26,8 +34,21 @@ LEASE_US = 20_000_000
 SECOND_US = 1_000_000
 POSTPONED_DEADLINE_S = 3600
 POSTPONE_S = 3600
+OWNER_NODE_CHARS_MAX = 47  # Leaves 16 characters of the owner column for the worker ID.
 NO_JOBS: Mapping[str, str] = {}
 SLOW = "slow "  # Prefixed to a project ID to form the share key of its slow jobs.
+
+
+def owner_name(node: str, worker_id: str) -> str:
+    """Return the value of the owner column for a worker on a node."""
+    return (_owner_prefix(node) + worker_id)[:ID_CHARS]
+
+
+def _owner_prefix(node: str) -> str:
+    if len(node) > OWNER_NODE_CHARS_MAX:
+        suffix = "~" + hashlib.sha256(node.encode()).hexdigest()[:16]
+        node = node[: OWNER_NODE_CHARS_MAX - len(suffix)] + suffix
+    return f"{node}/"
 
 
 def job_table(name: str, metadata: sa.MetaData) -> sa.Table:
@@ -211,7 +232,7 @@ class JobQueue:
         Jobs that were waiting for a worker have their deadlines extended by the time they waited.
         """
         table = self.table
-        owned_by_node = table.c.owner.startswith(f"{node}/", autoescape=True)
+        owned_by_node = table.c.owner.startswith(_owner_prefix(node), autoescape=True)
         await rows.update_where(
             db, table, {"lease_us": now_us}, owned_by_node, table.c.lease_us > now_us
         )

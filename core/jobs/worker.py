@@ -23,7 +23,7 @@ import sqlalchemy as sa
 from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
 from core.jobs.attempt import Attempt, AttemptLost, current
-from core.jobs.queue import LEASE_US, SECOND_US, Job, JobQueue
+from core.jobs.queue import LEASE_US, SECOND_US, Job, JobQueue, owner_name
 from core.sql import rows
 from core.sql.database import Connection, Database
 from core.sql.fair_lock import REQUESTER
@@ -132,7 +132,7 @@ class Worker(Generic[S]):
         self._handlers = handlers
         self._purge = purge
         self._concurrency = concurrency
-        self._owner = f"{service.node}/{service.new_id()}"[:64]
+        self._owner = owner_name(service.node, service.new_id())
         self._tasks: set[asyncio.Task[None]] = set()
         self._running: dict[str, str] = {}  # Share keys of the running jobs, by job ID.
         self._leased: dict[str, _LeasedJob] = {}

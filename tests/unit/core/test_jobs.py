@@ -381,3 +381,21 @@ def test_unknown_job_kinds_are_left_for_newer_workers(tmp_path: Path) -> None:
         assert (row["id"], row["attempts"], row["owner"]) == ("newer", 0, None)
 
     on_cloud(tmp_path, work)
+
+
+def test_node_with_a_long_name_takes_over_only_its_own_jobs(tmp_path: Path) -> None:
+    """A node name can be as long as the owner column."""
+    node, other_node = "n" * 63 + "1", "n" * 63 + "2"
+
+    async def work(cloud: Cloud) -> None:
+        first = asyncio.create_task(cloud.worker(node).run_until_idle())
+        await cloud.until_begun()
+        first.cancel()
+        await asyncio.gather(first, return_exceptions=True)
+        for name, attempts in ((other_node, [1]), (node, [1, 2])):
+            worker = cloud.worker(name)
+            await worker.release_stale()
+            await worker.run_until_idle()
+            assert cloud.begun == attempts
+
+    on_cloud(tmp_path, work)
