@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 from typing import Any, ClassVar
 
 from core.api.call import ApiRequest
@@ -21,7 +22,7 @@ from networkd.api.resource import (
     target_of,
     touch,
 )
-from networkd.converters import READ_ONLY, Attribute, Convert, address_or_cidr, array, cidr
+from networkd.converters import READ_ONLY, Attribute, address_or_cidr, array, cidr
 from networkd.db import security_groups
 from networkd.fault import NetworkFault, bad_request, in_use, malformed
 from networkd.hostsync.invalidation import changing
@@ -30,11 +31,12 @@ from networkd.tables import security_group
 
 def prefix(value: Any, name: str) -> str:
     """Validate a CIDR. A single address becomes a full-length prefix."""
-    normalised: str = cidr(value, name)
-    return normalised
+    return str(ipaddress.ip_network(address_or_cidr(value, name)))
 
 
-ADDRESSES = array(prefix)
+# As in Neutron, only `add_addresses` and `remove_addresses` accept a bare address.
+ADDRESSES = array(cidr)
+CHANGED_ADDRESSES = array(prefix)
 # Per group. Hosts receive all of a group's addresses for each rule that references it.
 ADDRESSES_MAX = 1000
 
@@ -103,11 +105,11 @@ class AddressGroups(Resource):
             )
         await super().delete(db, context, row)
 
-    def _parse_body(self, call: ApiRequest, convert: Convert = ADDRESSES) -> list[str]:
+    def _parse_body(self, call: ApiRequest) -> list[str]:
         item = call.body.get(self.singular, call.body)
         if not isinstance(item, dict) or set(item) != {"addresses"}:
             raise malformed("The body must be an address group with its addresses.")
-        addresses: list[str] = convert(item["addresses"], "addresses")
+        addresses: list[str] = CHANGED_ADDRESSES(item["addresses"], "addresses")
         if not addresses:
             raise bad_request("No addresses were specified.")
         return addresses
@@ -144,10 +146,9 @@ class AddressGroups(Resource):
     async def remove_addresses(self, call: ApiRequest) -> dict[str, Any]:
         """Remove addresses from a group.
 
-        Any address that is not in the group causes a 404, including one that is not a valid
-        network.
+        Any address that is not in the group causes a 404.
         """
-        requested = self._parse_body(call, array(address_or_cidr))
+        requested = self._parse_body(call)
         name = call.variables["id"]
         async with (
             self.service.database.write() as db,

@@ -169,3 +169,15 @@ def test_address_group_addresses_can_be_added_and_removed(site: NetworkHarness) 
     )
     assert kind_of(site.call("DELETE", path)) == "409 AddressGroupInUse"
     assert site.call("GET", path, who="other").status == 404
+
+
+def test_bare_addresses_can_be_added_to_and_removed_from_a_group(site: NetworkHarness) -> None:
+    """As in Neutron, they become full-length prefixes, but creating a group requires CIDRs."""
+    addresses = ["192.0.2.1", "fd00::1"]
+    body = {"address_group": {"addresses": addresses}}
+    assert site.call("POST", "/address-groups", body).status == 400
+    path = f"/address-groups/{site.make('address_group', name='bare')['id']}"
+    for verb, expected in (("add", ["192.0.2.1/32", "fd00::1/128"]), ("remove", [])):
+        reply = site.call("PUT", f"{path}/{verb}_addresses", body)
+        assert reply.status == 200
+        assert reply.body["address_group"]["addresses"] == expected
