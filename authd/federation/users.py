@@ -43,7 +43,8 @@ async def authenticate(
     """Map verified claims to a local user and return the authentication result.
 
     Raises:
-        Fault: The claims map to no enabled user (401), or the protocol is unknown (404).
+        Fault: The claims map to no enabled user in an enabled domain (401), or the protocol is
+            unknown (404).
     """
     async with service.database.write() as db:
         provider, _, mapping = await get_protocol(db, idp_id, protocol_id)
@@ -56,9 +57,10 @@ async def authenticate(
             subject = str(claims.get("sub") or mapped.user.id or mapped.user.name)
             user = await _shadow_user(service, db, (provider, protocol_id, subject), mapped.user)
             await _provision(service, db, provider["domain_id"], user, mapped)
+        domain = await rows.by_id(db, domains.TABLE, user["domain_id"])
+        if not user["enabled"] or domain is None or not domain["enabled"]:
+            raise unauthorized()  # This also rolls back the provisioning.
         groups = await _groups(db, mapped, provider["domain_id"])
-    if not user["enabled"]:
-        raise unauthorized()
     ttl = provider["authorization_ttl"]
     expires_us = None if not ttl else service.now_us() + ttl * 60_000_000
     return AuthResult(

@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from authd.federation.users import authenticate
+from core.api.fault import Fault
 from tests.support.identity_harness import ADMIN_PASSWORD, IdentityHarness
 
 BASE = "/v3/OS-FEDERATION"
@@ -162,3 +164,19 @@ def test_update_with_only_an_id_changes_nothing(site: IdentityHarness) -> None:
         created = put(site, path, kind, **attributes)
         reply = site.admin("PATCH", f"{BASE}/{path}", {kind: {"id": "same"}})
         assert (reply.status, reply.body) == (200, {kind: created})
+
+
+def test_federated_login_is_rejected_in_a_disabled_domain(site: IdentityHarness) -> None:
+    """This applies to existing and new users, and no shadow user is created."""
+    provider = put(site, "identity_providers/closed", "identity_provider", enabled=True)
+    put(site, "mappings/closed", "mapping", rules=RULES)
+    put(site, "identity_providers/closed/protocols/openid", "protocol", mapping_id="closed")
+    domain_id = provider["domain_id"]
+    site.run(authenticate(site.authority, "closed", "openid", {"sub": "existing"}))
+    site.admin("PATCH", f"/v3/domains/{domain_id}", {"domain": {"enabled": False}})
+    for subject in ("existing", "new"):
+        with pytest.raises(Fault) as raised:
+            site.run(authenticate(site.authority, "closed", "openid", {"sub": subject}))
+        assert raised.value.status == 401
+    listed = site.admin("GET", f"/v3/users?domain_id={domain_id}").body["users"]
+    assert [user["name"] for user in listed] == ["existing"]
