@@ -258,9 +258,12 @@ class IdentityProviders(_ClientNamedResource):
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an identity provider and revoke the tokens issued through it."""
-        await self._remove(call, users.PROVIDERS, "idp")
+        call.allow()
+        name = call.variables["idp_id"]
         async with self._database.write() as db:
-            await self._revoke(db, call.variables["idp_id"])
+            if not await rows.delete(db, users.PROVIDERS, users.PROVIDERS.c.id == name):
+                raise not_found("identity provider", name)
+            await self._revoke(db, name)
 
     async def list_protocols(self, call: ApiRequest) -> dict[str, Any]:
         """List the protocols of an identity provider."""

@@ -180,3 +180,20 @@ def test_federated_login_is_rejected_in_a_disabled_domain(site: IdentityHarness)
         assert raised.value.status == 401
     listed = site.admin("GET", f"/v3/users?domain_id={domain_id}").body["users"]
     assert [user["name"] for user in listed] == ["existing"]
+
+
+def test_identity_provider_is_not_deleted_if_revocation_fails(
+    site: IdentityHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise its tokens would stay valid, and a retry would return 404."""
+
+    async def fail(*_: object) -> None:
+        raise Fault(503, "The database is unavailable.")
+
+    put(site, "identity_providers/atomic", "identity_provider")
+    path = f"{BASE}/identity_providers/atomic"
+    with monkeypatch.context() as patch:
+        patch.setattr("authd.token.revocations.add", fail)
+        assert site.admin("DELETE", path).status == 503
+    assert site.admin("DELETE", path).status == 204
+    assert site.admin("DELETE", path).status == 404
