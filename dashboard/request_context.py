@@ -81,7 +81,8 @@ class PageRequest:
         self.request = request
         self.path_params = path_variables  # Variables of the route's path.
         self.query = {name: values[0] for name, values in parse_qs(request.query).items()}
-        self.form: dict[str, list[str]] = {}
+        self.form: dict[str, list[str]] = {}  # Without empty values.
+        self.submitted_fields: set[str] = set()  # Field names, including those of empty fields.
         self._session: Session | None = None
 
     @property
@@ -99,9 +100,15 @@ class PageRequest:
         """Read and parse the form body, or raise Refused if it has too many fields."""
         raw = await self.request.body.read_all(size_max)
         try:
-            self.form = parse_qs(raw.decode("utf-8", "replace"), max_num_fields=FIELDS_MAX)
+            fields = parse_qs(
+                raw.decode("utf-8", "replace"), keep_blank_values=True, max_num_fields=FIELDS_MAX
+            )
         except ValueError:
             raise Refused("TooMany", "The form has too many fields.") from None
+        self.submitted_fields = set(fields)
+        self.form = {
+            name: list(filter(None, values)) for name, values in fields.items() if any(values)
+        }
 
     def field(self, name: str) -> str:
         """Return a form field, or "" if it is missing or empty."""

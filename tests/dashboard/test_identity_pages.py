@@ -346,3 +346,18 @@ def test_commands_for_administrators_use_user_ids(site: ConsoleHarness, admin: C
         True,
         True,
     ]
+
+
+@pytest.mark.parametrize("attribute", ["swift:quota-bytes", "meta:quota-bytes"])
+def test_clearing_the_object_quota_removes_it(
+    site: ConsoleHarness, admin: ConsoleUser, attribute: str
+) -> None:
+    """An empty field means unlimited, while 0 is a quota of zero bytes."""
+    name = attribute.replace(":", "-")
+    limits_path = admin.post("/console/projects", name=name).path + "/limits"
+    account = f"AUTH_{limits_path.split('/')[-2]}"
+    site.run(site.store.model.update_account(account, {attribute: "3000000000"}))
+    field = "//input[@name='Objects.bytes']/@value"
+    assert admin.get(limits_path).values(field) == ["3"]
+    for value, shown in (("", ""), ("0", "0"), (" ", "")):
+        assert admin.post(limits_path, **{"Objects.bytes": value}).values(field) == [shown]

@@ -166,7 +166,11 @@ async def _set_limits(
     context: PageRequest, project_id: str, service: str, new_limits: dict[str, int]
 ) -> None:
     if service == "Objects":
-        headers = {"X-Account-Quota-Bytes": str(max(0, new_limits["bytes"]))}
+        # An empty value removes a quota. The proxy also enforces the older metadata header.
+        headers = {
+            "X-Account-Quota-Bytes": str(new_limits["bytes"]) if new_limits["bytes"] >= 0 else "",
+            "X-Account-Meta-Quota-Bytes": "",
+        }
         await context.objects("POST", headers=headers, account=f"AUTH_{project_id}")
         return
     _, path, name = _paths(project_id, context.session.project_id)[service]
@@ -226,7 +230,8 @@ async def change_limits(context: PageRequest) -> Response:
     project_id = context.path_params["project"]
     try:
         for service, resources in RESOURCES.items():
-            if not any(f"{service}.{resource.name}" in context.form for resource in resources):
+            field_names = {f"{service}.{resource.name}" for resource in resources}
+            if not field_names & context.submitted_fields:
                 continue
             current_limits = await _limits(context, project_id, service)
             if isinstance(current_limits, str):
