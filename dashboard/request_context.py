@@ -81,7 +81,8 @@ class PageRequest:
         self.request = request
         self.path_params = path_variables  # Variables of the route's path.
         self.query = {name: values[0] for name, values in parse_qs(request.query).items()}
-        self.form: dict[str, list[str]] = {}
+        self.form: dict[str, list[str]] = {}  # Without empty values.
+        self.submitted_fields: set[str] = set()  # Field names, including those of empty fields.
         self._session: Session | None = None
 
     @property
@@ -99,9 +100,15 @@ class PageRequest:
         """Read and parse the form body, or raise Refused if it has too many fields."""
         raw = await self.request.body.read_all(size_max)
         try:
-            self.form = parse_qs(raw.decode("utf-8", "replace"), max_num_fields=FIELDS_MAX)
+            fields = parse_qs(
+                raw.decode("utf-8", "replace"), keep_blank_values=True, max_num_fields=FIELDS_MAX
+            )
         except ValueError:
             raise Refused("TooMany", "The form has too many fields.") from None
+        self.submitted_fields = set(fields)
+        self.form = {
+            name: list(filter(None, values)) for name, values in fields.items() if any(values)
+        }
 
     def field(self, name: str) -> str:
         """Return a form field, or "" if it is missing or empty."""
@@ -188,6 +195,16 @@ class PageRequest:
         response = await self.console.objects.call(method, path, body, headers=request_headers)
         reply = Reply(response.status, response.headers, response.json())
         return raise_for_status("The object store", reply, response.body.decode("utf-8", "replace"))
+
+
+def account_quota_bytes(headers: Mapping[str, str]) -> int:
+    """Return the byte quota in a Swift account's response headers, or -1 if it is unlimited.
+
+    The proxy enforces both quota headers, so the lower value applies.
+    """
+    names = ("x-account-quota-bytes", "x-account-meta-quota-bytes")
+    values = (headers.get(name, "") for name in names)
+    return min((int(value) for value in values if value.isdecimal()), default=-1)
 
 
 def error_message_of(body: Any) -> str:

@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from authd.federation.users import authenticate
+from core.api.fault import Fault
 from tests.support.identity_harness import ADMIN_PASSWORD, IdentityHarness
 
 BASE = "/v3/OS-FEDERATION"
@@ -148,3 +150,50 @@ def test_oauth_clients_are_application_credentials(site: IdentityHarness) -> Non
     ):
         rejected = request_token(raw)
         assert (rejected.status, rejected.body["error"]) == (status, error)
+
+
+def test_update_with_only_an_id_changes_nothing(site: IdentityHarness) -> None:
+    urls = {"auth_url": "https://a/v3", "sp_url": "https://a/sp"}
+    put(site, "mappings/same", "mapping", rules=RULES)
+    resources: list[tuple[str, str, dict[str, str]]] = [
+        ("identity_providers/same", "identity_provider", {}),
+        ("identity_providers/same/protocols/same", "protocol", {"mapping_id": "same"}),
+        ("service_providers/same", "service_provider", urls),
+    ]
+    for path, kind, attributes in resources:
+        created = put(site, path, kind, **attributes)
+        reply = site.admin("PATCH", f"{BASE}/{path}", {kind: {"id": "same"}})
+        assert (reply.status, reply.body) == (200, {kind: created})
+
+
+def test_federated_login_is_rejected_in_a_disabled_domain(site: IdentityHarness) -> None:
+    """This applies to existing and new users, and no shadow user is created."""
+    provider = put(site, "identity_providers/closed", "identity_provider", enabled=True)
+    put(site, "mappings/closed", "mapping", rules=RULES)
+    put(site, "identity_providers/closed/protocols/openid", "protocol", mapping_id="closed")
+    domain_id = provider["domain_id"]
+    site.run(authenticate(site.authority, "closed", "openid", {"sub": "existing"}))
+    site.admin("PATCH", f"/v3/domains/{domain_id}", {"domain": {"enabled": False}})
+    for subject in ("existing", "new"):
+        with pytest.raises(Fault) as raised:
+            site.run(authenticate(site.authority, "closed", "openid", {"sub": subject}))
+        assert raised.value.status == 401
+    listed = site.admin("GET", f"/v3/users?domain_id={domain_id}").body["users"]
+    assert [user["name"] for user in listed] == ["existing"]
+
+
+def test_identity_provider_is_not_deleted_if_revocation_fails(
+    site: IdentityHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise its tokens would stay valid, and a retry would return 404."""
+
+    async def fail(*_: object) -> None:
+        raise Fault(503, "The database is unavailable.")
+
+    put(site, "identity_providers/atomic", "identity_provider")
+    path = f"{BASE}/identity_providers/atomic"
+    with monkeypatch.context() as patch:
+        patch.setattr("authd.token.revocations.add", fail)
+        assert site.admin("DELETE", path).status == 503
+    assert site.admin("DELETE", path).status == 204
+    assert site.admin("DELETE", path).status == 404
