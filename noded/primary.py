@@ -290,6 +290,8 @@ def remove(
     """Remove a node permanently and return the IDs of the devices staged for removal.
 
     Args:
+        installation: The data directory of the primary node.
+        name: The node to remove.
         lost: Allow the removal although the node's devices hold data. Such a node stays on the
             membership list, and its devices are staged again if it returns intact.
         accept_loss: Proceed even if some partitions have no majority without the lost devices.

@@ -12,9 +12,9 @@ from typing import Any
 import sqlalchemy as sa
 
 from blockd.access import caller_project_id
-from blockd.api.schemas import as_bool
 from blockd.db import quotas, references, snapshots, volume_types, volumes
 from blockd.operations.create_volume import new_row
+from blockd.schemas import as_bool
 from blockd.service import GIB, Service
 from blockd.states import USABLE
 from blockd.tables import unmanaged

@@ -52,6 +52,9 @@ def visible(
     """Return the SQL condition for the rows that the policy rule lets the caller list.
 
     Args:
+        call: The list request.
+        rule: The name of the policy rule.
+        table: The table that is listed.
         project_of_resource: The condition that a row's resource belongs to the caller's project,
             or None if only the row's creator matters.
         target_key: The key under which the resource's `project_id` is nested in the policy

@@ -94,6 +94,7 @@ def groups_of(identity: Identity, *, by_name: bool, same_project: bool) -> froze
     The items are `project:user` pairs of IDs, with `*` allowed for either part.
 
     Args:
+        identity: The authenticated caller.
         by_name: Also include pairs with the project and user names. Set this only if the
             caller's project, the user and the ACL's account are all in the default domain.
         same_project: The ACL belongs to the caller's project, so role names are included too.

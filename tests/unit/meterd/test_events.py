@@ -215,7 +215,10 @@ def test_unsupported_event_type_is_rejected_with_a_reason(site: TelemetryHarness
     [
         ({"event_type": "dummy"}, "no events of the type dummy"),
         ({"event_type": "volume.create"}, "no events of the type volume.create"),
-        ({"event_type": "volume.*", "query": [condition("traits.vcpus", "1")]}, "do not include traits.vcpus"),
+        (
+            {"event_type": "volume.*", "query": [condition("traits.vcpus", "1")]},
+            "do not include traits.vcpus",
+        ),
     ],
 )
 def test_alarm_that_can_never_match_reports_it_in_its_reason(

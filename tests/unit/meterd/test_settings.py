@@ -22,7 +22,10 @@ def test_printed_settings_can_be_parsed_again() -> None:
 @pytest.mark.parametrize(
     ("written", "told"),
     [
-        ("servers:\n  interval: 5", "line 2: servers.interval: the interval must be an integer from 10 to 3600"),
+        (
+            "servers:\n  interval: 5",
+            "line 2: servers.interval: the interval must be an integer from 10 to 3600",
+        ),
         ("levels:\n  meters:\n    - cpu", "line 3: levels.meters.0: meter 'cpu' is not valid here"),
         ("\nmeters: all", "line 2: meters: extra keys not allowed"),
         ("webhooks: {allow: [10.0.0.1/8]}", "line 1: webhooks.allow.0: 10.0.0.1/8 has host bits"),

@@ -192,7 +192,7 @@ def test_losing_a_majority_requires_accept_loss(alpha: Installation, tmp_path: P
     apply_draft(store)
     primary.remove(alpha, "beta", lost=True)
     draft, numbers = store.draft(), store.numbers()
-    with pytest.raises(Conflict, match=r"no majority is left .* --accept-loss"):
+    with pytest.raises(Conflict, match=r"have no majority.*--accept-loss"):
         primary.remove(alpha, "gamma", lost=True)
     assert (store.draft(), store.numbers()) == (draft, numbers)
     primary.remove(alpha, "gamma", lost=True, accept_loss=True)
@@ -211,7 +211,7 @@ def test_node_about_to_receive_data_cannot_be_removed(alpha: Installation, tmp_p
     add_node(alpha, tmp_path / "beta", "beta")
     store = RingStore(alpha.ring)
     store.write_goal(Goal(store.draft(), 1, 1, 1, 1))
-    with pytest.raises(Conflict, match="under way that gives data to node beta"):
+    with pytest.raises(Conflict, match="assigns data to node beta is under way"):
         primary.remove(alpha, "beta", lost=False)
     assert Trust(alpha.identity).admits("beta")
     primary.remove(alpha, "beta", lost=True)
@@ -239,7 +239,7 @@ def test_primary_with_stale_membership_list_rejects_changes(
     store = RingStore(alpha.ring)
     apply_draft(store)
     (alpha.identity / MEMBERSHIP_FILE).write_bytes(old)
-    with pytest.raises(Refused, match="lacks beta"):
+    with pytest.raises(Refused, match="includes beta, but the list does not"):
         add_node(alpha, tmp_path / "gamma", "gamma", "h:9")
     trust = Trust(alpha.identity)
     accept_membership(trust, store, (beta.identity / MEMBERSHIP_FILE).read_bytes())
@@ -292,30 +292,29 @@ def test_node_address_can_be_changed(alpha: Installation, tmp_path: Path) -> Non
 def test_messages_match_the_documentation() -> None:
     """The numbers and fields in docs/reference/formats/node.md must match the code."""
     text = (Path(__file__).parents[3] / "docs" / "reference" / "formats" / "node.md").read_text()
-    rows = re.findall(r"^\| ([A-Z]+) \| (\d+) \|.*\| (.*) \| (.*) \|$", text, re.MULTILINE)
+    rows = re.findall(r"^\| ([A-Z_]+) \| (\d+) \|.*\| (.*) \| (.*) \|$", text, re.MULTILINE)
     assert {name: int(number) for name, number, _, _ in rows} == {
         name: getattr(wire, name)
         for name in (
-            "STANDING",
+            "STATUS",
             "EPOCH",
-            "ROSTER",
+            "MEMBERSHIP",
             "TOKEN",
             "REPAIR",
             "READDRESS",
             "KEYS",
             "AUTHORITY",
             "JOIN",
-            "LIST",
+            "PUSH_MEMBERSHIP",
         )
     }
     documented_fields = {name: (body, reply) for name, _, body, reply in rows}
     counts = [
-        text.count(",") + 1
-        for text in (*documented_fields["JOIN"], documented_fields["STANDING"][1])
+        text.count(",") + 1 for text in (*documented_fields["JOIN"], documented_fields["STATUS"][1])
     ]
     kinds = (wire.JoinRequest, wire.JoinResponse, wire.NodeStatus)
     assert counts[:2] == [len(kind.__struct_fields__) for kind in kinds[:2]]
-    assert ", ".join(wire.NodeStatus.__struct_fields__) in documented_fields["STANDING"][1]
+    assert ", ".join(wire.NodeStatus.__struct_fields__) in documented_fields["STATUS"][1]
 
 
 def test_markers_of_devices_that_left_the_ring_are_deleted(alpha: Installation) -> None:
