@@ -18,11 +18,6 @@ invariants hold:
 
 A replay thus restores every acknowledged write. An interrupted replay can be repeated, because the
 files record which changes each entry of the volume's log contains.
-
-A record has a header (kind, round, offset, length, checksum) and data. Long data is written before
-its header, so it needs no checksum. A file whose changes are durable is overwritten instead of
-truncated, because truncation would slow other syncs. The round number identifies each such reuse of
-the file. Reading stops at the first record that is torn or belongs to another round.
 """
 
 from __future__ import annotations
@@ -47,6 +42,11 @@ from volume.contract import Attachment, Mark, WriteAcceptance, WriteCallback
 
 log = logging.getLogger("ringstack.volume")
 
+# A record has a header (kind, round, offset, length, checksum) and data. Long data is written
+# before its header, so it needs no checksum. A file whose changes are durable is overwritten
+# instead of truncated, because truncation would slow other syncs. The round number identifies each
+# such reuse of the file. Reading stops at the first record that is torn or belongs to another
+# round.
 RECORD = struct.Struct(">4sBIQQQ")
 MAGIC = b"SPL3"
 PREVIOUS_MAGIC = b"SPL2"  # The same format without SENT, which a 2026 release would read as zeros.

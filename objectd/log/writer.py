@@ -109,8 +109,8 @@ class Log:
 
         Args:
             prefix: The encoded start of the record, which precedes the body.
-        body: The buffers that make up the record's body.
-        done: Called with the record's position once it is durable, or with the error.
+            body: The buffers that make up the record's body.
+            done: Called with the record's position once it is durable, or with the error.
             durable: Called once the record is durable, before any `done` callback of the group.
                 Use it to reply to the client without waiting for those callbacks.
             alone: True if no concurrent request is likely. The record may then be written, and
