@@ -16,5 +16,6 @@ REQUESTS = "operate:requests"
 
 RULES = (
     Rule("context_is_admin", "role:admin"),
-    *(Rule(name, ADMIN) for name in (READ, STAGE, APPLY, WHY, REQUESTS)),
+    Rule(READ, ADMIN, former_name="operate:look"),
+    *(Rule(name, ADMIN) for name in (STAGE, APPLY, WHY, REQUESTS)),
 )

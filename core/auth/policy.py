@@ -27,11 +27,15 @@ NO_DEFAULT = "\0none"
 
 
 class Rule(NamedTuple):
-    """A rule's documented default: an oslo.policy check string and allowed token scopes."""
+    """A rule's documented default: an oslo.policy check string and allowed token scopes.
+
+    If the rule was renamed, an operator's override of `former_name` still applies to it.
+    """
 
     name: str
     check: str
     scopes: tuple[str, ...] = ()
+    former_name: str = ""
 
 
 class Comparison(oslo.Check):
@@ -100,8 +104,9 @@ checks._check = _check  # noqa: SLF001
 class Enforcer(oslo.Enforcer):
     """An enforcer that reloads rules only when the file changes, not on every check."""
 
-    def __init__(self, conf: cfg.ConfigOpts, overrides: Path) -> None:
+    def __init__(self, conf: cfg.ConfigOpts, overrides: Path, renamed: Mapping[str, str]) -> None:
         super().__init__(conf, policy_file=str(overrides), default_rule=NO_DEFAULT)
+        self._renamed = renamed
         self._overrides = overrides
         self._loaded: tuple[int, int, int] | None = None
 
@@ -111,6 +116,22 @@ class Enforcer(oslo.Enforcer):
         if force_reload or self._loaded != file_stamp:
             super().load_rules(force_reload=True)
             self._loaded = file_stamp
+            self._check_override_names()
+
+    def _check_override_names(self) -> None:
+        """Apply the overrides of renamed rules, and warn about overrides that have no effect."""
+        words = {
+            word.strip("()")
+            for rule in self.file_rules.values()
+            for word in str(rule.check).split()
+        }
+        for name in sorted(self.file_rules.keys() - self.registered_rules.keys()):
+            new_name = self._renamed.get(name)
+            if new_name and new_name not in self.file_rules:
+                self.rules[new_name] = self.rules[name]
+                log.warning("%s: rename the rule %s to %s", self._overrides, name, new_name)
+            elif f"rule:{name}" not in words:
+                log.warning("%s: the rule %s is unknown and has no effect", self._overrides, name)
 
 
 def _stamp(path: Path) -> tuple[int, int, int]:
@@ -128,7 +149,9 @@ class Policy:
     def __init__(self, rules: Iterable[Rule], overrides: Path) -> None:
         conf = cfg.ConfigOpts()
         conf([], project="ringstack", default_config_files=[], default_config_dirs=[])
-        self._enforcer = Enforcer(conf, overrides)
+        rules = tuple(rules)
+        renamed = {rule.former_name: rule.name for rule in rules if rule.former_name}
+        self._enforcer = Enforcer(conf, overrides, renamed)
         conf.set_override("policy_dirs", [], group="oslo_policy")
         self.names: frozenset[str] = frozenset()
         defaults = [oslo.RuleDefault(r.name, r.check, scope_types=list(r.scopes)) for r in rules]

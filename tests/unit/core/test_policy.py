@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+import pytest
+
 from core.auth.identity import Identity
 from core.auth.policy import Policy, Rule
 
@@ -49,3 +51,25 @@ def test_changed_policy_file_applies_immediately(tmp_path: Path) -> None:
     assert not policy.allows("plain", ADMIN, {})
     overrides.unlink()
     assert policy.allows("plain", ADMIN, {})
+
+
+def test_override_of_a_former_rule_name_still_applies(tmp_path: Path) -> None:
+    """An override of the new name takes precedence."""
+    overrides = tmp_path / "policy.yaml"
+    overrides.write_text("old: '!'\n")
+    policy = Policy([Rule("new", "role:admin", former_name="old")], overrides)
+    assert not policy.allows("new", ADMIN, {})
+    overrides.write_text("old: '!'\nnew: role:admin\n")
+    assert policy.allows("new", ADMIN, {})
+    overrides.unlink()
+    assert policy.allows("new", ADMIN, {})
+
+
+def test_override_without_effect_is_logged(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A rule that only helps to define other rules is not reported."""
+    overrides = tmp_path / "policy.yaml"
+    overrides.write_text("misspelled: '!'\nhelper: role:admin\nshow: (rule:helper)\n")
+    Policy([Rule("show", "!")], overrides)
+    assert caplog.messages == [f"{overrides}: the rule misspelled is unknown and has no effect"]
