@@ -24,7 +24,7 @@ from stackd.template.resolver import (
     json_size,
     value_at_path,
 )
-from stackd.template.value_checks import (
+from stackd.template.value_checks import check_map_key, (
     as_integer,
     check_scalar,
 )
@@ -204,7 +204,7 @@ def _substituted(
         expanded = {}
         for name, item in template.items():
             key = _substituted(resolver, name, values, location)
-            check_scalar(key, location)
+            check_map_key(key, location)
             expanded[key] = _substituted(resolver, item, values, location)
         return expanded
     return template
@@ -251,7 +251,8 @@ def map_replace(resolver: Resolver, raw: Any, location: str) -> Any:
     if not all(isinstance(argument, dict) for argument in (mapping or {}, keys, values)):
         raise TemplateFault("expected a map and a map of replacements", location)
     for name in mapping or {}:
-        check_scalar(keys.get(name), location)
+        if keys.get(name) is not None:
+            check_map_key(keys[name], location)
     names = {name: name if keys.get(name) is None else keys[name] for name in mapping or {}}
     if len(set(names.values())) < len(names):
         raise TemplateFault("the replacement would produce duplicate keys", location)

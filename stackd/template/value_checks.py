@@ -35,6 +35,13 @@ def check_scalar(value: Any, location: str) -> None:
         raise TemplateFault("expected a single value, not a list or a map", location)
 
 
+def check_map_key(value: Any, location: str) -> None:
+    """Raise TemplateFault unless `value` can be the key of a map in JSON."""
+    check_scalar(value, location)
+    if value is None or isinstance(value, bool):
+        raise TemplateFault("a map key must be a string or a number", location)
+
+
 def check_scalar_list(value: Any, location: str) -> None:
     """Raise TemplateFault unless `value` is a list without nested lists and maps."""
     if value is UNKNOWN:

@@ -74,7 +74,7 @@ def test_expression_time_budget_is_enforced(expression: str) -> None:
     """The budget covers all expressions of a template, and the next gets a new one."""
     evaluator = YaqlEvaluator(0.1)
     for text in (expression, "1"):
-        with pytest.raises(TemplateFault, match="too long"):
+        with pytest.raises(TemplateFault, match="timed out"):
             evaluator(text, {}, "here")
     assert YaqlEvaluator()("1 + 1", {}, "here") == 2
 

@@ -112,3 +112,15 @@ def test_fn_select_rejects_out_of_range_index(number: int) -> None:
     )
     with pytest.raises(TemplateFault, match="no value"):
         resolved_template.value({"Fn::Select": [number, ["a"]]}, "here")
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        {"map_replace": [{"a": 1}, {"keys": {"a": True}}]},
+        {"repeat": {"for_each": {"%key%": [True]}, "template": {"%key%": 1}}},
+    ],
+)
+def test_functions_cannot_produce_keys_that_json_cannot_encode(expression: Any) -> None:
+    with pytest.raises(TemplateFault, match="a map key must be"):
+        resolve(expression)
