@@ -64,7 +64,7 @@ def show(data: Path, *, as_json: bool) -> None:
         click.echo(json.dumps(key_rows, indent=2))
         return
     for row in key_rows:
-        click.echo(f"{row['number']:>6}  {row['role']:<10} {row['made']}")
+        click.echo(f"{row['number']:>6}  {row['role']:<10} {row['created']}")
 
 
 def describe_keys(installation: Installation) -> list[dict[str, object]]:
@@ -75,7 +75,9 @@ def describe_keys(installation: Installation) -> list[dict[str, object]]:
         {
             "number": number,
             "role": "staged" if number == 0 else "primary" if number == primary else "secondary",
-            "made": datetime.fromtimestamp(path.stat().st_mtime, UTC).isoformat(timespec="seconds"),
+            "created": datetime.fromtimestamp(path.stat().st_mtime, UTC).isoformat(
+                timespec="seconds"
+            ),
         }
         for number, path in sorted(numbers.items())
     ]

@@ -173,7 +173,7 @@ async def replace(db: Connection, service: Service, row: Row, definition: Row, a
     changed = {**row, **definition, "changed_us": now_us}
     if changed["state"] != row["state"]:
         changed |= {"state_us": now_us, "state_reason": SET_MANUALLY}
-    if changed["state_reason"] == never_fires_reason(row):
+    if changed["state_reason"].startswith(NEVER_FIRES_PREFIX):
         changed["state_reason"] = NOT_EVALUATED
     changed["due_us"] = due_us(changed, now_us)
     before, after = history_detail(row), history_detail(changed)

@@ -228,17 +228,17 @@ def test_alarm_that_can_never_match_reports_it_in_its_reason(
     alarm = site.create_alarm(event_alarm(event_rule=rule))
     path = f"/v2/alarms/{alarm['alarm_id']}"
 
-    def after_a_look() -> str:
+    def reason_after_evaluation() -> str:
         site.env.advance(60)
         site.run(Evaluator(site.meterd).evaluate_due())
         return str(site.alarming("GET", path).body["state_reason"])
 
     assert alarm["state_reason"] == "Not evaluated yet"
-    assert after_a_look().endswith(reason)
+    assert reason_after_evaluation().endswith(reason)
     assert site.alarming("PUT", path, event_alarm()).body["state_reason"] == "Not evaluated yet"
-    assert after_a_look() == "Not evaluated yet"
+    assert reason_after_evaluation() == "Not evaluated yet"
     site.alarming("PUT", path, event_alarm(event_rule=rule))
-    assert after_a_look().endswith(reason)
+    assert reason_after_evaluation().endswith(reason)
     site.env.advance(60)
     assert site.run(Evaluator(site.meterd).evaluate_due()) == 0
 
