@@ -24,8 +24,9 @@ from stackd.template.resolver import (
     json_size,
     value_at_path,
 )
-from stackd.template.value_checks import check_map_key, (
+from stackd.template.value_checks import (
     as_integer,
+    check_map_key,
     check_scalar,
 )
 

@@ -101,7 +101,7 @@ def test_long_listing_is_small_when_compressed() -> None:
         session=session,
         projects=[],
         rows=rows,
-        place="/console/bucket/b",
+        resource_url="/console/bucket/b",
         **variables,
     )
     plain = page.body

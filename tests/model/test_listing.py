@@ -240,7 +240,7 @@ class FakeReplicas:
     ) -> tuple[Mapping[int, wire.Page[Any]], Majority]:
         return {n: decode(list_page(self._indexes[n], call)) for n in self._up}, simple_majority(3)
 
-    async def settle(
+    async def resolve(
         self, call: wire.ListCall, row: wire.Row[Any], summary: type[Any]
     ) -> ListedRow[Any] | None:
         self.settled.append(row.name)

@@ -128,7 +128,7 @@ def test_deleted_stacks_are_purged_eventually(site: OrchestrationHarness) -> Non
 
     now_us = site.env.wall_us()
     assert site.run(purge_and_list(now_us=now_us)) == ["a", "b", "c"]
-    assert site.run(purge_and_list(now_us=now_us, kept_max=1)) == ["b", "c"]
+    assert site.run(purge_and_list(now_us=now_us, retained_max=1)) == ["b", "c"]
     assert site.run(purge_and_list(now_us=now_us + 2 * RETENTION_US)) == ["c"]
 
 

@@ -53,7 +53,7 @@ def test_templates_are_fetched_from_their_urls_once(
         ("http://127.0.0.2/t.yaml", "not public"),
         ("file:///etc/passwd", "only http"),
         ("{}/inward.yaml", "not public"),
-        ("{}/long.yaml", "longer than"),
+        ("{}/long.yaml", "larger than"),
         ("{}/none.yaml", "404"),
         ("http://cloud.test:8080/other-box/t.yaml", "no object"),
     ],
