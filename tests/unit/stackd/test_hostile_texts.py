@@ -35,7 +35,7 @@ HOSTILE = {
 
 @pytest.mark.parametrize("name", HOSTILE)
 def test_yaml_limits_apply_before_construction(name: str) -> None:
-    with pytest.raises(TemplateFault, match=r"too deep|non-finite number"):
+    with pytest.raises(TemplateFault, match=r"too deep|non-finite number|more than 1000 digits"):
         load_document(HOSTILE[name])
 
 
