@@ -301,9 +301,9 @@ def test_register_on_a_bad_sector_is_queued_for_repair(operation: str) -> None:
         node = await Node(world).start()
         parts = body_parts(1, inline_bytes=5000)
         assert (await node.accept(b"name", ballot(1), parts)).status == wire.OK
-        for path, data in node.platter.files.items():
+        for path, data in node.disk_state.files.items():
             if (offset := data.find(parts[2])) >= 0:
-                node.platter.unreadable[path] = range(offset, offset + 1)
+                node.disk_state.unreadable[path] = range(offset, offset + 1)
         call = node.read(b"name") if operation == "read" else node.prepare(b"name", ballot(2))
         assert (await call).status == wire.CORRUPT
         assert [lost.name for lost in node.device.damage.registers.values()] == [b"name"]
