@@ -162,7 +162,7 @@ def limits_of(
         ("vCPUs", compute, "totalCoresUsed", "maxTotalCores", ""),
         ("Memory", compute, "totalRAMUsed", "maxTotalRAMSize", "MiB"),
         ("Volumes", volumes, "totalVolumesUsed", "maxTotalVolumes", ""),
-        ("Disk space", volumes, "totalGigabytesUsed", "maxTotalVolumeGigabytes", "GB"),
+        ("Volume storage", volumes, "totalGigabytesUsed", "maxTotalVolumeGigabytes", "GB"),
     ]
     limits = [
         Limit(name, values[used], values[max_key], unit)

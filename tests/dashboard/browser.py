@@ -68,7 +68,7 @@ def log_in(context: Any, cloud: RunningCloud) -> Any:
     """Open a new tab and log in as the cloud's administrator."""
     page = context.new_page()
     page.goto(f"{origin_of(cloud)}/console")
-    page.get_by_label("Name").fill("admin")
+    page.get_by_label("User name").fill("admin")
     page.get_by_label("Password").fill(cloud.env["OS_PASSWORD"])
     page.keyboard.press("Enter")
     page.wait_for_url("**/console/overview")

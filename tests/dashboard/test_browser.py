@@ -81,7 +81,7 @@ def test_image_upload(page: Any, tmp_path: Path) -> None:
     page.get_by_text("qcow2 version 0").wait_for()
     page.locator("input[type=file]").set_input_files(tmp_path / "disk")
     page.get_by_role("button", name="Upload").click()
-    page.get_by_role("link", name="Launch server").wait_for()
+    page.get_by_role("link", name="Create server").wait_for()
     page.get_by_role("link", name="Images").first.click()
     assert page.get_by_role("link", name="broken").count() == 0
 
@@ -175,7 +175,7 @@ def test_main_flows_work_with_keyboard_only(page: Any, tmp_path: Path) -> None:
     tab_to(page, "notes.txt")
     page.keyboard.press("Enter")
     page.wait_for_url("**/object?*")
-    tab_to(page, "Create link")
+    tab_to(page, "Create presigned URL")
     page.keyboard.press("Enter")
     assert "X-Amz-Signature" in page.locator(".cmd pre").first.text_content()
     page.keyboard.type("gk")

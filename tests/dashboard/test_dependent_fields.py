@@ -40,8 +40,8 @@ def test_the_rule_form_uses_a_port_and_source_with_its_default_choices(
     assert admin.post(f"{page.path}/allow", **defaults).status == 400
     assert admin.post(f"{page.path}/allow", **defaults, port="22").status == 400
     page = admin.post(f"{page.path}/allow", **defaults, port="80", range=CIDR)
-    assert f"in Web (HTTP) {CIDR}" in page.main
-    assert "in SSH" not in page.main
+    assert f"Inbound Web (HTTP) {CIDR}" in page.main
+    assert "Inbound SSH" not in page.main
 
 
 def test_conflicting_credentials_are_rejected(own_site: ConsoleHarness) -> None:

@@ -83,7 +83,7 @@ FLOWS = {
     "bucket": Flow("buckets", "Create bucket", "create", "bucket", NAME_FIELD),
     "upload": Flow(BUCKET, "Upload files…", "upload", "bucket", "file={files}/*", "FOLDER={files}"),
     "download": Flow(OBJECT, "Download", "download", "got"),
-    "link": Flow(OBJECT, "Create link", "link", "link"),
+    "link": Flow(OBJECT, "Create presigned URL", "presign", "link"),
     "object deleted": delete_flow(BUCKET, "bucket", "it's here"),
     "bucket deleted": Flow(BUCKET, "Delete this bucket", "delete", "bucket"),
     "key": Flow("keys", "Create access key", "create S3 key", "key"),
@@ -143,7 +143,7 @@ FLOWS = {
     "security group": Flow("security-groups", "Create group", "create", "guard", NAME_FIELD),
     "rule": Flow(
         SECURITY_GROUP, "Add rule", "add rule", "guard", "port=22 source=range range=192.0.2.0/24",
-        "RANGE=192.0.2.0/24",
+        "CIDR=192.0.2.0/24",
     ),
     "rule ended": Flow(
         SECURITY_GROUP, "Delete rules", "delete rule", "guard", "", "RULE={rule}",
@@ -152,7 +152,7 @@ FLOWS = {
     "server": Flow(
         "servers/new", "Create", "create", "server",
         "name={name} image={guest} flavor={tiny} network={network} key=mine",
-        "IMAGE=guest SIZE=tiny NETWORK={name} KEY=mine",
+        "IMAGE=guest FLAVOR=tiny NETWORK={name} KEY=mine",
     ),
     "server guarded": Flow(
         SECURITY_GROUP, "Add server", "add server", "server", "server={server}", "SERVER={name}",
@@ -165,7 +165,7 @@ FLOWS = {
         "addresses", "Disassociate", "disassociate", "address", "", "ADDRESS={address}",
     ),
     "address given back": Flow(
-        "addresses", "Delete", "delete", "address", first=("Select {address}", "Release…"),
+        "addresses", "Release", "release", "address", first=("Select {address}", "Release…"),
     ),
     "address for nobody": Flow(
         "addresses", "Allocate", "allocate", "address", "", "NETWORK=public",

@@ -128,7 +128,7 @@ def test_server_lifecycle_through_console(guests: RunningCloud, chromium: Any) -
     assert "Associate floating IP" not in running.main
     assert "console.js" in client.get(f"{server_path}/screen").text
     image = client.post(f"{server_path}/image", name="web as it is").path
-    assert "Launch server" in wait_for_text(lambda: client.get(image), "Ready").main
+    assert "Create server" in wait_for_text(lambda: client.get(image), "Active").main
     client.post("/console/volumes", name="data", size="1")
     page = wait_for_text(lambda: client.get("/console/volumes"), "data available")
     [data] = page.values("//tr[contains(., 'data')]//input[@name='volume']/@value")

@@ -37,13 +37,13 @@ def test_image_import_from_url(site: ConsoleHarness, admin: ConsoleUser) -> None
     web = WebServer()
     web.files["/debian%2012.raw"] = bytes(4096)
     image_path = admin.post("/console/images", url=f"{web.url}/debian%2012.raw").path
-    page = admin.until(image_path, "Ready")
+    page = admin.until(image_path, "Active")
     web.close()
     assert len(site.calls) <= API_CALLS_MAX
     assert page.values("//h1/text()") == ["debian 12"]
-    [start] = page.values("//a[text()='Launch server']/@href")
+    [start] = page.values("//a[text()='Create server']/@href")
     assert start == f"/console/servers/new?image={image_path.rpartition('/')[2]}"
-    assert "debian 12 Ready 4.10 KB" in admin.get("/console/images").main
+    assert "debian 12 Active 4.10 KB" in admin.get("/console/images").main
     assert len(site.calls) <= API_CALLS_MAX
 
 
@@ -61,7 +61,7 @@ def test_failed_url_import_shows_error(admin: ConsoleUser) -> None:
 def test_image_upload_from_file(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The upload is streamed, and a format mismatch shows the service's error message."""
     image_path = upload_image(admin, "own")
-    assert "Ready" in admin.get(image_path).main
+    assert "Active" in admin.get(image_path).main
     queued = admin.post("/console/images", name="wrong", format="qcow2").path
     assert "has no data" in admin.get(queued).main
     rejected = admin.put(f"{queued}/file", bytes(512))
@@ -79,13 +79,13 @@ def test_image_sharing(site: ConsoleHarness, admin: ConsoleUser) -> None:
     assert "Shared with demo" in demo.get("/console/images").main
     assert "Shared with demo" in demo.get(image_path).main
     demo.post(f"{image_path}/accept")
-    assert "shared with you" in demo.get("/console/images").main
+    assert "Shared (another project)" in demo.get("/console/images").main
     assert demo.get(image_path).values("//button[text()='Delete…']") == []
     [member] = admin.get(image_path).values("//input[@name='member']/@value")
     admin.post(f"{image_path}/unshare", member=[member])
     assert demo.get(image_path).status == 404
     admin.post(f"{image_path}/open", visibility="public")
-    assert "all projects" in demo.get("/console/images").main
+    assert "Public" in demo.get("/console/images").main
 
 
 def test_resources_created_from_image_are_listed(site: ConsoleHarness, admin: ConsoleUser) -> None:

@@ -123,13 +123,14 @@ def test_floating_ip_lifecycle(cloud: Cloud) -> None:
     assert "no network yet" in rejected.values("//p[@role='alert']/text()")[0]
     page = cloud.admin.post("/console/addresses", network=network)
     [address] = page.values("//input[@name='address']/@value")
+    assert "floating IP 192.0.2." in cloud.admin.get(f"/console/network/{network}").main
     association = {"floatingip": {"port_id": cloud.port}}
     path = f"/network/v2.0/floatingips/{address}"
     assert cloud.site.call_api(cloud.admin, "PUT", path, association).status == 200
     assert cloud.admin.get("/console/addresses").values("//tbody//a/text()") == ["web"]
     assert cloud.admin.post(f"/console/address/{address}").values("//tbody//a/text()") == []
     confirmation = cloud.admin.post("/console/addresses/delete", address=[address])
-    assert "Delete this address permanently? 192.0.2." in confirmation.main
+    assert "Release this floating IP permanently? 192.0.2." in confirmation.main
     remaining = cloud.admin.post("/console/addresses/delete", address=[address], sure="yes")
     assert "No floating IPs" in remaining.main
 
@@ -138,16 +139,16 @@ def test_security_group_rules_can_be_managed(cloud: Cloud) -> None:
     """Rules are added by name or port range, and service errors appear next to the form."""
     group_path = cloud.admin.post("/console/security-groups", name="front").path
     rule = {"kind": "SSH", "port": "", "protocol": "tcp", "source": "range", "range": "10.0.0.0/8"}
-    assert "in SSH 10.0.0.0/8" in cloud.admin.post(f"{group_path}/allow", **rule).main
+    assert "Inbound SSH 10.0.0.0/8" in cloud.admin.post(f"{group_path}/allow", **rule).main
     ports = {**rule, "kind": "other", "port": "8000 - 8080", "source": "group", "range": ""}
     page = cloud.admin.post(f"{group_path}/allow", **ports)
-    assert "in TCP 8000 to 8080 servers in front" in page.main
+    assert "Inbound TCP 8000 to 8080 servers in front" in page.main
     assert len(cloud.site.calls) <= API_CALLS_MAX
     rejected = cloud.admin.post(f"{group_path}/allow", **{**rule, "range": "nonsense"})
     assert rejected.values("//p[@role='alert']")
     assert rejected.values("//input[@name='range']/@value") == ["nonsense"]
     [ssh] = page.values("//tr[contains(., 'SSH')]//input/@value")
-    assert "in SSH" not in cloud.admin.post(f"{group_path}/forbid", rule=[ssh]).main
+    assert "Inbound SSH" not in cloud.admin.post(f"{group_path}/forbid", rule=[ssh]).main
     listed = cloud.admin.get("/console/security-groups")
     assert "front TCP 8000 to 8080 from servers in front" in listed.main
     [group] = listed.values("//tr[contains(., 'front')]//input/@value")

@@ -134,7 +134,7 @@ def test_circles_are_named_by_failure_domain() -> None:
 def test_full_limits_are_reported() -> None:
     """Limits that are unused or far from full need no attention."""
     limits = [Limit("Servers", 10, 10), Limit("Memory", 900, 1024, "MiB"), Limit("Volumes", 0, 0)]
-    warnings = limit_warnings([*limits, Limit("Disk space", 1, 100, "GB")])
+    warnings = limit_warnings([*limits, Limit("Volume storage", 1, 100, "GB")])
     assert [(warning.severity, warning.title) for warning in warnings] == [
         ("bad", "Servers: quota reached"),
         ("warn", "Memory: quota nearly reached"),

@@ -29,7 +29,7 @@ resources: {slow: {type: OS::Heat::TestResource, properties: {action_wait_secs: 
 
 def log_in(page: Any, cloud: RunningCloud, site: str) -> None:
     page.goto(f"{site}/console")
-    page.get_by_label("Name").fill("admin")
+    page.get_by_label("User name").fill("admin")
     page.get_by_label("Password").fill(cloud.env["OS_PASSWORD"])
     page.keyboard.press("Enter")
     page.wait_for_url("**/console/overview")

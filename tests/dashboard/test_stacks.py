@@ -74,7 +74,7 @@ def test_nested_stacks_are_linked_and_read_only(
     group = "{type: OS::Heat::ResourceGroup, properties: {resource_def: {type: OS::Heat::None}}}"
     template = TEMPLATE.replace("resources:", f"resources:\n  group: {group}")
     stack_path = urlsplit(user.post("/console/stacks", name="app", template=template).url).path
-    outer = user.until(stack_path, "app create complete")
+    outer = user.until(stack_path, "app Create complete")
     assert "Update stack" in outer.main
     [link] = outer.values("//td/a/@href")
     inner = user.get(link)

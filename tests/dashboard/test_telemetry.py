@@ -48,7 +48,7 @@ def test_isolated_point_is_drawn_as_short_line() -> None:
 
 
 def test_chart_without_data_is_omitted() -> None:
-    assert chart_of("Disks", [("read", [])], (0, 60, 60), str) is None
+    assert chart_of("Disk I/O", [("read", [])], (0, 60, 60), str) is None
 
 
 def create_server(site: ConsoleHarness, user: ConsoleUser) -> str:
@@ -181,6 +181,8 @@ def test_alarm_lifecycle_through_console(site: ConsoleHarness) -> None:
     alarm_page = user.get(f"/console/alarm/{alarm}")
     assert "&lt;b&gt;busy&lt;/b&gt;" in alarm_page.text
     assert "https://example.org/hook" in alarm_page.main
+    assert "Comparison operator above" in alarm_page.main
+    assert "Metric CPU utilization, %" in alarm_page.main
     assert "busy" in user.post("/console/alarms/delete", alarm=alarm).text
     user.post("/console/alarms/delete", alarm=alarm, sure="yes")
     assert "No alarms" in user.get("/console/alarms").main

@@ -35,7 +35,7 @@ FORMAT_BY_EXTENSION = {  # Disk format by file extension. Distributions use .img
 }
 FORMATS = tuple(dict.fromkeys(FORMAT_BY_EXTENSION.values()))
 STATES = {
-    "active": State("Ready"),
+    "active": State("Active"),
     "queued": State("Queued", "off"),
     "saving": State("Importing", "move", is_transient=True),
     "uploading": State("Importing", "move", is_transient=True),

@@ -283,7 +283,7 @@ async def create_server(context: PageRequest) -> Response:
     created_key_name = private_key = ""
     try:
         if public_key and context.field("key") not in {"", NEW_KEY}:
-            text = "A server has one key. Clear the public key, or choose “a new key pair”."
+            text = "A server has one key. Clear the public key, or choose “New key pair”."
             raise Refused("TwoKeys", text)
         if public_key or context.field("key") == NEW_KEY:
             pair = {"name": context.field("name"), "type": "ssh"}

@@ -105,7 +105,9 @@ async def _confirm_delete(context: PageRequest, names: list[str]) -> Response:
         warning += f" You have no other access key for {context.session.project_name}."
         if context.session.is_admin:
             warning += " For administrators, the next ringstack env creates a new key."
-    title = "Delete this key?" if len(names) == 1 else f"Delete these {len(names)} keys?"
+    title = (
+        "Delete this access key?" if len(names) == 1 else f"Delete these {len(names)} access keys?"
+    )
     return await confirm(context, title, warning, "Delete", f"{PREFIX}/keys")
 
 

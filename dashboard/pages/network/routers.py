@@ -14,7 +14,12 @@ from dashboard.pages.network.networks import call_api
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each
 
-DEVICE_OWNER_LABELS = {"network:router_interface": "router", "network:dhcp": "DHCP"}
+DEVICE_OWNER_LABELS = {
+    "network:router_interface": "router",
+    "network:router_gateway": "router gateway",
+    "network:floatingip": "floating IP",
+    "network:dhcp": "DHCP",
+}
 
 
 async def network(context: PageRequest) -> Response:

@@ -73,16 +73,16 @@ def _format_rate(value: float) -> str:
 
 
 DISKS = ChartSpec(
-    "Disks", {"read": "disk.device.read.bytes", "written": "disk.device.write.bytes"}, _speed
+    "Disk I/O", {"read": "disk.device.read.bytes", "write": "disk.device.write.bytes"}, _speed
 )
 SERVER_CHARTS = (
-    ChartSpec("CPU", {"busy": "cpu_util"}, _percent, 100),
+    ChartSpec("CPU", {"utilization": "cpu_util"}, _percent, 100),
     ChartSpec("Memory", {"in use": "memory.usage"}, _megabytes),
     DISKS,
     ChartSpec("Network", {"in": "network.incoming.bytes", "out": "network.outgoing.bytes"}, _speed),
 )
 VOLUME_CHARTS = (
-    DISKS._replace(title="Disk I/O"),
+    DISKS,
     ChartSpec("Size", {"total": "volume.size"}, "{:.0f} GB".format),
 )
 BUCKET_METER_PREFIX = "storage.containers."
