@@ -61,7 +61,7 @@ def test_server_without_valid_host_shows_error(own_site: ConsoleHarness) -> None
     assert "is missing" in admin.get("/console/servers/new").main
     admin.post("/console/networks", name="own", range="10.0.7.0/24", way="")
     page = admin.get("/console/networks")
-    assert "own 10.0.7.0/24 admin" in page.main
+    assert "own 10.0.7.0/24 Private" in page.main
     rejected = admin.post("/console/networks", name="broken", range="nonsense", way="")
     assert rejected.status == 400
     assert "broken" not in admin.get("/console/networks").main

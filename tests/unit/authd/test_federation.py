@@ -193,7 +193,7 @@ def test_identity_provider_is_not_deleted_if_revocation_fails(
     put(site, "identity_providers/atomic", "identity_provider")
     path = f"{BASE}/identity_providers/atomic"
     with monkeypatch.context() as patch:
-        patch.setattr("authd.token.revocations.add", fail)
+        patch.setattr("authd.revocations.add", fail)
         assert site.admin("DELETE", path).status == 503
     assert site.admin("DELETE", path).status == 204
     assert site.admin("DELETE", path).status == 404
