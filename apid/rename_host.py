@@ -91,7 +91,10 @@ async def _tables(db: Connection) -> set[str]:
 
 
 def _columns(table_names: set[str]) -> list[tuple[sa.TableClause, sa.ColumnClause[str], str]]:
-    """Return (table, host name column, name suffix) for each existing table."""
+    """Return (table, column, suffix) for the columns in `table_names` that hold a host name.
+
+    The stored value is the host name followed by `suffix`. A table has one entry per suffix.
+    """
     tables = [
         sa.table(name, sa.column(HOST_COLUMNS[name]))
         for name in sorted(HOST_COLUMNS.keys() & table_names)

@@ -45,7 +45,7 @@ class Storage:
         self._volumes = volumes_on(env, self._store, installation.volume_keys)
 
     def volumes_of(self, service: str) -> Volumes:
-        """Return the volumes of a service."""
+        """Return the volume engine interface that manages the named service's volumes."""
         return self._volumes.for_service(service)
 
     async def account_of(self, project_id: str) -> Account:

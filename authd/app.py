@@ -72,7 +72,7 @@ def routes_of(service: Service) -> list[Route]:
 def create_app(service: Service, address: str) -> App:
     """Create the Identity API application.
 
-    `address` (`http://host:port`) is the default for requests that do not name one.
+    `address` (`http://host:port`) is used in links if a request has no valid Host header.
     """
     return App(
         service.env,

@@ -144,7 +144,11 @@ async def update_endpoint_address(
 
 
 def is_at_former_address(current: str, planned: str, former: Collection[str]) -> bool:
-    """Return True if `current` is the `planned` URL at a former address. Pure."""
+    """Return True if the endpoint URL `current` still uses an earlier address of this cloud. Pure.
+
+    That is the case if its HOST:PORT is in `former`, and it differs from the expected URL `planned`
+    in scheme or HOST:PORT but not in path.
+    """
     old, new = urlsplit(current), urlsplit(planned)
     address_differs = (old.scheme, old.netloc) != (new.scheme, new.netloc)
     return old.path == new.path and old.netloc in former and address_differs

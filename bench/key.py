@@ -18,7 +18,7 @@ VARIANTS = 8
 
 
 def key_name(number: int) -> str:
-    """Return the object name of a key."""
+    """Return the object name for a key number, such as `key-000042` for 42."""
     return f"key-{number:06}"
 
 
@@ -35,7 +35,7 @@ def key_size(number: int) -> int:
 
 
 def key_body(number: int) -> bytes:
-    """Return the object content of a key."""
+    """Return the deterministic content of the benchmark object with this key number."""
     return _body(key_size(number), number % VARIANTS)
 
 

@@ -91,7 +91,7 @@ def install_locust() -> None:
 
 
 async def fill(client: Client, container: str) -> None:
-    """Store every key once, or raise Failed."""
+    """Create the container and upload all `KEY_COUNT` benchmark objects, or raise Failed."""
     (await client.create_container(container)).expect()
 
     async def put(number: int) -> Response:
@@ -184,7 +184,7 @@ def read_failures(path: Path) -> dict[str, int]:
 
 
 def result_of(entry: dict[str, Any]) -> RequestResult:
-    """Convert a locust statistics entry to a report line."""
+    """Convert a locust statistics entry to a `RequestResult`."""
     requests = int(entry["num_requests"])
     span = float(entry["last_request_timestamp"] or 0) - float(entry["start_time"] or 0)
     times = {float(ms): int(number) for ms, number in entry["response_times"].items()}

@@ -213,7 +213,7 @@ async def run_client(root: Path, seconds: float) -> dict[str, float]:
 
 
 async def with_client_load(root: Path, mib: int) -> dict[str, object]:
-    """Measure client latency alone and during a rebuild that yields to clients."""
+    """Measure client latency without a repair, then during a throttled device rebuild."""
     storage = StorageProcesses(root)
     cluster = Cluster(RealEnv(), build_epoch(root), KEY, background=True)
     try:
@@ -238,7 +238,10 @@ async def with_client_load(root: Path, mib: int) -> dict[str, object]:
 
 
 async def compare(root: Path, count: int) -> dict[str, float]:
-    """Measure how long it takes to verify that two devices have identical registers."""
+    """Measure how long repair takes to verify that two devices hold identical data.
+
+    Each device is first filled with `count` registers (replicated metadata records).
+    """
     epoch = build_epoch(root)
     servers = []
     loading_s = time.perf_counter()
@@ -267,7 +270,10 @@ async def compare(root: Path, count: int) -> dict[str, float]:
 
 
 def fill(device: Device, count: int) -> None:
-    """Insert registers directly into a device's index, as log replay would."""
+    """Insert `count` synthetic registers (metadata records) directly into a device's index.
+
+    The records are applied as during log replay, but nothing is written to the log.
+    """
     from objectd.log import record as records
     from objectd.log.record import LogPosition, RecordHeader, RegisterHead
     from objectd.log.segment_scanner import ScannedRecord

@@ -74,7 +74,7 @@ def measure(part_power: int, seed: int, *, peer_python: Path | None) -> dict[str
 
 
 def _run(command: list[str], task: dict[str, Any]) -> dict[str, Any]:
-    """Run one builder and evaluate the tables that it writes."""
+    """Run a ring builder as a subprocess, and add each ring's `score` to its report."""
     with tempfile.TemporaryDirectory() as directory:
         process = subprocess.run(
             command,

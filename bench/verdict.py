@@ -124,7 +124,10 @@ def verdicts(figures: Figures, targets: Iterable[str], peer: str) -> list[PeerCo
 
 
 def shares(figures: Figures, targets: Iterable[str], ceilings: Ceilings) -> list[CeilingShare]:
-    """Compare each target with the machine's upper bounds, assuming three replicas."""
+    """Return each target's throughput relative to the machine's disk, HTTP and MD5 limits.
+
+    The disk write limits are divided by `REPLICAS`, because each PUT writes that many copies.
+    """
     bounds = (
         ("4 KiB PUT vs. synced appends", SMALL_PUT, ceilings.synced_blocks_per_second / REPLICAS),
         ("4 KiB GET vs. bare server", SMALL_GET, ceilings.bare_answers_per_second),

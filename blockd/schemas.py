@@ -37,7 +37,7 @@ def uuid(value: Any, where: str) -> None:
 
 
 def flag(value: Any, where: str) -> None:
-    """Validate a boolean in any of its accepted spellings."""
+    """Validate a boolean, or a string or integer that is listed in `TRUE` or `FALSE`."""
     if isinstance(value, (bool, int, str)) and (value in TRUE or value in FALSE):
         return
     raise invalid_field(where, value, "is not a boolean")

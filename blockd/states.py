@@ -110,7 +110,7 @@ class BackupEvent(Enum):
 
 
 def idle_status(attachments: Iterable[str]) -> str:
-    """Return the status of an idle volume, given the statuses of its attachments."""
+    """Return a volume's status, given its attachments' statuses, when no operation is running."""
     statuses = set(attachments)
     if not statuses:
         return "available"

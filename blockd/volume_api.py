@@ -137,7 +137,7 @@ class VolumeAPI:
         the deletion uses `cascade` and `force`: it also deletes the snapshots, and ignores the
         volume's status and incomplete attachments.
 
-        A volume that is only busy is deleted when it becomes idle.
+        If only pending jobs or snapshot deletions block the deletion, a job retries it later.
         """
         await delete_volume.delete_if_unreferenced(db, self._service, context, volume_id)
 

@@ -33,7 +33,7 @@ Body = dict[str, Any]
 
 
 class OpenStack:
-    """Client for paths such as `/network/v2.0` and `/compute/v2.1`. Call `log_in` first."""
+    """The CLI's administrator client for this cloud's OpenStack APIs. Call `log_in` first."""
 
     def __init__(self, installation: Installation) -> None:
         config = installation.config()

@@ -34,9 +34,10 @@ class Credentials(NamedTuple):
 
 
 def credentials_of(installation: Installation) -> Credentials:
-    """Return the current credentials, or the stored ones if the cloud is down.
+    """Fetch the administrator's credentials from the running cloud.
 
-    Raises the same errors as `OpenStack.log_in`.
+    If the cloud is down, return the credentials stored in the data directory. Raises the same
+    errors as `OpenStack.log_in`.
     """
     if installation.supervisor_pid() is None:
         return Credentials(installation.secrets())

@@ -24,7 +24,11 @@ SYSTEM_DATA_DIR_FILE = Path("/etc/ringstack/data")
 
 
 def default_data() -> Path:
-    """Return the data directory of the selected cloud, or the default for a new one."""
+    """Return the data directory to use if `--data` is not given.
+
+    The environment variable `DATA_DIR_VARIABLE` takes precedence, then the first standard location
+    that holds a cloud, then the default location for a new cloud.
+    """
     if from_environment := os.environ.get(DATA_DIR_VARIABLE):
         return expand_path(Path(from_environment))
     return next((data for data in _candidates() if _is_cloud(data)), default_data_dir())

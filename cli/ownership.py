@@ -20,7 +20,10 @@ from core.installation import Installation
 
 
 def restore_owner(installation: Installation) -> None:
-    """Give root-owned files in a user's cloud to that user. Do nothing unless running as root."""
+    """Change root-owned files in the data and device directories to each directory's owner.
+
+    Do nothing unless this process runs as root and another user owns the data directory.
+    """
     if os.geteuid() or not installation.exists or not installation.data.stat().st_uid:
         return
     # Imported here because it is slow to load.

@@ -16,7 +16,7 @@ from core.sql.rows import Row
 
 
 def policy_target(row: Row) -> dict[str, str]:
-    """Return the policy target for a row."""
+    """Return the attributes of a row that policy rules check: its project ID and user ID."""
     return {"project_id": row["project_id"], "user_id": row.get("user_id") or ""}
 
 
@@ -48,7 +48,10 @@ async def get_visible_server(db: Connection, call: ApiRequest, name: str | None 
 
 
 async def get_authorized_server(db: Connection, call: ApiRequest) -> Row:
-    """Return the visible server of the path, after enforcing the route's policy rule."""
+    """Return the server named in the request path, after enforcing the route's policy rule.
+
+    Raises Fault 404 if the server is missing or the caller may not see it.
+    """
     row = await get_visible_server(db, call)
     call.allow(of=policy_target(row))
     return row

@@ -19,7 +19,11 @@ DELETE_BATCH_SIZE = 1000  # Servers per DELETE statement.
 
 
 async def purge_expired(db: Connection, now_us: int, retained_max: int = RETAINED_MAX) -> None:
-    """Delete expired tokens and old deleted servers, keeping `retained_max` per project."""
+    """Delete expired console tokens, and purge the rows of deleted servers.
+
+    A server is purged if it was deleted more than `RETENTION_US` ago, or if it is not among the
+    `retained_max` most recently deleted servers of its project.
+    """
     console, table = tables.console, servers.TABLE
     await rows.delete(db, console, console.c.expires_us < now_us)
     rank = sa.func.row_number().over(

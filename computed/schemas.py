@@ -34,7 +34,7 @@ def uuid(value: Any, where: str) -> None:
 
 
 def flag(value: Any, where: str) -> None:
-    """Validate a boolean in any accepted spelling."""
+    """Validate a JSON boolean, or one of the strings in `TRUE` and `FALSE`, such as "true"."""
     if isinstance(value, (bool, str)) and (value in TRUE or value in FALSE):
         return
     raise invalid_field(where, value, "is not a boolean")

@@ -48,9 +48,9 @@ class Service:
     observed_state_changed: NotifierRegistry = field(default_factory=NotifierRegistry)
 
     def context(self, project_id: str = "", user_id: str = "") -> RequestContext:
-        """Return a context for background work on a user's behalf, with member rights.
+        """Return a request context in which background work acts as a user with the member role.
 
-        Without `project_id`, return the service's own context.
+        Without `project_id`, return a context with the compute service's own identity.
         """
         identity = on_behalf(project_id, user_id) if project_id else SERVICE
         return RequestContext(self.policy, identity)

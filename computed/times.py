@@ -24,9 +24,10 @@ def format_precise_time(us: int | None) -> str | None:
 
 
 def end_of(us: int) -> int:
-    """Return the last microsecond that a client's timestamp covers.
+    """Return the inclusive upper bound for a client's timestamp, in microseconds.
 
-    A whole-second value covers that entire second, because times are displayed without fractions.
+    If `us` is a whole second, return the last microsecond of that second, because the API displays
+    times without fractions. Return any other value unchanged.
     """
     return us if us % SECOND_US else us + SECOND_US - 1
 

@@ -29,12 +29,15 @@ def pack_ballot(stage: int, clock_us: int, proposer: int, config: int = 0) -> by
 
 
 def config_of(ballot: bytes) -> int:
-    """Return the epoch of the replica set that a ballot is for."""
+    """Return the ballot's config field: the ring epoch in which the replicas last changed."""
     return int.from_bytes(ballot[:3], "big")
 
 
 def stage_of(ballot: bytes) -> int:
-    """Return the range stage of a ballot."""
+    """Return the ballot's stage: the number of times that its index range had been fenced.
+
+    After an index range is fenced, its replicas reject requests with a lower stage.
+    """
     return int.from_bytes(ballot[3:6], "big")
 
 

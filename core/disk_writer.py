@@ -89,9 +89,11 @@ class Writer:
         self._ended_s = self._took_s = 0.0  # End time and duration of the last operation.
 
     def run_now(self, operation: Callable[[], None]) -> bool:
-        """Run `operation` inline if the disk is fast and idle at least half of the time.
+        """Run `operation` in the calling thread and return True, if the disk is fast and idle.
 
-        Otherwise do nothing and return False.
+        The previous operation must have taken less than `FAST_WRITE_S`, and the disk must have been
+        idle for longer than that operation took. If not, or if blocking the event loop is currently
+        not allowed, return False without running `operation`.
 
         Raises:
             OSError: The operation failed.

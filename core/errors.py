@@ -69,9 +69,10 @@ class Full(Unavailable):
 
 
 class Stale(Unavailable):
-    """The replicas rejected a request because its range stage is older than theirs.
+    """The replicas rejected a request because its index range has since been fenced.
 
-    The caller must reload the container's settings and retry. `stage` is the replicas' stage.
+    Each fencing raises the range's stage counter, and `stage` is the replicas' current value. The
+    caller must reload the container's settings and retry.
     """
 
     def __init__(self, stage: int) -> None:

@@ -21,7 +21,11 @@ RESERVED_PREFIX = "os_glance_"
 
 
 def properties_of(metadata: Mapping[str, Any]) -> dict[str, str]:
-    """Return the entries that are free-form properties, not attributes or reserved."""
+    """Return the entries of `metadata` that may become free-form image properties.
+
+    Image attributes such as `owner`, names with the reserved prefix and non-string values are
+    omitted.
+    """
     return {
         name: value
         for name, value in metadata.items()

@@ -87,7 +87,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def host_of(config: Config) -> str:
-    """Return this machine's client address in URL form."""
+    """Return the host at which clients reach this machine, formatted for use in a URL.
+
+    An IPv6 address is enclosed in brackets. A wildcard listen address becomes 127.0.0.1.
+    """
     host = "127.0.0.1" if config.listen in {"0.0.0.0", "::"} else config.listen  # noqa: S104
     return f"[{host}]" if ":" in host else host
 

@@ -23,7 +23,10 @@ NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
 class Ballast:
-    """The ballast file of one directory; `size` is the reserved space in bytes."""
+    """A placeholder file that reserves disk space, to be freed when the disk fills up.
+
+    `size` is the reserved space in bytes.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / NAME
@@ -35,14 +38,14 @@ class Ballast:
         return 0
 
     def balance(self) -> None:
-        """Release ballast if the disk is nearly full, or refill it if space is plentiful."""
+        """Shrink the placeholder file if the disk is nearly full; regrow it if space is ample."""
         if self.size < BYTES:
             self._fill()
         if self.size and _free_bytes(self._path.parent) < LOW_SPACE_BYTES:
             self.release()
 
     def release(self) -> bool:
-        """Release one step of ballast; return False if none is left."""
+        """Free up to `STEP_BYTES` of the reserved space; return False if none was reserved."""
         if not self.size:
             return False
         left = max(0, self.size - STEP_BYTES)

@@ -183,7 +183,7 @@ async def set_password(context: PageRequest, user_id: str, old: str, new: str) -
 async def log_in_again(context: PageRequest, session: Session, password: str) -> Session | None:
     """Start a new session for the same user and project with a password.
 
-    Return None if the password is not sufficient.
+    Return None if Keystone issues no token, for example because it also requires a passcode.
     """
     user = {"id": session.user_id, "password": password}
     identity = {"methods": ["password"], "password": {"user": user}}

@@ -69,12 +69,12 @@ class Hasher:
 
 
 def raw_volume_id(volume_id: str) -> str:
-    """Return the ID of the volume that holds a volume's raw conversion."""
+    """Return the ID of the volume for the raw-format copy of the image stored in `volume_id`."""
     return f"{volume_id}-raw"
 
 
 def location_url(volume_id: str, snapshot_id: str) -> str:
-    """Return the location URL that services use for a frozen volume."""
+    """Return the `ringstack://VOLUME/SNAPSHOT` URL that identifies a volume snapshot."""
     return f"{SCHEME}{volume_id}/{snapshot_id}"
 
 
@@ -167,11 +167,17 @@ class ImageStore:
         return hasher.result()
 
     async def freeze(self, volume_id: str, *, raw: bool = False) -> None:
-        """Make a volume, or its raw conversion, immutable by taking its snapshot."""
+        """Snapshot an image's volume, so that its data is immutable and can be cloned.
+
+        With `raw`, snapshot the volume that holds the image's raw-format copy instead. In both
+        cases the snapshot's ID is `volume_id`.
+        """
         await self._volumes.snapshot(raw_volume_id(volume_id) if raw else volume_id, volume_id)
 
     async def clone_snapshot(self, volume_id: str, source_id: str, snapshot_id: str) -> int:
-        """Clone a block storage snapshot into a frozen volume and return its byte size.
+        """Clone a Block Storage snapshot into the new image volume `volume_id`.
+
+        Snapshot the new volume to make its data immutable, and return its size in bytes.
 
         Raises:
             NotFound: The source snapshot does not exist.
@@ -181,14 +187,18 @@ class ImageStore:
         return info.size
 
     async def view(self, volume_id: str, *, frozen: bool) -> Disk:
-        """Open a frozen or staged volume read-only, or raise NotFound."""
+        """Open an image's volume read-only, or raise NotFound.
+
+        With `frozen`, open the snapshot that `freeze` took. Without it, open the volume itself, as
+        is needed for staged data.
+        """
         return await self._volumes.view(volume_id, snapshot_id=volume_id if frozen else None)
 
     async def read(self, volume_id: str, offset: int, length: int) -> AsyncIterator[bytes]:
-        """Yield a byte range of a frozen volume.
+        """Yield a byte range of an image's data, read from the snapshot of its volume.
 
-        A zero length reads nothing, because an empty image has no volume. Raises NotFound,
-        Unavailable or Corrupt.
+        If `length` is 0, the volume is not opened, because an empty image has none. Raises
+        NotFound, Unavailable or Corrupt.
         """
         if not length:
             return
@@ -203,7 +213,10 @@ class ImageStore:
             await disk.close()
 
     async def digest(self, volume_id: str, size: int) -> DataDigest:
-        """Compute a frozen volume's digests at idle CPU priority, without reading holes."""
+        """Return the size, MD5 and SHA-512 of the first `size` bytes of an image volume's snapshot.
+
+        Hashing runs at idle CPU priority. Holes are hashed as zeros without being read.
+        """
         hasher = Hasher()
         disk = await self.view(volume_id, frozen=True)
         try:
@@ -229,7 +242,7 @@ class ImageStore:
                 await offload(partial(hasher.add_zeros, min(HOLE_BYTES, remaining)), idle=True)
 
     async def discard(self, volume_id: str) -> None:
-        """Delete a volume and its raw conversion.
+        """Delete an image's volume and the volume with its raw-format copy, if there is one.
 
         Existing clones keep their data. The call is idempotent and does nothing if `volume_id` is
         "".

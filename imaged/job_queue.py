@@ -69,7 +69,10 @@ async def queue_discard(db: Connection, service: Service, volume_id: str) -> Non
 
 @contextlib.asynccontextmanager
 async def discard_on_abort(service: Service, volume_id: str) -> AsyncIterator[None]:
-    """Discard the volume if the job attempt is lost or cancelled within the block."""
+    """Queue the deletion of a volume if the current job attempt is aborted within the context.
+
+    An attempt is aborted if it loses its lease (`AttemptLost`) or is cancelled.
+    """
     try:
         yield
         await attempt.confirm()  # From here on, deleting the image also finds the volume.

@@ -201,9 +201,10 @@ def _parse_value_list(text: str) -> frozenset[str]:
 def is_listed(
     row: Row, request: ListQuery, *, project_id: str, admin: bool, status: str | None
 ) -> bool:
-    """Return True if an image belongs in a listing.
+    """Return True if an image is visible to the caller and matches a list request's filters.
 
-    `status` is the member status of the caller's project, or None.
+    `status` is the image member status of the caller's project, such as `accepted`, or None if the
+    project is not a member.
     """
     is_owner = bool(project_id) and row["owner"] == project_id
     if not admin and not is_owner:

@@ -55,7 +55,7 @@ class Location(msgspec.Struct, frozen=True):
 
 
 def parse_location(url: str) -> Location | None:
-    """Parse a location URL, or return None if it is not a frozen volume URL."""
+    """Parse a `ringstack://VOLUME/SNAPSHOT` URL, or return None if `url` has another form."""
     match = LOCAL_URL.fullmatch(url)
     return None if match is None else Location(match[1], match[2])
 
@@ -104,7 +104,9 @@ async def start_clone(
 
 
 async def clone_location(service: Service, job: Row) -> Finish:
-    """Job handler that clones the source snapshot into a new volume for this attempt.
+    """Job handler that fills an image by cloning the volume snapshot given as its location.
+
+    Each attempt at the job clones into a new volume, and discards the previous attempt's volume.
 
     Raises:
         Refused: The snapshot cannot be used.
@@ -160,7 +162,7 @@ async def on_clone_failure(service: Service, db: Connection, job: Row, reason: s
 
 
 async def request_boot_form(db: Connection, service: Service, row: Row) -> None:
-    """Queue the conversion of an active image to its boot form."""
+    """Queue a job that converts an active image to raw format (its boot form)."""
     await rows.update(db, images.TABLE, row["id"], {"boot_form": states.REQUESTED})
     await job_queue.add(
         db, service, job_queue.create_job(service, job_queue.CONVERT, row["id"], row["owner"])
@@ -168,12 +170,13 @@ async def request_boot_form(db: Connection, service: Service, row: Row) -> None:
 
 
 async def wait_for_boot_form(service: Service, row: Row) -> Row:
-    """Wait for an image's boot form, requesting it if needed, and return the row.
+    """Wait until an image's data is available in raw format, and return the image's current row.
 
-    This may take minutes.
+    The conversion is started if necessary and may take minutes. If the image is neither active nor
+    deleted, return `row` at once.
 
     Raises:
-        Fault: 404 if the image is removed meanwhile, or 409 if no boot form is possible.
+        Fault: 404 if the image is removed meanwhile, or 409 if it cannot be converted.
     """
     if row["status"] not in READABLE_STATUSES:
         return row
@@ -194,9 +197,10 @@ async def wait_for_boot_form(service: Service, row: Row) -> Row:
 
 
 def boot_form_state(row: Row, *, retry_failed: bool = False) -> str:
-    """Return the state of an image's boot form.
+    """Return whether an image's data is available in raw format (its boot form).
 
-    With `retry_failed`, a failed conversion counts as REQUESTED so that it is retried.
+    The result is READY, REQUESTED if a conversion is still needed, or IMPOSSIBLE. With
+    `retry_failed`, a failed conversion counts as REQUESTED so that it is retried.
     """
     source_format = boot_source_format(row["disk_format"], row["container_format"])
     if source_format is None:
@@ -219,9 +223,9 @@ def _no_boot_form_reason(row: Row) -> str:
 
 
 def boot_location(row: Mapping[str, Any]) -> Location | None:
-    """Return the location to clone volumes from, or None if there is none yet.
+    """Return the snapshot with an image's data in raw format, from which volumes are cloned.
 
-    A deactivated image also has none.
+    Return None if the image has no data, has not been converted to raw, or is deactivated.
     """
     if row["status"] not in READABLE_STATUSES or not row["volume_id"]:
         return None
@@ -233,9 +237,10 @@ def boot_location(row: Mapping[str, Any]) -> Location | None:
 
 
 def render_locations(row: Row) -> list[dict[str, Any]]:
-    """Return an active image's locations; `form` is the disk format of each.
+    """Return the API representation of an image's locations, or [] unless it is active.
 
-    An image in any other status has none.
+    The first entry is the original data. A second entry is the raw-format copy, if there is one. In
+    each entry, `metadata.form` is the disk format.
     """
     if row["status"] != states.ACTIVE or not row["volume_id"]:
         return []

@@ -50,7 +50,7 @@ def create_worker(service: Service) -> tuple[Worker[Service], Uploader]:
 
 
 async def _convert(service: Service, converter: Converter, job: Row) -> Finish:
-    """Job handler that converts an image to its boot form.
+    """Job handler that converts an image to raw format, so that volumes can be cloned from it.
 
     Raises:
         Refused: The image cannot be converted.
@@ -70,6 +70,6 @@ async def _convert(service: Service, converter: Converter, job: Row) -> Finish:
 
 
 async def on_convert_failure(service: Service, db: Connection, job: Row, reason: str) -> None:
-    """Mark the boot form as impossible. A later request retries the conversion."""
+    """Record that an image's conversion to raw format failed. A later request retries it."""
     del service, reason
     await rows.update(db, images.TABLE, job["subject_id"], {"boot_form": states.IMPOSSIBLE})

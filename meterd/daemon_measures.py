@@ -104,7 +104,11 @@ class DaemonMeasures:
         return msgspec.msgpack.decode(chunks[0] if len(chunks) == 1 else b"".join(chunks))
 
     async def _exchange_frame(self, operation: int, body: bytes) -> tuple[int, bytes]:
-        """Exchange one frame; return the continuation number (0 if none) and the chunk."""
+        """Send one request frame to the meter daemon and return (continuation number, data).
+
+        A reply that exceeds one frame arrives in parts. The continuation number requests the next
+        part, and is 0 if the reply is complete.
+        """
         frame = await self._link.request(operation, 0, b"", body)
         if frame.status == wire.FAILED:
             raise error_of(msgspec.msgpack.decode(frame.head, type=Failure))

@@ -56,7 +56,11 @@ class InProcessMeasures:
 
 
 class LocalMeasures(InProcessMeasures):
-    """Test implementation that passes calculations through msgpack, like the daemon."""
+    """In-process `Measures` for tests.
+
+    Calculation requests and results are encoded and decoded with msgpack, as in calls to the meter
+    daemon.
+    """
 
     def __init__(self, points: Points) -> None:
         super().__init__(points, MemorySigned())

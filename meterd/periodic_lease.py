@@ -13,7 +13,9 @@ SECOND_US = 1_000_000
 
 
 async def try_acquire(service: Service, name: str, every_s: int) -> bool:
-    """Return True if the task is due and this process has claimed the interval.
+    """Claim a periodic task's current run, and return True if this process must run it.
+
+    Only one process succeeds in each interval of `every_s` seconds.
 
     Raises:
         Unavailable: The database is unavailable.
@@ -37,5 +39,9 @@ async def try_acquire(service: Service, name: str, every_s: int) -> bool:
 
 
 def _is_due(row: Row | None, now_us: int, every_us: int) -> bool:
-    """Return True if the task is due, or scheduled more than one interval ahead."""
+    """Return True if the periodic task has never run or its due time has been reached.
+
+    A due time more than one interval ahead, as written by a clock that was ahead, also counts as
+    due.
+    """
     return row is None or not now_us < row["due_us"] <= now_us + every_us

@@ -64,9 +64,10 @@ async def purge_project(service: Service, row: Row) -> Finish:
 
 
 async def _delete_batch(db: Connection, project_id: str) -> list[str] | None:
-    """Delete one batch of a project's data.
+    """Delete one batch of a project's alarms, resources, metrics or Prometheus series.
 
-    Data that the project measured for other projects belongs to those projects and is kept.
+    A resource that this project created but that belongs to another project is kept, with its
+    metrics.
 
     Returns:
         The IDs of the deleted metrics, or None if nothing is left to delete.

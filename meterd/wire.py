@@ -46,9 +46,9 @@ class Page(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Request(msgspec.Struct, array_like=True, frozen=True):
-    """A calculation request: its name, its argument and the requester.
+    """A request to run the calculation `name` on the argument `request` in the meter daemon.
 
-    `ticket` is unique within one connection.
+    `ticket` identifies the calculation within its connection, so that the client can cancel it.
     """
 
     name: str
@@ -73,9 +73,10 @@ def encode(argument: Any) -> bytes:
 
 
 def split_into_bodies(batch: Batch, bytes_max: int = WRITE_BYTES_MAX) -> Iterator[bytes]:
-    """Split a batch into as many encoded call bodies as needed.
+    """Encode a batch of points as one or more RPC bodies, splitting it to fit `bytes_max`.
 
-    The errors are those of `encode`.
+    Raises:
+        Refused: A part of the batch cannot be encoded (see `encode`).
     """
     points = sum(len(incoming.timestamps) for incoming in batch.values())
     body = encode(batch) if points * 9 <= FRAME_BYTES_MAX else b""

@@ -104,7 +104,7 @@ class PortAPI:
         ]
 
     async def network(self, db: Connection, network_id: str) -> Network:
-        """Return a network that is already in use, without checking access.
+        """Return a network without checking access, such as the network of a server's port.
 
         Raises:
             NotFound: The network does not exist.
@@ -164,7 +164,7 @@ class PortAPI:
         return by_port
 
     async def network_names(self, db: Connection, ids: Collection[str]) -> dict[str, str]:
-        """Return the names of networks already in use, by ID, without checking access."""
+        """Return the names of the given networks that exist, by ID, without checking access."""
         table = network.network
         statement = sa.select(table.c.id, table.c.name).where(table.c.id.in_(ids))
         return (
@@ -348,7 +348,10 @@ def _binding_attributes(binding: Binding) -> Row:
 
 
 def _check_dns_name(port: Row, binding: Binding) -> None:
-    """Raise Conflict if the port already has another name, as Nova does (PortNotUsableDNS)."""
+    """Raise Conflict if the port has a `dns_name` that differs from the server's host name.
+
+    Nova raises the same error, PortNotUsableDNS.
+    """
     if port["dns_name"] not in {"", binding.hostname}:
         raise in_use(
             "PortNotUsableDNS",

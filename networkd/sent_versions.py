@@ -18,7 +18,11 @@ VERSIONS_MAX = 16
 
 
 class Version(NamedTuple):
-    """The ports and routers of one sent state, and the last change number it includes."""
+    """A summary of one desired state that was sent to a host.
+
+    `resource_ids` holds its port and router IDs. `number` is the change log position at which the
+    state was built.
+    """
 
     resource_ids: frozenset[str]
     number: int
@@ -55,7 +59,7 @@ class SentVersions:
         return frozenset() if sent is None else sent.resource_ids
 
     def number(self, host: str, version: str) -> int:
-        """Return the last change number included in a version, or 0 if it is unknown."""
+        """Return the change log position at which a sent state was built, or 0 if it is unknown."""
         sent = self._version(host, version)
         return 0 if sent is None else sent.number
 

@@ -22,7 +22,7 @@ IDLE_EVERY_S = 1.0
 
 
 class RingFiles:
-    """The conductor's persistent state, stored in this machine's ring directory."""
+    """The files in this machine's ring directory that hold the state of a ring change."""
 
     def __init__(self, env: Env, store: RingStore) -> None:
         self._env = env
@@ -106,7 +106,7 @@ class RingFiles:
 
 
 async def conduct(conductor: Conductor) -> None:
-    """Advance the conductor in a loop, forever."""
+    """Run the steps of any ring change in progress, in an endless loop that logs failures."""
     last: Progress | None = None
     while True:
         try:

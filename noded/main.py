@@ -133,7 +133,10 @@ def stage_returning_devices(rings: RingStore, nodes: set[str]) -> bool:
 
 
 def release_removed_devices(installation: Installation, epoch: Epoch) -> None:
-    """Delete the records of devices that have left the ring, so they can be reused."""
+    """Delete this node's `device-<ID>` files for IDs that are no longer in the ring.
+
+    This allows the removed devices to be used again.
+    """
     ids = {device.id for device in epoch.devices}
     for path in installation.known.glob("device-*"):
         number = path.name.removeprefix("device-").partition(".")[0]

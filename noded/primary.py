@@ -32,9 +32,10 @@ TOKEN_S = 3600
 
 
 def create_cluster(installation: Installation, config: Config) -> None:
-    """Make this node the primary of a one-node cluster, listed at its current address.
+    """Create a one-node cluster with this node as its primary node.
 
-    `config.cluster_listen` must be set.
+    If the cluster already exists, only update this node's address in the membership list. The
+    address is `config.cluster_listen`, which must be set.
     """
     directory, address = installation.identity, f"tls:{config.cluster_listen}"
     if (directory / MEMBERSHIP_FILE).exists():
@@ -57,9 +58,10 @@ def create_cluster(installation: Installation, config: Config) -> None:
 
 
 def rename_primary(installation: Installation, config: Config) -> None:
-    """Reissue the certificate and list entry of a one-node cluster for a new name and zone.
+    """Apply a new node name and zone to the only node of a cluster.
 
-    The operation is idempotent.
+    Reissue the node's certificate and replace its entry in the membership list. The operation is
+    idempotent.
     """
     directory, old = installation.identity, membership_of(installation)
     (listed,) = old.members
@@ -132,10 +134,11 @@ def require_newest(membership: Membership, epoch: Epoch | None) -> None:
 
 
 def admit(installation: Installation, request: JoinRequest, now_us: int) -> JoinResponse:
-    """Admit a joining node: issue its certificate, list it and stage its devices.
+    """Add a joining node to the cluster, and return its certificate and the cluster state.
 
-    The token is checked and consumed under the ring's lock, so only one of several concurrent
-    requests succeeds.
+    Issue the node's certificate, add the node to the membership list and stage its devices in the
+    draft ring. The join token is checked and consumed under the ring's lock, so only one of several
+    concurrent requests with that token succeeds.
 
     Raises:
         Refused: The token, key or data format is invalid, or this node cannot admit others.
@@ -208,7 +211,10 @@ def key_files(installation: Installation) -> dict[str, bytes]:
 
 
 def with_devices(draft: Draft, epoch: Epoch, request: JoinRequest) -> Draft:
-    """Return the staged ring with a new node's devices, replacing any earlier attempt's."""
+    """Return the draft ring with a joining node's devices added.
+
+    Devices that an earlier join attempt of the same node left in the draft are replaced.
+    """
     member = request.member
     if devices_of(epoch.devices, member.name):
         raise Conflict("NodeHasDevices", f"the ring already has devices for node {member.name}")

@@ -26,7 +26,7 @@ RANGE_END = 17  # A register key consists of one byte, the range ID and the name
 
 
 class Acceptor:
-    """The promises of one device.
+    """The CASPaxos acceptor of one device, which tracks the ballots that it has promised.
 
     Ballots are 16 bytes and compare as bytes. Clocks are in microseconds.
     """
@@ -82,9 +82,10 @@ class Acceptor:
         return None if clock_us <= self.ceiling_us else clock_us + CEILING_AHEAD_US
 
     def advance_ceiling(self, clock_us: int) -> int | None:
-        """Return a ceiling to sync in advance, so that promises need not wait for the disk.
+        """Return a new promise ceiling (µs) to store, or None if it is still far above `clock_us`.
 
-        Return None if the current ceiling is far enough ahead.
+        The ceiling is a durable upper bound on the clocks of promised ballots. Raising it in
+        advance means that promises need not wait for the disk.
         """
         if clock_us + CEILING_AHEAD_US // 2 <= self.ceiling_us:
             return None
@@ -97,7 +98,8 @@ class Acceptor:
     def promise(self, key: bytes, ballot: bytes) -> None:
         """Record a granted prepare for a register key or a range ID.
 
-        If there are too many promises, the oldest are folded into the promise floor.
+        Above PROMISES_MAX promises, the older half is discarded. `floor_us` is raised to their
+        highest clock, so the ballots that they blocked remain blocked.
         """
         assert clock_of(ballot) <= self.ceiling_us
         self._promised[key] = ballot

@@ -135,7 +135,7 @@ class Device(IndexedLog):
         self.acceptor = Acceptor(doubt)
 
     async def end_doubt(self) -> None:
-        """Clear the doubt mark once all registers are fetched again, or raise OSError."""
+        """Let the device vote again after resynchronising its registers. May raise OSError."""
         done: asyncio.Future[OSError | None] = asyncio.get_running_loop().create_future()
         self.write_ceiling(self.state.doubt, done.set_result)
         error = await done
@@ -400,7 +400,7 @@ class Device(IndexedLog):
 
     @property
     def broken(self) -> bool:
-        """True if the index no longer follows the log."""
+        """True if the index has diverged from the log, so the device must be reopened."""
         return self._broken
 
     @property

@@ -113,9 +113,9 @@ class IndexedLog(ABC):
         return [(key, rows.unpack_blob(value)) for key, value in entries]
 
     def is_dropping(self, piece: bytes) -> bool:
-        """Return True if a drop of this piece is being written.
+        """Return True if a log record that deletes this piece or its blob is being written.
 
-        A record appended now would follow that drop.
+        A copy of the piece appended now would come after the deletion in the log.
         """
         return piece in self._dropping or piece[: wire.BLOB_ID_BYTES] in self._dropping
 

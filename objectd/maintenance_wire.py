@@ -167,9 +167,10 @@ class HaveCall(msgspec.Struct, array_like=True, frozen=True):
 
 
 class GenerationState(msgspec.Struct, array_like=True, frozen=True):
-    """A device's sweep generation and its start time (µs, by the device's clock).
+    """The number of a device's latest garbage collection pass, and when that pass started.
 
-    `complete` is True if the device can still list its contents as of that time.
+    `started_us` is by the device's clock. `complete` is True if the device can still list the
+    records that it held at that time.
     """
 
     number: int
@@ -178,7 +179,11 @@ class GenerationState(msgspec.Struct, array_like=True, frozen=True):
 
 
 class SweepCall(msgspec.Struct, array_like=True, frozen=True):
-    """Request to raise the sweep generation, or to end that generation's pass."""
+    """Request to begin or end a pass of blob garbage collection (the orphan sweep) on a device.
+
+    `number` is the pass's number, called its generation. BEGIN_SWEEP raises the device's generation
+    to `number` if it is lower. END_SWEEP ends pass `number`.
+    """
 
     number: Annotated[int, msgspec.Meta(ge=1, le=0xFFFFFFFF)]
 

@@ -89,7 +89,10 @@ class Reclaim:
     # -- Writing ----------------------------------------------------------------------------------
 
     def floor(self, range_id: bytes) -> bytes:
-        """Return the floor that applies to calls, including one still being written."""
+        """Return a range's tombstone floor, counting a higher floor that is still being written.
+
+        No ballot at or below the floor is promised or accepted.
+        """
         stored = self._device.stats(range_id).floor
         pending = self._pending_floors.get(range_id)
         return stored if pending is None else max(stored, pending)

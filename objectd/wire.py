@@ -217,7 +217,10 @@ class Read(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Fence(msgspec.Struct, array_like=True, frozen=True):
-    """Request to durably reject all later calls below `stage` in a range."""
+    """Request to durably reject all future calls to a range whose stage is below `stage`.
+
+    The stage is a container's counter. Raising it shuts out proxies with outdated settings.
+    """
 
     range_id: Id
     stage: Word
@@ -286,7 +289,10 @@ class Page(msgspec.Struct, Generic[S], array_like=True, frozen=True):
 
 
 class StatsCall(msgspec.Struct, array_like=True, frozen=True):
-    """Request for range statistics, with the replica set config of each range."""
+    """Request for the statistics of several index ranges.
+
+    For each range, `configs` has the ring epoch in which the caller's replica set took effect.
+    """
 
     range_ids: list[Id]
     configs: list[Word]

@@ -25,7 +25,11 @@ ARCHIVE_ROWS_MAX = 4  # Number of newest archived copies that one deletion exami
 
 
 class Archive(NamedTuple):
-    """The archive for a container's older versions. `mode` determines the effect of a deletion."""
+    """The container that stores older object versions in Swift's legacy versioning.
+
+    In stack `mode`, a DELETE restores the previous version. In history `mode`, a DELETE archives
+    the object and a delete marker.
+    """
 
     mode: str
     container: str
@@ -50,9 +54,10 @@ def prefix_of(name: str) -> str:
 
 
 def draft_of(record: ObjectRecord) -> Draft:
-    """Return a draft that copies an object, except for the UNCOPIED_PREFIXES attributes.
+    """Return the metadata (`Draft`) for a copy of an object.
 
-    The object lock is one of those.
+    Attributes that start with one of `UNCOPIED_PREFIXES`, such as Object Lock settings, are
+    omitted.
     """
     attributes = {k: v for k, v in record.attributes.items() if not k.startswith(UNCOPIED_PREFIXES)}
     return Draft(record.content_type, attributes, record.expires_s, parts=record.parts)

@@ -108,10 +108,10 @@ class ArchivingStore:
         change: AttributeChange,
         only_new: bool = False,
     ) -> bool:
-        """Create a container.
+        """Create or update a container, and return True if it is new.
 
-        If this sets an archive or encryption on an existing one, wait for other processes to see
-        it.
+        If `change` sets an archive container or default encryption on an existing container, wait
+        `propagation_s` seconds so that other processes' cached attributes expire.
         """
         is_new = await self._store.create_container(
             account, container, policy=policy, change=change, only_new=only_new
@@ -239,7 +239,7 @@ class ArchivingStore:
     # -- Archives ---------------------------------------------------------------------------------
 
     async def _replace(self, where: ObjectName, write: Write, check: Check | None) -> StoredObject:
-        """Archive the current object, then run a write, retrying on interference."""
+        """Archive the current object, then run `write`. Retry if the object changed in between."""
         archive = await self._archive_for(where, check)
         if archive is None:
             return await write(check=check)
@@ -304,9 +304,10 @@ class ArchivingStore:
     async def _restore_previous(
         self, where: ObjectName, archive: Archive, check: Check | None
     ) -> ObjectRecord | None:
-        """Delete in stack mode: restore the previous version.
+        """Delete an object by restoring its newest archived version (X-Versions-Location).
 
-        A delete marker means that there is no version to restore.
+        If no version is archived, or the newest is a delete marker, the object is only deleted. If
+        the object is already deleted, that marker is removed and the version before it is restored.
         """
         current = await self._current_record(where)
         replacement = _ReplacementCheck(check)
@@ -415,5 +416,5 @@ def _no_archive(archive: Archive) -> PreconditionFailed:
 
 
 def contended() -> Conflict:
-    """Return the retryable error for a contended write, which changed nothing."""
+    """Return the retryable Conflict for a write that concurrent writes kept from committing."""
     return Conflict("Contended", "the object is being changed by concurrent requests; try again")

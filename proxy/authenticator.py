@@ -62,9 +62,10 @@ class RpcAuthenticator:
         self._link = link
 
     async def identify(self, token: str) -> Identity:
-        """Verify a token locally.
+        """Verify a token locally and return the caller's identity.
 
-        Only restricted application credentials need an occasional lookup.
+        If the token's application credential has access rules, the rules may have to be fetched
+        from the identity service.
         """
         identity = self._link.verify(token)
         if not identity.access_limited:
@@ -87,10 +88,10 @@ class RpcAuthenticator:
         return await self._link.ids_of(principal_names) if principal_names else {}
 
     async def access_key(self, access: str, token: str = "") -> AccessKey | None:
-        """Look up an access key, which stays cached until a revocation affects it.
+        """Look up an S3 access key, or return None if it is unknown.
 
-        A key restricted by access rules is treated as unknown, because the rules name paths that no
-        signed request has.
+        The key stays cached until a revocation affects it. A key restricted by Keystone access
+        rules is treated as unknown, because those rules name API paths that S3 requests do not use.
         """
         key_record = await self._link.access_key(access, token)
         if key_record is None or key_record.identity.access_limited:

@@ -111,7 +111,7 @@ def is_restricted(attributes: Mapping[str, str]) -> bool:
 
 
 def has_policy(identity: Identity, attributes: Mapping[str, str]) -> bool:
-    """Return True if a bucket or identity policy applies, which needs the context."""
+    """Return True if the bucket has a policy or the caller is subject to identity policies."""
     return policy.ATTRIBUTE in attributes or identity.iam.policies is not None
 
 
@@ -214,10 +214,11 @@ async def _with_policy_context(request: AccessRequest, requester: AccessRequeste
 async def acl_groups(
     identity: Identity, accounts: Accounts, account: str, acl_items: Collection[str]
 ) -> frozenset[str]:
-    """Return the names by which an ACL of `account` can grant to a caller.
+    """Return the Swift ACL entries, such as `project:user`, that would match the caller.
 
-    `acl_items` holds the ACL's items. The identity service is queried for the account's domain only
-    if that affects the result.
+    `acl_items` holds the entries of an ACL in `account`. Entries with names instead of IDs are
+    valid only in the default domain. The account's domain is looked up only if such an entry is in
+    `acl_items`.
     """
     if identity.iam.policies is not None or identity.principal.anonymous:
         # A caller with identity policies gets access only through those policies.

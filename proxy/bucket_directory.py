@@ -43,10 +43,10 @@ class BucketDirectory:
         self._store = store
 
     async def find(self, name: str, account: str = "") -> BucketLocation | None:
-        """Resolve a bucket name for a caller of `account` ("" if anonymous).
+        """Resolve a bucket name for a caller of `account` ("" if anonymous), or return None.
 
-        A missing container addressed as `PROJECT:NAME` resolves to a private one, so that callers
-        cannot probe which containers exist.
+        If a bucket addressed as `PROJECT:NAME` does not exist, the result describes a private
+        bucket with no attributes. Other accounts therefore cannot probe which buckets exist.
         """
         if account:
             try:
@@ -140,7 +140,7 @@ def _claim_name(name: str) -> ObjectName:
 
 
 def _unchanged_check(before: StoredObject | None) -> Check:
-    """Return a condition that a claim is unchanged since it was read."""
+    """Return a write condition that fails if a bucket name's claim record is not `before`."""
     etag = None if before is None else before.record.etag
 
     def check(record: ObjectRecord | None) -> None:

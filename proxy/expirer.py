@@ -84,7 +84,11 @@ async def expire_device(
 
 
 async def _expire_fenced(store: ClusterStore, row: wire.ExpiredRow, now_us: int) -> bool:
-    """Expire a register, and retry once if the range stage that the device reported is stale."""
+    """Delete the expired record that a device reported in `row`.
+
+    If the write is rejected as Stale, retry once with the current stage of the record's range
+    instead of `row.stage`.
+    """
     try:
         return await _expire(store, row, row.stage, now_us)
     except Stale as stale:

@@ -133,9 +133,10 @@ def segment_changed(where: ObjectName) -> Conflict:
 
 
 class Piece(NamedTuple):
-    """Bytes [start, start+length) of one segment.
+    """Bytes [start, start+length) of one segment of a large object.
 
-    `size`, `etag` and `version_id` describe the segment's object, if it is pinned.
+    `size` and a non-empty `etag` are the values that the segment's object must have when it is
+    read. `version_id` selects a version of that object.
     """
 
     where: ObjectName | None  # None if `data` holds the bytes.
@@ -272,7 +273,10 @@ class LargeObject:
         return stream
 
     async def _open_version(self, piece: Piece, segment: Snapshot) -> AsyncIterator[bytes] | None:
-        """Return a stream of a piece, or None if this version is missing or changed."""
+        """Return a stream of the bytes that `piece` selects from `segment`.
+
+        Return None if the segment is missing or does not have the expected size and etag.
+        """
         try:
             segment_object = await segment.read()
             inner = await open_large(

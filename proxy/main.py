@@ -112,7 +112,7 @@ async def serve(data: Path, number: int) -> None:
 
 
 async def identity_link(installation: Installation, env: RealEnv, secrets: Secrets) -> IdentityLink:
-    """Create the link to the identity service, which may still be starting."""
+    """Wait until the token keys are available, then return a client for the identity service."""
     keyring = await load_when_ready(installation.keys, KEYS_TIMEOUT_S)
     _, address, trust = locate_identity_service(installation, installation.config())
     return IdentityLink(env, address, secrets.cluster_key, keyring, trust=trust)

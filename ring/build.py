@@ -112,7 +112,10 @@ def build_all(draft: Draft, previous: Epoch | None) -> list[Change]:
 
 
 def next_epoch(draft: Draft, previous: Epoch) -> Epoch | None:
-    """Return the epoch to publish after a stable one, or None if the draft is reached."""
+    """Return the next ring epoch to publish, or None if `previous` already matches `draft`.
+
+    `previous` must be a stable epoch, which means that no replica move is in progress.
+    """
     changes = build_all(draft, previous)
     return None if not changes else changes[0].joint or changes[0].epoch
 
@@ -133,7 +136,10 @@ def _next_table(
     before: Table | None,
     rng: SeededRandom,
 ) -> tuple[Table, int]:
-    """Return the next (width, partitions) table and its count of pending partitions."""
+    """Return the next epoch's placement table for `width` replicas per partition.
+
+    Also return the number of partitions that need further moves in later epochs.
+    """
     if before is not None and len(before) < width:
         return _add_replica(draft, devices, before, rng)
     tree = build_tree(devices)
@@ -258,7 +264,7 @@ def _read_table(previous: Epoch, width: int, devices: Sequence[Device]) -> Table
 
 @dataclass(frozen=True, slots=True)
 class _Before:
-    """Previous epoch, with its tables renumbered for the new device list."""
+    """The previous epoch, with its placement tables converted to index the new device list."""
 
     epoch: Epoch
     tables: dict[int, Table | None]

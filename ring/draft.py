@@ -48,7 +48,10 @@ class Draft:
 
     @property
     def widths(self) -> tuple[int, ...]:
-        """Distinct table widths in ascending order. Each width has one table."""
+        """The distinct numbers of devices per partition that the policies and the index need.
+
+        They are in ascending order. The ring has one placement table for each of these widths.
+        """
         return tuple(
             sorted({self.settings.index_replicas, *(policy.width for policy in self.policies)})
         )

@@ -132,7 +132,7 @@ class Epoch:
 
     @property
     def index_replicas(self) -> int:
-        """Width of the table that places index ranges."""
+        """Number of devices that store each range of the metadata index."""
         return self.settings.index_replicas
 
     def partition(self, key: bytes) -> int:
@@ -406,7 +406,7 @@ class Epoch:
 
 
 def _sources_excluding(epoch: Epoch, lost: Collection[int]) -> dict[int, Sources]:
-    """Return the epoch's replica sources, excluding lost devices."""
+    """Return the origins of the epoch's moved replicas, omitting origins on `lost` devices."""
     sources: dict[int, Sources] = {}
     for width, rows in epoch.sources.items():
         left = [row for row in zip(*rows, strict=True) if epoch.devices[row[2]].id not in lost]

@@ -31,10 +31,11 @@ Link = tuple[int, int]
 
 
 def rebalance_exactly(grid: Grid, table: Table, moved: Flags, rng: SeededRandom) -> Table:
-    """Return a table close to `table` that meets all bounds and totals of the grid.
+    """Return a placement table, similar to `table`, that meets the targets in `grid` exactly.
 
-    `table` is not modified. `moved` marks replicas that are already moving, which can be redirected
-    at no cost.
+    Each failure domain gets its target number of replicas, and stays within its minimum and maximum
+    per partition. `table` is not modified. `moved` marks replicas that are already moving, which
+    can be redirected without copying extra data.
     """
     devices = table.copy()
     parent_domains: Table = np.zeros_like(table)
@@ -88,7 +89,10 @@ class _LevelRebalance:
     # Per-partition bounds.
 
     def enforce_bounds(self) -> None:
-        """Bring every partition within this level's bounds, ignoring totals."""
+        """Move replicas until each failure domain is within its per-partition replica limits.
+
+        Only domains on this level are considered. `even_out` corrects their total replica counts.
+        """
         for row in np.flatnonzero(self._illegal()):
             column = int(row)
             for parent in sorted({int(domain) for domain in self.parent_domains[:, column]}):
@@ -175,7 +179,7 @@ class _LevelRebalance:
     # Totals across all partitions.
 
     def even_out(self) -> None:
-        """Meet every total by moving replicas from overfull to underfull siblings."""
+        """Move replicas between sibling failure domains until each has its target count."""
         while np.any(self._excess > 0):
             source = int(np.argmax(self._excess))
             chain = self._chain(source)
@@ -186,7 +190,11 @@ class _LevelRebalance:
                 self._transfer(link, pick[:count])
 
     def _chain(self, source: int) -> list[Link]:
-        """Find the shortest chain from `source` to an underfull sibling, breadth first."""
+        """Return the shortest sequence of moves that takes a surplus replica out of `source`.
+
+        Each move is a (from, to) pair of failure domains with the same parent. The last move ends
+        in a domain that is below its target replica count.
+        """
         came_from: dict[int, int] = {source: source}
         queue = deque([source])
         while queue:

@@ -36,9 +36,10 @@ class Exchange:
         self._slots, self._starts, self._lengths = _slots_by_device(table, device_count)
 
     def run(self, *, again: bool) -> None:
-        """Run rounds until the table is balanced or too few offers are accepted.
+        """Move replicas from overfull to underfull devices, in rounds of random proposals.
 
-        With `again`, a partition that has moved one replica may move another.
+        Stop when the table is balanced, or when several rounds in a row have too few valid
+        proposals. With `again`, a partition that has moved one replica may move another.
         """
         idle_rounds = 0
         while idle_rounds < IDLE_ROUNDS_MAX and np.any(self._surplus > 0):

@@ -22,7 +22,11 @@ Integers = NDArray[np.int64]
 
 @dataclass(frozen=True, slots=True)
 class Grid:
-    """Per-level arrays: each device's domain, and each domain's total and bounds."""
+    """The failure domain tree and its placement targets, as one array per tree level.
+
+    `member` maps devices to domains, and `parent` maps domains to their parents. `total` is a
+    domain's target replica count. `low` and `high` limit its replicas per partition.
+    """
 
     member: tuple[Table, ...]
     parent: tuple[Table, ...]
@@ -36,7 +40,11 @@ class Grid:
         return self.total[-1][self.member[-1]]
 
     def violation(self, rows: Table) -> Table:
-        """Return how far each partition is from its bounds; 0 means within bounds."""
+        """Return, for each partition, by how many replicas it violates failure domain limits.
+
+        The result sums the replicas above each domain's maximum and below each domain's minimum.
+        Each column of `rows` lists the devices of one partition.
+        """
         result = np.zeros(rows.shape[1], dtype=np.int32)
         for level in range(len(LEVELS)):
             domains = self.member[level][rows]
@@ -53,11 +61,12 @@ class Grid:
         return result
 
     def effect(self, rows: Table, source: Table, target: Table) -> tuple[Table, Flags]:
-        """Evaluate moving one replica of each partition from `source` to `target`.
+        """Evaluate moving one replica of each partition from device `source` to `target`.
 
         Returns:
-            The change in violation, and whether each move breaks a bound at either end. Such a move
-            may still be a net improvement.
+            Two arrays with one item per partition. The first is the change in `violation`. The
+            second is True if the move leaves a failure domain below its minimum or takes one
+            above its maximum. Such a move may still be a net improvement.
         """
         change = np.zeros(rows.shape[1], dtype=np.int32)
         harmful = np.zeros(rows.shape[1], dtype=np.bool_)
@@ -96,7 +105,7 @@ def occurrences(domains: Table, domain: Table | np.int64 | int) -> Table:
 
 
 def build_grid(tree: Tree, goal: PartitionTargets) -> Grid:
-    """Convert a tree and a goal to array form."""
+    """Convert a failure domain tree and its target replica counts to numpy arrays."""
     return Grid(
         member=tuple(np.array(row, dtype=np.int32) for row in tree.member),
         parent=tuple(np.array(row, dtype=np.int32) for row in tree.parent),

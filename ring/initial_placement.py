@@ -21,7 +21,11 @@ MIXING_ROUNDS_PER_REPLICA = 4
 
 
 def initial_table(grid: Grid, part_count: int, width: int, rng: SeededRandom) -> Table:
-    """Return a (width, part_count) table that meets all totals and bounds of the grid."""
+    """Return a new placement table that assigns `width` devices to each partition.
+
+    The shape is (width, part_count). Each failure domain gets its target replica count from `grid`,
+    and stays within its minimum and maximum per partition.
+    """
     parent_domains: Table = np.zeros((width, part_count), dtype=np.int32)
     parent_high: Table = np.array([width], dtype=np.int32)
     for level in range(len(LEVELS)):
@@ -78,7 +82,10 @@ def _needs_mixing(grid: Grid, level: int, parent_high: Table) -> bool:
 def _swap_pairs(
     grid: Grid, level: int, parent_domains: Table, domains: Table, *, rng: SeededRandom
 ) -> None:
-    """Pair partitions at random and swap one replica's domain where bounds allow."""
+    """Pair partitions at random, and swap the failure domains of one replica from each.
+
+    A swap is skipped if it would violate a domain's replica limits per partition.
+    """
     width, part_count = parent_domains.shape
     rows = rng.permutation(part_count)
     replica = rng.below(np.full(part_count, width, dtype=np.int64))

@@ -43,7 +43,7 @@ class DeviceRow:
 
 @dataclass(frozen=True, slots=True)
 class TableReport:
-    """Quality of the table of one width."""
+    """Balance and dispersion of the placement table with `width` devices per partition."""
 
     width: int
     balance_percent: float
@@ -125,7 +125,11 @@ class _DispersionCheck:
         self._memo: dict[tuple[int, tuple[int, ...]], bool] = {}
 
     def is_farthest(self, row: tuple[int, ...]) -> bool:
-        """Return True if no other choice of devices would be farther apart."""
+        """Return True if a partition's devices, `row`, are optimally dispersed.
+
+        This means that no other choice of devices would spread the replicas more evenly across
+        regions, zones and nodes.
+        """
         for position in row:
             if not self._usable[position]:
                 return False

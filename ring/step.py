@@ -15,7 +15,10 @@ from ring.grid import Flags, Grid, Table
 
 
 def take_step(grid: Grid, before: Table, goal: Table) -> tuple[Table, int]:
-    """Return the table after one epoch and the number of partitions still pending."""
+    """Move at most one replica per partition from placement table `before` towards `goal`.
+
+    Return the new table and the number of partitions that need further moves.
+    """
     goal = _preserve_replica_positions(before, goal)
     changed = before != goal
     table = goal.copy()
@@ -63,7 +66,10 @@ def _preserve_replica_positions(before: Table, goal: Table) -> Table:
 
 
 def _best_moves(grid: Grid, before: Table, goal: Table) -> Table:
-    """Return `before` with the best single move applied to each partition."""
+    """Return `before` with one replica of each partition moved to a device in `goal`.
+
+    The move that gives the best dispersion across failure domains is chosen.
+    """
     width, count = before.shape
     changed: Flags = before != goal
     emptied = grid.device_total[before] == 0

@@ -178,9 +178,10 @@ class RingStore:
                 (self.directory / file_name(number)).unlink(missing_ok=True)
 
     def track_built_epochs(self) -> None:
-        """Record the newest epoch as locally built, if a draft exists but no such record does.
+        """Initialize the record of the last epoch that this node built, if it is missing.
 
-        A newer epoch that was built elsewhere then shows that this directory is outdated.
+        The record is set to the newest stored epoch, and only if the directory has a draft. If a
+        newer epoch later arrives from another node, the draft is then known to be outdated.
         """
         if self._last_built_number() is None and self.has_draft():
             self._record_built_number(max(self.numbers(), default=0))

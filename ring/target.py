@@ -79,7 +79,11 @@ def weight_shares(weights: Sequence[float], width: int) -> list[Fraction]:
 def partition_goal(
     tree: Tree, shares: Sequence[Fraction], part_count: int, counts: Sequence[int]
 ) -> PartitionTargets:
-    """Round shares to whole partitions down the tree, favouring the current `counts`."""
+    """Convert fractional device shares to integer replica targets for each failure domain.
+
+    Rounding proceeds from regions down to devices. It favours the devices' current replica
+    `counts`, so that less data moves.
+    """
     totals: list[list[int]] = []
     above = [int(sum(shares) * part_count)]
     for level in range(len(LEVELS)):

@@ -182,7 +182,7 @@ class PrimaryNode:
 
     @property
     def goal_devices(self) -> set[int] | None:
-        """IDs of the devices in the goal, or None without a goal."""
+        """IDs of the devices in the target ring of the current change, or None without a change."""
         return None if self.goal is None else {device.id for device in self.goal.devices}
 
     def newest(self) -> Epoch:
@@ -200,7 +200,7 @@ class PrimaryNode:
         self.goal = None
 
     async def next_epoch(self) -> Epoch | None:
-        """Return the next epoch towards the goal, or clear the goal once it is reached."""
+        """Return the next epoch towards the target ring, or clear `goal` and return None at it."""
         assert self.goal is not None
         epoch = next_epoch(self.goal.as_wide_as(self.epoch), self.epoch)
         if epoch is None:

@@ -33,7 +33,7 @@ class _PendingWrite:
 
 @dataclass(slots=True)
 class Entry:
-    """State of one name: its confirmed possible versions and its pending writes."""
+    """The versions of one object that a read may return: `confirmed` ones and `pending` writes."""
 
     last_version: int = 0  # Highest version attempted so far.
     confirmed: set[int] = field(default_factory=lambda: {ABSENT})

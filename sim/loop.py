@@ -97,7 +97,7 @@ class SimLoop(asyncio.SelectorEventLoop):
             task.cancel()
 
     def shut_down(self) -> None:
-        """Cancel the remaining tasks and close the loop, so that none affects the next."""
+        """Cancel the remaining tasks and close the loop, so that no task affects the next run."""
         self.failures, saved_failures = [], self.failures
         remaining = [task for tasks in self.tasks_of.values() for task in tasks]
         for task in remaining:

@@ -215,7 +215,7 @@ async def _run_workload(
 
 
 async def _retry_until_success(action: Callable[[], Awaitable[object]]) -> None:
-    """Retry an action until it succeeds, which it must do after healing."""
+    """Retry an action after faults have ended. Raise InvariantViolation after HEAL_TIMEOUT_S."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + HEAL_TIMEOUT_S
     while True:

@@ -82,9 +82,10 @@ def _mark_expirable(versions: tuple[Version, ...]) -> tuple[Version, ...]:
 
 
 def _after_read(versions: tuple[Version, ...], etag: str | None) -> tuple[Version, ...] | None:
-    """Return the versions implied by a read of `etag`, or None if that is impossible.
+    """Return the versions that remain, given that a GET of the object returned `etag`.
 
-    An `etag` of None means a delete marker or no object.
+    Versions newer than the one read must have expired, and are removed. Return None if no permitted
+    expiry explains the read. An `etag` of None means a delete marker or no object.
     """
     for number, version in enumerate(versions):
         if version.etag == (etag or MARKER):

@@ -94,9 +94,10 @@ def merge_adopt_data(body: Mapping[str, Any]) -> tuple[Row, Row]:
 
 
 async def adopt(db: Connection, service: Service, stack: Row, resources: Row) -> None:
-    """Insert the resources to adopt before the new stack's first reconcile pass.
+    """Insert a database row for each existing resource that a new stack adopts.
 
-    Snapshots stay with their original stack.
+    Call this before the stack's first reconcile pass. Images and backups from stack snapshots are
+    not adopted; they still belong to the original stack.
     """
     now_us = service.now_us()
     resource_rows = [

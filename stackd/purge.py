@@ -38,7 +38,10 @@ def retained_definition(definition: Row) -> Row:
 
 
 async def purge_deleted(db: Connection, now_us: int, retained_max: int = RETAINED_MAX) -> None:
-    """Remove deleted stacks that are too old or exceed `retained_max` in their project."""
+    """Purge the database rows of stacks that were deleted more than `RETENTION_US` ago.
+
+    In addition, each project retains only its `retained_max` most recently deleted stacks.
+    """
     table = stacks.TABLE
     rank = sa.func.row_number().over(
         partition_by=table.c.project_id, order_by=table.c.deleted_us.desc()

@@ -25,7 +25,11 @@ MEMBERSHIP = ("size", "gone")
 
 
 def build_order(snapshot: Row, mark: str) -> Row:
-    """Build the order that restores `snapshot`, identified by `mark`."""
+    """Build the plan (restore order) for restoring a stack from `snapshot`.
+
+    `mark` is the unique ID of this restore attempt. Each restored resource records the mark, so
+    that it is overwritten only once.
+    """
     return {
         "id": snapshot["id"],
         "mark": mark,
@@ -34,9 +38,10 @@ def build_order(snapshot: Row, mark: str) -> Row:
 
 
 def _restore_entries(resources: Row) -> Row:
-    """Return the restore source of each resource by name.
+    """Return, by resource name, the image or backup from which to restore each resource.
 
-    Nested stacks are described recursively, and groups include their membership.
+    The entry of a nested stack holds the entries of its resources. The entry of a group also holds
+    its size and its removed members.
     """
     entries = {}
     for name, resource in resources.items():
@@ -55,14 +60,15 @@ def _restore_entries(resources: Row) -> Row:
 
 
 def order_of(definition: Row | None) -> Row:
-    """Return the restore order of a stored stack definition, or an empty dict."""
+    """Return the snapshot restore plan (restore order) in a stored stack definition, or {}."""
     return (definition or {}).get("restoring") or {}
 
 
 def without_mark(definition: Row) -> Row:
-    """Return the stored definition with the `mark` of its restore order cleared.
+    """Return the definition changed so that its snapshot restore overwrites no existing resource.
 
-    The restore then no longer overwrites existing resources.
+    This clears `mark`, the ID of the restore attempt. Resources that must be created anyway still
+    use their image or backup from the snapshot.
     """
     return (
         {**definition, "restoring": {**order_of(definition), "mark": ""}}
@@ -72,9 +78,10 @@ def without_mark(definition: Row) -> Row:
 
 
 def entry_for(restoring: Row, name: str, type_name: str) -> Row:
-    """Return the part of a restore order for one resource, or an empty dict.
+    """Return one resource's part of the snapshot restore plan `restoring`.
 
-    For a nested stack, the result is itself a restore order.
+    The result is empty if the plan has no resource of this name and type. For a nested stack, the
+    result is itself a restore plan.
     """
     entry = restoring.get("resources", {}).get(name)
     if not entry:

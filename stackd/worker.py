@@ -16,10 +16,13 @@ PASSES_MAX = 50  # Reconcile passes before yielding to other jobs.
 
 
 async def reconcile_job(service: Service, job_row: Row) -> Finish:
-    """Reconcile a stack as far as currently possible.
+    """Run reconcile passes on the job's root stack until its operation ends or has to wait.
+
+    Return a callback for the end of the job, which enqueues another job if a new operation was
+    requested in the meantime.
 
     Raises:
-        Reschedule: The stack is waiting for another service or has used its passes.
+        Reschedule: A pass made no progress, or `PASSES_MAX` passes have run.
     """
 
     async def finish(db: Connection) -> None:

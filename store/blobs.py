@@ -49,7 +49,7 @@ DROP_EVERYWHERE_MAX = 16
 
 
 class WrittenBlob(NamedTuple):
-    """A durable blob and the lowest generation of the devices that stored it."""
+    """A durable blob. `stamp` is the lowest garbage collection generation among its devices."""
 
     extent: Extent
     stamp: int

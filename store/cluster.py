@@ -39,7 +39,7 @@ EPOCH_WAIT_S = 2.0
 
 
 class Target(NamedTuple):
-    """A device and the links to its node."""
+    """A device and two connections to its node: `bulk` for blobs and `link` for other calls."""
 
     device: int
     link: Link
@@ -247,7 +247,7 @@ class Cluster:
                 return
 
     def observe_generation(self, generation: int) -> None:
-        """Record a device's generation, which later calls pass on to other devices."""
+        """Record the highest garbage collection generation seen, to send it with later calls."""
         self.generation = max(self.generation, generation)
 
     # -- Links ------------------------------------------------------------------------------------

@@ -566,9 +566,9 @@ class ClusterStore:
     async def _manifest_of(
         self, where: ObjectName, pieces: Sequence[tuple[StoredObject, int, int]], policy: str
     ) -> tuple[list[Extent], int]:
-        """Return the extents of all pieces and the lowest stamp of any new blobs.
+        """Return the extents of (object, start, length) pieces, writing inline ones to new blobs.
 
-        Inline pieces are written to new blobs.
+        Also return the lowest garbage collection generation of those new blobs.
         """
         handle = await self._containers.cached(where.account, where.container)
         target_policy = self._policy(handle, policy)

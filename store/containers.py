@@ -74,7 +74,7 @@ class ContainerHandle(NamedTuple):
     version: bytes
 
     def range_id(self, space: str) -> bytes:
-        """Return the range ID of one of the container's spaces."""
+        """Return the ID of the index range for the container's objects, uploads or parts."""
         return names.container_range(self.record.incarnation, space)
 
 
@@ -129,7 +129,7 @@ class Containers:
         return AccountInfo(account, record, account_stats.live_count, objects, size)
 
     async def update_account(self, account: str, change: AttributeChange) -> None:
-        """Merge attributes."""
+        """Merge `change` into an account's metadata. A value of None removes its key."""
         names.check_names(account)
         now = self._env.wall_us()
 

@@ -104,7 +104,7 @@ class Store(Protocol):
         ...
 
     async def update_account(self, account: str, change: AttributeChange) -> None:
-        """Merge attributes."""
+        """Merge `change` into an account's metadata. A value of None removes its key."""
         ...
 
     async def list_containers(self, account: str, query: ListQuery) -> ContainerPage:
@@ -386,10 +386,10 @@ class Store(Protocol):
     async def discard_objects(
         self, account: str, container: str, objects: Sequence[str], *, space: str = OBJECTS
     ) -> None:
-        """Delete objects unconditionally in one round, without reporting on them.
+        """Delete objects unconditionally, usually in one round trip, without per-object results.
 
-        Use this only for small objects with no concurrent writers. Blobs are left to the sweep, and
-        a concurrent writer may get an unknown outcome.
+        Use this only for small objects with no concurrent writers. Their blobs are left to garbage
+        collection, and a concurrent writer may get UnknownOutcome.
 
         Raises:
             NotFound: The container does not exist (NoSuchContainer).

@@ -144,7 +144,11 @@ class VersionedMutation(ABC):
             self._nonce = self._env.random_bytes(version_order.NONCE_BYTES)
 
     def _check_removal(self, version: ObjectRecord, *, bypass: bool = False) -> None:
-        """Raise Refused("ObjectLocked") if locked, or TimeNeeded to confirm the clock."""
+        """Raise Refused("ObjectLocked") if Object Lock protects the version.
+
+        A retention must also have ended by `confirmed_us`, a time that ignores sudden forward clock
+        jumps. Raise TimeNeeded if the caller has yet to supply that time.
+        """
         object_lock.check_removal(version.attributes, self._env.wall_us(), bypass=bypass)
         if object_lock.UNTIL in version.attributes:
             if self.confirmed_us is None:
@@ -229,7 +233,11 @@ class VersionedMutation(ABC):
     def _entry_without(
         self, history: list[ObjectRecord], removed: set[bytes], inline: bytes
     ) -> NewRecord:
-        """Return the entry for `history` without the `removed` ids. Raises OverflowNeeded."""
+        """Return the register value for `history` without the version IDs in `removed`.
+
+        Raises:
+            OverflowNeeded: The overflow record of the newest remaining version must be fetched.
+        """
         if NULL in removed:
             history = version_order.flag_null_position(history)
         remaining = [version for version in history if version.version_id not in removed]

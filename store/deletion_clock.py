@@ -26,7 +26,10 @@ STORE_EVERY_US = 600 * SECOND_US
 
 
 class DeletionClock:
-    """One process's source of confirmed time."""
+    """Clock for permanent deletions, which accepts a forward wall clock jump only after an hour.
+
+    Its reading is called the confirmed time.
+    """
 
     def __init__(self, env: Env, registers: Registers) -> None:
         self._env = env
@@ -36,10 +39,12 @@ class DeletionClock:
         self._offset_us = 0  # The latest confirmed time minus the monotonic clock at that moment.
 
     async def now_us(self) -> int:
-        """Return the confirmed time, which is never later than the wall clock.
+        """Return the wall clock time (µs), excluding any forward jump of the last hour.
+
+        The result is never later than the wall clock.
 
         Raises:
-            Unavailable: The stored time cannot be read.
+            Unavailable: The time stored in the cluster cannot be read.
         """
         wall_us, monotonic_s = self._env.wall_us(), asyncio.get_running_loop().time()
         if self._clock is None:

@@ -22,7 +22,11 @@ from core.limits import LINEAGE_MAX, LINEAGE_WINDOW_US
 
 
 class Envelope(msgspec.Struct, array_like=True, frozen=True):
-    """A record with its lineage. `record` is msgpack, or nil for a tombstone."""
+    """A record with its lineage: the IDs of the recent requests that produced it.
+
+    `record` is msgpack, or nil for a tombstone. Request IDs at or below `floor` may have been
+    dropped from the lineage.
+    """
 
     floor: bytes
     lineage: tuple[bytes, ...]
@@ -53,7 +57,10 @@ def decode_envelope(meta: bytes | memoryview) -> Envelope:
 
 
 def with_floor(envelope: Envelope, floor: bytes) -> Envelope:
-    """Return the envelope with its lineage floor raised to the range's `floor`."""
+    """Return the envelope with its `floor` raised to at least the range's tombstone `floor`.
+
+    Requests with IDs up to that floor may have taken effect without appearing in the lineage.
+    """
     return msgspec.structs.replace(envelope, floor=floor) if floor > envelope.floor else envelope
 
 

@@ -176,7 +176,7 @@ class _FragmentFetch:
 
     @property
     def _unrequested(self) -> int:
-        """Number of missing fragments not covered by a request that is still on time."""
+        """Number of fragments still to request. Fragments with overdue requests count too."""
         return max(0, self._missing - len(self._requests.keys() - self._late))
 
     def _request_fragments(self, numbers: Iterator[int], *, primary: bool) -> None:

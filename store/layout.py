@@ -53,7 +53,11 @@ def full_copy_bytes_max(policy: Policy) -> int:
 
 @lru_cache(maxsize=256)
 def layout_for(policy: Policy, *, full_copy: bool) -> Layout:
-    """Return a policy's layout for full-copy stripes if `full_copy`, else its normal one."""
+    """Return the piece numbers and quorum sizes of a blob in a storage policy.
+
+    `full_copy` selects the layout for small stripes, which an erasure-coded policy stores as
+    replicas. It has no effect on a replicated policy.
+    """
     if policy.kind == "replicated":
         return Layout((0,) * policy.replicas, policy.replicas // 2 + 1, 1)
     if full_copy:

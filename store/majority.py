@@ -15,7 +15,11 @@ from objectd import wire
 
 
 class Majority(NamedTuple):
-    """A quorum over `total` replicas. `sets` holds the positions of one or two sets."""
+    """A quorum rule that requires a majority of each replica set of a range.
+
+    The replicas are numbered from 0 to `total` - 1, and `sets` lists the numbers in each set. There
+    is normally one set. While the range moves, there is an old and a new set.
+    """
 
     total: int
     sets: tuple[tuple[int, ...], ...]

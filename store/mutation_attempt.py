@@ -38,7 +38,10 @@ def call_decide(decide: Decide, current: StoredRecord) -> tuple[NewRecord | None
 
 
 def fenced_error(result: Fenced, attempt: Attempt) -> Unavailable:
-    """Return UnknownOutcome if the fenced mutation has sent an accept, otherwise Stale."""
+    """Return the error for a mutation that was rejected because its container changed.
+
+    The error is UnknownOutcome if the mutation has already sent an accept, and Stale if not.
+    """
     if attempt.sent:
         return UnknownOutcome("Fenced", "the container changed while the write was in progress")
     return Stale(result.stage)
@@ -47,7 +50,13 @@ def fenced_error(result: Fenced, attempt: Attempt) -> Unavailable:
 def raise_unless_retryable(
     outcome: Blocked, attempt: Attempt, waited_s: float, *, lost: bool
 ) -> None:
-    """Raise if a blocked mutation must not be retried."""
+    """Raise if a mutation whose last round got no majority must not be retried.
+
+    Raises:
+        Full: The devices have no free space.
+        UnknownOutcome: An accept was sent, and no time remains for another round.
+        Unavailable: No accept was sent, and no majority responds or the deadline has passed.
+    """
     if outcome.full:
         raise Full("InsufficientStorage", "the devices that store this name are full")
     if attempt.sent:

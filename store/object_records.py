@@ -145,7 +145,11 @@ class ObjectRecords:
         series: str = "",
         request_id: bytes = b"",
     ) -> MutationResult:
-        """Run one register mutation at the container's current stage."""
+        """Atomically replace an object's record with `decide(current)`.
+
+        If the cached container settings prove outdated, they are reloaded and the mutation is
+        retried. `Registers.mutate` describes the other arguments.
+        """
 
         async def use(handle: ContainerHandle) -> MutationResult:
             versioning = versioning_of(handle, where)
@@ -321,9 +325,10 @@ class ObjectRecords:
         series: str,
         stored: Callable[[], None] | None,
     ) -> Coroutine[Any, Any, StoredObject] | None:
-        """Start writing the next small object of a series.
+        """Start writing a small object whose name is the next in sequence under prefix `series`.
 
-        Return None if a lookup or another write must be awaited first.
+        Return a coroutine that finishes the write. Return None if the caller must use the normal
+        write path, for example because the container is versioned or not cached.
         """
         handle = self._containers.peek(where.account, where.container)
         if handle is None or versioning_of(handle, where):

@@ -52,13 +52,16 @@ class Blocked(NamedTuple):
 
 
 class Fenced(NamedTuple):
-    """A round in which a replica has seen a later stage of the range."""
+    """Result of a round that a replica rejected because the caller's container record is outdated.
+
+    `stage` is the container's newer stage, as reported by the replica.
+    """
 
     stage: int
 
 
 def find_fence(replies: Mapping[int, Frame]) -> Fenced | None:
-    """Return the latest container stage that rejected the round, or None."""
+    """Return `Fenced` with the highest stage among the STALE replies, or None if there are none."""
     stage = -1
     for frame in replies.values():
         if frame.status == wire.STALE:
@@ -169,7 +172,7 @@ class ReadEvaluator:
         self.last: QuorumValue | Blocked | Fenced | None = None
 
     def is_decided(self, replies: Mapping[int, Frame]) -> bool:
-        """Return True once a majority holds the highest record and its body is here."""
+        """Return True once a majority holds the highest-ballot record and its body has arrived."""
         if not self._majority.granted(replies) or has_moved(replies):
             return False
         result = self.evaluate(replies)

@@ -94,7 +94,11 @@ class Purge:
             log.info("purge of a deleted container failed and will be retried: %s", error.message)
 
     async def resume(self, name: bytes) -> None:
-        """Resume the purge whose record has expired. Store errors propagate."""
+        """Finish the interrupted cleanup of a deleted container, given its purge record's name.
+
+        If the container was not deleted after all, only the purge record is removed. Store errors
+        propagate.
+        """
         stored = await self._registers.read(Register(DELETED_RANGE, name, 0))
         if not stored.exists:
             return

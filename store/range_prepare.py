@@ -54,9 +54,10 @@ class Series:
         return self.prepared is None or (self.stage, self.config) == (stage, config)
 
     def claim(self, name: bytes) -> bool:
-        """Claim the ballot for a new name, which is allowed only once.
+        """Return True if `name` may be written at the series' ballot, without its own prepare.
 
-        Return False if the name needs a prepare of its own.
+        The ballot must have been granted, and `name` must not sort before `first`. Each name can be
+        claimed only once.
         """
         if self.prepared is None or name < self.first or name in self.used:
             return False

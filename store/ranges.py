@@ -140,7 +140,7 @@ class Ranges:
         raise Unavailable("Moving", "the range moved repeatedly during the request; try again")
 
     def _with_config(self, call: wire.ListCall) -> wire.ListCall:
-        """Return the call with the config of the range's current replicas."""
+        """Return the call with `config` set to the epoch in which the range got its replicas."""
         config = self._cluster.index_replicas(call.range_id).config
         return msgspec.structs.replace(call, config=config)
 
@@ -224,9 +224,10 @@ class Ranges:
     async def resolve(
         self, call: wire.ListCall, row: wire.Row[S], summary: type[S]
     ) -> ListedRow[S] | None:
-        """Return the confirmed state of a disputed row, or None if it does not exist.
+        """Read a name on which the replicas' listings differ, and return its current row.
 
-        If a replica's copy is damaged, the record is rewritten to all replicas.
+        Return None if the name must not be listed. If a replica's copy is damaged, the record is
+        first rewritten to all replicas.
         """
         register = Register(call.range_id, row.name.encode(), call.stage)
         if _is_damaged(row):
@@ -359,9 +360,10 @@ class MergeSource(Protocol[S]):
 
 
 class _Merge(Generic[S]):
-    """Builder of a page from replicas that differ.
+    """Builder of a listing page from replicas whose rows differ.
 
-    It merges and settles the rows, then applies the delimiter and limit locally.
+    It takes each name's row with the highest ballot, and reads the register if no majority holds
+    that row. It then applies the delimiter and limit locally.
     """
 
     def __init__(
@@ -390,7 +392,10 @@ class _Merge(Generic[S]):
         return ListedPage(self._rows, truncated=False)
 
     async def chunks(self) -> AsyncGenerator[list[ListedRow[S]], None]:
-        """Yield settled live rows in chunks, skipping ahead when `_skip_to` is set."""
+        """Yield the merged rows in batches, without tombstones.
+
+        If `_skip_to` is set between batches, the listing continues after that marker.
+        """
         marker = self._call.marker
         while True:
             chunk = msgspec.structs.replace(

@@ -87,9 +87,9 @@ class Reaper:
         self._writing: set[asyncio.Task[None]] = set()
 
     def retire_replaced(self, outcome: MutationResult, new: ObjectRecord | None = None) -> None:
-        """Retire the versions that a mutation removed, if its outcome is certain.
+        """Queue the blobs of the versions that a mutation removed for delayed deletion.
 
-        `new` is the record that is now stored.
+        `new` is the record that is now stored. Nothing is queued unless `outcome.certain` is True.
         """
         if outcome.certain and outcome.new is not None and outcome.before.exists:
             for version in dropped_versions(names.decode_object(outcome.before.record), new):
@@ -137,9 +137,10 @@ class Reaper:
             self._watch_task = None
 
     async def early_s(self) -> float:
-        """Return the seconds by which to shorten the delay.
+        """Return how many seconds before their due time queued blobs may be deleted.
 
-        This is nonzero once space has been low long enough for all readers to have noticed.
+        The result is 0 until disk space has been low for so long that every reader has detected the
+        shortage and protected its blobs with a lease.
         """
         low_s = None if self._capacity is None else await self._capacity.low_duration_s()
         is_known = low_s is not None and low_s >= LOW_SPACE_DELAY_S - CACHE_S

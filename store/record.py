@@ -208,7 +208,7 @@ class ObjectRecord(msgspec.Struct, array_like=True, frozen=True):
         return not (self.shared or self.borrowed)
 
     def expired(self, now_us: int) -> bool:
-        """Return True from the second `expires_s` onwards."""
+        """Return True if the object has an expiry time and `now_us` is at or after it."""
         return bool(self.expires_s) and now_us >= self.expires_s * 1_000_000
 
 

@@ -25,7 +25,10 @@ class Register(NamedTuple):
 
 
 class StoredRecord(NamedTuple):
-    """A confirmed record. `record` is msgpack nil for a tombstone or absent register."""
+    """A register's value, as held by a majority of its replicas.
+
+    `record` is msgpack nil for a tombstone or absent register.
+    """
 
     ballot: bytes
     flags: int

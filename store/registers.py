@@ -251,7 +251,7 @@ class Registers:
         return PendingAccept(register, decide, ballot, new, accept_round)
 
     async def wait_stored(self, sent: PendingAccept) -> MutationResult:
-        """Wait until a sent name is stored, falling back to `mutate` logic on conflict."""
+        """Wait for a write that `send_next` started, and retry it as `mutate` does if it failed."""
         register, decide, ballot, new, accept_round = sent
         with contextlib.suppress(Moved):
             if await self._end_accept(accept_round) is None:
@@ -349,7 +349,7 @@ class Registers:
         return blocked or MutationResult(current, ballot, new)
 
     async def _prepare_next(self, register: Register, prefix: bytes) -> None:
-        """Prepare the series if necessary, so that its next name needs no prepare."""
+        """Run one prepare for all future names under `prefix`, unless an earlier one is valid."""
         range_id, name, stage = register
         replicas = self._cluster.index_replicas(range_id)
         now_s = asyncio.get_running_loop().time()
@@ -383,7 +383,11 @@ class Registers:
             series.until_s = asyncio.get_running_loop().time() + SERIES_RETRY_S
 
     def _already_applied(self, parent: Envelope, attempt: Attempt) -> bool:
-        """Return True if the lineage contains this request's earlier accept."""
+        """Return True if an earlier attempt of this request has already taken effect.
+
+        Raise UnknownOutcome if the request is too old for the record's recent request IDs to show
+        that.
+        """
         if not attempt.request_id or "no-lineage" in self._broken:
             return False
         applied = envelopes.was_applied(parent, attempt.request_id)

@@ -29,7 +29,10 @@ _REJECTIONS = frozenset({wire.REFUSED, wire.STALE, wire.OLD_RING})
 
 
 class Round:
-    """State of one round. `replies` maps each replica's position to its response."""
+    """One request sent to several replicas, with a wait until enough of them respond.
+
+    `replies` maps each replica's position in the replica list to its response.
+    """
 
     __slots__ = (
         "_calls",

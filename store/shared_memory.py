@@ -34,7 +34,11 @@ class SharedBuffer:
         self._readers = 0
 
     async def send_put(self, link: Link, device: int) -> Frame | None:
-        """Have a device store the stripe, or return None if it must use the socket."""
+        """Request that a device store the stripe from shared memory, and return the response.
+
+        Return None if the device cannot read shared memory. The caller must then send the stripe
+        over the socket.
+        """
         if not self._pool.can_share_with(link):
             return None
         self._readers += 1  # Never decremented if no response arrives.

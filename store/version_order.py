@@ -72,7 +72,11 @@ def versions_after(
 
 
 def lists_marker_key(query: ListQuery) -> bool:
-    """Return True if the key `query.marker` has rows of its own within the query's bounds."""
+    """Return True if the listing can include versions of the key `query.marker` itself.
+
+    The key must match the prefix, precede `end_marker` in listing order, and not be collapsed into
+    a common prefix.
+    """
     key = query.marker
     if not key or not key.startswith(query.prefix):
         return False

@@ -39,7 +39,7 @@ class Batch:
 
     @property
     def data(self) -> bytearray:
-        """The written blocks, in slot order."""
+        """The data of the written blocks, in the order in which they were added to the batch."""
         if self._uncopied:
             for part in self._uncopied:
                 self._data += part
@@ -64,7 +64,7 @@ class Batch:
         return len(self.slots) >= self.blocks_max
 
     def can_write(self, block: int, count: int) -> bool:
-        """Return True if `write` may be called with this run."""
+        """Return True if `count` blocks from `block` fit and overlap no zeroed range."""
         if any(block < low + size and low < block + count for low, size in self.zeros):
             return False
         if len(self.slots) + count <= self.blocks_max:
@@ -90,7 +90,10 @@ class Batch:
             self.data[slot * BLOCK_BYTES : (slot + 1) * BLOCK_BYTES] = piece
 
     def can_zero(self, block: int, count: int) -> bool:
-        """Return True if `zero` may be called with this run."""
+        """Return True if the batch can record the zeroing of `count` blocks from `block`.
+
+        The range must not overlap a block written in this batch or exceed the batch's limits.
+        """
         if len(self.zeros) + WRITE_ZERO_RUNS_MAX > ZERO_RUNS_MAX or count > COUNT_MAX:
             return False
         if count <= len(self.slots):

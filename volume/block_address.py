@@ -85,9 +85,10 @@ def run_count(addresses: Addresses) -> int:
 
 
 def groups_of(addresses: Addresses) -> list[Group]:
-    """Group stored blocks by object and proximity, one group per read.
+    """Group blocks that lie close together in one log object, so that one read fetches them.
 
-    Reading a few extra blocks is cheaper than another call.
+    Each group lists (address, index in `addresses`) pairs. Blocks without data are omitted. A group
+    may have small gaps, because reading a few extra blocks is cheaper than another call.
     """
     groups: list[Group] = []
     end = 0

@@ -16,7 +16,11 @@ from core.errors import Bug
 
 
 class BranchRow(msgspec.Struct, array_like=True, frozen=True):
-    """A branch table row: entries from `first` on are in `volume` on `branch`."""
+    """The location of a range of log entries: their volume and their branch of the log.
+
+    The range starts at sequence number `first` and ends before the next row's `first`. Each new
+    writer of a volume starts a new branch.
+    """
 
     first: int
     volume: str
@@ -50,7 +54,10 @@ class BranchTable:
         return self._rows[at]
 
     def end_of(self, sequence: int) -> int | None:
-        """Return the last sequence number in an entry's row, or None for the last row."""
+        """Return the last sequence number of the branch that contains entry `sequence`.
+
+        Return None for the last branch, which is still open.
+        """
         at = bisect_right(self._firsts, sequence)
         return self._firsts[at] - 1 if at < len(self._firsts) else None
 

@@ -31,7 +31,7 @@ LEAF_ROW = np.dtype([("leaf", "<u4"), ("part", "<u4"), ("start", "<u8"), ("lengt
 
 
 class LeafAddress(NamedTuple):
-    """The location of a stored leaf."""
+    """The checkpoint object and byte range that store one section (leaf) of the extent map."""
 
     part: CheckpointPart
     start: int
@@ -39,7 +39,10 @@ class LeafAddress(NamedTuple):
 
 
 class Root(msgspec.Struct, array_like=True, frozen=True):
-    """The root of a base checkpoint: its metadata and leaf locations."""
+    """The index of a base checkpoint: volume metadata and the location of each map leaf.
+
+    A leaf is a fixed-size section of the extent map, which maps volume blocks to stored data.
+    """
 
     position: int
     size: int

@@ -50,10 +50,16 @@ class Checkpointer:
         return self.last
 
     def _base_due(self, fresh: list[Entry]) -> bool:
-        """Return True if the next checkpoint should be a base rather than a delta.
+        """Return True if the next checkpoint should store the extent map instead of a delta.
 
-        That applies if the changed leaves are small, if recovery would replay too many runs, or if
-        the last checkpoint has too many parts.
+        A base checkpoint stores the changed sections (leaves) of the extent map. A delta stores
+        only the block runs of recent log entries, which recovery must replay. `fresh` holds the
+        entries since the last checkpoint. If `fresh` is not empty, a base is due in any of these
+        cases:
+
+        - Recovery would replay too many block runs.
+        - The last checkpoint consists of more than `parts_max` objects.
+        - The changed leaves take at most `LEAF_BYTES_FOR_RUN` bytes per block run to replay.
         """
         if not fresh:
             return False
@@ -65,12 +71,12 @@ class Checkpointer:
         return runs > limit or too_many_parts or leaf_bytes <= LEAF_BYTES_FOR_RUN * runs
 
     def _new_part(self, position: int) -> CheckpointPart:
-        """Return a new, unique part name."""
+        """Return a unique name for a new checkpoint object at log position `position`."""
         suffix = self._context.env.random_bytes(4).hex()
         return CheckpointPart(self._volume, f"{MAP_PREFIX}{position:012x}-{suffix}")
 
     async def _store_base(self) -> Checkpoint:
-        """Store the changed leaves and a root that indexes all leaves."""
+        """Store a base checkpoint: the changed extent map leaves and an index of all leaves."""
         progress, extents = self._progress, self._progress.map
         extents.coarsen()
         if (

@@ -111,7 +111,10 @@ class Journal(Protocol):
         ...
 
     def sent(self, entry: str, mark: Mark) -> None:
-        """Record that the named entry, about to be stored, covers changes up to `mark`."""
+        """Record that a log entry is about to be stored under the name `entry`.
+
+        The entry covers the changes up to journal position `mark`, as returned by `change`.
+        """
         ...
 
 
@@ -226,7 +229,10 @@ class Attachment(Disk, Protocol):
         ...
 
     def holds(self, entry: str) -> bool:
-        """Return True if an earlier attachment's entry (`Journal.sent`) is committed."""
+        """Return True if a log entry sent by an earlier attachment was committed.
+
+        `entry` is the name that the earlier attachment passed to `Journal.sent`.
+        """
         ...
 
     def abandon(self) -> None:

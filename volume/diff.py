@@ -55,7 +55,10 @@ class _Comparison:
         self._entries: dict[int, Entry] = {}
 
     def spans(self) -> list[int]:
-        """Return the first block of each span in which either map has a leaf."""
+        """Return the first block of each fixed-size block range that must be compared.
+
+        Ranges for which neither extent map has an entry are omitted.
+        """
         maps = [
             recovered.progress.map
             for recovered in (self._older, self._newer)
@@ -70,7 +73,10 @@ class _Comparison:
         )
 
     async def span(self, block: int) -> AsyncIterator[tuple[int, int, bool]]:
-        """Yield (block, count, has_data) for each difference in one span."""
+        """Yield (block, count, has_data) for each difference in the range starting at `block`.
+
+        `block` is one of the values that `spans` returns.
+        """
         empty = ExtentMap(self._step)
         before = empty if self._older is None else self._older.progress.map
         left = before.addresses(block, self._step)
@@ -86,7 +92,11 @@ class _Comparison:
     async def _differing_runs(
         self, block: int, old: Addresses, address: int
     ) -> list[tuple[int, int]]:
-        """Return (first, length) of the parts of a run that stem from different writes."""
+        """Return (offset, length) of the parts of a block run that a client has changed.
+
+        `old` holds the run's older addresses, and `address` is the start of its newer location.
+        Blocks that the garbage collector only moved are omitted. Offsets are relative to `block`.
+        """
         length = len(old)
         if self._older is None or not holds_data(address):
             return [(0, length)]

@@ -77,7 +77,10 @@ class ChangeTracker:
         return clip_extents(extents, offset, length)
 
     async def _origin(self, number: int, offset: int) -> int:
-        """Return the entry in which a client wrote the block that the collector moved."""
+        """Return the number of the log entry in which a client originally wrote a block.
+
+        The garbage collector has since copied the block to `offset` in entry `number`.
+        """
         entry = self._entries.get(number)
         if entry is None:
             loaded = await self._context.recovery.entry(self._window.table.row(number), number)
@@ -121,7 +124,10 @@ def allocation_extents(window: ReadView, offset: int, length: int) -> list[Exten
 
 
 class ViewDisk:
-    """A read-only view of a volume position. `release` removes the pin protecting it."""
+    """A read-only disk that shows a volume as it was at one log position.
+
+    The `release` callback removes the pin that protects this data from garbage collection.
+    """
 
     def __init__(
         self,

@@ -52,7 +52,7 @@ class EntryRun(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """The contents of a footer.
+    """The metadata of one log entry, as stored in the footer of the entry's object.
 
     `size` is the volume size in bytes, and `blocks` counts the data blocks before the footer.
     """

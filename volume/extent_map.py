@@ -109,7 +109,10 @@ class ExtentMap:
             yield None, at % self.leaf_blocks, end - at, at // self.leaf_blocks
 
     def assign(self, block: int, count: int, address: int) -> Displaced:
-        """Map a run to consecutive addresses or to a hole; return the displaced blocks."""
+        """Map `count` blocks from `block` to consecutive addresses from `address`, or to a hole.
+
+        Return the number of overwritten blocks for each log object that previously held them.
+        """
         if count == 1:
             return self._assign_block(block, address)
         displaced: Displaced = {}
@@ -158,7 +161,10 @@ class ExtentMap:
         return counts
 
     def coarsen(self) -> None:
-        """Compact the dirty leaves."""
+        """Reduce the memory use of the map sections (leaves) changed since the last base.
+
+        A base is a checkpoint that stores the map. No block's address changes.
+        """
         for number in self.dirty:
             self.leaves[number].coarsen()
 

@@ -77,7 +77,7 @@ async def _unpin(context: VolumeContext, member: Member) -> None:
 
 
 async def _pin(context: VolumeContext, member: Member, observation: _Observation) -> Pin:
-    """Pin the log end in `observation` as the member's snapshot.
+    """Create one volume's snapshot at the end-of-log position recorded in `observation`.
 
     Raises:
         Conflict: The volume's state has changed, so the position may not be readable (Passed).

@@ -44,7 +44,11 @@ class Leaf:
 
     @staticmethod
     def for_run(blocks: int, low: int, count: int, address: int) -> Leaf:
-        """Create an empty leaf that can take this run without being refined."""
+        """Create an empty leaf of `blocks` blocks, suited to a write of `count` blocks at `low`.
+
+        A leaf stores one address per granule, which is a group of consecutive blocks. The granule
+        size is chosen so that this write does not have to split a granule.
+        """
         granule = min(low_bit(low | count | blocks), blocks)
         if holds_data(address):
             granule = min(granule, DATA_GRANULE_MAX)
@@ -77,7 +81,7 @@ class Leaf:
         return expanded[low - first * granule : high - first * granule]
 
     def granule_addresses(self) -> Addresses:
-        """Return the address of the first block of every granule."""
+        """Return the first address of each granule (group of consecutively stored blocks)."""
         values = self.values.astype(np.uint64)
         values[values != NEVER] += np.uint64(self.base)
         return values
@@ -104,7 +108,7 @@ class Leaf:
             self.values[first : first + number] = value
 
     def _widen_for(self, address: int) -> None:
-        """Widen to eight-byte values if the address is out of range of the base."""
+        """Switch from 4-byte relative to 8-byte absolute addresses if `address` does not fit."""
         if self.values.dtype == np.uint64:
             return
         distance = (address >> OFFSET_BITS) - (self.base >> OFFSET_BITS)
@@ -123,7 +127,11 @@ class Leaf:
         self.granule = granule
 
     def coarsen(self) -> None:
-        """Switch to the coarsest granule and narrowest values that lose nothing."""
+        """Reduce the leaf's memory use without changing any block's address.
+
+        Store one address per group of blocks, for groups as large as possible, and use 4-byte
+        values if the addresses fit.
+        """
         while self.granule < self.blocks and self._can_coarsen():
             self.values = np.ascontiguousarray(self.values[::2])
             self.granule *= 2

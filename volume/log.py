@@ -135,7 +135,7 @@ class Log:
 
     @property
     def backlogged(self) -> bool:
-        """Whether entries are queued behind the window, so that new ones must wait."""
+        """Whether entries are waiting to be sent, so that a new entry would also wait."""
         return bool(self._queue)
 
     @property
@@ -157,7 +157,7 @@ class Log:
             raise copy_error(self.failure)
 
     def pump(self) -> None:
-        """Send as many queued entries as the window allows."""
+        """Send queued entries until the limit on entries in flight is reached, unless paused."""
         while self._queue and len(self._in_flight) < self._window and not self.paused:
             ticket, sequence = self._queue[0], self._next
             try:
@@ -320,7 +320,11 @@ class Log:
         self.pump()
 
     def _catch_up_soon(self) -> None:
-        """Schedule `catch_up` now if the log is busy or awaited, else after CATCH_UP_DELAY_S."""
+        """Schedule `catch_up`, which passes committed entries to the `committed` callback.
+
+        It runs without delay if entries are pending or a caller is waiting for the log. In all
+        other cases it runs after `CATCH_UP_DELAY_S`.
+        """
         loop = asyncio.get_running_loop()
         if self.awaited or self.busy:
             loop.call_soon(self.catch_up)

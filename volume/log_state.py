@@ -51,7 +51,10 @@ class LogState:
             self.ledger.remove_live(displaced, number)
 
     def _move(self, entry: Entry) -> None:
-        """Apply a MOVE to each block that the map still maps to the copy's source."""
+        """Point the extent map at the block copies in a garbage collector's MOVE entry.
+
+        Blocks that were overwritten after they were copied keep their current address.
+        """
         for run in entry.runs:
             # Fast path for blocks that were written and synced one at a time.
             if run.length == 1:
@@ -78,7 +81,10 @@ def spans(mask: np.ndarray[tuple[int], np.dtype[np.bool_]]) -> list[tuple[int, i
 def still_mapped(
     extents: ExtentMap, number: int, runs: Sequence[EntryRun]
 ) -> list[tuple[int, Addresses]]:
-    """Return (block, addresses) for the parts of an entry that are still mapped."""
+    """Return the block runs of log entry `number` that have not been overwritten or zeroed.
+
+    Each item is (first block, addresses of the run's blocks).
+    """
     live: list[tuple[int, Addresses]] = []
     for run in runs:
         if run.offset == HOLE:

@@ -58,7 +58,10 @@ async def find_end(context: VolumeContext, state: VolumeState) -> LogEnd:
 
 
 async def _near_end(context: VolumeContext, row: BranchRow, low: int) -> int:
-    """Return a committed entry's number within a few windows of the log's end."""
+    """Return the number of a committed entry near the log's end, searching up from `low`.
+
+    The distance to the end is at most a few times `tuning.window`, the limit on entries in flight.
+    """
     window = context.tuning.window
     step = 2 * window
     while await _exists(context, row, low + step):

@@ -50,7 +50,10 @@ OVERDUE_FACTOR = 2  # At this multiple of the garbage threshold, the collector d
 
 
 def _changed_blocks(entry: Entry) -> int:
-    """Return the blocks that an entry writes or trims. Both leave dead objects behind."""
+    """Return the number of blocks that a log entry writes or trims.
+
+    Both operations can turn previously stored data into garbage.
+    """
     return entry.blocks + sum(run.length for run in entry.runs if run.offset == HOLE)
 
 
@@ -114,7 +117,7 @@ class Maintenance:
         return True
 
     def start(self) -> None:
-        """Start maintenance, beginning with the leftovers of an earlier attachment."""
+        """Start maintenance, first deleting unreferenced objects left by earlier attachments."""
         self._task = asyncio.get_running_loop().create_task(self._run(sweep=True))
 
     def _checkpoint_due(self) -> bool:
@@ -125,7 +128,11 @@ class Maintenance:
         )
 
     def _checkpoint_frees_space(self) -> bool:
-        """Return True if enough data has died since the last checkpoint to justify another."""
+        """Return True if a new checkpoint would allow enough log objects to be deleted.
+
+        The objects that lost their last live block since the previous checkpoint must total at
+        least `batch_blocks` blocks.
+        """
         if not self._fresh:
             return False
         ledger, first_position = self._progress.ledger, self._fresh[0].sequence
@@ -279,7 +286,11 @@ class Maintenance:
             raise Fenced(self._row.volume)
 
     def _retained_rows(self, state: VolumeState, limit: int) -> tuple[BranchRow, ...]:
-        """Return the branch rows, dropping those with no entries to keep or replay."""
+        """Return the branch table without old branches that are no longer needed.
+
+        A branch is needed if it still has stored objects, or if recovery from position `limit` or
+        from a pin would replay it. A table of at most `rows_kept` rows is returned unchanged.
+        """
         rows = state.rows
         if len(rows) <= self._context.tuning.rows_kept:
             return rows
@@ -414,7 +425,7 @@ class Maintenance:
             await self._discard_batch()
 
     async def _discard_batch(self) -> None:
-        """Delete the next batch of small dead entries, which are inline, in one round."""
+        """Bulk-delete up to `DISCARDED_MAX` small log entries that have no live blocks."""
         numbers = self._small_dead[:DISCARDED_MAX]
         names: dict[str, list[str]] = {}
         for number in numbers:

@@ -102,7 +102,7 @@ class MemoryVolume:
         )
 
     def check_writer(self, after: str) -> None:
-        """Raise Overtaken if `after` is set and is no longer the volume's writer."""
+        """Raise Overtaken if the expected writer ID, `after`, is set and is not the current ID."""
         if after and after != self.info().writer:
             raise Overtaken(self.id)
 

@@ -69,7 +69,10 @@ class Mover:
         self._env = context.env
 
     async def live_payload(self, numbers: Sequence[int]) -> MovePayload:
-        """Build a payload of the blocks that the map still takes from these entries."""
+        """Build a MOVE payload that copies the live blocks of the log entries in `numbers`.
+
+        A block is live if the extent map still points to it.
+        """
         limit = asyncio.Semaphore(CONCURRENCY)
 
         async def read(number: int) -> list[LoadedRun]:

@@ -123,9 +123,9 @@ class Objects(Protocol):
 
 
 class StoreObjects:
-    """Implementation of `Objects` in an account that the public APIs cannot name.
+    """Implementation of `Objects` in a reserved account that S3 and Swift cannot access.
 
-    Other data stored in the same way as volumes uses its own account.
+    `account` defaults to the account for volumes. Callers that store other data pass their own.
     """
 
     def __init__(self, store: Store, account: str = ACCOUNT) -> None:

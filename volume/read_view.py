@@ -43,7 +43,10 @@ AHEAD_BLOCKS_MIN = 16
 
 
 class Stream(NamedTuple):
-    """A sequential reader: its blocks read so far, and the end of its read-ahead."""
+    """The read-ahead state of one sequence of adjacent reads.
+
+    `length` counts the blocks read so far, and `fetched` is the block at which prefetching ended.
+    """
 
     length: int
     fetched: int

@@ -59,7 +59,7 @@ class Reader:
         self._cached_bytes = 0
 
     async def piece(self, row: BranchRow, number: int) -> VolumeObject:
-        """Return an entry's object, or raise NotFound."""
+        """Look up the stored object of log entry `number`, with caching, or raise NotFound."""
         cached = self._pieces.get(number)
         if cached is None:
             cached = await self._objects.find(row.volume, entry_name(row, number))

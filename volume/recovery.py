@@ -109,7 +109,11 @@ class Recovery:
     async def _read_tail(
         self, piece: VolumeObject, guess: int, measure: object
     ) -> bytes | memoryview:
-        """Read an object's tail, extending the read to the length that `measure` returns."""
+        """Read the last `guess` bytes of an object, or more if its footer is longer.
+
+        `measure` takes the bytes read and returns the length needed. A small, inline object is
+        returned whole.
+        """
         if piece.inline is not None:
             return piece.inline
         length = min(piece.size, guess)
@@ -229,7 +233,10 @@ class Recovery:
 
 
 def _ledger(state: VolumeState, root: Root, extents: ExtentMap) -> Ledger:
-    """Return the volume's ledger, or an empty one if the checkpoint is a parent's."""
+    """Return the per-object block counts (the ledger) stored in a base checkpoint.
+
+    If this volume is a clone and the checkpoint belongs to its parent, return an empty ledger.
+    """
     live = extents.live_counts()
     ledger = Ledger.decode(root.ledger, live)
     return ledger if ledger.first == state.first else Ledger(state.first)

@@ -64,7 +64,10 @@ async def revert(
 
 
 async def flatten(context: VolumeContext, volume_id: str, disk: LogDisk) -> None:
-    """Copy all data from parent objects, and store a map independent of them."""
+    """Make a clone independent by copying all data that it still shares with its parent.
+
+    Then store a checkpoint that references none of the parent's objects.
+    """
     await disk.maintenance.stop()
     position = await disk.maintenance.copy_parent_data()
     before = await disk.maintenance.checkpoint(base=True)

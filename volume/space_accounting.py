@@ -131,7 +131,10 @@ class Ledger:
             self.dead_blocks -= self._size(number)
 
     def remove_live(self, displaced: Mapping[int, int], position: int) -> None:
-        """Record that entry `position` displaced the given blocks of each object."""
+        """Record that the log entry at `position` overwrote or zeroed blocks of older objects.
+
+        `displaced` maps each object's number to the count of its blocks that are no longer live.
+        """
         for number, count in displaced.items():
             if number < self.first:
                 continue
@@ -199,7 +202,10 @@ class Ledger:
         return bool(len(self.objects(low, high).numbers))
 
     def garbage(self, above: int) -> int:
-        """Count the dead blocks in partly live objects after position `above`."""
+        """Count the overwritten or zeroed blocks in objects that still have live blocks.
+
+        Only objects after log position `above` are counted.
+        """
         if above < self.first:
             return self.blocks - self.live_blocks - self.dead_blocks
         candidates = self.objects(above + 1, 1 << 62)
@@ -233,7 +239,10 @@ class Ledger:
     # -- Serialisation ----------------------------------------------------------------------------
 
     def encode(self) -> bytes:
-        """Encode the object sizes and deaths."""
+        """Encode each object's size, and the log position at which each dead object died.
+
+        An object dies when the extent map stops referencing its last block.
+        """
         deaths = np.array(sorted(self.dead_since.items()), dtype="<u8").reshape(-1, 2)
         rows = []
         for at, page in sorted(self._pages.items()):
@@ -294,7 +303,7 @@ class Ledger:
         self.recount(live)
 
     def recount(self, live: Mapping[int, int]) -> None:
-        """Replace the live counts with those of a map."""
+        """Replace all live block counts with `live`, which maps object numbers to counts."""
         for page in self._pages.values():
             page.live[:] = 0
         self.live_blocks = 0

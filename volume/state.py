@@ -120,11 +120,14 @@ class VolumeState(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def writer(self) -> str:
-        """The writable branch, which changes with each takeover."""
+        """The ID of the log branch that accepts writes, which identifies the current writer.
+
+        The ID changes whenever a new writer takes over the volume.
+        """
         return self.rows[-1].branch
 
     def check_writer(self, after: str) -> None:
-        """Raise Overtaken if `after` is set and is no longer the volume's writer."""
+        """Raise Overtaken if the expected writer ID, `after`, is set and differs from `writer`."""
         if after and after != self.writer:
             raise Overtaken(self.id)
 

@@ -14,9 +14,9 @@ MIB = 1 << 20
 
 
 class Tuning(NamedTuple):
-    """Tuning parameters, with sizes in 4 KiB blocks unless named otherwise.
+    """Tuning parameters of the volume engine, with sizes in 4 KiB blocks unless named otherwise.
 
-    `broken` names rules that the crash harness disables to verify its own checks.
+    `broken` names deliberate bugs that the crash tests enable, to prove that they detect them.
     """
 
     batch_blocks: int = DATA_BLOCKS_MAX

@@ -244,7 +244,10 @@ class Writer:
         return self._view.progress.position
 
     async def _next_entry(self, timeout_s: float) -> Ticket:
-        """Wait until the open batch is sent, including any writes that join it."""
+        """Wait until the currently buffered writes are queued as a log entry; return its ticket.
+
+        Writes that arrive during the wait may be included in the same entry.
+        """
         if self._sealed is None:
             self._sealed = asyncio.get_running_loop().create_future()
             self._sealed.add_done_callback(lambda done: done.cancelled() or done.exception())

@@ -36,7 +36,10 @@ class Difference(msgspec.Struct, frozen=True):
 
 
 def compare(facts: Facts) -> list[Difference]:
-    """Return all differences in `facts`, except for resources with an active job."""
+    """Run all consistency rules on the collected cloud state, and return the inconsistencies.
+
+    Resources with an active job are skipped, because their state is still changing.
+    """
     db = open_facts_database(facts)
     try:
         busy = {value for (value,) in db.execute(BUSY)}

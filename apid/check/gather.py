@@ -26,7 +26,10 @@ Values = tuple[object, ...]
 
 
 class Gathered(NamedTuple):
-    """Gathered facts, with notes that explain any missing ones."""
+    """The database rows and observed state that a consistency check compares.
+
+    `notes` explains any data that could not be collected for `facts`.
+    """
 
     facts: Facts
     notes: list[str]

@@ -169,7 +169,10 @@ async def end_transitional_status(
 
 
 async def remove_data(services: Services, finding: Row) -> None:
-    """Queue a job that deletes an engine volume's data, unless a resource still refers to it."""
+    """Queue a job that deletes a volume's data from the storage cluster.
+
+    The job leaves the data in place if a block storage resource still refers to it.
+    """
     async with services.write(finding["id"]) as db:
         await blockd.db.job_queue.add(
             db, services.block, services.service_context, "volume.tidy", finding["id"]
@@ -177,7 +180,10 @@ async def remove_data(services: Services, finding: Row) -> None:
 
 
 async def remove_pin(services: Services, finding: Row) -> None:
-    """Queue a job that deletes a pin that block storage created for internal use."""
+    """Queue a job that deletes a leftover pin of the block storage service.
+
+    A pin keeps one position in a volume's write log readable, as a snapshot requires.
+    """
     async with services.write(finding["for_id"]) as db:
         await blockd.db.job_queue.add(
             db,
@@ -190,7 +196,7 @@ async def remove_pin(services: Services, finding: Row) -> None:
 
 
 async def remove_image_data(services: Services, finding: Row) -> None:
-    """Queue a job that deletes a former image volume if no image uses it."""
+    """Queue a job that deletes the volume that stored an image's data, if no image uses it."""
     async with services.write(finding["id"]) as db:
         await imaged.job_queue.queue_discard(
             db, services.images, finding["id"].removesuffix("-raw")

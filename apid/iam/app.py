@@ -138,7 +138,9 @@ def _authorize(
 ) -> None:
     """Raise QueryFault unless the caller may perform the IAM action.
 
-    IAM entities outlive the key that created them, so delegated and expiring keys are rejected.
+    Temporary access keys, and keys created through a trust or an application credential, are
+    denied. They could otherwise create IAM users and keys that outlive them. Any key may call
+    GetUser without a user name.
     """
     identity = signer.identity
     if action == "GetUser" and "UserName" not in parameters:

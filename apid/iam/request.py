@@ -87,7 +87,7 @@ class IamRequest(NamedTuple):
         return self.signer.identity.project_id
 
     def text(self, name: str, pattern: re.Pattern[str], default: str | None = None) -> str:
-        """Return a parameter that must match the pattern `pattern`, or raise QueryFault."""
+        """Return the string parameter `name`. Raise QueryFault unless it matches `pattern`."""
         value = self.parameters.get(name, default)
         if value is None:
             raise invalid(f"{name} must not be null")

@@ -75,7 +75,7 @@ class RebalanceMonitor:
 
     @property
     def future_moves(self) -> PlannedMoves:
-        """The copies that future epochs will move."""
+        """The replicas that will move in later steps (epochs) of this ring change."""
         return self._future.copies
 
     async def progress(

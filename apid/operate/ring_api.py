@@ -149,7 +149,7 @@ class RingApi:
         return {"device": {"id": number}}
 
     async def plan(self, call: ApiRequest) -> dict[str, Any]:
-        """Return the data movement that `apply` would cause, and the desired devices."""
+        """Return the data movement that `apply` would cause, and the resulting device list."""
         call.allow()
         live = (await self._service.ring.get()).live
         planned = await self._service.run(

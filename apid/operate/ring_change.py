@@ -81,7 +81,11 @@ class RingPlan(NamedTuple):
 
 
 def check_primary_node(installation: Installation) -> None:
-    """Raise Conflict unless this is the primary node and no rename is unfinished."""
+    """Raise Conflict if the ring cannot be changed from this node.
+
+    Only the primary node manages the ring. Changes are also rejected until an interrupted change of
+    the node's name or zone is completed.
+    """
     if (installation.data / RENAMING).exists():
         raise Conflict(
             "Renaming", "a name or zone change was interrupted: run `ringstack up` to complete it"
@@ -279,7 +283,11 @@ def staged_ring(store: RingStore) -> Draft:
 
 
 def discard_staged(installation: Installation) -> None:
-    """Reset the draft to the current ring, or to the goal of a change in progress."""
+    """Discard the ring changes that are staged but not yet applied.
+
+    The draft ring is reset to the current ring. If a rebalance is in progress, the draft is reset
+    to the ring that the rebalance will produce.
+    """
     store = RingStore(installation.ring)
     check_primary_node(installation)
     with store.locked():
@@ -394,9 +402,10 @@ def _summarize_changes(
 
 
 def _stable(current: Epoch | None) -> Epoch | None:
-    """Return the stable epoch on which the next ring change is built.
+    """Return the ring version (epoch) on which the next ring change is built.
 
-    If `current` is a joint epoch, return the epoch that will complete it.
+    During a ring change, `current` is a joint epoch, which uses both the old and the new replicas.
+    In that case, return the following epoch, which uses only the new replicas.
     """
     return current.settled() if current is not None and current.joint else current
 

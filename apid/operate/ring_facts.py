@@ -46,7 +46,7 @@ def staged_changes(draft: Draft, current: Epoch | Draft | None) -> list[str]:
 
 
 def critical_nodes(epoch: Epoch | None) -> list[str]:
-    """Return the nodes of a two-node ring whose failure would leave registers without a majority.
+    """Return the nodes of a two-node ring whose failure would make some metadata lose its quorum.
 
     The list is empty for any other number of nodes. With three or more, any single node may fail.
     """

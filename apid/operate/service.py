@@ -49,7 +49,8 @@ T = TypeVar("T")
 class RingSnapshot(NamedTuple):
     """A point-in-time view of the ring.
 
-    `progress` is None if no data is moving. `staged` lists the staged changes beyond `goal`.
+    `goal` is the target of the ring change in progress, if any. `staged` lists the further changes
+    that are not yet applied. `progress` is None if no data is moving.
     """
 
     live: ClusterState

@@ -51,14 +51,20 @@ Line = tuple[str, str, str, str, int, int, str]
 
 
 class Trace(msgspec.Struct):
-    """A record written by `core.observability.log.AccessLog.add_trace`."""
+    """An access log record that lists the backend calls of a slow request, with their timings.
+
+    `core.observability.log.AccessLog.add_trace` writes these records.
+    """
 
     trace: str
     calls: list[tuple[str, str, int, int, int]]
 
 
 class Reasons(msgspec.Struct):
-    """A record written by `core.observability.log.AccessLog.add_notes`."""
+    """An access log record that lists the reasons for a request's response.
+
+    `core.observability.log.AccessLog.add_notes` writes these records.
+    """
 
     why: str
     said: list[str]
@@ -126,7 +132,11 @@ def _render_request(daemon: str, line: Line) -> dict[str, Any]:
 def _render_call(
     operation: str, where: str, device: int, after_us: int, took_us: int
 ) -> dict[str, Any]:
-    """Render a call. `took_us` is None if the call was still pending when the request ended."""
+    """Render one backend call of a traced request for the API.
+
+    A negative `took_us` means that the call was still pending when the request ended. A negative
+    `device` means that the call has no device. Both are rendered as None.
+    """
     return {
         "what": OPERATION_LABELS.get(operation, operation),
         "where": where,

@@ -25,7 +25,7 @@ from stackd.app import QUERY_PREFIX as CLOUDFORMATION_PREFIX
 
 
 def bootstrap_plan(config: Config, secrets: Secrets) -> BootstrapPlan:
-    """Return the bootstrap plan for a new cloud."""
+    """Return a new cloud's initial identity data: credentials, region and endpoint URLs."""
     project_name, _, admin_name = secrets.user.partition(":")
     api = api_url(config)
     return BootstrapPlan(

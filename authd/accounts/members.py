@@ -52,7 +52,7 @@ async def get(db: Connection, project_id: str, kind: str, name: str) -> Row:
 
 
 async def create(db: Connection, service: Service, row: Row) -> Row:
-    """Create an entity, filling in the derived fields that `row` lacks.
+    """Create an IAM user, group or role, and return its row with the ID and defaults added.
 
     Raises:
         Refused: EntityAlreadyExists or LimitExceeded.

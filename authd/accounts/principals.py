@@ -65,7 +65,11 @@ async def resolve_ids(
 async def _identity_user_ids(
     db: Connection, principals: Collection[PrincipalName], projects_by_id: dict[str, Row]
 ) -> Ids:
-    """Return identity users by ID, and by name in the domains of these projects."""
+    """Return the IDs of the Keystone users that `principals` name by ID or by user name.
+
+    Names are looked up in the domains of `projects_by_id`. The result's keys are `("", kind, user
+    ID)` and `(domain ID, kind, user name)`.
+    """
     table, kind = users.TABLE, members.USER
     names = {principal.name for principal in principals if principal.kind == kind}
     domains = {

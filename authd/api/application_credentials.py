@@ -265,9 +265,9 @@ class ApplicationCredentials:
             return {"application_credential": await self._render(db, call, row)}
 
     async def _get(self, db: Connection, call: ApiRequest) -> Row:
-        """Return the credential in the path, and authorize against its actual owner.
+        """Return the application credential whose ID is in the URL, after enforcing policy.
 
-        The user ID in the path is ignored.
+        The policy is checked against the credential's owner, not the user ID in the URL.
         """
         try:
             row = await application_credentials.get(db, call.variables["application_credential_id"])

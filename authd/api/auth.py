@@ -90,9 +90,10 @@ class Auth:
         return await issue_token_response(self._service, call, auth_result, scope)
 
     async def _authenticate(self, call: ApiRequest, identity: dict[str, Any]) -> AuthResult:
-        """Combine the results of the receipt and all authentication methods.
+        """Run each authentication method in a login request, and return the combined result.
 
-        TOTP runs last, because it is checked only together with another method.
+        An auth receipt, if sent, adds the methods that succeeded in an earlier request. TOTP runs
+        last, because its check depends on which other methods have succeeded.
         """
         names = sorted(dict.fromkeys(identity["methods"]), key="totp".__eq__)
         if not names:
@@ -115,7 +116,9 @@ class Auth:
     # -- receipts for multi-step login ------------------------------------------------------------
 
     async def _result_from_receipt(self, call: ApiRequest) -> AuthResult | None:
-        """Return the result recorded in the request's receipt, or None without one.
+        """Return the partial MFA login that the request's auth receipt records.
+
+        Return None if the request has no auth receipt.
 
         Raises:
             Fault: The receipt is invalid, expired or revoked (401).

@@ -15,7 +15,7 @@ OPTIONS = ObjectSchema({"immutable": nullable(boolean)}, more=False)
 
 
 def check_update(kind: str, row: Row, changes: dict[str, Any]) -> None:
-    """Reject an update of an immutable resource, unless it only clears the option."""
+    """Raise a 403 Fault if the resource is immutable, unless the update only unsets `immutable`."""
     if row["options"].get("immutable") is not True:
         return
     only_clears_option = (

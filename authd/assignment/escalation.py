@@ -61,7 +61,7 @@ async def check_group(db: Connection, call: ApiRequest, group: Row) -> None:
 
 
 async def check_project(db: Connection, call: ApiRequest, project: Row) -> None:
-    """Raise a 403 Fault if a role on the project is one the caller may not grant.
+    """Raise a 403 Fault unless the caller may grant every role that is assigned on the project.
 
     This check guards disabling and deleting a project.
     """

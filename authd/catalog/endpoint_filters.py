@@ -69,7 +69,10 @@ async def get_project_groups(db: Connection, project_id: str) -> list[Row]:
 
 
 async def get_project_endpoints(db: Connection, project_id: str) -> list[Row]:
-    """Return a project's direct and group endpoints, ordered by ID."""
+    """Return the endpoints associated with a project, directly or through an endpoint group.
+
+    The result is ordered by ID.
+    """
     table = catalog.endpoint
     statement = (
         sa.select(table)
@@ -95,6 +98,6 @@ async def get_projects(db: Connection, table: sa.Table, **values: str) -> list[R
 
 
 async def get_visible_endpoints(db: Connection, project_id: str) -> list[Row]:
-    """Return the endpoints in a project's catalog: its associated ones, or else all."""
+    """Return the endpoints associated with a project, or all endpoints if it has none."""
     associated = await get_project_endpoints(db, project_id) if project_id else []
     return associated or await rows.filter_by(db, catalog.endpoint)

@@ -131,7 +131,7 @@ async def _lookup_role_session(
 async def _iam_identity(
     service: Service, db: Connection, member: Row, name: str
 ) -> Identity | None:
-    """Return the role-less identity of an IAM user or role.
+    """Return the Identity of an IAM user or role. It carries no Keystone roles.
 
     Return None if its project or domain is missing or disabled.
     """

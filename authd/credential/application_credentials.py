@@ -133,7 +133,7 @@ async def _check_rules_within_parent(db: Connection, row: Row, parent: Row) -> N
 
 
 async def _rule_ids(db: Connection, user_id: str, rules: Sequence[dict[str, Any]]) -> list[str]:
-    """Return the unique IDs of the rules, creating those that the user lacks.
+    """Return the IDs of the access rules, without duplicates, and store any new rules.
 
     Raises:
         Fault: The user has too many rules (403), or a rule ID is unknown (404).

@@ -68,10 +68,10 @@ def decrypt_row(vault: Vault, row: Row) -> Row:
 
 
 async def get_ec2(db: Connection, vault: Vault, access: str) -> Row | None:
-    """Return the signing data for an access key, or None if there is none.
+    """Return the secret and owner of an EC2 access key, or None if it is unknown or has no secret.
 
-    The data has `access`, `secret`, `user_id`, `project_id`, `status` and the delegation that
-    created the key.
+    The result has `access`, `secret`, `user_id`, `project_id` and `status`. Its `trust_id` or
+    `application_credential_id` is set if the key was created through one of those.
     """
     matches = await rows.filter_by(db, TABLE, lookup=ec2_id(access))
     if not matches:

@@ -47,13 +47,20 @@ def reject_for_application_credentials(identity: Identity, *, change: bool) -> N
 
 
 def reject_for_trusts(identity: Identity) -> None:
-    """Raise a 403 Fault if a delegation other than a trust tries to manage trusts."""
+    """Raise a 403 Fault if the caller uses a delegated credential, which may not manage trusts.
+
+    An application credential is one example. A trust scope alone does not cause a rejection.
+    """
     if is_delegated(identity):
         raise forbidden("Delegated tokens cannot manage trusts.")
 
 
 def reject_other_tokens(identity: Identity, subject: Identity) -> None:
-    """Raise a 403 Fault if a delegated caller revokes a token outside its delegation."""
+    """Raise a 403 Fault if a delegated caller may not revoke the token of `subject`.
+
+    Such a caller may revoke only tokens that have the same trust and application credential as the
+    caller's own token.
+    """
     caller_delegation = (identity.trust_id, identity.application_credential_id)
     subject_delegation = (subject.trust_id, subject.application_credential_id)
     if (identity.trust_id or is_delegated(identity)) and caller_delegation != subject_delegation:

@@ -71,7 +71,11 @@ def check_child(
     parent_roles: Collection[str],
     roles: Collection[str],
 ) -> None:
-    """Raise a 403 Fault if a redelegated trust would exceed its parent."""
+    """Raise a 403 Fault if a redelegated trust would grant more than its parent trust.
+
+    The new trust must be for the same project and have a subset of the parent's roles. It may allow
+    impersonation only if the parent does, and may not set `remaining_uses`.
+    """
     if attributes.get("remaining_uses") is not None:
         raise forbidden('Field "remaining_uses" must not be set in order to redelegate a trust')
     if not set(roles) <= set(parent_roles):

@@ -12,10 +12,11 @@ from core.sql import rows
 
 
 async def consume_trust(service: Service, auth_result: AuthResult, trust_id: str) -> AuthResult:
-    """Bind a trustee's authentication result to a trust, and consume one use.
+    """Return `auth_result` with the trust attached, and decrement the trust's `remaining_uses`.
 
     Raises:
-        Fault: The trust is missing or expired (404), or has another trustee or no uses left (403).
+        Fault: The trust is missing or expired (404). The user is not the trustee, the login is
+            already delegated, or the trust has no uses left (403).
     """
     if auth_result.application_credential is not None or auth_result.trust is not None:
         raise forbidden("Delegated tokens cannot use a trust.")

@@ -177,7 +177,11 @@ def map_claims(
 def match_requirements(
     remote: Sequence[Mapping[str, Any]], claims: Mapping[str, list[str]]
 ) -> Values | None:
-    """Return the values that a rule's requirements yield, or None if one fails."""
+    """Match claims against a mapping rule's `remote` requirements. Return None if any fails.
+
+    On a match, return the claim values for the placeholders `{0}`, `{1}`, … in the rule's `local`
+    part. `any_one_of` and `not_any_of` requirements contribute no values.
+    """
     yielded: list[Sequence[str]] = []
     for requirement in remote:
         values = claims.get(requirement["type"])
@@ -229,7 +233,10 @@ def _substitute(local: Any, values: Values) -> Any:
 
 
 def _single(value: Any) -> str:
-    """Return a single value, or "" for none. Raise a 401 Fault if there are several."""
+    """Return a mapped value as one string, unwrapping a one-item list.
+
+    An empty list gives "". A longer list raises a 401 Fault.
+    """
     if isinstance(value, list):
         if len(value) > 1:
             raise unauthorized("The mapping produces several values where exactly one is required.")

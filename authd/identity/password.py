@@ -41,12 +41,12 @@ class Hasher:
         self.verified = 0  # Number of verifications, each of which takes the same time.
 
     async def hash(self, password: str, source: LoginSource) -> str:
-        """Return a new argon2id hash, with salt and costs, for an authenticated caller.
+        """Hash a password with argon2id, and return a string that includes the salt and costs.
 
-        Hashing shares the queue with verification.
+        Call this only for authenticated clients. It waits in the same queue as `verify`.
 
         Raises:
-            Fault: The source has too many queued requests (429).
+            Fault: The client (`source`) has too many queued requests (429).
         """
         async with self._queue.slot(source, known_source=True):
             return await self.hash_now(password)
@@ -59,7 +59,7 @@ class Hasher:
         )
 
     def check_capacity(self, source: LoginSource) -> None:
-        """Raise a 429 Fault if the source has too many queued requests."""
+        """Raise a 429 Fault if too many password checks are queued to accept one from `source`."""
         self._queue.check_capacity(source, known_source=source in self._known_addresses)
 
     async def verify(self, password: str, stored: str | None, source: LoginSource) -> bool:

@@ -106,7 +106,11 @@ async def _record_attempt(
 def _is_exempt_from_lockout(
     settings: Settings, user: Row, address_failures: Row | None, now_us: int
 ) -> bool:
-    """Return True if a known address exempts the user from the account lockout."""
+    """Return True if the user may log in from this client address despite an account lockout.
+
+    The user must have logged in from the address before (`address_failures` is not None). The
+    address's own failure count must not trigger a lockout either.
+    """
     return address_failures is not None and not password_rules.is_locked(
         settings, {**user, **address_failures}, now_us
     )

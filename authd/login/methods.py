@@ -152,7 +152,11 @@ async def totp(service: Service, payload: dict[str, Any], attempt: LoginAttempt)
 
 
 def _is_totp_allowed(user: Row, previous: AuthResult | None) -> bool:
-    """Return True if TOTP is a second factor here, or is allowed as the only one."""
+    """Return True if this login may check a TOTP passcode for `user`.
+
+    If an earlier method has succeeded (`previous`), it must have authenticated the same user. If
+    none has, one of the user's MFA rules must allow TOTP alone.
+    """
     if previous is not None:
         return bool(previous.user["id"] == user["id"])
     return frozenset({"totp"}) in mfa_rules.rules_of(user["options"])

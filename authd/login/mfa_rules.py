@@ -18,7 +18,10 @@ SIGNATURE_METHODS = frozenset({"ec2credential", "s3"})  # The methods of access 
 
 
 def rules_of(options: Mapping[str, Any]) -> list[frozenset[str]]:
-    """Return a user's effective rules, or none if MFA is disabled."""
+    """Return a user's MFA rules, each a set of required methods, or [] if MFA is disabled.
+
+    Unsupported methods are dropped, and so are rules that are then empty.
+    """
     if options.get("multi_factor_auth_enabled") is not True:
         return []
     rules = options.get("multi_factor_auth_rules") or []

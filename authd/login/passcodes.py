@@ -40,10 +40,10 @@ def blocked_until_us(record: Row) -> int:
 async def consume(
     db: Connection, user_id: str, secrets: Collection[str], code: str, now_us: int
 ) -> bool:
-    """Consume a passcode, given the user's base32 secrets.
+    """Verify a TOTP passcode against the user's base32 `secrets`, and mark it as used.
 
-    Return False if the code is wrong, already used, or sent during the wait. A replayed correct
-    code does not count as a failed guess.
+    Return False if the code is wrong or already used, or if the user is temporarily blocked after
+    wrong codes. A replayed correct code does not count as a failed guess.
     """
     stored = await rows.by_id(db, TABLE, user_id)
     record = stored or {"id": user_id, "used_window": -1, "failed_count": 0, "failed_us": 0}
@@ -64,5 +64,5 @@ async def consume(
 
 
 async def reset_failures(db: Connection, user_id: str) -> None:
-    """Reset the failure count, so that an administrator can end the wait."""
+    """Reset a user's count of wrong passcodes, which lifts any temporary block on TOTP logins."""
     await rows.update(db, TABLE, user_id, {"failed_count": 0})

@@ -28,7 +28,7 @@ def exceeds(limit: int, bound: int) -> bool:
 
 
 def check_project(model: str, limit: int, domain_limit: int) -> None:
-    """Raise a 403 Fault if the model forbids a project limit above its domain's."""
+    """Raise a 403 Fault if `model` is `strict_two_level` and `limit` exceeds `domain_limit`."""
     if model == "strict_two_level" and exceeds(limit, domain_limit):
         raise forbidden(
             f"Invalid resource limit: the project limit {limit} exceeds "
@@ -37,7 +37,10 @@ def check_project(model: str, limit: int, domain_limit: int) -> None:
 
 
 def check_domain(model: str, limit: int, project_limits: Iterable[int]) -> None:
-    """Raise a 403 Fault if the model forbids a domain limit below a project's."""
+    """Raise a 403 Fault if a domain's `limit` is below the limit of one of its projects.
+
+    The check applies only if the enforcement `model` is `strict_two_level`.
+    """
     for project_limit in project_limits:
         if model == "strict_two_level" and exceeds(project_limit, limit):
             raise forbidden(

@@ -146,7 +146,7 @@ async def create(db: Connection, row: Row, model: str) -> None:
 
 
 async def update(db: Connection, row: Row, changes: Row, model: str) -> None:
-    """Update a limit, or raise a 403 Fault if that violates the model."""
+    """Update a limit, or raise a 403 Fault if the new value violates the enforcement `model`."""
     await rows.update(db, LIMITS, row["id"], changes)
     await check(db, row["id"], model)
 

@@ -27,7 +27,10 @@ Lookup = Callable[[bytes], Awaitable[msgspec.Struct | None]]
 
 
 class RevocationFeed:
-    """Server for `EVENTS` and for the lookups registered by operation code."""
+    """Internal RPC server from which other daemons fetch token revocations by long polling.
+
+    It also serves the identity lookups in `lookups`, which maps operation codes to handlers.
+    """
 
     def __init__(self, service: Service, key: bytes, lookups: dict[int, Lookup]) -> None:
         self._service = service
@@ -53,7 +56,7 @@ class RevocationFeed:
             task.cancel()
 
     async def _on_commit(self) -> None:
-        """Wake the waiting followers if the commit added revocations, which is rare."""
+        """Wake the clients that are long-polling if a database commit added revocations."""
         if self._service.revoked.last != self._last_announced:
             self._last_announced = self._service.revoked.last
             wakeup, self._new_events = self._new_events, asyncio.Event()

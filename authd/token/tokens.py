@@ -73,7 +73,10 @@ async def identity_for(
 async def _application_credential_scope(
     db: Connection, credential: Row, scope: Scope
 ) -> dict[str, Any]:
-    """Return an application credential's project and the roles its user still has."""
+    """Return the project and roles for an application credential's token, as Identity attributes.
+
+    The roles are those of the credential that its user still has on the project.
+    """
     project_id = credential["project_id"]
     if scope.kind and (scope.kind, scope.name.id) != ("project", project_id):
         raise unauthorized("Application credentials cannot request a scope.")
@@ -160,7 +163,11 @@ async def _requested_scope(db: Connection, auth_result: AuthResult, scope: Scope
 
 
 async def _default_scope(db: Connection, auth_result: AuthResult) -> dict[str, Any]:
-    """Return the attributes of the user's default project, or {} if it is unusable."""
+    """Return the user's default project and roles on it, as Identity attributes.
+
+    Return {} if the project or its domain is missing or disabled, or if the user has no role on the
+    project.
+    """
     user = auth_result.user
     project_id = user["default_project_id"]
     project = await rows.by_id(db, projects.TABLE, project_id) if project_id else None

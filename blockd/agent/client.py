@@ -14,7 +14,7 @@ from core.rpc.mtls import Trust
 
 
 class DaemonNodes:
-    """The implementation of `blockd.contract.Nodes` for an installation."""
+    """An implementation of `blockd.contract.Nodes` that calls each node's block daemon by RPC."""
 
     def __init__(self, env: Env, installation: Installation) -> None:
         config = installation.config()

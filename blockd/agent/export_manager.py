@@ -338,7 +338,7 @@ class ExportManager:
             self._remove_record(call)
 
     async def watch(self) -> None:
-        """Periodically release attachments that have ended."""
+        """Periodically close the exports of volumes that were deleted or attached elsewhere."""
         for number in count(1):
             await asyncio.sleep(CHECK_INTERVAL_S)
             if number % CHECKS_PER_OWNERSHIP_QUERY == 0 or any(
@@ -449,7 +449,7 @@ class ExportManager:
         self._holds[key] = _Hold(exports, timer)
 
     def release(self, volume_ids: Sequence[str]) -> None:
-        """End a hold, or raise Conflict (HoldOver) if it has already timed out."""
+        """Resume the writes that `hold` blocked. Raise Conflict (HoldOver) if it timed out."""
         if not self._end_hold(frozenset(volume_ids)):
             raise Conflict(
                 "HoldOver", "the volumes were held for too long, and writes have resumed"
@@ -553,7 +553,7 @@ def is_same_export(call: OpenCall, other: OpenCall) -> bool:
 
 
 def is_view(call: OpenCall) -> bool:
-    """Return True if the call is for a snapshot or past time, which needs no writer."""
+    """Return True if the call requests a read-only export of a snapshot or a past point in time."""
     return bool(call.snapshot_id or call.time_us)
 
 

@@ -29,7 +29,7 @@ class ReadOnly:
     def try_write(
         self, offset: int, data: bytes | memoryview, on_done: WriteCallback
     ) -> WriteAcceptance:
-        """Decline the write."""
+        """Return `WriteAcceptance.NO` without writing, because the disk is read-only."""
         del offset, data, on_done
         return WriteAcceptance.NO
 

@@ -163,7 +163,7 @@ class DaemonExports:
         await self._call(wire.HOLD, wire.HoldCall(tuple(volume_ids)))
 
     async def release(self, volume_ids: Sequence[str]) -> None:
-        """End a hold."""
+        """Resume the writes to these volumes that `hold` blocked."""
         await self._call(wire.RELEASE, wire.HoldCall(tuple(volume_ids)))
 
     async def resize(self, volume_id: str, size: int) -> None:

@@ -75,7 +75,7 @@ class Record(NamedTuple):
 
     @property
     def change_bytes(self) -> int:
-        """The number of bytes by which the record advances a mark."""
+        """The bytes that this record adds to the journal position, or 0 for a SENT marker."""
         return 0 if self.kind == SENT else RECORD.size + len(self.data)
 
 
@@ -250,7 +250,7 @@ class Spool:
         self._offset += written
 
     def mark(self) -> Mark:
-        """Return the mark at the end of the current changes."""
+        """Return the journal position just after the latest change."""
         return self._end
 
     def mark_durable(self, mark: Mark) -> None:

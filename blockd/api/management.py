@@ -95,7 +95,7 @@ class Management:
         return with_project_variants(route_list)
 
     async def manage_volume(self, call: ApiRequest) -> dict[str, Any]:
-        """Bring an unmanaged volume in the volume engine under management."""
+        """Register an existing volume of the storage backend as a new Cinder volume."""
         call.allow(of={"project_id": caller_project_id(call)})
         body = {**call.part("volume")}
         body["name"] = stripped(body.get("name"))
@@ -106,7 +106,7 @@ class Management:
         return {"volume": format_detail(call, {**row, "status": "creating"}, context)}
 
     async def manage_snapshot(self, call: ApiRequest) -> dict[str, Any]:
-        """Bring an unmanaged snapshot in the volume engine under management."""
+        """Register an existing snapshot of the storage backend as a new Cinder snapshot."""
         call.allow(of={"project_id": caller_project_id(call)})
         body = call.part("snapshot")
         info = await manage_existing.describe_volume(self._service, body["volume_id"])

@@ -287,7 +287,7 @@ async def remove(db: Connection, service: Service, row: Row) -> None:
 
 
 async def recompute_status(db: Connection, service: Service, volume_id: str) -> None:
-    """Derive an idle volume's status from its attachments."""
+    """Set a volume's status from its attachments, unless another operation is in progress."""
     await volumes.transition(db, service, volume_id, VolumeEvent.ATTACHMENTS_CHANGED)
     if not await volumes.get_attachments(db, volume_id):
         await job_queue.end_for(db, volume_id, "volume.unstick")

@@ -36,7 +36,7 @@ async def update(db: Connection, service: Service, backup_id: str, **changes: ob
 async def transition(
     db: Connection, service: Service, backup_id: str, event: BackupEvent, **changes: object
 ) -> bool:
-    """Apply an event if the backup's status allows it, and return True if it did."""
+    """Change a backup's status as `event` defines. Return False if the status forbids it."""
     changes["updated_us"] = service.now_us()
     return await rows.transition(db, TABLE, backup_id, event.value, changes)
 
@@ -44,7 +44,11 @@ async def transition(
 async def begin(
     db: Connection, service: Service, row: Row, event: BackupEvent, **changes: object
 ) -> None:
-    """Apply a client-requested event, or raise a 400 Fault if the status forbids it."""
+    """Change a backup's status as `event` defines.
+
+    Raises:
+        Fault: 400 if the current status does not allow the event.
+    """
     if not await transition(db, service, row["id"], event, **changes):
         raise bad_request(f"Invalid backup: {row['id']} is {row['status']}.")
 

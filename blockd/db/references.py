@@ -44,7 +44,10 @@ def engine_attributes(context: RequestContext, row: Row) -> Row:
 
 
 async def get_referenced_pins(db: Connection, engine_id: str, exclude: str = "") -> frozenset[str]:
-    """Return the pins of an engine volume that snapshots reference, except `exclude`."""
+    """Return the names of a backend volume's snapshots (pins) that Cinder snapshots refer to.
+
+    The name `exclude` is omitted from the result.
+    """
     table = snapshots.TABLE
     statement = sa.select(table.c.engine_snapshot_id).where(table.c.engine_id == engine_id)
     return frozenset(str(name) for (name,) in (await db.execute(statement)).all()) - {exclude}
@@ -169,7 +172,7 @@ async def delete_unreferenced(service: Service, engine_id: str, *, of: str = "")
 
 
 async def remove_pin(service: Service, engine_id: str, pin: str) -> None:
-    """Drop the pin of a deleted snapshot, or raise Unavailable while a job reads it."""
+    """Delete a backend snapshot (pin) if it exists, or raise Unavailable while a job reads it."""
     await check_no_readers(service, engine_id, pin)
     await confirm()
     with suppress(NotFound):

@@ -37,7 +37,7 @@ async def update(db: Connection, service: Service, snapshot_id: str, **changes: 
 async def transition(
     db: Connection, service: Service, snapshot_id: str, event: SnapshotEvent, **changes: object
 ) -> bool:
-    """Apply an event if the snapshot's status allows it, and return True if it did."""
+    """Change a snapshot's status as `event` defines. Return False if the status forbids it."""
     changes["updated_us"] = service.now_us()
     applied = await rows.transition(db, TABLE, snapshot_id, event.value, changes)
     if applied and event is SnapshotEvent.CREATED:
@@ -46,7 +46,11 @@ async def transition(
 
 
 async def begin(db: Connection, service: Service, row: Row, event: SnapshotEvent) -> None:
-    """Apply a client-requested event, or raise a 400 Fault if the status forbids it."""
+    """Change a snapshot's status as `event` defines.
+
+    Raises:
+        Fault: 400 if the current status does not allow the event.
+    """
     if not await transition(db, service, row["id"], event):
         allowed = " or ".join(sorted(event.value.sources))
         raise wrong_status("snapshot", row["id"], row["status"], allowed)

@@ -42,9 +42,9 @@ async def update(db: Connection, service: Service, volume_id: str, **changes: ob
 async def transition(
     db: Connection, service: Service, volume_id: str, event: VolumeEvent, **changes: object
 ) -> bool:
-    """Apply an event if the volume's status allows it, and return True if it did.
+    """Change a volume's status as `event` defines. Return False if the status forbids it.
 
-    `changes` are written together with the new status.
+    `changes` are column values that are written together with the new status.
     """
     _notify_accounting(db, volume_id, changes)
     step = event.value
@@ -64,7 +64,11 @@ async def transition(
 async def begin(
     db: Connection, service: Service, row: Row, event: VolumeEvent, **changes: object
 ) -> None:
-    """Apply a client-requested event, or raise a 400 Fault if the status forbids it."""
+    """Change a volume's status as `event` defines.
+
+    Raises:
+        Fault: 400 if the current status does not allow the event.
+    """
     if not await transition(db, service, row["id"], event, **changes):
         allowed = " or ".join(sorted(event.value.sources))
         raise wrong_status("volume", row["id"], row["status"], allowed)

@@ -33,7 +33,11 @@ from volume.contract import Disk
 
 
 async def _ensure_source_pin(service: Service, row: Row, volume: Row) -> tuple[str, str]:
-    """Return the engine volume ID and pin to back up, creating a pin if needed."""
+    """Return the IDs of the backend volume and backend snapshot (pin) that a backup reads.
+
+    A backup of a Cinder snapshot uses that snapshot's pin. A backup of a volume flushes the volume
+    and creates its own pin.
+    """
     if row["snapshot_id"] is not None:
         async with service.database.read() as db:
             snapshot_row = await snapshots.get(db, row["snapshot_id"])
@@ -53,7 +57,11 @@ async def _load_manifest(service: Service, row: Row) -> Manifest:
 async def _changed_chunks(
     service: Service, parent: Row, engine_id: str, pin: str
 ) -> set[int] | None:
-    """Return the chunks changed since the parent's pin, or None if that pin is gone."""
+    """Return the indexes of the chunks that changed between the parent backup and `pin`.
+
+    `pin` is the backend snapshot to back up. Return None if the parent's backend snapshot no longer
+    exists or belongs to another backend volume.
+    """
     if parent["engine_id"] != engine_id or parent["engine_snapshot_id"] is None:
         return None
     changed_chunks: set[int] = set()
@@ -145,9 +153,10 @@ async def create(service: Service, job_row: Row) -> Finish:
 
 
 async def _drop_older_pins(service: Service, row: Row, engine_id: str, pin: str) -> None:
-    """Drop backup pins except the newest and those that running backups need.
+    """Delete the backend snapshots (pins) that earlier backups of a volume created.
 
-    The newest pin is kept for the next incremental backup.
+    `pin` is kept as the base of the next incremental backup. The pins of running backups and of
+    their parents are also kept.
     """
     async with service.database.read() as db:
         running_backups = await backups.list_creating(db, row["volume_id"])
@@ -271,9 +280,10 @@ async def write_chunks(
 
 
 async def on_restore_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
-    """Release the backup and mark the volume as failed.
+    """End the backup's `restoring` status after a failed restore, and notify the project.
 
-    An existing volume is first reverted to its previous contents.
+    A volume that was created for the restore is marked as failed. For an existing volume, a job is
+    queued that first reverts the volume to its previous contents.
     """
     parameters = job_row["parameters"]
     await backups.transition(db, service, job_row["subject_id"], BackupEvent.RESTORED)

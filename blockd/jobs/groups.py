@@ -66,7 +66,7 @@ async def await_volumes(service: Service, job_row: Row) -> Finish:
 
 
 async def create_snapshot(service: Service, job_row: Row) -> Finish:
-    """Pin every volume of a group while client writes to all of them are paused."""
+    """Snapshot every volume of a group while client writes to all of them are paused."""
     async with service.database.read() as db:
         snapshot_rows = await groups.get_snapshots(db, job_row["subject_id"])
     for snapshot_row in snapshot_rows:
@@ -110,7 +110,10 @@ def _attempt_pin(snapshot_row: Row, attempt: int) -> str:
 
 
 async def _all_pins(service: Service, snapshot_row: Row) -> list[str]:
-    """Return a snapshot's pin and any pins left by failed attempts."""
+    """Return the names of the backend snapshots (pins) created for one Cinder snapshot.
+
+    The result includes those left by failed attempts of the job.
+    """
     try:
         info = await service.volumes.describe(snapshot_row["engine_id"])
     except NotFound:
@@ -149,7 +152,7 @@ async def on_snapshot_delete_failure(
 
 
 async def delete_snapshot(service: Service, job_row: Row) -> Finish:
-    """Delete a group snapshot and drop all its pins."""
+    """Delete a group snapshot and its volume snapshots, in the backend and in the database."""
     group_snapshot_id = job_row["subject_id"]
     async with service.database.read() as db:
         snapshot_rows = await groups.get_snapshots(db, group_snapshot_id)

@@ -16,7 +16,7 @@ from core.sql.rows import Row
 
 
 async def create(service: Service, job_row: Row) -> Finish:
-    """Pin the volume for a snapshot, first flushing the writes of attached clients."""
+    """Flush the writes of attached clients, then take the snapshot in the storage backend."""
     async with service.database.read() as db:
         row = await snapshots.get(db, job_row["subject_id"])
     await export_placement.flush(service, row["engine_id"])

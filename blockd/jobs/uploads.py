@@ -32,7 +32,12 @@ IMAGE_READER_KINDS = (queue.CREATE, queue.COPY, "volume.reimage")  # Job kinds t
 
 
 async def upload(service: Service, job_row: Row) -> Finish:
-    """Pin the volume, fill the image from the pin, and then drop the pin."""
+    """Upload a volume to an image from a temporary backend snapshot, then delete that snapshot.
+
+    Raises:
+        Unavailable: The image service is still importing the data.
+        Refused: The import ended without the image becoming `active`.
+    """
     async with service.database.read() as db:
         row = await volumes.get(db, job_row["subject_id"])
     pin = upload_pin(job_row)
@@ -58,7 +63,7 @@ async def upload(service: Service, job_row: Row) -> Finish:
 
 
 def upload_pin(job_row: Row) -> str:
-    """Return the name of the pin from which the image is created."""
+    """Return the name of the temporary backend snapshot from which the image is created."""
     return f"upload-{job_row['parameters']['image_id']}"
 
 

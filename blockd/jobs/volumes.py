@@ -118,7 +118,7 @@ async def _create_from_volume(service: Service, row: Row, type_row: Row, paramet
 
 
 def copy_pin(volume_id: str) -> str:
-    """Return the name of the source pin from which a volume copy is created."""
+    """Return the name of the source's temporary snapshot from which `volume_id` is copied."""
     return f"copy-{volume_id}"
 
 
@@ -296,7 +296,7 @@ async def purge_engine_volume(service: Service, job_row: Row) -> Finish:
 
 
 async def unpin(service: Service, job_row: Row) -> Finish:
-    """Drop an internal pin that is no longer needed, such as after a failed job."""
+    """Delete a temporary backend snapshot (pin), such as one that a failed job left behind."""
     engine_id = job_row["subject_id"]
     await references.remove_pin(service, engine_id, job_row["parameters"]["pin"])
 

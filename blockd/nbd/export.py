@@ -111,7 +111,7 @@ class Export:
 
     @property
     def is_unrestricted(self) -> bool:
-        """True if `admit` would pass every request immediately."""
+        """True if the export has no rate limit and its writes are not paused by `hold`."""
         return self._throttle is None and not self._holds
 
     async def admit(self, *, writing: bool, byte_count: int) -> None:

@@ -194,9 +194,9 @@ class NbdServer:
 
 
 class Handshake(asyncio.Protocol):
-    """Protocol for a client connection until the transmission phase starts.
+    """The asyncio protocol that runs the NBD handshake of one client connection.
 
-    `only` is the single export of a Unix socket, which needs no TLS.
+    For a Unix socket, `only` names the one export that the client may open, and TLS is not needed.
     """
 
     def __init__(

@@ -165,7 +165,7 @@ class Request(NamedTuple):
 
 
 class StatusRun(NamedTuple):
-    """A run of bytes with the same state."""
+    """One extent of an NBD block status reply: its length in bytes and its status flags."""
 
     length: int
     state: int

@@ -95,7 +95,10 @@ async def delete_if_unreferenced(
 
 
 async def _is_only_busy(db: Connection, row: Row) -> bool:
-    """Return True if only temporary conditions block a volume's deletion."""
+    """Return True if a volume's deletion should be retried after jobs or snapshot deletions end.
+
+    The result is False if the volume has an attachment or a snapshot that is not being deleted.
+    """
     snapshot_rows = await volumes.get_snapshots(db, row["id"])
     if any(snapshot_row["status"] != "deleting" for snapshot_row in snapshot_rows):
         return False

@@ -34,7 +34,10 @@ COMMANDS = {  # Each ends with the option that takes the label.
 
 
 class Filesystem(msgspec.Struct, frozen=True):
-    """The format of a new volume. `type` is a key of COMMANDS; `size_mb` is MiB, 0 for all."""
+    """The file system to create on a new volume.
+
+    `type` is a key of `COMMANDS`. `size_mb` is its size in MiB, or 0 to fill the volume.
+    """
 
     type: str
     label: str = ""

@@ -197,7 +197,11 @@ async def describe_volume(service: Service, volume_id: str) -> VolumeInfo | None
 async def unmanaged_pins(
     db: Connection, volume: Row, info: VolumeInfo | None
 ) -> list[SnapshotInfo]:
-    """Return the pins of a volume that are neither internal nor used by a snapshot."""
+    """Return a volume's backend snapshots (pins) that can be managed as Cinder snapshots.
+
+    Pins that a Cinder snapshot already refers to, or that jobs created for their own use, are
+    omitted.
+    """
     if info is None or info.id != volume["engine_id"]:
         return []
     managed_pins = await references.get_referenced_pins(db, volume["engine_id"])

@@ -75,7 +75,7 @@ def has_novnc() -> bool:
 
 
 def is_complete() -> bool:
-    """Return True if all required packages, the account and noVNC are present."""
+    """Return True if the required packages, libvirt's QEMU user account and noVNC are present."""
     return not missing_packages() and has_account() and has_novnc()
 
 
@@ -153,7 +153,10 @@ def install_novnc() -> None:
 
 
 def main() -> None:
-    """Install the prerequisites or print why not. The rest of the cloud works without them."""
+    """Install the packages needed to run guests, or print why they cannot be installed.
+
+    A failure is not fatal, because the other services work without these packages.
+    """
     find_system_tools()
     if os.geteuid() != 0:
         setup_hint = (

@@ -44,7 +44,7 @@ def password(data: Path, *, ask: bool) -> None:
 
 
 async def set_password(installation: Installation, chosen_password: str) -> str:
-    """Set the administrator's password unless it already matches, and return the name.
+    """Set the administrator's password unless it is already valid, and return their user name.
 
     Raises:
         Refused: The identity service rejected the change.

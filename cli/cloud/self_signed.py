@@ -28,9 +28,9 @@ CLOCK_SKEW = dt.timedelta(days=1)
 def ensure_certificate(
     certificate: Path, key: Path, names: Sequence[str], now: dt.datetime
 ) -> None:
-    """Write a certificate and key for `names`, unless the existing ones still match.
+    """Write a self-signed certificate and key, unless a usable pair for `names` already exists.
 
-    `names` lists host names and addresses, with the most common one first.
+    `names` lists host names and addresses. The first becomes the certificate's common name.
     """
     alt_names = [_general_name(name) for name in dict.fromkeys(names)]
     if key.exists() and _is_usable(certificate, alt_names, now):

@@ -297,7 +297,10 @@ def store_join_response(
 
 
 def is_remote_loopback(url: str, config: Config) -> bool:
-    """Return True if `url` is a loopback address of another machine's API."""
+    """Return True if `url` has a loopback host but this node's cluster address does not.
+
+    The URL is then assumed to be local to another machine, and unreachable from this node.
+    """
     assert config.cluster_listen is not None
     local_host = config.cluster_listen.rpartition(":")[0]
     return is_loopback(urlsplit(url).hostname or "") and not is_loopback(local_host)

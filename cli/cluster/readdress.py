@@ -33,10 +33,12 @@ READDRESS_MARKER = "readdressing"
 
 
 def set_cluster_address(installation: Installation, listen: str, *, plain_links: bool) -> None:
-    """Set or change a node's cluster address, in a new epoch that moves no data.
+    """Set or change the address at which other nodes reach this node.
+
+    The change creates a new ring version (epoch), but moves no data.
 
     Raises:
-        Conflict: Other nodes or a ring change prevent it.
+        Conflict: A ring change is pending, or other nodes depend on the current setting.
         Refused: The address is invalid.
         Unavailable: The primary node is unreachable.
     """

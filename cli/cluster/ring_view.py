@@ -118,9 +118,10 @@ def show_location(epoch: Epoch, subject: str, location: Location) -> None:
 
 
 def offline_note(names: tuple[str, ...]) -> str | None:
-    """Return a note that containers and objects cannot be located offline.
+    """Return a note that directs the user to `ringstack why object` to locate an object.
 
-    Return None if `names` is empty.
+    The ring files alone cannot locate a container's records. `names` holds the container name and
+    optionally the object name. Return None if `names` is empty.
     """
     if not names:
         return None

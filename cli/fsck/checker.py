@@ -169,7 +169,10 @@ class Checker:
         self._progress("index ranges", total, total)
 
     async def _compare_with_retries(self, range_id: bytes) -> list[Finding]:
-        """Return the findings for one range that persist across retries."""
+        """Compare a range's replicas until they agree, and return the last attempt's findings.
+
+        A range is a set of records that are listed together, such as a bucket's objects.
+        """
         for attempt in range(ATTEMPTS):
             findings = await self._compare(range_id)
             if not findings:
@@ -179,7 +182,7 @@ class Checker:
         return findings
 
     async def _compare(self, range_id: bytes) -> list[Finding]:
-        """Return the findings for the current state of one range."""
+        """Compare the replicas of one range of records once, and return the inconsistencies."""
         targets, majority, _ = self._placement.index_replicas(range_id)
         replicas: dict[int, ReplicaListing] = {}
         findings: list[Finding] = []
@@ -243,7 +246,10 @@ class Checker:
         return {name: ballots[name] for name in stuck}
 
     async def _ballots(self, range_id: bytes, name: str) -> dict[int, bytes]:
-        """Return a name's ballots by replica position, with ZERO for a missing replica."""
+        """Return the version (Paxos ballot) of the record `name` on each replica, by position.
+
+        The ballot is ZERO if reading the record from that replica returns an error status.
+        """
         call = wire.Read(range_id, name.encode(), wire.ANY_STAGE, wire.WANT_BALLOT, wire.ANY_CONFIG)
         head = wire.encode(call)
         targets = self._placement.index_replicas(range_id).targets
@@ -316,7 +322,7 @@ class Checker:
     # -- Pieces -----------------------------------------------------------------------------------
 
     async def _list_pieces(self, target: Target) -> None:
-        """Record every piece on a device and verify its partition tables."""
+        """Record a device's blob replicas and fragments, and check its per-partition totals."""
         for attempt in range(ATTEMPTS):
             before = await self._partition_tables(target)
             counted, listed = await self._count_pieces(target)
@@ -434,7 +440,10 @@ class Checker:
         return missing_pieces(extent, pieces, policy, primaries)
 
     async def _recheck_record(self, row: maintenance_wire.ReferencingRecord, *, last: bool) -> None:
-        """Recheck the current state of a record whose blobs lacked pieces."""
+        """Read a record again, and check whether its blobs still lack replicas or fragments.
+
+        If they do, queue another recheck, or add a finding if this is the `last` attempt.
+        """
         current = await self._newest_record(row)
         if current is None:
             return
@@ -474,7 +483,7 @@ class Checker:
         return best
 
     async def _piece_locations(self, extent: Extent) -> BlobPieces:
-        """Return the current locations of a blob's pieces."""
+        """Query every device for the replicas or fragments of an extent's blob."""
         policy = self._placement.policies[extent.policy]
         numbers = sorted({*range(policy.width), 64})
         blob_pieces = BlobPieces([])

@@ -14,11 +14,11 @@ from store.record import Extent
 
 
 class BlobPieces(msgspec.Struct, gc=False):
-    """The pieces found for one blob.
+    """The stored replicas or erasure-coded fragments (pieces) that were found for one blob.
 
     Attributes:
         places: Pairs of device ID and piece number.
-        stamp: The highest sweep stamp of any piece.
+        stamp: The latest garbage collection pass in which any piece was written or touched.
         named: True if a record references the blob.
     """
 
@@ -45,9 +45,10 @@ class MissingPieces(NamedTuple):
 def missing_pieces(
     extent: Extent, pieces: BlobPieces | None, policy: Policy, primaries: Mapping[int, str]
 ) -> MissingPieces | None:
-    """Return the missing pieces of an extent's blob, or None if it is complete.
+    """Describe the replicas or fragments that an extent's blob lacks, or return None if complete.
 
-    `primaries` maps piece positions to the names of their primary devices.
+    `pieces` holds those that were found. `primaries` maps each fragment number to the name of the
+    device that should store it.
     """
     layout = layout_of(policy, extent.blob_size)
     locations = [] if pieces is None else pieces.places

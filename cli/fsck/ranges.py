@@ -15,7 +15,11 @@ NAMES_SHOWN = 3
 
 
 class ReplicaListing(NamedTuple):
-    """The registers that one replica lists, together with its reported statistics."""
+    """One replica's listing of a range of records, such as the objects of a bucket.
+
+    `ballots` maps each record's name to its version (Paxos ballot). `live` and `digest` are
+    computed from the listing, for comparison with the `stats` that the replica reports.
+    """
 
     ballots: dict[str, bytes]
     live: int
@@ -24,7 +28,11 @@ class ReplicaListing(NamedTuple):
 
 
 def summarize_listing(listed: Sequence[wire.Row[object]], stats: wire.RangeStats) -> ReplicaListing:
-    """Compute the ballots, live count and digest of a replica's listed rows."""
+    """Summarize the records that one replica listed, for comparison with other replicas.
+
+    The summary has each record's version (Paxos ballot), the number of records that are not
+    deleted, a digest of all records, and the replica's own `stats`.
+    """
     digest = rows.xor_digests(
         bytes(16),
         *(
@@ -56,7 +64,7 @@ def check_statistics(device: str, range_id: bytes, listing: ReplicaListing) -> l
 
 
 def disputed_names(replicas: Mapping[int, ReplicaListing], total: int) -> list[str]:
-    """Return the sorted names whose ballots differ between the replicas' listings.
+    """Return the sorted names of the records whose version (ballot) differs between replicas.
 
     `total` is the number of replicas that the range should have. If `replicas` holds fewer
     listings, every listed name is returned.
@@ -78,9 +86,10 @@ def find_lagging_replicas(
     names: Mapping[int, str],
     majority: Majority,
 ) -> list[Finding]:
-    """Return findings for registers whose newest version is missing from replicas.
+    """Return findings for records whose newest version is missing from some replicas.
 
-    `ballots` maps each name to its ballot per replica position.
+    `ballots` maps each record's name to its version (Paxos ballot) at each replica position.
+    `names` maps replica positions to device names.
     """
     findings: list[Finding] = []
     lacking: dict[int, list[str]] = {}

@@ -46,7 +46,7 @@ def link(name: str, target: str) -> Entry:
 
 
 def archive(entries: Iterable[Entry]) -> bytes:
-    """Serialize entries into an archive. Directories must precede their contents."""
+    """Serialize entries into a cpio `newc` archive. Directories must precede their contents."""
     pieces = [_pack_entry(number, entry) for number, entry in enumerate(entries, 1)]
     return b"".join([*pieces, _pack_entry(0, Entry(TRAILER_NAME, 0))])
 

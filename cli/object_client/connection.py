@@ -287,7 +287,7 @@ class Pool:
     async def open(self, head: bytes, body: Body = b"") -> tuple[Connection, Download]:
         """Start a streaming request, or raise Failed.
 
-        The caller must release the connection with `done`.
+        The caller must pass the returned connection to `release`.
         """
         # A stale connection would be indistinguishable from a failure.
         connection = await self._connect()

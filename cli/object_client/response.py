@@ -89,7 +89,7 @@ class ResponseParser:
                 data = self._parse_line(data)
 
     def eof(self) -> None:
-        """Handle the end of the connection, raising BadResponse if it cuts a response."""
+        """Handle the end of the connection. Raise BadResponse if the response is incomplete."""
         self.keep_alive = False
         if self._state == UNTIL_CLOSE:
             self._state = DONE

@@ -299,7 +299,7 @@ class ImageClient:
             checked_body(Reply(response.status, {}, raw))
 
     async def _convert(self, token: str, image_id: str, console: Console) -> None:
-        """Request conversion to the form that volumes are created from, and wait for it.
+        """Request a raw copy of the image, from which volumes are created, and wait for it.
 
         The image is kept even if the conversion fails.
         """

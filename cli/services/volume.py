@@ -327,7 +327,10 @@ class VolumeClient:
         )
 
     async def release(self, attachment: LocalAttachment) -> None:
-        """Delete an attachment or close a view. It is not an error if it is already gone."""
+        """Delete a volume attachment, or close a read-only export created by `open_view`.
+
+        It is not an error if the attachment or export no longer exists.
+        """
         if attachment.view:
             await self.daemon.close(attachment.attachment_id)
             return
@@ -366,7 +369,7 @@ def run_with_client(
 
 
 def end_attachment(installation: Installation, attachment: LocalAttachment) -> None:
-    """End an attachment or view, and remove its local device and state files."""
+    """Detach a volume or read-only export, and remove its local block device and state files."""
     remove_device(installation, attachment)
     run_with_client(installation, lambda client: client.release(attachment))
     state_path(installation, attachment).unlink(missing_ok=True)

@@ -17,9 +17,10 @@ DISK_SLEEP, RUNNING, TRACED = "DRt"  # Thread states, as defined in proc(5).
 
 
 def is_hung(silent_s: float, threads: str) -> bool:
-    """Return True if a silent daemon must be restarted.
+    """Return True if a daemon that sent no heartbeat for `silent_s` seconds must be restarted.
 
-    `threads` holds one state letter per thread.
+    `threads` holds the proc(5) state letter of each thread. A daemon that is blocked on disk I/O or
+    stopped by a debugger never counts as hung.
     """
     if DISK_SLEEP in threads or TRACED in threads:
         return False

@@ -115,7 +115,10 @@ class Supervisor:
         self._stop.set()
 
     async def _start_until_stopped(self) -> bool:
-        """Start all daemons except the late ones. Return False on failure or shutdown."""
+        """Start the daemons that startup must wait for (those without `DaemonSpec.late`).
+
+        Return False if a daemon fails to start or a shutdown is requested meanwhile.
+        """
         starting = asyncio.create_task(self._start_all(late=False))
         stopped = asyncio.create_task(self._stop.wait())
         await asyncio.wait([starting, stopped], return_when=asyncio.FIRST_COMPLETED)
@@ -182,7 +185,7 @@ class Supervisor:
             self._write_state()
 
     async def _start_late(self) -> None:
-        """Start the late daemons, and then supervise them like the others."""
+        """Start and supervise the daemons that startup does not wait for (`DaemonSpec.late`)."""
         await self._start_all(late=True)
         self._write_state()
         await asyncio.gather(
@@ -252,7 +255,7 @@ class Supervisor:
 
 
 def objectd_specs(installation: Installation) -> list[DaemonSpec]:
-    """Return one storage daemon spec per ring address of this machine's devices."""
+    """Return the specs of this node's storage daemons, one per address that its devices use."""
     data = str(installation.data)
     epoch = RingStore(installation.ring).current()
     names = () if epoch is None else objectd_names(epoch.devices, installation.config().node)

@@ -40,7 +40,10 @@ RESET_VECTOR = bytes([0xEA, 0x00, 0x00, 0x00, 0xF0])  # jmp f000:0000
 
 
 def probe_firmware() -> bytes:
-    """Return the probe firmware, which occupies the 64 KiB below 1 MiB."""
+    """Return the 64 KiB firmware image of the probe guest, which tests whether KVM works.
+
+    The firmware runs a counting loop and then makes QEMU exit with `EXIT_STATUS`.
+    """
     image = bytearray(b"\xf4" * FIRMWARE_BYTES)
     image[: len(PROGRAM)] = PROGRAM
     image[-16 : -16 + len(RESET_VECTOR)] = RESET_VECTOR
@@ -48,7 +51,10 @@ def probe_firmware() -> bytes:
 
 
 async def probe_succeeds(accelerator: str) -> bool:
-    """Return True if the probe guest finishes in time under `kvm` or `tcg`."""
+    """Return True if a minimal test guest finishes in time under `accelerator`.
+
+    `accelerator` is `kvm`, or `tcg` for QEMU's software emulation.
+    """
     with tempfile.NamedTemporaryFile(suffix=".bin") as file:
         file.write(probe_firmware())
         file.flush()

@@ -39,7 +39,10 @@ def notify_guest(monitor: Monitor, disk: Disk) -> None:
         return response["return"]
 
     def delete_unless_in_use(node: str) -> bool:
-        """Delete a connection node unless the disk uses it. Return True if it is in use."""
+        """Delete the QEMU block node of an NBD connection, if the node exists.
+
+        Return True if the deletion fails, which is taken to mean that the disk still uses the node.
+        """
         if all(
             block_node["node-name"] != node for block_node in execute("query-named-block-nodes")
         ):
@@ -66,7 +69,9 @@ def notify_guest(monitor: Monitor, disk: Disk) -> None:
 
 
 def find_disk_nodes(devices: list[dict[str, Any]], attachment_id: str) -> tuple[str, str]:
-    """Return the names of a disk's format node and of its connection node.
+    """Return the names of a disk's two QEMU block nodes: raw format and NBD connection.
+
+    `devices` is the result of the QMP command `query-block`.
 
     Raises:
         Unavailable: The guest has no such disk.
@@ -98,7 +103,11 @@ def blockdev_add_options(disk: Disk, name: str) -> dict[str, Any]:
 
 
 def reopen_options(disk: Disk, format_node: str, storage_node: str) -> dict[str, Any]:
-    """Return `blockdev-reopen` options that put node `format_node` on connection `storage_node`."""
+    """Return QMP `blockdev-reopen` options that switch a disk to another NBD connection.
+
+    `format_node` names the disk's raw format block node. `storage_node` names the block node of the
+    new connection.
+    """
     return {
         "node-name": format_node,
         "read-only": disk.read_only,

@@ -224,7 +224,10 @@ def interface_element(interface: Interface) -> etree._Element:
 
 
 def _config_drive(domain: Domain, host_settings: HostSettings) -> etree._Element:
-    """Return the config drive as a CD-ROM, so that it takes no disk name in the guest."""
+    """Return the XML element that attaches the config drive as a CD-ROM.
+
+    A CD-ROM does not use up a disk device name, such as `vdb`, in the guest.
+    """
     element = etree.Element("disk", type="file", device="cdrom")
     etree.SubElement(element, "driver", name="qemu", type="raw")
     etree.SubElement(

@@ -27,9 +27,10 @@ MARKER_SUFFIX = ".frozen"
 
 @dataclass
 class _Lease:
-    """The freeze lease of a guest whose file systems may be frozen.
+    """The record of a time-limited freeze of one guest's file systems.
 
-    `lease_id` is empty if the guest must still be thawed but is no longer known to be frozen.
+    An empty `lease_id` means that the freeze can no longer be relied on for a snapshot, but the
+    guest may still be frozen and must be thawed.
     """
 
     lease_id: str
@@ -78,9 +79,10 @@ class Freezer:
             self._schedule_thaw(server_id, LEASE_S, lease_id, count)
 
     async def thaw(self, server_id: str, lease_id: str) -> bool:
-        """End a lease, and return True if the guest has been frozen since the lease began.
+        """Thaw a guest, and return True if it stayed frozen since `freeze` with `lease_id`.
 
-        If the guest agent does not respond, return False and retry in the background.
+        If `lease_id` is not the guest's current lease, do nothing and return False. If the guest
+        agent does not respond, return False and retry the thaw in the background.
         """
         async with self._locks[server_id]:
             lease = self._leases.get(server_id)
@@ -93,7 +95,11 @@ class Freezer:
             return thawed is not None and thawed >= lease.file_systems
 
     async def close(self) -> None:
-        """Try once to thaw every guest. The markers of the failures stay for `recover`."""
+        """Try once to thaw every frozen guest.
+
+        If a thaw fails, the guest's marker file stays on disk, so that `recover` retries the thaw
+        when the agent next starts.
+        """
         for server_id in list(self._leases):
             async with self._locks[server_id]:
                 await self._try_thaw(server_id)

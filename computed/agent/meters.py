@@ -98,7 +98,7 @@ def open_meters(
     directory: Path,
     installation: Installation,
 ) -> Meters:
-    """Create a host's meters, which store undelivered batches in `directory`.
+    """Create a host's metering loop, which queues undelivered measurements in `directory`.
 
     Raises:
         OSError: The directory or the node key is inaccessible.

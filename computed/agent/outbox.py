@@ -65,7 +65,11 @@ class Outbox:
         return self._directory / f"{number:012}"
 
     def add(self, raw: bytes) -> None:
-        """Store a batch under the next number, or raise OSError."""
+        """Durably queue a batch of measurements under the next sequence number.
+
+        If the queue then exceeds its limits, the oldest batches are dropped. Raises OSError if the
+        batch cannot be written.
+        """
         number = self.number + 1
         write_durably(self._path(number), raw)
         self.number, self.digest = number, digest(raw)

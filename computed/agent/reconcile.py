@@ -136,7 +136,11 @@ def hotplug_steps(desired: DesiredServer, domain: Domain, observed: Observed) ->
 
 
 def resize_steps(domain: Domain, commands: list[Command]) -> list[Step]:
-    """Return the steps for pending resize commands, whose argument is an attachment ID."""
+    """Return one step for each pending command that notifies the guest of a grown disk.
+
+    A command's `argument` is the disk's attachment ID. Commands for disks that are not in `domain`
+    are skipped.
+    """
     disks = {disk.attachment_id: disk for disk in domain.disks}
     return [
         Step(domain.server_id, RESIZE_DISK, disk=disks[command.argument], command=command.id)

@@ -73,7 +73,8 @@ class HostAgentApi:
     async def poll_desired_state(self, call: ApiRequest) -> ApiResponse:
         """Long-poll for the desired state of all servers on a host.
 
-        Return when its version differs from the `seen` query parameter, or after `wait_s` seconds.
+        Respond as soon as the version of the desired state differs from the `seen` query parameter,
+        or after `wait_s` seconds.
         """
         host = _authorized_host(call)
         known_version = call.query.get("seen") or ""

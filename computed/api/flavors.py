@@ -31,7 +31,7 @@ FACTOR_MAX = 3.40282e38
 
 
 def validate_factor(value: Any, where: str) -> None:
-    """Validate that the value is a positive number."""
+    """Validate a flavor's `rxtx_factor`: a number greater than 0 and at most `FACTOR_MAX`."""
     try:
         number = float(value)
     except (TypeError, ValueError):

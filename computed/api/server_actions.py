@@ -384,10 +384,10 @@ class ServerActions:
             servers.check_state(await self._get_server(db, call), "restore")
 
     async def reset_state(self, call: ApiRequest) -> None:
-        """Reset the server's state and silently cancel its running server jobs.
+        """Handle `os-resetState`: set the server's VM state and cancel its current operation.
 
-        Device attach and detach jobs continue. A server that was still building is never completed,
-        and its resources are released.
+        Jobs that attach or detach a device continue. If the server was still building, the build is
+        abandoned and the server's resources are released.
         """
         state = call.body["os-resetState"]["state"]
         async with self._database.write() as db:
@@ -408,9 +408,10 @@ class ServerActions:
         self._service.wake()
 
     async def _clean_up_cancelled_jobs(self, db: Connection, call: ApiRequest, row: Row) -> None:
-        """Clean up the claims and disks left by cancelled jobs.
+        """Release the resources that a server's cancelled jobs left behind.
 
-        Also delete the shelved image if the server is still on a host.
+        Mark open migrations as failed, and queue the deletion of unused rebuild and rescue disks.
+        If the server is still on a host, also delete the image that shelving created.
         """
         await move.fail_open_migrations(db, self._service, row)
         if row["host"] and row["hints"].get("shelved_image"):

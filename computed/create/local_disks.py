@@ -18,9 +18,10 @@ FORMATS = ("ext2", "ext3", "ext4", "vfat", "xfs", SWAP)
 
 
 def filesystem(guest_format: str, size_mb: int = 0) -> Row:
-    """Return the value of a local disk's `filesystem` column.
+    """Return the `filesystem` column of an ephemeral or swap disk: its type, label and size.
 
-    `guest_format` is the file system type. If it is empty, `assign_labels` later sets the default.
+    `guest_format` is the file system type. If it is empty, `assign_labels` later sets the default
+    type.
 
     Raises:
         Fault: 400 if the format is not in FORMATS.

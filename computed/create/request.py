@@ -215,13 +215,15 @@ def disk_row(service: Service, source: str, source_id: str, **columns: Any) -> R
 
 
 def root_disk_row(service: Service, image: Image, flavor: Row, max_size_gb: int = 0) -> Row:
-    """Return the row of a local root disk that clones an image.
+    """Return the row of a server's flavor-provided root disk, which is cloned from `image`.
 
-    The disk has the flavor's size. If that is 0, it has the larger of the image's size and the
-    image's `min_disk`. No quota covers local disks, so `min_disk` is limited.
+    The disk has the flavor's disk size. If the flavor's disk size is 0, the disk has the larger of
+    the image's size and the image's `min_disk`. No quota covers such disks, so an image may not
+    demand an arbitrarily large `min_disk`.
 
     Raises:
-        Fault: 400 if `min_disk` exceeds the flavor's size, the image's size and `max_size_gb`.
+        Fault: 400 if `min_disk` exceeds all of the flavor's disk size, the image's size and
+            `max_size_gb`.
     """
     image_gb = -(-max(image.virtual_size, image.size, 1) // GIB)
     if image.min_disk > max(flavor["disk_gb"], image_gb, max_size_gb):
@@ -243,7 +245,10 @@ def root_disk_row(service: Service, image: Image, flavor: Row, max_size_gb: int 
 
 
 def flavor_disks(service: Service, flavor: Row, bus: str) -> list[Row]:
-    """Return the flavor's ephemeral and swap disks, distinguished by `source_id`."""
+    """Return new disk rows for the ephemeral and swap disks that a flavor defines.
+
+    Each row's `source_id` is `ephemeral` or `swap`. A disk of size 0 is omitted.
+    """
     common: Row = {"bus": bus, "delete_with_server": True, "hidden": True}
     sizes = {"ephemeral": flavor["ephemeral_gb"], "swap": -(-flavor["swap_mb"] // 1024)}
     formats = {

@@ -106,9 +106,10 @@ async def release(db: Connection, service: Service, consumer_id: str) -> None:
 
 
 async def move(db: Connection, service: Service, source: str, target: str, *, owner: Row) -> None:
-    """Transfer all allocations from consumer `source` to consumer `target`.
+    """Transfer all Placement allocations from consumer `source` to consumer `target`.
 
-    A resize uses this to keep the old claim for a revert.
+    A resize transfers the server's allocations to the migration. The old resources thus stay
+    reserved in case the resize is reverted.
     """
     amounts = await get_allocations(db, source)
     await set_allocations(db, service, target, amounts, owner=owner)

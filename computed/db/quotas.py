@@ -93,7 +93,11 @@ async def count_keypairs(db: Connection, user_id: str) -> int:
 
 
 async def _quota_scopes(db: Connection, project_id: str, user_id: str) -> tuple[str, ...]:
-    """Return "" for the project's quota, and the user ID if the user has a quota there."""
+    """Return the user IDs whose quotas apply to a request, where "" means the whole project.
+
+    The result is `("", user_id)` if the user has a per-user quota in the project, and `("",)` if
+    not.
+    """
     has_user_quota = await rows.count(
         db, TABLE, TABLE.c.project_id == project_id, TABLE.c.user_id == user_id
     )

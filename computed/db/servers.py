@@ -124,10 +124,9 @@ def check_unlocked(call: ApiRequest, row: Row) -> None:
 
 
 def is_built(row: Row) -> bool:
-    """Return True if a server has ever launched, or is in its host's desired state.
+    """Return True if a server has ever launched, or its host is meant to have its guest defined.
 
-    Callers use this to decide whether a failed server's resources can be released: they are
-    released only if it was never built. This function is pure.
+    The resources of a failed server are released only if this returns False. This function is pure.
     """
     return bool(row["launched_us"] or row["present"])
 

@@ -93,7 +93,10 @@ def _filter_by_version(entries: Mapping[str, Any], version: str, since: Mapping[
 
 
 def meta_data(inputs: MetadataInputs, version: str, seed: bytes) -> dict[str, Any]:
-    """Return `meta_data.json` of a version. `seed` is SEED_BYTES of entropy for the guest."""
+    """Return the contents of `meta_data.json` for an OpenStack metadata version, such as `latest`.
+
+    `seed` is SEED_BYTES random bytes, which the guest receives as `random_seed`.
+    """
     server = inputs.server
     body: dict[str, Any] = {
         "uuid": server["id"],
@@ -186,7 +189,7 @@ def network_data(inputs: MetadataInputs) -> dict[str, Any]:
 
 
 def nameservers(addresses: Iterable[str]) -> list[Row]:
-    """Return DNS server addresses as `services` entries."""
+    """Convert DNS server addresses to entries of a `services` list in `network_data.json`."""
     return [{"type": "dns", "address": address} for address in addresses]
 
 
@@ -248,7 +251,7 @@ def block_device_mapping(server: Row, disks: list[Row]) -> dict[str, str]:
 
 
 def ec2_tree(inputs: MetadataInputs, version: str) -> dict[str, Any]:
-    """Return EC2's `meta-data/` of a version, as nested dictionaries."""
+    """Return the EC2 `meta-data/` tree for an EC2 metadata version, as nested dictionaries."""
     server, nics = inputs.server, inputs.nics
     local, public = "", ""
     for row in nics:
@@ -347,9 +350,10 @@ def _render_openstack(segments: list[str], inputs: MetadataInputs, seed: bytes) 
 
 
 def drive_files(inputs: MetadataInputs) -> dict[str, bytes]:
-    """Return all files of a config drive by path, those of the newest version first.
+    """Return the contents of all files on a server's config drive, keyed by path.
 
-    The server's `drive_secrets` must be decrypted.
+    The files of the newest OpenStack metadata version come first. The caller must already have
+    decrypted `inputs.server["drive_secrets"]`.
     """
     server = inputs.server
     secrets = server["drive_secrets"] or {}  # Servers from older releases have none.

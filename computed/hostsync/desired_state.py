@@ -218,7 +218,10 @@ def without_completed_commands(
 
 
 async def prepare_to_send(service: Service, host: str) -> DesiredHostState:
-    """Return a host's desired state, first recording any new items as sent."""
+    """Return a host's desired state, after recording its new servers and devices as sent.
+
+    The record lets a later desired state order their removal explicitly.
+    """
     async with service.database.read() as db:
         desired = await load_for_host(db, service, host)
         has_unsent = await sent_state.has_unsent_items(db, desired)

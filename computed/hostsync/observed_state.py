@@ -22,7 +22,7 @@ FAULT_CHARS = 1000
 
 
 def observed_columns(observed: Observed) -> Row:
-    """Return the server columns that store an observation."""
+    """Return the server columns that store the guest state reported by the server's host."""
     return {
         "observed_power": observed.power,
         "observed_command": observed.command_done,
@@ -33,9 +33,10 @@ def observed_columns(observed: Observed) -> Row:
 
 
 def guest_shutdown_columns(row: Row) -> Row:
-    """Return the columns that mark an idle server stopped after a guest shutdown.
+    """Return the column updates that mark a server as stopped after its guest shut itself down.
 
-    Return an empty dict if a task or command is pending or the guest did not shut down.
+    Return an empty dict if the server is not active, a task or command is pending, or the guest did
+    not shut down.
     """
     if row["task_state"] or row["vm_state"] != states.ACTIVE or row["power"] != RUNNING:
         return {}
@@ -93,9 +94,10 @@ async def _reconcile_sent_state(
 
 
 def _is_first_idle_report(host: Row, report: HostReport) -> bool:
-    """Return True if the host has no steps in progress and reports a new version.
+    """Return True if this is the host's first idle report for a version of its desired state.
 
-    The version is that of the desired state. It is new if it differs from the one in the host row.
+    A report is idle if the host agent has no work in progress. It is the first if its version
+    differs from the version stored in the `host` row.
     """
     return not report.busy and report.version != host["version"]
 

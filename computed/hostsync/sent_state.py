@@ -22,16 +22,20 @@ SentState = Mapping[str, set[str]]  # Attachment and port IDs by server ID.
 
 
 async def load_for_host(db: Connection, host: str) -> dict[str, set[str]]:
-    """Return the devices, by server, that were sent to a host and not reported gone."""
+    """Return the device IDs of each server that was included in a host's desired state.
+
+    The result is keyed by server ID. A server or device stays in it until the host's report shows
+    that it was removed.
+    """
     sent_rows = await rows.filter_by(db, TABLE, host=host)
     return {row["server_id"]: set(row["devices"]) for row in sent_rows}
 
 
 def with_removals(desired: Sequence[DesiredServer], sent: SentState) -> tuple[DesiredServer, ...]:
-    """Return `desired` with explicit removals for items that were sent but are now unwanted.
+    """Return `desired` with explicit removal orders for servers and devices that it no longer has.
 
-    An unwanted device is listed in its server's `gone`. An unwanted server gets an entry without a
-    domain.
+    `sent` holds the servers and devices that were sent to the host earlier. A device to remove is
+    listed in its server's `gone` field. A server to remove gets an entry whose `domain` is None.
     """
     desired_ids = {server.server_id for server in desired}
     retained = [
@@ -79,9 +83,10 @@ async def record_sent(db: Connection, service: Service, desired: DesiredHostStat
 
 
 async def purge_removed(db: Connection, desired: DesiredHostState, report: HostReport) -> None:
-    """Delete the records of items that are gone from a host.
+    """Remove servers and devices from the record of those sent to a host, once the host drops them.
 
-    The host must be idle and have applied the current desired state.
+    An entry is removed if neither `desired` wants it nor `report` lists it. The host must be idle
+    and have applied the current desired state.
     """
     desired_by_id = {server.server_id: server for server in desired.servers}
     present_devices = {

@@ -135,10 +135,11 @@ async def wait_for_volume(job: ServerJob, volume_id: str) -> Volume:
 async def sync_with_root_volume(
     db: Connection, service: Service, server_id: str, job_params: Row
 ) -> None:
-    """Cancel a pending reimage of the root volume, and update the server if it had finished.
+    """Cancel a root volume's reimage, and make the server's row match the volume's contents.
 
-    The volume keeps its current contents. If it already holds the new image, the server's stored
-    image attributes and root disk bus are changed to those of the new image.
+    If the reimage is still pending, the volume keeps its old contents and the server is unchanged.
+    If the reimage has finished, the server's stored image attributes and root disk bus are changed
+    to those of the new image.
     """
     disks, service_context = await servers.get_disks(db, server_id), service.context()
     root = next((disk for disk in disks if disk["boot_index"] == 0), None)
@@ -282,7 +283,10 @@ async def connect_disk(
 
 
 async def complete_attachments(db: Connection, service: Service, server_id: str) -> None:
-    """Complete the attachments of all connected disks and mark the disks as plugged."""
+    """Mark the Block Storage attachments of a server's connected disks as complete.
+
+    This also sets `plugged` in each disk's row. Disks that already have it are skipped.
+    """
     for disk in await servers.get_disks(db, server_id):
         if disk["attachment_id"] and disk["connection"] and not disk["plugged"]:
             await service.volumes.attachment_complete(db, disk["attachment_id"])

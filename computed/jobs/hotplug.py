@@ -31,7 +31,7 @@ async def _no_op(db: Connection) -> None:
 
 
 def success_callback(job: ServerJob, row: Row) -> Finish:
-    """Return a finish callback that records the action as successful."""
+    """Return a callback that records the job's instance action as successful when the job ends."""
 
     async def finish(db: Connection) -> None:
         await servers.record_action_finish(

@@ -137,10 +137,11 @@ async def rotate_backups(
 async def start_volume_snapshots(
     db: Connection, service: Service, context: RequestContext, row: Row, name: str
 ) -> tuple[dict[str, str], list[str]]:
-    """Start the snapshots for an image of a volume-backed server.
+    """Start the volume snapshots for an image of a volume-backed server.
 
-    The image has no data, only Nova's properties (`API.snapshot_volume_backed`). A server booted
-    from it gets volumes cloned from the snapshots, and new disks for its flavor.
+    As in Nova's `API.snapshot_volume_backed`, the image has no data. Its properties hold block
+    device mappings that refer to the snapshots. A server booted from the image gets volumes cloned
+    from the snapshots, and new ephemeral and swap disks according to its flavor.
 
     Returns:
         The image properties and the snapshot IDs.

@@ -261,7 +261,7 @@ async def on_shelve_failure(service: Service, db: Connection, job_row: Row, reas
 
 
 def hints_without_shelved_image(row: Row) -> Row:
-    """Return a server's hints without the `shelved_image` entry."""
+    """Return a server's `hints` column without the ID of the image that shelving created."""
     return {name: value for name, value in row["hints"].items() if name != "shelved_image"}
 
 

@@ -110,9 +110,9 @@ async def _get_disk(job: ServerJob, disk_id: str) -> Row:
 
 
 async def _swap_root_disk(server_id: str, disk_id: str, db: Connection) -> None:
-    """Make the new disk the boot disk and mark the old one as replaced.
+    """Make disk `disk_id` the server's boot disk, and mark the old boot disk as replaced.
 
-    The host must never receive both, because they share a device name.
+    The host's desired state must never contain both disks, because they have the same device name.
     """
     for disk in await servers.get_disks(db, server_id):
         if disk["id"] == disk_id:

@@ -36,7 +36,7 @@ RATIO_MAX = 3.40282e38
 
 
 def ratio(value: Any, where: str) -> None:
-    """Validate that the value is a positive number."""
+    """Validate an inventory's `allocation_ratio`: a number above 0 and at most `RATIO_MAX`."""
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not 0 < value <= RATIO_MAX:
         raise invalid_field(where, value, "is not a positive number")
 

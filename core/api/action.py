@@ -17,7 +17,10 @@ from core.api.schema import Check, ObjectSchema
 
 
 class Action(NamedTuple):
-    """An action definition, in which `body` validates the value under its name."""
+    """The definition of an API action, such as `os-extend`.
+
+    The request body has the form `{name: arguments}`, and `body` validates the arguments.
+    """
 
     name: str
     rule: str

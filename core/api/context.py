@@ -23,7 +23,10 @@ DECISION_CACHE_MAX = 1000
 
 
 class RequestContext:
-    """An identity under one service's policy; `rule` is the default for `allow`."""
+    """A caller's identity, with the service policy that authorizes the caller's request.
+
+    `rule` names the policy rule that `allow` enforces by default.
+    """
 
     def __init__(
         self,

@@ -216,9 +216,9 @@ class ApiConnection(Connection):
         return web.BaseRequest(message, content, protocol, writer, task, self._loop)
 
     async def _serve(self, web_request: web.BaseRequest) -> web.StreamResponse:
-        """Handle a request and write the whole response, leaving nothing to aiohttp.
+        """Handle a request, and write the whole response before returning to aiohttp.
 
-        This keeps the connection marked as busy until everything is written.
+        The connection therefore stays marked as busy until the response is completely written.
         """
         # Placeholder that is never sent, because the connection is closed in that case.
         web_response = web.StreamResponse(status=500)

@@ -61,13 +61,16 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def chain_id(self) -> str:
-        """The audit ID of the first token in the chain."""
+        """The audit ID of the original token from which this token was derived.
+
+        For a token that was not derived from another token, this is its own audit ID.
+        """
         return self.audit_ids[-1] if self.audit_ids else ""
 
     def may_act_for(self, host: str) -> bool:
-        """Return True if the caller may act for a host.
+        """Return False if the caller is a daemon on a remote node other than `host`.
 
-        A daemon on a remote node may act only for that node.
+        Such a daemon may make requests only on behalf of its own node. All other callers pass.
         """
         return self.node in {"", host}
 

@@ -170,7 +170,10 @@ def locked(directory: Path) -> Iterator[None]:
 
 
 def create(directory: Path, env: Env) -> None:
-    """Create the first staged and primary keys, unless keys already exist."""
+    """Create the initial token encryption keys, unless the directory already has keys.
+
+    Key 1 is the primary key, which encrypts tokens. Key 0 is staged as the next primary key.
+    """
     with locked(directory):
         if not key_paths(directory):
             replace(directory, {1: env.random_bytes(KEY_BYTES), 0: env.random_bytes(KEY_BYTES)})

@@ -64,7 +64,10 @@ class Fetcher:
 
 
 async def _with_minimum_rate(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    """Enforce a minimum transfer rate, so that a slow server cannot hold an import slot."""
+    """Yield `chunks`, raising Unavailable if the average transfer rate is too low.
+
+    This prevents a slow server from occupying one of the limited concurrent imports indefinitely.
+    """
     clock, received = asyncio.get_running_loop().time, 0
     end = clock() + BODY_GRACE_S
     async for chunk in chunks:

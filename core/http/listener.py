@@ -296,7 +296,10 @@ class Listener(ABC):
 
 
 def _address_of(end: object) -> str:
-    """Return a socket address as policies expect it, unmapping IPv4-mapped IPv6."""
+    """Return the IP address of a socket endpoint, or "local" for a non-IP socket.
+
+    An IPv4-mapped IPv6 address is converted to IPv4, so that it matches IPv4 policy conditions.
+    """
     if not isinstance(end, tuple):
         return "local"
     return str(end[0]).removeprefix("::ffff:") if "." in end[0] else str(end[0])

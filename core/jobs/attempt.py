@@ -52,9 +52,9 @@ CURRENT: ContextVar[Attempt | None] = ContextVar("attempt", default=None)
 
 @contextlib.contextmanager
 def current(attempt: Attempt) -> Iterator[None]:
-    """Fence this task's writes in the context with `attempt`.
+    """Make `attempt` this task's current job attempt for the duration of a `with` block.
 
-    Any write raises AttemptLost after the attempt has lost the job.
+    Once `attempt` no longer holds its job, database writes in the block raise AttemptLost.
     """
     token, guard = CURRENT.set(attempt), GUARD.set(attempt.check)
     try:
@@ -66,7 +66,10 @@ def current(attempt: Attempt) -> Iterator[None]:
 
 @contextlib.contextmanager
 def unfenced() -> Iterator[None]:
-    """Disable attempt fencing in the context, to clean up after a lost attempt."""
+    """Allow database writes in a `with` block even if this task's attempt has lost its job.
+
+    Use this to clean up after AttemptLost.
+    """
     token, guard = CURRENT.set(None), GUARD.set(None)
     try:
         yield

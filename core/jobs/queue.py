@@ -248,7 +248,7 @@ class JobQueue:
         await rows.delete(db, self.table, self.table.c.id == job_id)
 
     async def end_for(self, db: Connection, subject_id: str, *kinds: str) -> None:
-        """Cancel a subject's jobs of the given kinds."""
+        """Delete the jobs of the given kinds that operate on the resource `subject_id`."""
         same = (self.table.c.subject_id == subject_id, self.table.c.kind.in_(kinds))
         await rows.delete(db, self.table, *same)
 

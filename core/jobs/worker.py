@@ -47,7 +47,7 @@ class JobHost(Protocol):
 
     @property
     def env(self) -> Env:
-        """The environment, for randomness and the simulator's disabled rules."""
+        """The environment, which supplies randomness and the simulator's deliberate bugs."""
         ...
 
     @property

@@ -45,7 +45,7 @@ class Connection(aiosqlite.Connection):
     _until_s = 0.0
 
     async def _execute(self, fn: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Run a call of the connection or its cursors, either inline or in the thread."""
+        """Run an SQLite call in the event loop or, if it may block, in the worker thread."""
         cursor, name = getattr(fn, "__self__", None), fn.__name__
         of_cursor = isinstance(cursor, sqlite3.Cursor)
         if name.startswith("execute"):
@@ -70,7 +70,7 @@ class Connection(aiosqlite.Connection):
         return result
 
     async def _read(self, execute: Callable[[], Any]) -> Any:
-        """Start a SELECT inline, falling back to the thread if it is slow."""
+        """Start a SELECT in the event loop, and rerun it in the worker thread if it is slow."""
         result = self._read_inline(execute)
         return await self._read_in_thread(execute) if result is None else result
 
@@ -98,9 +98,9 @@ class Connection(aiosqlite.Connection):
             self._conn.set_progress_handler(None, 0)
 
     def _is_late(self) -> bool:
-        """Return True if the inline read has exceeded `READ_S`.
+        """Return True if a SELECT in the event loop has used over `READ_S` of CPU time.
 
-        Timing starts at the first check, because most statements finish before it.
+        Timing starts at the first call of this method, because most statements finish earlier.
         """
         self._until_s = self._until_s or thread_cpu_s() + READ_S
         return thread_cpu_s() > self._until_s

@@ -28,10 +28,10 @@ class TopologyNode(NamedTuple):
 
 
 class Row(NamedTuple):
-    """One resource and its slice of the diagram.
+    """Row of the topology diagram, showing one network, router or server.
 
-    `above` and `below` are the lanes that enter and leave the row; `dots` are the lanes that the
-    resource is attached to.
+    Each network is drawn as a vertical line, called a lane. `above` and `below` are the lanes that
+    enter and leave the row. `dots` are the lanes of the networks that the resource is attached to.
     """
 
     node: TopologyNode

@@ -34,10 +34,10 @@ class Stroke(NamedTuple):
 
 
 class Drawing(NamedTuple):
-    """Ring chart.
+    """SVG geometry of the ring chart, which has one concentric circle per replica.
 
-    `circumference` is in slices, `angle` is the start angle and `labels` are the y
-    coordinates of the circles' numbers.
+    `circumference` is measured in ring slices, and `angle` is the start angle in degrees. `labels`
+    holds the y coordinate of each circle's number label.
     """
 
     circumference: int
@@ -130,9 +130,10 @@ def _spokes(count: int) -> str:
 def circle_names(
     rows: Sequence[Sequence[int]], devices: Mapping[int, Mapping[str, Any]]
 ) -> list[str]:
-    """Return the zone, node or device name that corresponds to each circle.
+    """Return a zone, node or device name to label each circle (replica) of the ring chart.
 
-    The list is empty unless every circle maps to exactly one distinct zone, node or device.
+    `rows` holds the device IDs of each replica. The result is empty unless every replica is stored
+    entirely in its own zone, on its own node or on its own device.
     """
     for kind in ("zone", "node", "name"):
         row_labels = [

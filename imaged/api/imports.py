@@ -123,13 +123,13 @@ class Imports:
         }
 
     async def locations(self, call: ApiRequest) -> list[dict[str, Any]]:
-        """Return the image's locations, with its boot form last.
+        """Return the image's locations. The last one holds the data in raw format.
 
-        The boot form is the representation that volumes are cloned from. This call creates it if
-        necessary and waits for it.
+        Volumes are cloned from the raw data (the boot form). If the image has another format, this
+        call starts the conversion to raw and waits for it.
 
         Raises:
-            Fault: 409 if no boot form can be created.
+            Fault: 409 if the image cannot be converted to raw format.
         """
         async with self._database.read() as db:
             image = await access.get_authorized_image(call, db)

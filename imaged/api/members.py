@@ -49,7 +49,11 @@ class Members:
         return image
 
     def _is_member_only(self, call: ApiRequest, image: VisibleImage) -> bool:
-        """Return True if the caller is only a member, and so may not see other members."""
+        """Return True if the caller may see only its own entry in the image's member list.
+
+        That applies if the image is shared with the caller's project, and the caller is not the
+        owner, an administrator or a service.
+        """
         is_owner = image.row["owner"] == call.identity.project_id
         return image.member and not is_owner and not access.can_see_all_projects(call)
 

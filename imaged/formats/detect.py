@@ -69,7 +69,11 @@ def _disk_format_parsers(head: bytes, size: int) -> Generator[ReadRequest, bytes
 def rejection_reason(
     disk_format: str | None, container_format: str | None, finding: Finding
 ) -> str | None:
-    """Return why the detected content is unacceptable as declared, or None."""
+    """Return the reason to reject uploaded image data, or None if the data is acceptable.
+
+    Data is rejected if `finding` lists safety problems, or if its detected format does not match
+    the declared formats. Data in one of the `OPAQUE_CONTAINERS` is always accepted.
+    """
     if container_format in OPAQUE_CONTAINERS:
         return None
     if finding.problems:
@@ -91,7 +95,10 @@ def rejection_reason(
 
 
 def boot_source_format(disk_format: str | None, container_format: str | None) -> str | None:
-    """Return "raw" if the image boots as is, its format if it needs conversion, or else None."""
+    """Return the format from which an image must be converted to get a bootable raw disk.
+
+    Return "raw" if no conversion is needed, and None if the image cannot be converted.
+    """
     if container_format != "bare":
         return None
     if disk_format in {"raw", "iso"}:

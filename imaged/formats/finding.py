@@ -22,9 +22,10 @@ class ReadRequest(NamedTuple):
 
 
 class Finding(NamedTuple):
-    """Detected format, virtual size in bytes (None if unknown) and safety problems.
+    """The result of inspecting an image file: its format, virtual size and safety problems.
 
-    No tool may open a file that has problems.
+    `virtual_size` is in bytes, or None if unknown. If `problems` is not empty, the file must not be
+    passed to a tool such as qemu-img.
     """
 
     format: str
@@ -36,7 +37,7 @@ Parser = Generator[ReadRequest, bytes, Finding]
 
 
 def run(parser: Parser, data: bytes) -> Finding:
-    """Run a parser on bytes in memory."""
+    """Run an image format parser, serving its read requests from `data`, and return its result."""
     try:
         request = next(parser)
         while True:

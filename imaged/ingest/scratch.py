@@ -44,12 +44,15 @@ class ScratchFile:
         return os.fstat(self.fd).st_size
 
     def grant_write_access(self) -> None:
-        """Make the file writable by the sandbox user."""
+        """Make the file writable by `nobody`, the user that runs sandboxed image conversions.
+
+        This does nothing unless the service runs as root.
+        """
         if os.geteuid() == 0:
             os.fchown(self.fd, NOBODY, NOBODY)
 
     def read_only_fd(self) -> int:
-        """Return a read-only descriptor for the sandbox user."""
+        """Make the file world-readable and return a read-only descriptor for the converter."""
         assert self._reader is not None
         os.fchmod(self.fd, 0o444)
         return self._reader

@@ -175,7 +175,10 @@ class Uploader:
             yield chunk
 
     async def screen_and_freeze(self, row: Row, stored: DataDigest) -> int | None:
-        """Screen and freeze the stored data, and return its virtual size.
+        """Check the format of uploaded data, then snapshot its volume to make the data immutable.
+
+        Returns:
+            The image's virtual size in bytes, or None if it is unknown.
 
         Raises:
             Fault: 415 if the data is unsafe or does not match the declared format.

@@ -34,7 +34,10 @@ def _fill_forward(values: NDArray[np.float64]) -> NDArray[np.float64]:
 
 
 def fill_gaps(values: NDArray[np.float64], fill: Fill) -> NDArray[np.float64]:
-    """Fill gaps from adjacent points in time, if `fill` names such a method."""
+    """Replace NaN values with the previous or next value in time, as `fill` specifies.
+
+    If `fill` is not one of the methods in `FILLS`, return the values unchanged.
+    """
     for direction in FILLS.get(fill, "") if isinstance(fill, str) else "":
         values = (
             _fill_forward(values) if direction == FORWARD else _fill_forward(values[::-1])[::-1]

@@ -48,9 +48,10 @@ async def run_cancellable(work: Callable[[CancelCheck], T]) -> T:
 
 
 async def run_in_thread(size: int, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """Run uninterruptible `work` on `size` values, in a thread if the size is large.
+    """Run `work`, which cannot be cancelled, and return its result.
 
-    The event loop runs other tasks at least once first.
+    `size` is the number of values that `work` processes. Above `INLINE_VALUES_MAX`, it runs in a
+    thread. Smaller work runs on the event loop, after other tasks have had a chance to run.
     """
     if size <= INLINE_VALUES_MAX:
         await asyncio.sleep(0)

@@ -46,7 +46,8 @@ class MetricQuery(msgspec.Struct):
 class MeasuresRequest(msgspec.Struct):
     """Request for one metric's measures at each granularity, coarsest first.
 
-    With `resample`, its single granularity is resampled to that step.
+    If `resample` is set, `metric` must specify one granularity, and the measures are aggregated
+    again with `resample` as the new step.
     """
 
     metric: MetricQuery

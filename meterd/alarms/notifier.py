@@ -121,7 +121,10 @@ async def finish_unchanged(db: Connection) -> None:
 
 
 async def _on_failure(service: Service, db: Connection, row: Row, reason: str) -> None:
-    """Record the undelivered URLs in the history. The worker has logged the details."""
+    """Record a failed notification job's undelivered URLs in the alarm's history.
+
+    `reason` is not recorded, because the job worker has already logged it.
+    """
     del reason
     message = (
         "the target was unreachable or did not accept the notification for "
@@ -154,9 +157,10 @@ async def _deliver(service: Service, row: Row, url: str, payload: Any) -> None:
 async def _send_signal(
     service: Service, row: Row, target: action.InternalAction, payload: Any
 ) -> None:
-    """Send a stack signal as the alarm's owner.
+    """Signal a stack resource, such as a scaling policy, on behalf of the alarm's owner.
 
-    A `trust+` signal requires that the owner still has a role.
+    For a `trust+` action URL, raise Refused if the owner no longer has write access to the alarm's
+    project.
     """
     owner = row["project_id"], row["user_id"]
     if target.as_owner:

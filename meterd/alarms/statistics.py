@@ -51,7 +51,11 @@ def rules_of(alarm: Row) -> list[Row]:
 
 
 async def statistics(service: Service, alarm: Row, rule: Row, now_us: int) -> Statistics:
-    """Return a rule's values for the latest periods. Errors are reported in `missing`."""
+    """Query the values of a threshold rule's metric for the latest evaluation periods.
+
+    If the query fails or times out, the result has no values and its `missing` field holds the
+    reason.
+    """
     method, target, body = build_request(rule, now_us)
     context = service.context(alarm["project_id"], alarm["user_id"])
     try:

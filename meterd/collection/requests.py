@@ -44,7 +44,11 @@ class RequestCounter:
             self._counts[project_id] += 1
 
     async def store(self) -> None:
-        """Write the counts. After Unavailable or Full, the next call writes them."""
+        """Store each project's API request count as a sample, and reset the counts.
+
+        If the write raises Unavailable or Full, the samples are kept and the next call retries
+        them.
+        """
         await self._write()
         counted, self._counts, now_us = self._counts, Counter(), self._service.now_us()
         if API_REQUEST in self._settings.current().traffic:

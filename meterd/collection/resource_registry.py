@@ -78,9 +78,11 @@ class StoredResource(NamedTuple):
     loaded_us: int
 
     def can_be_claimed_by(self, resource: MeteredResource) -> bool:
-        """Return True if a metered resource with the same ID may take over this row.
+        """Return True if samples of `resource` may be stored under this row, which has its ID.
 
-        Users can choose image IDs, so an image must not take over another owner's row.
+        Users can choose image IDs, so an image's ID can collide with an unrelated resource. An
+        image may therefore use only an image row that the cloud created, or a row that the image's
+        own project created.
         """
         if resource.type != "image":
             return True
@@ -315,7 +317,11 @@ class ResourceRegistry:
             self._retention_loaded_us = 0
 
     async def purge_expired(self) -> int:
-        """Delete a batch of ended resources past all retention, and return the count."""
+        """Delete a batch of expired resources, and return the number deleted.
+
+        A resource expires once its end time is older than the longest retention period of any
+        archive policy. Resources that users created are not deleted.
+        """
         await self._refresh_policies()
         cutoff_us = self._service.now_us() - max(self._retention_s.values()) * 1_000_000
         old = (resources.CURRENT, CREATED_BY_SERVICE, RESOURCES.c.ended_us < cutoff_us)

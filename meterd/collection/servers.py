@@ -86,7 +86,7 @@ async def parts_of(db: Connection, server_ids: Sequence[str]) -> set[tuple[str, 
 async def match_readings(
     db: Connection, host: str, taken_us: int, readings: Sequence[Reading]
 ) -> HostResources:
-    """Pair a host's readings with the resources that it may report on.
+    """Pair each of a host's readings with the server, disk or interface that it measures.
 
     Readings of other hosts' servers and of unknown devices, such as config drives, are dropped.
     """

@@ -59,7 +59,11 @@ class Aggregates:
         return [large("POST", "/v1/aggregates", "get metric", self.aggregates)]
 
     async def aggregates(self, call: ApiRequest) -> Any:
-        """Evaluate operations on metrics given by ID, or by name in searched resources."""
+        """Evaluate the request's `operations` expression on a set of metrics.
+
+        If the body has `resource_type` and `search`, the expression refers by name to metrics of
+        the matching resources. Without them, it refers to metrics by ID.
+        """
         history, details = (arguments.flag(call, name) for name in ("use_history", "details"))
         options = reading.parse_measures_query(self._service, call)
         if options.fill is None and options.overlap is None:

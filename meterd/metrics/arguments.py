@@ -53,7 +53,9 @@ def granularity(call: ApiRequest) -> int | None:
 
 
 def resampling(call: ApiRequest) -> int | str | None:
-    """Parse `resample` as nanoseconds or a CALENDAR letter; None if absent.
+    """Parse the `resample` query parameter, or return None if it is absent.
+
+    The result is a step in nanoseconds, or the letter of a calendar period, such as "M" for month.
 
     Raises:
         Fault: 400 if the value is invalid or `granularity` is missing.

@@ -40,7 +40,12 @@ def headers(tag: str, changed_us: int) -> Headers:
 
 
 def check(request: Request, tag: str, changed_us: int) -> None:
-    """Raise Fault 412 if a precondition fails, or 304 if a reader is up to date."""
+    """Evaluate a request's conditional headers against a resource's ETag and change time.
+
+    Raises:
+        Fault: 304 for a GET or HEAD whose cached copy is current, or 412 if another
+            precondition fails.
+    """
     changed = to_datetime(changed_us)
     is_read = request.method in {"GET", "HEAD"}
     if_match, if_none_match = (

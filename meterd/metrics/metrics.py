@@ -194,13 +194,16 @@ def render_metric(row: Row, policy: Row | None = None) -> dict[str, Any]:
 
 
 def policy_target(row: Row, resource: Row | None) -> dict[str, Any]:
-    """Return the policy target for a metric."""
+    """Return the attributes that access rules check: a metric's creator and resource project."""
     owner = None if resource is None else resource["project_id"]
     return {**creator.creator_fields(row), "resource": {"project_id": owner}}
 
 
 async def delete_points(service: Service, metric_ids: Sequence[str]) -> None:
-    """Delete the points of deleted metrics. If that fails, the sweep does it later."""
+    """Delete the stored points of metrics whose rows have been deleted.
+
+    If the meter daemon is unavailable, log a warning. The daily `sweep` deletes the points later.
+    """
     try:
         for at in range(0, len(metric_ids), BATCH_SIZE):
             await service.measures.delete(metric_ids[at : at + BATCH_SIZE])

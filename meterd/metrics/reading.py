@@ -94,7 +94,11 @@ def no_aggregation(metric_id: str, method: str, granularity: int) -> MetricFault
 def build_metric_query(
     metric: Row, policy: Row, method: str, granularity: int | None
 ) -> dict[str, Any]:
-    """Return one metric's daemon query; raise Fault 404 for a missing method or step."""
+    """Return the query that the meter daemon needs to read one metric's measures.
+
+    Raises:
+        Fault: 404 if the archive policy lacks the aggregation method or the granularity.
+    """
     if method not in policy["aggregation_methods"]:
         detail = {"metric": metric["id"], "aggregation_method": method}
         raise MetricFault(404, {"cause": METHOD_MISSING, "detail": detail})
@@ -130,7 +134,10 @@ def incompatible_metrics(reason: str, keys: Sequence[Any]) -> MetricFault:
 def build_job(
     referenced: Sequence[ReferencedMetric], operations: Any, options: MeasuresQuery
 ) -> dict[str, Any]:
-    """Build a daemon job for the requested granularity, or for all common ones.
+    """Build the request that makes the meter daemon evaluate `operations` on the metrics.
+
+    The request covers `options.granularity` if that is set, or else every granularity that all the
+    metrics have.
 
     Raises:
         Fault: 400 if the granularities do not match, or 404 for an unknown aggregation method.

@@ -15,7 +15,10 @@ RESOURCES = tables.resource
 
 
 class GroupInterval(NamedTuple):
-    """Interval of a resource in nanoseconds. None means unbounded on that side."""
+    """Period during which a resource belonged to one group of a `groupby` query.
+
+    Times are nanoseconds since 1970 UTC. None means unbounded on that side.
+    """
 
     resource_id: str
     start: int | None
@@ -23,7 +26,10 @@ class GroupInterval(NamedTuple):
 
 
 def condition(options: MeasuresQuery) -> sa.ColumnElement[bool]:
-    """Select the revisions that overlap a query's range, or all if it is unbounded."""
+    """Return the SQL condition for resource revisions that overlap the query's time range.
+
+    If the query lacks a start or a stop time, the condition matches every revision.
+    """
     if options.start is None or options.stop is None:
         return sa.true()
     end = RESOURCES.c.revision_end_us
@@ -37,10 +43,11 @@ def group_intervals(
     names: Sequence[str],
     options: MeasuresQuery,
 ) -> list[tuple[dict[str, Any], list[GroupInterval]]]:
-    """Group the resources' intervals by the values of the named attributes.
+    """Return the periods during which resources had each combination of attribute values.
 
-    Each resource's first interval extends back to the start of the query, because measures can
-    predate the resource's first revision.
+    `names` lists the attributes to group by. Each result is (attribute values, periods). A
+    resource's first period extends back to the start of the query, because measures can predate the
+    resource's first revision.
     """
     order = sorted(
         range(len(revision_rows)),

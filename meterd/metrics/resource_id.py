@@ -29,7 +29,10 @@ def resource_id(value: str, creator: str) -> str:
 
 
 def id_validator(creator: str) -> Check:
-    """Return a validator that resolves resource IDs on behalf of a creator."""
+    """Return a validator that converts a client's resource ID to a UUID.
+
+    An ID that is not a UUID is hashed together with `creator`, the caller's `user:project` string.
+    """
 
     def check(value: Any, path: Path = ()) -> str:
         if not isinstance(value, str):

@@ -226,7 +226,7 @@ async def render_resources(
 
 
 def policy_target(row: Row) -> dict[str, Any]:
-    """Return the policy target for a resource."""
+    """Return the attributes that access rules check: a resource's creator, project and type."""
     return {
         **creator.creator_fields(row),
         "project_id": row["project_id"],

@@ -45,7 +45,10 @@ class SelectedMetrics(NamedTuple):
 
 
 async def by_ids(service: Service, call: ApiRequest, names: Sequence[str]) -> SelectedMetrics:
-    """Return the existing metrics among the IDs; raise Fault 403 if any is forbidden."""
+    """Load the metrics whose IDs are in `names`, with their archive policies and resources.
+
+    Unknown IDs are skipped. Raise Fault 403 if the caller may not access one of the metrics.
+    """
     async with service.database.read() as db:
         metric_rows = await metrics.fetch_in_batches(db, "id", list(dict.fromkeys(names)))
         owners = sorted({row["resource_id"] for row in metric_rows if row["resource_id"]})
@@ -65,9 +68,11 @@ async def search_resources(
     *,
     during: MeasuresQuery | None = None,
 ) -> tuple[Row, list[Row]]:
-    """Return a type and its matching resources, sorted by group; or raise Fault 400.
+    """Return a resource type's row and the visible resources that match the search `tree`.
 
-    With `during`, all revisions in that time range are returned.
+    Resources are sorted by the attributes in `groups`. If `during` is set, the result has every
+    revision in that query's time range instead of only the current revisions. An invalid or too
+    broad search raises Fault 400.
     """
     async with service.searches.read(service.database) as db:
         kind = await require_type(db, type_name, 400)

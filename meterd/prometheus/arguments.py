@@ -123,6 +123,9 @@ def times(params: Mapping[str, str]) -> dict[str, int]:
 
 
 def lookback_ms(params: Mapping[str, str]) -> int:
-    """Return the maximum age in milliseconds of the newest sample of a series."""
+    """Return the request's `lookback_delta` in milliseconds, or the default.
+
+    At each evaluation time, an instant selector ignores samples older than this period.
+    """
     text = params.get("lookback_delta")
     return duration_ms("lookback_delta", text) if text else LOOKBACK_MS

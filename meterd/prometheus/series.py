@@ -114,7 +114,11 @@ async def resolve_ids(
 async def _upsert_series(
     service: Service, project_id: str, labels_by_digest: Mapping[str, Labels]
 ) -> dict[str, CachedSeries]:
-    """Create the missing series and mark stale ones as seen, in one transaction."""
+    """Create the missing series in one transaction, and return cache entries by label digest.
+
+    Existing series get a new last-write time (`seen_us`) if theirs is due for a refresh, so that
+    they are not purged as expired.
+    """
     now_us = service.now_us()
     async with service.database.write() as db:
         # A concurrent request may have created some of the series.
@@ -241,7 +245,7 @@ class TenantScope(NamedTuple):
 async def find_matching(
     database: Database, scope: TenantScope, matchers: Sequence[Matcher]
 ) -> list[Series]:
-    """Return the visible series that match a selector, yielding between batches.
+    """Return the series in `scope` that match a selector. Other tasks run between batches.
 
     Raises:
         QueryError: More than `MATCHED_MAX` series match.

@@ -48,7 +48,7 @@ class Query(NamedTuple):
     longer_ms: Mapping[str, int]
 
     def lookback_of(self, labels: Labels) -> int:
-        """Return the maximum age in milliseconds of the last sample of a series."""
+        """Return how far back an instant selector searches for a series' sample, in ms."""
         return self.longer_ms.get(labels.get(NAME, ""), self.lookback_ms)
 
 
@@ -110,9 +110,10 @@ class Evaluation:
         return result
 
     def _count_values(self, values: int) -> None:
-        """Count values against `VALUES_MAX` and raise QueryError beyond it.
+        """Add `values` to the query's running total, and raise QueryError above `VALUES_MAX`.
 
-        The limit bounds memory even if the expression retains every value.
+        The total never decreases, so it bounds memory even if the query frees no intermediate
+        result.
         """
         self._values += values
         if self._values > VALUES_MAX:
@@ -245,9 +246,10 @@ class Evaluation:
         return merge_rows(result, functions.DUPLICATE_LABELS_ERROR)
 
     async def _absent(self, name: str, argument: Any, times: Times) -> list[Row]:
-        """Return a series that has a value at each step where the argument has none.
+        """Implement `absent` and `absent_over_time`.
 
-        Its labels come from the selector.
+        Return one series with the value 1 at each step where the argument has no sample. The labels
+        come from the equality matchers of the argument's selector.
         """
         present = np.zeros(len(times), np.bool_)
         if name == "absent":

@@ -240,7 +240,10 @@ def _query_values(call: ApiRequest, name: str, allowed: Sequence[str]) -> list[s
 
 
 def _first_or_404(call: ApiRequest, matches: Sequence[Row], kind: str, name: str) -> Row:
-    """Return the first match, or raise 404, which also covers other projects' items."""
+    """Return the first match, or raise Fault 404 if there is none.
+
+    An item that the caller may not see gets the same 404 as an item that does not exist.
+    """
     if not matches:
         call.not_found_is_public = True
         raise Fault(404, f"{kind} {name[:80]} Not Found")

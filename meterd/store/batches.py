@@ -148,7 +148,10 @@ class RingBatches:
     async def _read_joined(
         self, container: str, joined: Sequence[str], recent_names: deque[set[str]]
     ) -> AsyncIterator[tuple[Label, bytes]]:
-        """Yield the batches of joined objects, skipping those that were already yielded."""
+        """Yield the signed batches in the `joined` objects, each of which holds many batches.
+
+        Batches named in `recent_names` were already yielded and are skipped.
+        """
         for name in joined:
             try:
                 batches = await self._read_joined_object(container, name)
@@ -199,7 +202,10 @@ class RingBatches:
                 )
 
     async def join(self, container: str) -> bool:
-        """Join new batches into one object. Return False if there are too few."""
+        """Combine a host's individually stored batches into one object, and delete the originals.
+
+        Return False without any change if there are fewer than `JOINED_MIN` such batches.
+        """
         names = [object_name async for object_name in self._names(container, NEW)][:JOINED_MAX]
         if len(names) < JOINED_MIN:
             return False
@@ -225,7 +231,7 @@ class RingBatches:
         return True
 
     async def purge_expired(self, container: str) -> None:
-        """Delete the joined objects whose batches are all past the retention period."""
+        """Delete the objects created by `join` whose batches are all past the retention period."""
         if not self._keep_s:
             return
         cutoff_us = self._env.wall_us() - self._keep_s * SECOND_US

@@ -44,7 +44,7 @@ _CONFIG = ChunkConfig(compression_level=COMPRESSION_LEVEL)
 
 
 class Column(NamedTuple):
-    """The position of a column in its block, and its checksum (xxh3-64)."""
+    """Byte range and xxh3-64 checksum of an encoded timestamp or value array in a block."""
 
     start: int
     length: int
@@ -102,9 +102,11 @@ class BlockWriter:
         self._encoded_columns: dict[bytes, tuple[Column, bytes]] = {}
 
     def add(self, key: bytes, keep_s: int, series: Series, *, is_reset: bool) -> None:
-        """Add a metric, or later points of the most recently added metric.
+        """Add the points of one metric to the block being built.
 
-        An empty series only records the `is_reset` flag.
+        Keys must arrive in ascending order. Repeating the previous key appends later points to that
+        metric. `is_reset` marks the metric's points in older blocks as deleted, and is recorded
+        even if `series` is empty.
         """
         if not len(series.timestamps):
             self._add_row(key, keep_s, is_reset=is_reset)

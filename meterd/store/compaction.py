@@ -45,7 +45,7 @@ CONCURRENT_DELETES = 8
 
 
 def is_due(head: Head, now_us: int) -> bool:
-    """Return True if the log is large or old enough to be sealed into blocks."""
+    """Return True if the log entries in `head` are large or old enough to write to blocks."""
     if not head.entries:
         return False
     large = head.points >= HEAD_POINTS_MAX or head.entries >= HEAD_ENTRIES_MAX
@@ -133,7 +133,12 @@ class Compactor:
     async def _parts(
         self, runs: tuple[Run, ...], *, oldest: bool
     ) -> AsyncIterator[tuple[list[_LocatedPart], Columns]]:
-        """Yield the contents of the runs, a few metrics at a time."""
+        """Yield the data of the blocks to merge, in batches of limited size.
+
+        Each batch is a list of parts (time ranges of single metrics) and the encoded timestamps and
+        values that those parts need. `oldest` is true if no older blocks exist, so that deletion
+        markers can be dropped.
+        """
         after, now_ns = b"", self._env.wall_us() * 1000
         while keys := await self._reader.keys_after(runs, after, METRICS_PER_BATCH):
             after = keys[-1]
@@ -163,7 +168,11 @@ class Compactor:
         return block_refs
 
     async def clean_up(self) -> None:
-        """Delete objects whose grace period has passed, and blocks orphaned by crashes."""
+        """Delete obsolete blocks and log entries from the object store.
+
+        Merged blocks and log entries that were written to blocks are deleted after a grace period.
+        Blocks that a crashed process never added to the manifest are deleted too.
+        """
         await self._journal.current()  # The first call also creates the container.
         listed = [name async for name in self._names(BLOCKS)]
         manifest, tag = await self._journal.current()
@@ -218,7 +227,10 @@ _LocatedPart = tuple[Part, tuple[ChunkRef, ...]]
 def _located_parts(
     key: bytes, located: MetricLocation, now_ns: int, *, oldest: bool
 ) -> Iterator[_LocatedPart]:
-    """Yield the parts of a metric, each with the references to its chunks."""
+    """Split a metric's stored points into time ranges that can be merged one at a time.
+
+    Yield each range (a `Part`) with references to the stored chunks that overlap it.
+    """
     chunk_refs = located.references
     chunks = [reference.chunk for reference in chunk_refs]
     is_reset = located.is_reset and not oldest

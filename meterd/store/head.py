@@ -14,9 +14,10 @@ from meterd.store.entry import Entry
 
 
 class Recent(NamedTuple):
-    """The unsealed points of one metric.
+    """The points of one metric that are in the log but not yet in a block.
 
-    If `is_reset` is true, the metric was deleted and all earlier points are obsolete.
+    If `is_reset` is true, the metric was deleted before these points were written, and all earlier
+    points are obsolete.
     """
 
     keep_s: int
@@ -36,9 +37,10 @@ class _Column:
 
 
 class Head:
-    """The contents of log entries `after` + 1 to `last`.
+    """In-memory copy of the points in consecutive log entries, until they are written to blocks.
 
-    `since_us` is the write time of the first entry.
+    It covers the entries numbered `after` + 1 to `last`. `since_us` is the write time of the first
+    entry.
     """
 
     def __init__(self, after: int) -> None:
@@ -50,7 +52,7 @@ class Head:
 
     @property
     def entries(self) -> int:
-        """The number of log entries in the head."""
+        """The number of log entries that have been applied to this in-memory copy."""
         return self.last - self.after
 
     def add(self, entry: Entry) -> None:
@@ -74,11 +76,14 @@ class Head:
         return sorted(self._columns.keys() | self._deleted)
 
     def keys_after(self, key: bytes, limit: int) -> list[bytes]:
-        """Return up to `limit` keys after `key` of metrics that have points here."""
+        """Return up to `limit` metric keys after `key` that have points in these log entries."""
         return nsmallest(limit, (metric_key for metric_key in self._columns if metric_key > key))
 
     def recent(self, key: bytes) -> Recent | None:
-        """Return the unsealed state of a metric, or None if no entry mentions it."""
+        """Return a metric's points in these log entries, and whether an entry deleted it.
+
+        Return None if no entry writes or deletes the metric.
+        """
         column, is_reset = self._columns.get(key), key in self._deleted
         if column is None:
             return Recent(0, True, EMPTY_SERIES) if is_reset else None
@@ -89,9 +94,10 @@ class Head:
 
 
 def recent_of(heads: Sequence[Head], keys: Iterable[bytes]) -> dict[bytes, Recent]:
-    """Combine the state of metrics over several heads, given oldest first.
+    """Return each metric's points that are still only in the log, by metric key.
 
-    Metrics that appear in no head are omitted.
+    `heads` holds consecutive ranges of log entries, oldest first. A deletion discards the metric's
+    earlier points. Metrics that no entry writes or deletes are omitted.
     """
     recent_by_key = {}
     for key in keys:

@@ -89,7 +89,7 @@ class Journal:
 
     @property
     def heads(self) -> Sequence[Head]:
-        """The heads that are not yet sealed into blocks, oldest first."""
+        """In-memory copies of the log entries not yet written to blocks, oldest first."""
         return self._heads
 
     @property
@@ -104,7 +104,11 @@ class Journal:
             return View(self._current.manifest.runs, recent_of(self._heads, keys))
 
     async def keys_after(self, key: bytes, limit: int) -> tuple[View, list[bytes]]:
-        """Return a view and the keys of the next metrics that have points in the log."""
+        """Return a snapshot of the store and the next metric keys that have points in the log.
+
+        The list has up to `limit` keys after `key`. The snapshot includes those metrics' points
+        from the log.
+        """
         async with self._up_to_date():
             keys = sorted(
                 {metric_key for head in self._heads for metric_key in head.keys_after(key, limit)}

@@ -75,7 +75,7 @@ class Manifest(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def covered(self) -> int:
-        """The number of the last log entry that the blocks cover."""
+        """The number of the last log entry whose points have been written to blocks."""
         return self.sealed[-1].covered
 
     def removable(self, now_us: int) -> int:
@@ -92,9 +92,10 @@ class Manifest(msgspec.Struct, array_like=True, frozen=True):
         return live | {retired.name for retired in self.retired}
 
     def with_sealed(self, run: Run, covered: int, now_us: int) -> Manifest:
-        """Return a manifest with a new run that covers the log up to `covered`.
+        """Return a copy of the manifest with the blocks in `run` added as the newest.
 
-        An empty run is not listed.
+        The copy records that the log entries up to number `covered` are now stored in blocks. If
+        `run` has no blocks, only that record is added.
         """
         expired = [seal for seal in self.sealed if _is_past_grace(seal.time_us, now_us)]
         recent = [seal for seal in self.sealed if seal not in expired]

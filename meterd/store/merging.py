@@ -39,9 +39,11 @@ class Part(NamedTuple):
 
 
 def first_run_to_merge(sizes: Sequence[int]) -> int | None:
-    """Return the index of the first run to merge, or None if no merge is needed.
+    """Return the index of the oldest run to merge with all newer runs, or None for no merge.
 
-    `sizes` gives the size of each run in bytes, oldest first.
+    A run is a set of blocks that were written together. `sizes` gives the size of each run in
+    bytes, oldest first. A run qualifies if it is smaller than `RATIO` times the total size of the
+    newer runs.
     """
     start, newer = None, 0
     for number in reversed(range(len(sizes))):
@@ -60,11 +62,11 @@ def parts_of(
     is_reset: bool,
     points: int = PART_POINTS_MAX,
 ) -> Iterator[Part]:
-    """Split a metric into parts in time order, dropping expired points.
+    """Split a metric's chunks into consecutive time ranges that can be merged one at a time.
 
-    `is_reset` means that older blocks still hold deleted points of the metric.
-
-    A point dated in the future by a wrong clock does not cause other points to expire.
+    The ranges exclude expired points. Expiry is measured from the newest point or from `now_ns`,
+    whichever is earlier, so a point dated in the future does not expire other points. `is_reset`
+    means that older blocks still hold deleted points of the metric.
     """
     if not chunks:
         if is_reset:
@@ -124,14 +126,14 @@ def merge_series(parts: Sequence[Series]) -> Series:
 
 
 def add_part(writer: BlockWriter, part: Part, series: Sequence[Series]) -> None:
-    """Add a part to the writer, given the decoded series of its chunks."""
+    """Merge the decoded `series` of one metric, and write the points in `part`'s time range."""
     part_series = between(merge_series(series), part.start, part.stop)
     if part.is_reset or len(part_series.timestamps):
         writer.add(part.key, part.keep_s, part_series, is_reset=part.is_reset)
 
 
 def add_head(writer: BlockWriter, head: Head, keys: Iterable[bytes], *, oldest: bool) -> None:
-    """Add metrics from the head to the writer.
+    """Write the points of the metrics in `keys` from in-memory log entries to blocks.
 
     `oldest` means that no blocks exist yet, so deletions need not be recorded.
     """

@@ -138,7 +138,7 @@ class BlockReader:
             self._bytes -= old.contents.size + INDEX_OVERHEAD_BYTES
 
     async def columns(self, references: Iterable[ChunkRef]) -> Columns:
-        """Read the encoded columns of the chunks, fetching shared columns only once."""
+        """Read the chunks' encoded timestamps and values, fetching each byte range only once."""
         ranges = {
             (piece.name, column): (piece, column.start, column.length)
             for piece, chunk in references

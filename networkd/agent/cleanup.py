@@ -52,9 +52,9 @@ async def remove_all(env: Env, host: str) -> list[str]:
 
 
 def machine_links(host: str) -> list[str]:
-    """Return the machine-side interfaces of the links to physical networks.
+    """Return the names of this cloud's veths to physical networks in the root network namespace.
 
-    They outlive the removal of a namespace that a process still holds open.
+    Deleting the peer's namespace does not remove them while a process holds that namespace open.
     """
     return [name for _, name in socket.if_nameindex() if name.startswith(f"rs{cloud_suffix(host)}")]
 

@@ -79,7 +79,10 @@ def parse_leases(text: str) -> set[tuple[str, str]]:
 
 
 def orphaned_leases(text: str, assignments: Iterable[tuple[str, str]]) -> set[str]:
-    """Return the leased IPv4 and IPv6 addresses that no longer have an owner."""
+    """Return the addresses in a dnsmasq lease file that are no longer assigned to any port.
+
+    `text` is the file's content, and `assignments` holds the current (MAC, address) pairs.
+    """
     rows = (line.split() for line in text.splitlines())
     return {row[2] for row in rows if len(row) == 5} - {address for _, address in assignments}
 

@@ -43,7 +43,10 @@ def delete_stale(router: Router, released: frozenset[str]) -> int:
 
 
 def delete_for_ports(numbers: set[int]) -> None:
-    """Delete all connections marked with the given port numbers, or raise OSError."""
+    """Delete the conntrack entries of the given Neutron ports, or raise OSError.
+
+    `numbers` holds the values that identify those ports in conntrack marks, not TCP or UDP ports.
+    """
     for number in sorted(numbers):
         netfilter.delete_by_mark(number << 16, INITIATOR_MASK)
         netfilter.delete_by_mark(number, RESPONDER_MASK)
@@ -56,7 +59,11 @@ def delete_for_unknown_ports(owners: set[int]) -> None:
 
 
 def port_numbers_in_mark(mark: int) -> set[int]:
-    """Return the port numbers encoded in a connection mark."""
+    """Return the numbers that identify a connection's Neutron ports in its conntrack mark.
+
+    The mark has one number for the initiating port and one for the destination port. Zero means no
+    port and is omitted.
+    """
     return {(mark & INITIATOR_MASK) >> 16, mark & RESPONDER_MASK} - {0}
 
 

@@ -112,7 +112,7 @@ class Kernel:
         return loaded
 
     async def _list_machine_tables(self, tables: Iterable[tuple[str, str]]) -> bytes:
-        """Return the `nft` listing of the machine's tables. Missing tables add nothing."""
+        """Return the `nft` listing of these tables in the root namespace, skipping missing ones."""
         listings = [
             await command.run("nft", "-s", "list", "table", family, name) for family, name in tables
         ]

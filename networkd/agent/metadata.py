@@ -55,7 +55,7 @@ def text_response(status: int, text: str) -> Response:
 
 
 def is_safe_path(path: str) -> bool:
-    """Return True if the path cannot escape the port's own metadata."""
+    """Return True if a URL path is absolute and has no `.` or `..` segment, encoded or not."""
     lowered = path.lower().replace("%2e", ".").replace("%2f", "/").replace("%5c", "\\")
     parts = lowered.replace("\\", "/").split("/")
     return path.startswith("/") and ".." not in parts and "." not in parts

@@ -116,10 +116,10 @@ def tunnel_address(settings: Settings, config: Config) -> str:
 
 
 def internal_port_ranges(installation: Installation, config: Config) -> tuple[tuple[int, int], ...]:
-    """Return the ranges of ports that node daemons use among themselves.
+    """Return the (first, last) ranges of TCP ports that node daemons use among themselves.
 
-    These are the port of noded, the ports above it (`ring.new_devices`) and the volume port. The
-    API and object store ports are always public and are excluded.
+    They cover noded's port, the next `NODE_PORTS` ports (see `ring.new_devices`) and the block
+    daemon's NBD port. The API and object store ports are always public and are excluded.
     """
     internal_ports: set[int] = set()
     if config.cluster_listen is not None:

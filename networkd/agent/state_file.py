@@ -21,9 +21,11 @@ EMPTY_STATE = HostState("", "")
 
 
 class StateFile:
-    """The agent's state file.
+    """The file in which the agent records the ports and routers that this host runs.
 
-    If the file is missing or cannot be written, the host follows the desired state alone.
+    The record lets the host keep resources that a later desired state omits without deleting them.
+    If the file is missing at startup, the host applies only the desired state. A failed write is
+    logged and does not interrupt networking.
     """
 
     def __init__(self, path: Path) -> None:

@@ -273,7 +273,7 @@ def forwarding_view(row: Row) -> View:
 
 
 def summary(row: Row) -> View:
-    """Return the short form of a port forwarding that its floating IP's view embeds."""
+    """Return a port forwarding as it appears in a floating IP's `port_forwardings` list."""
     view = forwarding_view(row)
     names = ["protocol", "internal_ip_address", "internal_port", "external_port"]
     if "external_port" not in view or "internal_port" not in view:

@@ -91,7 +91,10 @@ class Hosts:
             remaining_s -= loop.time() - started
 
     async def _is_current(self, name: str, version: str | None) -> bool:
-        """Return True if the change log shows that a host's version is still current."""
+        """Return True if `version` is a host's cached desired state and its inputs are unchanged.
+
+        The result is False once the cache entry has expired.
+        """
         cached = self._snapshots.get(name)
         if (
             cached is None

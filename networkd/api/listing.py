@@ -34,7 +34,7 @@ class ListQuery(NamedTuple):
 
 
 class Page(NamedTuple):
-    """One page of views, with flags for whether more may follow or precede it."""
+    """One page of listed resources, with flags for whether more may follow or precede it."""
 
     views: list[View]
     more_after: bool
@@ -110,7 +110,7 @@ def _sorts(fields: Fields, names: frozenset[str]) -> tuple[tuple[str, bool], ...
 
 
 def matches_filters(view: View, query: ListQuery) -> bool:
-    """Return True if a view passes all filters of the query."""
+    """Return True if a resource's API representation passes all filters of the query."""
     return all(
         _equal(view.get(name, view.get(f"_{name}")), values, name)
         for name, values in query.filters.items()
@@ -204,7 +204,10 @@ def page(views: Iterable[View], query: ListQuery) -> Page:
 
 
 def select_fields(view: View, fields: frozenset[str]) -> View:
-    """Return the requested fields of a view, never those that start with `_`."""
+    """Return the requested fields of a resource's API representation, or all if `fields` is empty.
+
+    Fields that start with `_` are internal and are never returned.
+    """
     return {
         name: value
         for name, value in view.items()

@@ -83,7 +83,7 @@ async def touch(db: Connection, service: Service, table: sa.Table, *names: str) 
 
 
 def target_of(view: View) -> dict[str, Any]:
-    """Return the policy target for a view."""
+    """Return the attributes that policy rules check, given a resource's API representation."""
     shared = view.get("shared", view.get("_shared"))
     return {**view, "shared": shared, **view.get("_target", {})}
 
@@ -191,7 +191,10 @@ class Resource:
     def authorize_update(
         self, context: RequestContext, current: Mapping[str, Any], changes: Mapping[str, Any]
     ) -> None:
-        """Authorise an update of attributes on the policy target `current`, or raise 403."""
+        """Raise a 403 fault unless policy allows the caller to apply `changes` to a resource.
+
+        `current` holds the resource's attributes before the update, as `target_of` returns them.
+        """
         target = {**current, **{name: value for name, value in changes.items() if name != "shared"}}
         owned = {**target, "project_id": current["project_id"]}
         self.authorize(context, f"update_{self.rule_suffix}", owned)

@@ -288,7 +288,11 @@ async def create(
 async def update_floating_ips(
     db: Connection, columns: Row, *conditions: sa.ColumnElement[bool]
 ) -> None:
-    """Update floating IPs, and quarantine those that leave their router as a result."""
+    """Set `columns` on the floating IPs that match `conditions`.
+
+    If a floating IP's router changes, the address is quarantined: it cannot be reallocated until
+    the old router's host has applied the change.
+    """
     table = router.floatingip
     if "router_id" in columns:
         leaving = table.c.router_id.is_distinct_from(columns["router_id"])

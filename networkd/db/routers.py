@@ -50,7 +50,10 @@ async def subnet_rows(db: Connection, names: set[str]) -> dict[str, Row]:
 
 
 async def get_interfaces(db: Connection, router_id: str, *owners: str) -> list[RouterInterface]:
-    """Return a router's ports with the given owners (default: interfaces and gateway)."""
+    """Return a router's ports whose `device_owner` is in `owners`, oldest first.
+
+    By default, return the interface ports and the gateway port.
+    """
     table = port.port
     statement = (
         sa.select(table)

@@ -188,7 +188,10 @@ def first_free_address(space: AddressSpace, used: set[int]) -> int | None:
 
 
 def matches_service_type(space: AddressSpace, owner: str) -> bool:
-    """Return True if a subnet's service types allow automatic allocation to an owner."""
+    """Return True if a port with the device owner `owner` may get an address automatically.
+
+    The subnet must have no `service_types`, or one that is a prefix of `owner`.
+    """
     return not space.service_types or any(owner.startswith(kind) for kind in space.service_types)
 
 

@@ -51,12 +51,12 @@ FLOATING_ADDRESSES = (
 
 
 async def add_ports(db: Connection, *conditions: Condition) -> None:
-    """Quarantine the matching port addresses, which are about to leave their hosts."""
+    """Block reallocation of the matching port addresses until their hosts have removed them."""
     await _add(db, PORT_ADDRESSES.where(*conditions))
 
 
 async def add_floating(db: Connection, *conditions: Condition) -> None:
-    """Quarantine the matching floating IPs, which are about to leave their routers' hosts."""
+    """Block reallocation of the matching floating IPs until their routers' hosts remove them."""
     await _add(db, FLOATING_ADDRESSES.where(*conditions))
 
 
@@ -82,7 +82,10 @@ async def lift(db: Connection, port_row: Row) -> None:
 
 
 async def add_retained(db: Connection, name: str, retained: Mapping[str, RetainedPort]) -> None:
-    """Quarantine the addresses of a host's retained ports, unless already allocated."""
+    """Block allocation of the addresses of ports that host `name` runs but the database lacks.
+
+    Addresses that are already allocated or quarantined, or whose subnet is gone, are skipped.
+    """
     port_by_address = {
         (fixed_ip.subnet_id, fixed_ip.address): port_id
         for port_id, retained_port in retained.items()
@@ -131,9 +134,10 @@ async def get_addresses(
 async def release(
     db: Connection, sent_versions: SentVersions, name: str, report: HostReport
 ) -> None:
-    """Release the quarantined addresses that a host's report shows to be removed.
+    """Make quarantined addresses allocatable again once host `name` reports their removal.
 
-    The host must have applied a later state, and must no longer report the departed port as wired.
+    The host must have applied a desired state that is newer than the quarantine entry. If the port
+    was deleted or moved to another host, the report must also no longer list that port.
     """
     is_applied = TABLE.c.number < sent_versions.number(name, report.version)
     releasable_query = sa.select(TABLE.c.port_id).where(TABLE.c.host == name, is_applied)

@@ -98,7 +98,10 @@ def diff_table(before: Table, after: Table) -> str | None:
 
 
 def _commands(table_ref: str, old: dict[str, Part], new: dict[str, Part]) -> Iterator[str]:
-    """Yield commands so that objects are added before, and deleted after, their users."""
+    """Yield the `nft` commands that turn the chains, sets and maps in `old` into those in `new`.
+
+    Each object is added before any rule refers to it, and deleted after the last reference is gone.
+    """
     added = [part for name, part in new.items() if name not in old]
     removed = [part for name, part in old.items() if name not in new]
     changed = [part for name, part in new.items() if name in old and old[name] != part]

@@ -48,8 +48,8 @@ SETTINGS = {  # Idle timeouts in seconds (RFC 5382 section 5, RFC 4787 section 4
 def mark_expressions(half: int, number: int) -> tuple[str, str]:
     """Return two nft expressions: one tests and one sets half of a connection's mark.
 
-    `half` is the bit mask of the initiating port's half or of the destination port's half. `number`
-    is the 16-bit value that identifies the port.
+    `half` is `INITIATOR_MASK` for the port that opened the connection, or `RESPONDER_MASK` for the
+    destination port. `number` is the 15-bit value that identifies the Neutron port.
     """
     value = number << 16 if half == INITIATOR_MASK else number
     rest = ~half & 0xFFFFFFFF
@@ -109,13 +109,13 @@ def table(
     conntrack_max: int,
     router_ports: Mapping[str, tuple[str, str]] = MappingProxyType({}),
 ) -> Table:
-    """Return the table that enforces connection limits.
+    """Return the nftables table that enforces per-project connection limits.
 
     `ports` holds the host's guest ports. `router_ports` maps each local router port to its project
-    and network. `numbers` holds the mark numbers of all these ports.
+    and network. `numbers` maps each port ID to the number that identifies it in conntrack marks.
 
     Raises:
-        ValueError: An ID is invalid, or there are too many shares.
+        ValueError: An ID is invalid, or there are too many (project, network owner) pairs.
     """
     projects = {network.id: network.project_id for network in networks}
     bridges = {names.bridge(key): f"{project} {project}" for key, project in projects.items()}

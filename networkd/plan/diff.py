@@ -91,7 +91,11 @@ def _added_links(desired: Namespace, observed: ObservedNamespace) -> Iterator[St
 
 
 def _link_update(space: str, link: Link, observed: Link | None) -> SetLink | None:
-    """Return the step that updates an interface, or None. A new one gets all settings."""
+    """Return the step that corrects an interface's MTU, MAC, bridge and up state.
+
+    Return None if they already match. If `observed` is None, the interface is new, and the step
+    sets every attribute that `link` specifies.
+    """
     mtu = None if observed is not None and observed.mtu == link.mtu else link.mtu
     mac = link.mac if link.mac and (observed is None or observed.mac != link.mac) else None
     master = None if observed is not None and observed.master == link.master else link.master

@@ -11,9 +11,9 @@ CONNTRACK_MAX = 1 << 18  # Size of the conntrack table if the kernel does not re
 class HostConfig(msgspec.Struct, frozen=True):
     """The local configuration of a host.
 
-    `bridges` maps physical networks to existing bridges of the machine. Every other physical
-    network ends in the machine, which holds its gateway address. With `nat`, the machine also
-    masquerades that network's outbound traffic.
+    `bridges` maps physical networks to existing Linux bridges. Any other physical network is
+    connected to the machine's root network namespace, which holds the network's gateway address.
+    With `nat`, the machine also masquerades that network's outbound traffic.
 
     `name_servers` are the upstream DNS servers. `closed_ports` lists the TCP port ranges of the
     machine that guests must not reach.

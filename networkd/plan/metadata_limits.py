@@ -26,5 +26,5 @@ def lines(*extra_rules: str) -> list[str]:
 
 
 def table() -> Table:
-    """Return the rule table of a network's namespace."""
+    """Return the nftables table that limits metadata connections in a network's namespace."""
     return Table(FAMILY, NAME, "\n".join(lines()))

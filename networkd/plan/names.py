@@ -53,7 +53,10 @@ def machine_veth(host_space: str, physical: str) -> str:
 
 
 def cloud_suffix(host_space: str) -> str:
-    """Return the eight digits that distinguish the clouds on one machine."""
+    """Return the eight-character suffix that identifies this cloud in kernel object names.
+
+    The suffix comes from the namespace name `host_space`, and lets several clouds share a machine.
+    """
     return host_space.rpartition("-")[2][:8]
 
 

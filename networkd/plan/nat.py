@@ -117,7 +117,9 @@ def _filter_chains(router: Router, gateway: str) -> list[str]:
 
 
 def table(router: Router, sources: Sequence[str] = ()) -> Table:
-    """Return a router's table, including the source address chains in `sources`.
+    """Return the nftables table with a router's NAT and filter rules.
+
+    `sources` holds the anti-spoofing chains from `reverse_path.lines`, which the table includes.
 
     Raises:
         ValueError: An address or port forwarding is invalid.

@@ -106,9 +106,10 @@ class Listener(msgspec.Struct, frozen=True):
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """The complete plan for a host.
+    """The namespaces, dnsmasq processes and metadata listeners that a host must have.
 
-    `ports` and `routers` name the kernel objects that must exist before each is reported as ready.
+    `ports` maps each port ID to its namespace and interface, and `routers` maps each router ID to
+    its namespace. A port or router is reported as ready only once these exist.
     """
 
     version: str

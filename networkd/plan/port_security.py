@@ -91,7 +91,7 @@ def _arp(number: int, allowed: Mapping[str, list[str]]) -> list[str]:
 
 
 def _metadata_source_rule(port: Port) -> str:
-    """Return the rule that drops metadata requests from other source addresses.
+    """Return the rule that drops a port's metadata requests unless they come from its fixed IPs.
 
     Raises:
         ValueError: An address is invalid.
@@ -208,7 +208,11 @@ def _router_port_chains(number: int) -> list[str]:
 
 
 def _uplink_chain(nodes: Iterable[str], tunnel_port: int) -> list[str]:
-    """Return the chain that drops tunnel packets to nodes via a physical network."""
+    """Return the chain that stops guests from sending forged VXLAN packets to cluster nodes.
+
+    The chain applies to traffic that leaves for a physical network. It drops UDP packets to
+    `tunnel_port` at the addresses in `nodes`.
+    """
     lines = ["chain outward {"]
     for version, header in ((4, "ip"), (6, "ip6")):
         if node_addresses := values.collapsed(

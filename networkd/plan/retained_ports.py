@@ -28,9 +28,10 @@ def local_part(state: HostState) -> HostState:
 
 
 def with_retained(state: HostState, previous: HostState) -> HostState:
-    """Return the desired state plus resources that it neither lists nor deletes.
+    """Return `state` plus the host's existing ports and routers that it omits without deleting.
 
-    `previous` is the `local_part` of the previous state.
+    Their networks and security groups are added too. `previous` is the `local_part` of the previous
+    state.
     """
     if state.gone is None:
         return state
@@ -111,7 +112,7 @@ def _networks_of(router: Router) -> Iterator[str]:
 
 
 def _merge_network(network: Network, retained: Network) -> Network:
-    """Return a network with the ports and tunnel peers of its retained version added."""
+    """Return `network` plus the ports and tunnel peers of `retained`, an earlier copy of it."""
     return msgspec.structs.replace(
         network,
         ports=(*network.ports, *retained.ports),

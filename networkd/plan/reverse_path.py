@@ -36,7 +36,9 @@ def _same_owner(network: Network, other: Network) -> bool:
 
 
 def lines(router_ports: Iterable[RouterPort], networks: Mapping[str, Network]) -> list[str]:
-    """Return the source check chains for a router's interfaces on known networks.
+    """Return the nft chains that drop packets with spoofed sources at a router's interfaces.
+
+    Interfaces whose network is not in `networks` are skipped.
 
     Raises:
         ValueError: An ID or address is invalid.

@@ -188,7 +188,11 @@ class PlanBuilder:
             }
 
     def numbers(self) -> dict[str, int]:
-        """Return the mark numbers of guest and router ports, or raise ValueError."""
+        """Return the number that identifies each guest and router port in conntrack marks.
+
+        Raises:
+            ValueError: There are too many ports.
+        """
         return names.assign_numbers([*self.guests, *self.router_ports])
 
     def tables(self) -> tuple[Table, ...]:

@@ -171,7 +171,10 @@ def _bounds(call: wire.ListCall) -> tuple[bytes, bytes]:
 
 
 def _after_prefix(prefix: bytes) -> bytes:
-    """Return the smallest byte string above all that start with `prefix`, or b""."""
+    """Return the smallest byte string that sorts after every string starting with `prefix`.
+
+    Return b"" if there is none, because `prefix` is empty or consists only of 0xFF bytes.
+    """
     stripped = prefix.rstrip(b"\xff")
     if not stripped:
         return b""

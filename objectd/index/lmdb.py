@@ -174,7 +174,7 @@ class LmdbIndex:
             self._txn = self._env.begin(write=True)
 
     def distrust(self) -> None:
-        """Delete the marker, so that the next start rebuilds the index."""
+        """Delete the file that marks the index as valid, so that the next start rebuilds it."""
         self._distrusted = True
         (self._path / CLEAN).unlink(missing_ok=True)
 
@@ -223,7 +223,11 @@ def _read_start_count(path: Path) -> int:
 
 
 def _is_trusted(path: Path) -> bool:
-    """Return True if the index was closed cleanly, or is fully cached with no failed write."""
+    """Return True if the index at `path` can be used without rebuilding it from the log.
+
+    An index that was closed cleanly qualifies. After a process crash, the index qualifies only if
+    the page cache has survived, the data file is otherwise unchanged and fsync succeeds.
+    """
     try:
         written = (path / CLEAN).read_bytes()
         if written == _marker_contents(CLEAN.encode()):

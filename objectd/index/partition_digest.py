@@ -34,7 +34,7 @@ def count_piece(
 def count_range(
     index: Index, partition: int, range_id: bytes, *, old: StatsRow, new: StatsRow
 ) -> None:
-    """Replace a range's contribution to its partition's tally."""
+    """Update a partition's counts and digest when a range's statistics go from `old` to `new`."""
     if old == new:
         return
     key = rows.range_tally_key(partition)

@@ -19,7 +19,10 @@ def apply_register(
     scanned: ScannedRecord,
     body: bytes,
 ) -> None:
-    """Update a register's row from a record. The highest ballot wins in any order."""
+    """Update a register's index row from a log record, unless the row has a higher ballot.
+
+    The result therefore does not depend on the order in which records are applied.
+    """
     head = records.decode_register_head(scanned.head)
     range_id, name = scanned.key[: wire.RANGE_BYTES], scanned.key[wire.RANGE_BYTES :]
     key = rows.register_key(range_id, name)

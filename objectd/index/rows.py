@@ -129,9 +129,10 @@ class StatsRow(NamedTuple):
 
 
 class PartitionDigest(NamedTuple):
-    """A partition's tally and digest.
+    """Counts and a digest of a device's data in one partition, for comparing replicas.
 
-    It counts either pieces and their bytes, or ranges and their registers.
+    For blobs, `members` counts pieces and `size` is their total bytes. For index ranges, `members`
+    counts ranges and `size` counts their registers.
     """
 
     members: int = 0
@@ -282,7 +283,10 @@ _LENGTHS = struct.Struct(">HH")
 
 
 def peek_name(value: bytes) -> bytes:
-    """Return the full name from a packed row with a truncated key, otherwise b""."""
+    """Return the full name stored in a packed register row, or b"" if the row stores none.
+
+    A row stores the name only if the name is so long that `name_key` truncates it in the index key.
+    """
     (name_bytes, _) = _LENGTHS.unpack_from(value, _NAME_LENGTH_OFFSET)
     return value[_REGISTER.size : _REGISTER.size + name_bytes]
 

@@ -156,10 +156,10 @@ def encode_drop_limit(limit: LogPosition) -> bytes:
 
 
 def drop_limit(key: bytes) -> LogPosition | None:
-    """Decode the limit of a DROP or FORGET record.
+    """Return the log position before which a DROP or FORGET record deletes data.
 
     `key` is the key of a DROP record, or the part after the range ID in the key of a FORGET record.
-    Return None if the limit is the record's own position.
+    Return None if `key` is empty, which means the record's own position.
     """
     if not key:
         return None

@@ -192,9 +192,10 @@ class SegmentScanner:
                 read_bytes = SCAN_BYTES if header.total < SCAN_BYTES // 4 else SCAN_SPARSE_BYTES
 
     def _learn_key(self, mark: ScannedRecord) -> None:
-        """Also accept the log key found in this segment's marks.
+        """Also accept the log key of `mark` when searching this segment for group marks.
 
-        The device may have lost its original key and now have another.
+        The log key is a device secret that authenticates marks. The device may have lost the key
+        with which this segment was written, and now use another key.
         """
         key = mark.key[: records.LOG_KEY_BYTES]
         if key and key != self._log_keys[-1]:

@@ -154,9 +154,10 @@ class Log:
         return group
 
     def _commit_now(self, pending: _PendingRecord) -> bool:
-        """Write a one-record group synchronously if the disk is fast.
+        """Write and sync one record without leaving the event loop, if the disk is fast.
 
-        Return False if nothing was done.
+        Return True if the record was written or its failure was reported. Return False if the write
+        was not attempted, so the caller must queue the record.
         """
         file = self._files[self.active]
         offset = file.size
@@ -488,7 +489,10 @@ def _was_fully_written(file: TolerantReader, scanned: ScannedRecord) -> bool:
 
 
 def _has_gap(body: bytes) -> bool:
-    """Return True if zeros in or at the edges of the body suggest a torn write."""
+    """Return True if the body starts or ends with a zero byte, or has a run of GAP_BYTES zeros.
+
+    Such zeros suggest a torn write.
+    """
     return not (body[0] and body[-1]) or bytes(GAP_BYTES) in body
 
 

@@ -90,7 +90,11 @@ def choose_segment(
 
 
 def candidates(device: Device) -> list[Candidate]:
-    """Return a device's sealed segments, except those that are stuck or pinned by a sweep."""
+    """Return the sealed segments of a device that may be compacted.
+
+    A segment is excluded while a garbage collection pass needs its records. It is also excluded if
+    its compaction failed and its live bytes have not changed since.
+    """
     return [
         candidate_of(device, number)
         for number in device.log.segments
@@ -252,9 +256,10 @@ async def salvage_segment(device: Device, segment: int) -> None:
 
 
 async def _write_state(device: Device) -> None:
-    """Rewrite the ceiling, generation, blob stamps, stages and floors.
+    """Append the device's state to the log again, because a damaged segment may have held it.
 
-    Their records may be among those lost.
+    The state is the promise ceiling, the garbage collection generation, the blobs' generation
+    stamps, and each range's fence and tombstone floor.
     """
     await _await_write(lambda done: device.write_ceiling(device.stored_ceiling_us, done))
     if device.generation.number:

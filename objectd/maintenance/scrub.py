@@ -197,9 +197,10 @@ class Scrub:
                     await self._verify(indexed)
 
     async def _find_resume_offset(self, segment: int, start: int) -> int | None:
-        """Return the offset of the first good indexed record after a break, or None.
+        """Return the offset of the first intact record after `start`, where a scan failed.
 
-        Bad indexed records before it are marked as damaged.
+        Records are located through the index, and corrupt ones on the way are marked as damaged.
+        Return None if no intact record follows.
         """
         following = [
             candidate

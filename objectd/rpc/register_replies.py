@@ -14,7 +14,10 @@ from objectd.index.rows import RegisterRow
 
 
 class RangeFence(NamedTuple):
-    """A range's floor (empty if none) and the device's generation when a row was read."""
+    """A range's tombstone floor and the device's garbage collection generation, for a reply.
+
+    Both values date from when the register's row was read. `floor` is empty if the range has none.
+    """
 
     floor: bytes
     generation: int

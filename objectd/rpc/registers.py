@@ -115,7 +115,7 @@ class RegisterCalls:
         self._reply_state(device, connection, call, row, want=message.want, fence=fence)
 
     def _promise(self, device: Device, key: bytes, ballot: bytes) -> None:
-        """Promise a ballot, and raise the promise ceiling before it is reached."""
+        """Promise a ballot, and start raising the promise ceiling if the ballot is close to it."""
         device.acceptor.promise(key, ballot)
         ahead = device.acceptor.advance_ceiling(clock_of(ballot))
         if ahead is not None and device.identity.device not in self._ceiling_waiters:

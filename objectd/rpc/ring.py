@@ -202,7 +202,12 @@ class RingCalls:
     def reject_misplaced(
         self, connection: ReplySink, call: Frame, range_id: bytes, config: int
     ) -> bool:
-        """Reject a call for another replica set of its range, and return True if so."""
+        """Reject a call if the caller and this process disagree on the range's replica set.
+
+        `config` is the ring epoch in which the caller's replica set took effect. A call for a new
+        set is also rejected until writes for the old set finish. Return True if the call was
+        rejected.
+        """
         status = self.placement.rejection_status(range_id, config)
         if status is None and wire.ANY_CONFIG > config > self._frames.epoch:
             # Temporary rejection while writes for the old replica set finish.
@@ -274,11 +279,13 @@ def mark_failed(device: Device, error: OSError) -> None:
 
 
 def _is_unexpectedly_empty(device: Device, epoch: Epoch) -> bool:
-    """Return True if the ring says that a device holds data, but it has never been written.
+    """Return True if a device has never been written but should hold data according to the ring.
 
-    This means that an empty directory was mistaken for the device's disk. It happens when the
-    system disk is restored from a backup that predates the device and its mount point. Partitions
-    unchanged since the first epoch are ignored, because no backup predates their devices.
+    In that case, an empty directory was mistaken for the device's disk. This happens when the
+    system disk is restored from a backup that predates the device and its mount point.
+
+    Partitions that are still moving to the device are ignored. So are partitions unchanged since
+    the first ring epoch, because no backup predates their devices.
     """
     if device.state.epoch or device.log.synced != (0, 0):
         return False
@@ -290,9 +297,9 @@ def _is_unexpectedly_empty(device: Device, epoch: Epoch) -> bool:
 
 
 def _newly_joined_partitions(device: Device, epoch: Epoch) -> list[int]:
-    """Return the partitions that a device has joined since its last followed ring.
+    """Return the partitions that moved to a device since the last ring epoch that it adopted.
 
-    Devices of the earliest releases have no recorded ring, so the result is empty.
+    The result is empty if the device has no recorded epoch, as in the earliest releases.
     """
     followed_epoch = device.state.epoch
     return (

@@ -132,7 +132,11 @@ async def _send_references(
 
 
 def _can_serve(device: Device, message: maintenance_wire.ReferencesCall) -> bool:
-    """Return True if the device has complete data for the requested generation."""
+    """Return True if the device can list all blob references for the requested sweep pass.
+
+    The device must be in that pass and have tracked every record replaced since it began. With pass
+    number 0, only current records can be listed.
+    """
     generation = device.generation
     if not message.number:
         return not message.replaced
@@ -152,11 +156,10 @@ def _referencing_record(
 
 
 async def _read_current_meta(device: Device, reference: ReferenceRow, *, replaced: bool) -> bytes:
-    """Return a register's metadata, or empty bytes if it was replaced meanwhile.
+    """Return a register's metadata, or b"" if the record was replaced and is now unreadable.
 
-    It is then listed with the replaced records.
-
-    Raise OSError or Corrupt if the metadata is unreadable.
+    A replaced record appears later, in the listing of replaced records. Any other read failure
+    raises OSError or Corrupt.
     """
     row = reference.row
     while True:

@@ -210,7 +210,10 @@ def _no_variables(parse: Callable[[str], Any]) -> Parse:
 
 
 def _comparing(parse: Callable[[str], Any], compare: Callable[[Any, Any], bool]) -> Compare:
-    """Return a comparison that parses the request value like the policy value."""
+    """Return a function that parses a request value and compares it with a policy value.
+
+    The function returns None (undecidable) if `parse` rejects the request value.
+    """
 
     def decide(expected: Any, actual: str, _context: Context) -> bool | None:
         try:

@@ -268,7 +268,10 @@ def _by_owner_or_grant(
 
 
 def _by_initiator(request: AccessRequest, upload: Mapping[str, str] | None) -> _Finding:
-    """Let the initiator list and abort an upload, as S3 does by default."""
+    """Allow listing or aborting a multipart upload if the caller's account started it.
+
+    S3 grants the initiator these permissions by default.
+    """
     account = request.principal.account
     if not account or not request.uses_account_grants:
         return _Finding(AccessDecision(False, "no statement of the policy allows it"))
@@ -355,9 +358,10 @@ def principal_context(principal: Principal) -> dict[str, Sequence[str]]:
 def _context(
     request: AccessRequest, object_: Mapping[str, str] | None
 ) -> Mapping[str, Sequence[str]]:
-    """Return all condition values.
+    """Return the values of all policy condition keys for a request.
 
-    Values that describe the caller and the object are never taken from the request.
+    Values derived from the principal, the bucket's owner and the object's tags override those in
+    `request.context`.
     """
     principal = request.principal
     context = {**request.context, **principal_context(principal)}

@@ -188,8 +188,9 @@ def _is_broad(network: ipaddress.IPv4Network | ipaddress.IPv6Network) -> bool:
 class _Subject(NamedTuple):
     """The resource that a policy is attached to: a bucket, an identity or a role.
 
-    The subject determines which elements are implied and must be omitted. `principal_ids` maps
-    principal names to their IDs at submission, so a later holder of a name is not matched.
+    `has_principal` and `has_resource` are False if statements must omit that element.
+    `principal_ids` holds the IDs that principal names had when the policy was submitted. A user or
+    role that is later created with the same name therefore does not match.
     """
 
     bucket: str = ""
@@ -471,9 +472,9 @@ def _parse_resource(text: str, subject: _Subject, *, variables: bool) -> Templat
 
 
 def _resource_types(patterns: Sequence[Template], subject: _Subject) -> set[str]:
-    """Return the resource types that the patterns can match.
+    """Return the resource types (service, bucket, object, role) that the patterns can match.
 
-    Identity policies are not restricted, because they cover many resources.
+    The result is always every type for an identity policy, and only ROLE for a trust policy.
     """
     bucket = subject.bucket
     if not bucket:
@@ -544,9 +545,10 @@ def _scalar(value: Any, key: str) -> str:
 
 
 def check_bucket_keys(policy: Policy) -> None:
-    """Reject condition keys that no request to an existing bucket has a value for.
+    """Reject a bucket policy that uses `sts:*` or `s3:LocationConstraint` condition keys.
 
-    This check runs only on submission, so stored policies stay readable.
+    Requests to an existing bucket never have these keys. Only newly submitted policies are checked,
+    so stored policies still parse.
 
     Raises:
         Refused: The policy uses such a key (MalformedPolicy).

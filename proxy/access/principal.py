@@ -44,7 +44,7 @@ class Principal(NamedTuple):
 
     @property
     def accounts(self) -> tuple[str, ...]:
-        """The identifiers of the account in policies."""
+        """The project ID and account number by which a policy can name the caller's account."""
         if not self.account:
             return ()
         project = project_of(self.account)

@@ -42,16 +42,20 @@ def ciphertext_size(size: int) -> int:
 
 
 class ChunkSequence(NamedTuple):
-    """One encrypted sequence: its salt and its plaintext `size` in bytes."""
+    """A run of chunks encrypted with one salt: a whole object body or one multipart part.
+
+    `size` is the plaintext size in bytes.
+    """
 
     salt: bytes
     size: int
 
 
 class Layout(msgspec.Struct, array_like=True, frozen=True):
-    """The sequences of an object, in order.
+    """The salts and plaintext sizes of an object's separately encrypted parts, in order.
 
-    `runs` holds (size, count) pairs for consecutive sequences of equal size.
+    Each part is a `ChunkSequence`. `runs` holds (size, count) pairs for consecutive parts of equal
+    size.
     """
 
     salts: bytes = b""
@@ -68,10 +72,10 @@ class Layout(msgspec.Struct, array_like=True, frozen=True):
         return sum(ciphertext_size(size) * count for size, count in self.runs)
 
     def sequences(self, start: int, end: int) -> Iterator[tuple[ChunkSequence, int, int]]:
-        """Yield the bodies that overlap the plaintext range from `start` to `end`.
+        """Yield the chunk sequences that overlap the plaintext byte range [start, end).
 
-        Each item is (body, plaintext offset, stored offset). Ten thousand parts of equal size cost
-        no more than one.
+        Each item is (sequence, plaintext offset, stored offset). A run of equal-sized sequences
+        outside the range is skipped in constant time.
         """
         number = plain_offset = stored_offset = 0
         for size, count in self.runs:

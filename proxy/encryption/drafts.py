@@ -31,7 +31,11 @@ def encrypted_draft(
     *,
     shows_md5: bool,
 ) -> Draft:
-    """Return the draft that describes an encrypted body to the underlying store."""
+    """Return the metadata (`Draft`) to store with an encrypted body.
+
+    Unless `draft` already sets them, the size is the plaintext size and the ETag is generated
+    according to `method`.
+    """
     return draft._replace(
         attributes=attributes,
         size=digest.size if draft.size is None else draft.size,
@@ -90,7 +94,10 @@ def view_independent_fields(record: ObjectRecord) -> tuple[object, ...]:
 
 
 def part_sequence(record: ObjectRecord, mark: PartMark) -> ChunkSequence:
-    """Return a part's layout entry. Raise Corrupt if its salt has another part number."""
+    """Return the salt and plaintext size of an encrypted multipart upload part.
+
+    Raise Corrupt unless the salt has the right length and starts with `mark.number`.
+    """
     salt = bytes.fromhex(record.attributes.get(envelope.PART_SALT_ATTRIBUTE, ""))
     if int.from_bytes(salt[:PART_NUMBER_BYTES], "big") != mark.number or len(salt) != SALT_BYTES:
         raise Corrupt(

@@ -71,7 +71,10 @@ class EncryptionEnvelope(msgspec.Struct, array_like=True, frozen=True):
         return Method(self.kind, self.key_id, self.context, self.bucket_key)
 
     def associated_data(self, where: ObjectName) -> bytes:
-        """Return the associated data that must be unchanged to unwrap the key."""
+        """Return the AEAD associated data for the wrapped data key.
+
+        It binds the key to the object's path, encryption parameters and layout.
+        """
         return _encode((object_path(where), self.kind, self.key_id, self.context, self.layout))
 
 
@@ -97,7 +100,10 @@ def data_key(packed: bytes) -> DataKey:
 
 
 def object_path(where: ObjectName) -> tuple[str, str, str]:
-    """Return (account, container, name), without an auxiliary record's NUL suffix."""
+    """Return (account, container, name), with the name cut off at its first NUL.
+
+    Internal records append a NUL and a suffix to the name of the object that they belong to.
+    """
     return where.account, where.container, where.name.partition("\0")[0]
 
 

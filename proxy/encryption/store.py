@@ -246,7 +246,10 @@ class EncryptedStore:
         hashed: bool = True,
         policy: str = "",
     ) -> StoredObject:
-        """Store a streamed object. An encrypted body is always hashed, despite `hashed`."""
+        """Store a streamed object, encrypting it if required.
+
+        The MD5 of an encrypted object's plaintext is computed even if `hashed` is False.
+        """
         if self._part is not None:
             return await self._put_part(self._part, where, body, finish, check, policy)
         method = await self._choose_method(where)
@@ -295,9 +298,9 @@ class EncryptedStore:
         check: Check | None,
         policy: str,
     ) -> StoredObject:
-        """Store a part, encrypted with its upload's key.
+        """Store a multipart upload part, encrypted with the upload's data key if it has one.
 
-        The salt starts with the part number, so that no part can replace another.
+        The salt starts with the part number, so a part moved to another position is detected.
         """
         upload_envelope = envelope_of(part.upload.record.attributes)
         if upload_envelope is None:

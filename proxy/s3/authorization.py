@@ -185,7 +185,11 @@ def _upload_of(call: Call) -> Snapshot:
 
 
 async def _write_values(call: Call, operation: str, action_name: str) -> ConditionValues:
-    """Return the condition values that depend on the kind of write."""
+    """Return the policy condition values for a write or delete, such as `s3:if-match`.
+
+    An operation that continues a multipart upload also inherits values from the upload's
+    CreateMultipartUpload request.
+    """
     if action_name != "PutObject":
         return write_context(call.headers, creates_object=None)
     creates_object = operation not in BEFORE_COMPLETION
@@ -264,9 +268,9 @@ async def require_addressed(call: Call, action: str, version_id: bytes | None = 
 
 
 async def hide_if_missing(call: Call, location: BucketLocation, target: Snapshot) -> None:
-    """Raise AccessDenied for a missing key that the caller may not list.
+    """Raise AccessDenied if the object is missing and the caller may not list the bucket.
 
-    Reference: Amazon S3 API, "GetObject", Permissions.
+    A 404 would reveal which keys exist. Reference: Amazon S3 API, "GetObject", Permissions.
     """
     if await target.attributes() is None and not await _may_list(call, location, target.where):
         raise _denied()
@@ -388,9 +392,10 @@ def request_context(call: Call, version: bytes | None = None) -> dict[str, Seque
 
 
 def _signature_conditions(call: Call, now_us: int) -> ConditionValues:
-    """Return the condition values for a request's signature.
+    """Return the values of `s3:signatureversion`, `s3:signatureage` and `s3:authtype`.
 
-    Older presigned URLs and forms have no signing time, so conditions on the age are undecidable.
+    The age is UNKNOWN if the request has no signing time, as with form uploads and Signature
+    Version 2 presigned URLs.
     """
     signed = call.verified.signed
     is_query_auth = b"authorization" not in call.headers

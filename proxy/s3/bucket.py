@@ -318,7 +318,7 @@ async def get_unset(call: Call, operation: str) -> Response:
 
 
 async def get_default(call: Call, operation: str) -> Response:
-    """Return the default document of a configuration."""
+    """Return the fixed default XML for a bucket configuration that cannot be changed."""
     await call.store.get_container(call.account, call.bucket)
     return xml_response(DEFAULT_DOCUMENTS[operation])
 

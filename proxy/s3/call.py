@@ -121,7 +121,10 @@ class Call:
         return self._snapshot
 
     def name_of(self, name: str, space: str = OBJECTS) -> ObjectName:
-        """Return the name of another record in the same bucket."""
+        """Return the full `ObjectName` for `name` in the request's bucket.
+
+        `space` selects the namespace, such as objects or multipart upload parts.
+        """
         return ObjectName(self.location.account, self.bucket, name, space)
 
     async def remaining_quota(self, size: int | None, *, part: bool = False) -> int | None:

@@ -334,7 +334,7 @@ async def _cancel_previous(call: Call, request: str) -> bool:
 async def _compose(
     call: Call, upload_object: StoredObject, pieces: Sequence[StoredObject], draft: Draft
 ) -> StoredObject | None:
-    """Write the object at most once.
+    """Create the final object from a multipart upload's parts, at most once across retries.
 
     Returns:
         The object, or None if it was written earlier and has since been replaced or deleted.

@@ -226,7 +226,11 @@ def _directive(call: Call, name: bytes) -> str:
 def _copy_attributes(
     source: Source, new: dict[str, str], *, replace: bool, replace_tags: bool
 ) -> dict[str, str]:
-    """Return the copy's attributes according to the directives. Checksums are always preserved."""
+    """Return a copy's attributes, merged from the source's and the request's (`new`).
+
+    `replace` and `replace_tags` are True if x-amz-metadata-directive and x-amz-tagging-directive,
+    respectively, are REPLACE. The source's checksums are always copied.
+    """
     result = {}
     for key, value in source.record.attributes.items():
         if metadata.is_metadata(key):

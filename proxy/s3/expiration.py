@@ -80,7 +80,10 @@ def _registration_name(account: str, bucket: str) -> ObjectName:
 
 
 async def register_bucket(env: Env, store: Store, account: str, bucket: str) -> None:
-    """Record that a bucket is getting new rules, so that its next pass starts soon."""
+    """Add a bucket to the lifecycle worker's list, resetting any saved progress.
+
+    The worker's next pass then processes the bucket, even if it was already processed today.
+    """
     draft = Draft("application/x-ringstack-lifecycle", {}, etag=env.random_bytes(16).hex())
     try:
         await store.put_bytes(_registration_name(account, bucket), b"", draft)
@@ -148,9 +151,9 @@ class LifecycleWorker:
                 )
 
     async def run_pass(self, now_us: int) -> LifecycleCounts:
-        """Process every bucket that has had no pass today.
+        """Apply the lifecycle rules of every registered bucket not yet processed today.
 
-        Raise Unavailable if the registrations cannot be listed.
+        Raise Unavailable if the registered buckets cannot be listed.
         """
         counts, marker = LifecycleCounts(), ""
         while True:
@@ -211,7 +214,11 @@ class LifecycleWorker:
         return lifecycle.rules_of(record.attributes)
 
     async def _unregister(self, account: str, bucket: str, now_us: int) -> None:
-        """Remove the registration of a bucket without rules, unless new rules are being set."""
+        """Remove a bucket that has no lifecycle rules from the worker's list.
+
+        An entry younger than `REGISTRATION_GRACE_US` remains, because a request may still be
+        writing the rules.
+        """
 
         def check(record: ObjectRecord | None) -> None:
             if record is not None and record.modified_us + REGISTRATION_GRACE_US > now_us:
@@ -226,7 +233,10 @@ class LifecycleWorker:
                 await register_bucket(self._env, self._store, account, bucket)
 
     async def _save_progress(self, where: ObjectName, etag: str, change: dict[str, str]) -> None:
-        """Save progress in a registration, unless new rules have replaced the registration."""
+        """Save the scan progress in a bucket's registration record.
+
+        Do nothing if the record no longer has `etag`, which means that the rules have changed.
+        """
 
         def with_progress(record: ObjectRecord) -> Draft:
             if record.etag != etag:
@@ -476,7 +486,7 @@ class LifecycleWorker:
         return any(end_us is not None and end_us <= now_us for end_us in deadlines)
 
     async def _abort(self, account: str, bucket: str, row: ObjectRow, now_us: int) -> bool:
-        """Abort an upload as its owner if a rule still requires it. Return True if done."""
+        """Abort a multipart upload if a rule still requires it, and return True if aborted."""
         rules = [rule for rule in await self._rules(account, bucket) if rule.enabled]
         if not self._is_abandoned(row, rules, now_us):
             return False

@@ -118,7 +118,10 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
     def due_version_classes(
         self, versions: Sequence[ObjectRecord], number: int, now_us: int, day_us: int
     ) -> set[str]:
-        """Return the storage classes due for noncurrent version `number` (newest first)."""
+        """Return the target storage classes of the transitions due for `versions[number]`.
+
+        `versions` is ordered newest first, and `number` must select a noncurrent version.
+        """
         noncurrent_since_us = versions[number - 1].modified_us
         return {
             transition.storage_class

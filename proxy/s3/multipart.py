@@ -168,10 +168,10 @@ async def _new_part_name(call: Call, number: int) -> ObjectName:
 
 
 async def _confirm_part(call: Call, part: StoredObject) -> None:
-    """Check that the upload is still open after a part has been stored.
+    """Delete a newly stored part and raise NoSuchUpload if its upload is no longer open.
 
-    Otherwise, delete the part and raise NoSuchUpload. The exception is a part that a completion in
-    progress has already chosen, which is possible if the client got the ETag from a retry.
+    The part is not deleted if a CompleteMultipartUpload in progress has already selected it. That
+    can happen if the client got the part's ETag from a retried UploadPart.
     """
     upload_id = call.query["uploadId"]
     try:

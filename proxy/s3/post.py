@@ -140,7 +140,7 @@ async def _verify_form(
 
 
 async def _read_fields(body: Body, form: FormParser) -> list[bytes]:
-    """Read up to the file, and return the file data that has already arrived."""
+    """Parse the form fields that precede the file, and return any file bytes already read."""
     while chunk := await body.read():
         pieces = form.feed(chunk)
         if form.in_file:

@@ -58,7 +58,11 @@ class Policy(NamedTuple):
     length: LengthRange | None
 
     def check(self, fields: Mapping[str, str], now_s: float) -> None:
-        """Raise AccessDenied unless every condition holds and every field has one."""
+        """Raise AccessDenied if the policy has expired or the form fields violate it.
+
+        Every condition must hold. Every field must be named in a condition, except for
+        `_EXEMPT_FIELDS` and `x-ignore-*` fields.
+        """
         if now_s >= self.expires_s:
             raise S3Error("AccessDenied", "Invalid according to Policy: Policy expired.")
         for condition in self.conditions:

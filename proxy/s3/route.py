@@ -40,7 +40,11 @@ class Target(NamedTuple):
 
 
 class Operation(NamedTuple):
-    """The method, level and selector of an operation, and whether it is implemented."""
+    """The routing entry of an S3 operation.
+
+    `level` is service, bucket or object. `selector` is the query parameter that identifies the
+    operation, such as `acl`. `built` is False if the operation is not implemented.
+    """
 
     method: str
     level: str

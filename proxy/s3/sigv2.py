@@ -186,7 +186,11 @@ def string_to_sign(message: Message, date: bytes, bucket: str) -> bytes:
 
 
 def _check_coverage(message: Message) -> None:
-    """Reject unsigned parameters that would determine the operation."""
+    """Reject query parameters that select an operation but are not covered by the signature.
+
+    Signature Version 2 signs only a fixed list of parameters. Those in `_UNSIGNED_READ_SELECTORS`
+    are allowed for GET and HEAD. Any other raises InvalidRequest.
+    """
     for name, value in message.pairs:
         if (is_selector(name) or not value) and name not in _COVERED | _UNSIGNED_READ_SELECTORS:
             raise S3Error(

@@ -51,9 +51,10 @@ class Source:
 
 
 async def open_source(call: Call, snapshot: Snapshot) -> Source:
-    """Open the object or version of an authorized snapshot.
+    """Open an object or version for reading, resolving Swift symlinks and manifests.
 
-    Raise NotFound or S3Error if it cannot be read.
+    The caller must already have authorized the read of `snapshot`. Raise NotFound or S3Error if the
+    object cannot be read.
     """
     stored_object = await read_object(call, snapshot)
     if INDIRECT_KEYS.isdisjoint(stored_object.record.attributes):

@@ -100,7 +100,7 @@ def transition_target(current_class: str, due_classes: Iterable[str]) -> str:
 
 
 def policy_of(attributes: Mapping[str, str], classes: PolicyByClass) -> str:
-    """Return an object's storage policy, or "" for its bucket's policy."""
+    """Return the storage policy of an object's storage class, or "" to use the bucket's."""
     return classes.get(class_of(attributes), "")
 
 

@@ -112,7 +112,10 @@ def part_name(upload_id: str, number: int, rank: int, nonce: str) -> str:
 
 
 def rank_of(record_name: str) -> int:
-    """Return the rank in a part record's name, or -1 for records that predate ranks."""
+    """Return the rank in a part record's name, or -1 for an old-format name without a rank.
+
+    The rank orders repeated uploads of the same part number. The highest rank is the newest.
+    """
     rank, dot, _ = record_name.rpartition("/")[2].partition(".")
     return int(rank) if dot else -1
 
@@ -247,9 +250,9 @@ def completing_draft(record: ObjectRecord, completion: Completion, instead_of: s
 
 
 def aborting_draft(record: ObjectRecord) -> Draft:
-    """Return the draft that enters `aborting`.
+    """Return a draft of the upload record with its state set to `aborting`.
 
-    A completion in progress keeps its state and chosen parts.
+    An upload in the state `completing` retains that state and its chosen parts.
     """
     if state_of(record) == COMPLETING:
         return _draft(record, {})

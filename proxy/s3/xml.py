@@ -194,6 +194,6 @@ def _node(source: Any, depth: int) -> Node:
 
 
 def _has_text(source: Any) -> bool:
-    """Return True if there is text between elements, which no S3 document has."""
+    """Return True if an element has non-whitespace text outside its child elements."""
     texts = (source.text, *(child.tail for child in source))
     return any(text and not text.isspace() for text in texts)

@@ -190,7 +190,10 @@ async def authorize_request(call: Call) -> None:
 
 
 async def _is_unrestricted(call: Call) -> bool:
-    """Return True if no rule restricts the account's owner here (the fast path)."""
+    """Return True if the addressed container has no rules that could deny its owner access.
+
+    Also return True if the request names no container or the container is missing.
+    """
     if not call.container:
         return True
     try:
@@ -321,7 +324,11 @@ async def _authorize_container_change(call: Call) -> None:
 
 
 async def _has_account_access(call: Call, account: str, *, write: bool) -> bool:
-    """Return True if the caller has account-wide read or write access by default."""
+    """Return True if the caller may read the whole account, or with `write`, write to it.
+
+    Access comes from a role, the account ACL or a signed URL or form. Container policies are not
+    checked here.
+    """
     identity = call.identity
     if call.scope is not None or (call.is_owner and account == call.account):
         return True
@@ -477,7 +484,7 @@ def _check_scope(call: Call, scope: tuple[str, str], where: ObjectName, *, write
 
 
 def read_authorizer(call: Call) -> AuthorizeRead:
-    """Return a callback that authorizes reads of an object's segments and targets."""
+    """Return a callback that authorizes reads of large object segments and symlink targets."""
 
     async def permit(target: Snapshot) -> None:
         await authorize_target(call, target, "GET")

@@ -113,6 +113,10 @@ def write_check(headers: Mapping[bytes, bytes]) -> Check | None:
 
 
 def record_etags(record: ObjectRecord) -> tuple[str, ...]:
-    """Return every entity tag of a record. A large object also has its manifest's."""
+    """Return the ETags that a conditional request may match for an object.
+
+    A static large object's stored etag is `<etag>-<manifest MD5>`. The result then has both halves
+    and the whole value.
+    """
     etag = record.etag
     return (etag,) if len(etag) == 32 else (etag[:32], etag[33:], etag)

@@ -87,7 +87,8 @@ async def _render_versions(call: Call, query: ListQuery) -> bytes:
 def no_content(headers: list[tuple[str, str]]) -> Response:
     """Return a 204 for a HEAD or an empty text listing.
 
-    Like Swift, it includes the Content-Length that RFC 9110 omits.
+    As in Swift, the response has `Content-Length: 0`, although RFC 9110 forbids that header in a
+    204.
     """
     return Response(204, [*headers, ("Content-Length", "0")])
 

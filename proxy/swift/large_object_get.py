@@ -50,7 +50,7 @@ async def get(call: Call, stored_object: StoredObject, headers: Headers) -> Resp
 
 
 def stored_source(call: Call, stored_object: StoredObject, content_type: str) -> Source:
-    """Return a source for the stored manifest instead of the content."""
+    """Return a `Source` that reads a large object's manifest itself instead of its segments."""
     record = stored_object.record
     read = functools.partial(call.store.read, stored_object)
     return Source(

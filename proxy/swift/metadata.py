@@ -72,7 +72,11 @@ def check_item(kind: str, name: str, value: bytes) -> None:
 
 
 def check_totals(items: Iterable[tuple[str, str]]) -> None:
-    """Raise 400 if the items exceed the total limits. Names must have no prefix."""
+    """Raise SwiftError 400 if the metadata items exceed the count or total size limit.
+
+    `items` holds (name, value) pairs. The caller must strip prefixes such as `X-Object-Meta-` from
+    the names.
+    """
     count = total = 0
     for name, value in items:
         count += 1

@@ -114,7 +114,7 @@ async def _get_special(
 
 
 def plain_source(call: Call, stored_object: StoredObject) -> Source:
-    """Return a source for an object's stored body."""
+    """Return a `Source` that reads an object's own body, without following links or manifests."""
     record = stored_object.record
     size = record.body_size
     # This is False if a required decryption key is missing.

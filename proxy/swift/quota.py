@@ -51,7 +51,7 @@ def account_change(call: Call) -> dict[str, str | None]:
 
 
 def require_quota_admin(call: Call) -> None:
-    """Raise 403 unless the caller is an administrator from another account."""
+    """Raise 403 unless the caller is an administrator and the account is not the caller's own."""
     identity = call.identity
     if identity is None or not identity.admin or identity.account == call.account:
         raise SwiftError(403)

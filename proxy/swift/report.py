@@ -47,7 +47,10 @@ def render(content_type: str, root: str, fields: dict[str, Any], errors: Errors)
 
 
 async def run_to_report(operation: Coroutine[Any, Any, Report]) -> Report:
-    """Run `operation` and convert any error to a report, since the response has started."""
+    """Return the report of `operation`, or a failure report if it raises a Swift or store error.
+
+    The HTTP status may already have been sent, so errors must be reported in the body.
+    """
     try:
         return await operation
     except SwiftError as error:

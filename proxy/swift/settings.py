@@ -24,7 +24,7 @@ _ARCHIVES = frozenset({b"x-versions-location", b"x-history-location"})
 
 
 def actions_of(headers: Iterable[bytes]) -> frozenset[str]:
-    """Return the actions required to change settings with these lower-case headers."""
+    """Return the policy actions needed to set these container headers (lower-case names)."""
     required = set()
     for name in headers:
         for pattern, action in _ACTIONS:

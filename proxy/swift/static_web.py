@@ -35,16 +35,17 @@ Handler = Callable[[Call], Awaitable[Response]]
 
 
 def is_web_request(call: Call) -> bool:
-    """Return True for a container or object read that is anonymous or in web mode."""
+    """Return True for a container or object read that is anonymous or sets X-Web-Mode."""
     if call.method not in READS or not call.container:
         return False
     return call.identity is None or call.flag(b"x-web-mode")
 
 
 async def serve(call: Call, handler: Handler) -> Response:
-    """Serve a read in web mode, using `handler` if the container is not a website.
+    """Serve a GET or HEAD as a static website request, with index pages and listings.
 
-    Raise SwiftError or a store error on failure.
+    `handler` is the regular API handler. It serves ordinary objects, and containers that are not
+    websites. Raise SwiftError or a store error on failure.
     """
     if not call.name:
         return await _serve_container(call, handler)
@@ -99,7 +100,7 @@ async def _load_settings(call: Call) -> WebSettings:
 
 
 def _subrequest(call: Call, target: Target, params: Mapping[str, str]) -> Call:
-    """Return a `Call` for a resource that a page needs, with the same caller."""
+    """Return an internal `Call` for `target`, such as an index page, with the same credentials."""
     subrequest = Call(call.context, call.request, target, params)
     subrequest.identity, subrequest.is_owner = call.identity, call.is_owner
     subrequest.scope = call.scope

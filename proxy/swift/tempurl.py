@@ -147,7 +147,10 @@ def signing_scope(
 
 
 def link_query(params: Mapping[str, str]) -> str:
-    """Return the query string, with `?`, that passes a prefix signature on to a listing's links."""
+    """Return the temporary URL parameters as a query string that starts with `?`.
+
+    An HTML listing appends it to its links, so that a prefix-based signature also covers them.
+    """
     names = ("temp_url_prefix", "temp_url_expires", "temp_url_sig", "temp_url_ip_range", "inline")
     return "?" + urlencode({name: params[name] for name in names if name in params}, safe="/")
 

@@ -28,7 +28,10 @@ TAGS = "s3:tags"
 
 
 async def read_version(call: Call, snapshot: Snapshot) -> StoredObject:
-    """Read an authorized snapshot. Raises NotFound, or SwiftError 404 for a delete marker."""
+    """Read the object or version that `snapshot` names. The read must already be authorized.
+
+    Raise NotFound if it is missing, or SwiftError 404 if it is a delete marker.
+    """
     if snapshot.version_id is not None:
         await _require_versions(call, snapshot.where, snapshot.version_id)
     stored = await snapshot.read()

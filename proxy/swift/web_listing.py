@@ -48,7 +48,7 @@ class WebSettings(NamedTuple):
 
     @property
     def is_website(self) -> bool:
-        """True if the container serves pages for paths that are not objects."""
+        """True if the container has an index page, error pages or HTML listings configured."""
         return bool(self.index_name or self.error_suffix or self.listings)
 
 

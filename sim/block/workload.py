@@ -249,7 +249,7 @@ class Workload:
         self._check_cut(pair, contents, self.flush_log[first_flush:])
 
     async def _fix_snapshot_content(self, key: tuple[str, str], model: VolumeModel) -> Content:
-        """Read a snapshot for the first time and fix that as its expected content."""
+        """Read and check a snapshot for the first time, and expect that content from now on."""
         view = await self._volumes().view(key[0], snapshot_id=key[1])
         content = await self._content(view)
         await view.close()

@@ -90,7 +90,10 @@ class InvariantChecker:
         self._db.commit()
 
     async def observe(self) -> None:
-        """Copy the state of hosts, storage and users into the `seen` tables."""
+        """Copy the state of hosts, storage and users into SQL tables for the invariant queries.
+
+        The tables are in the schema `seen`.
+        """
         for table, table_rows in (await self._observed_rows()).items():
             self._db.execute(f"DELETE FROM seen.{table}")  # noqa: S608 - our own names
             compare.insert_rows(self._db, f"seen.{table}", table_rows)

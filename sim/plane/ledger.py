@@ -9,7 +9,7 @@ MARK_BLOCK = 7  # The volume block that guests write to.
 
 
 class Ledger:
-    """Shared record of all users in one simulation run."""
+    """Record of the resources that the simulated users created and deleted in one run."""
 
     def __init__(self) -> None:
         # Kind -> resource ID -> project.

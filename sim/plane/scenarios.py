@@ -248,7 +248,7 @@ async def server_deleted_during_create_image(simulation: Simulation) -> None:
 async def volume_backed_server_deleted_during_create_image(simulation: Simulation) -> None:
     """Delete a volume-backed server while an image of it is being created.
 
-    The snapshots belong to the user.
+    The volume snapshots taken for the image belong to the user, not to the server.
     """
     user = ScriptedUser(simulation)
     volume = await user.create("volume", {"size": 1, "imageRef": user.initial.image})

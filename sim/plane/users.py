@@ -188,7 +188,11 @@ class User(Caller):
         return self.rng.choice(resource_ids) if resource_ids else None
 
     async def create_or_evict(self, kind: str, body: dict[str, Any]) -> str | None:
-        """Create a resource, or delete one if the project has reached its limit."""
+        """Create a resource and return its ID, or None if none was created.
+
+        If the project has reached the workload's limit for `kind`, delete a random resource of that
+        kind instead.
+        """
         resource_ids = self.ledger.active_resources(kind, self.project)
         if len(resource_ids) < RESOURCE_LIMITS.get(kind, 3):
             return await self.create(kind, body)

@@ -54,9 +54,10 @@ def mask_values(values: Mapping[str, Any]) -> dict[str, Any]:
 
 
 async def masked_template_of(db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
-    """Return a stack's template, masked for the caller.
+    """Return a stack's template, masking the hidden values that the caller may not see.
 
-    A nested stack's template may contain values from its parent.
+    Read-only callers do not see the defaults of hidden parameters. If `may_derive_from_hidden` is
+    true, the whole template is masked, because it may contain the parent stack's hidden values.
     """
     raw_template: dict[str, Any] = row["definition"]["template"]
     if await may_derive_from_hidden(db, call, row):

@@ -247,7 +247,10 @@ class Resources:
         return row
 
     async def read_by_secret(self, call: ApiRequest) -> dict[str, Any]:
-        """Return a guest's instructions, authorized by the secret in the URL."""
+        """Return a server's metadata and software deployments to its guest agent.
+
+        The request needs no token, because the secret in the URL authorizes it.
+        """
         row = await self._load_by_secret(call)
         async with self._database.read() as db:
             stack = await stacks.get(db, row["stack_id"])
@@ -415,9 +418,11 @@ class Resources:
         await stacks.interrupt(db, self._service, row["id"])
 
     async def _stop_removals(self, db: Connection, stack_id: str) -> None:
-        """Mark the deletions of nested stacks and of resources that only wait as failed.
+        """Mark in-progress deletions of nested stacks and of wait-only resources as failed.
 
-        The next delete retries them. Deletions already started in other services continue.
+        A wait-only resource has a type that sets `only_waits`, such as a wait condition. The next
+        stack deletion retries these deletions. Deletions already started in other services
+        continue.
         """
         interrupted = {"status": stacks.FAILED, "reason": stacks.INTERRUPTED}
         resource_columns, table = stacks.RESOURCES.c, stacks.TABLE.c
@@ -460,7 +465,7 @@ class Resources:
 
 
 def _is_paused_retired(resource: Row) -> bool:
-    """Return True if a retired resource waits at a `pre-delete` or `post-delete` hook."""
+    """Return True if a replaced or removed resource waits at a pre-delete or post-delete hook."""
     hook = resource["data"].get("hook") or [""]
     return bool(resource["replaced"] and hook[0].endswith("-delete"))
 

@@ -38,7 +38,9 @@ def masked_error(call: ApiRequest, row: Row, error: Refused) -> StackFault:
 
 
 def check_updatable(row: Row) -> bool:
-    """Return True if a create or update is in progress, which a new update supersedes.
+    """Check that a stack can be updated, and return True if that supersedes a running action.
+
+    A new update supersedes a create or update in progress. The result is False for an idle stack.
 
     Raises:
         Fault: 400 if the stack is suspended, or 409 if another action is in progress.

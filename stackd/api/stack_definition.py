@@ -18,7 +18,7 @@ from stackd.template.definition import ResolvedTemplate, StackDefinition
 async def requested_definition(
     service: Service, call: ApiRequest, body: Row, previous: StackDefinition | None = None
 ) -> StackDefinition:
-    """Build the stack definition from a request, including the available imports.
+    """Build the stack definition from a request, adding the exports that the stack can import.
 
     Raises:
         TemplateFault: The template, environment or files are invalid.

@@ -232,7 +232,11 @@ class CloudFormation:
         return {"StackId": view.arn_of(row, self._region)}
 
     async def cancel(self, call: ApiRequest, params: Params) -> None:
-        """Handle CancelUpdateStack. It never cancels a rollback that has just begun."""
+        """Handle CancelUpdateStack, which cancels a stack's update or snapshot restore.
+
+        Any other action is rejected. The check and the cancellation share one transaction, so that
+        a rollback that starts concurrently is not cancelled by mistake.
+        """
         async with self._database.shared_transaction() as db:
             row = await find_stack(db, call, params.get("StackName"))
             if row["action"] not in {stacks.UPDATE, stacks.RESTORE}:

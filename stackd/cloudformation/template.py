@@ -201,7 +201,7 @@ def _definition(name: str, value: Any, version: str) -> ResourceDefinition:
 
 
 def _policy(raw: Mapping[str, Any], location: str) -> str:
-    """Return the resource's policy, which must be equal for deletion and replacement.
+    """Return a resource's `DeletionPolicy`. Any `UpdateReplacePolicy` must have the same value.
 
     Raises:
         TemplateFault: A policy is unsupported, or the two policies differ.

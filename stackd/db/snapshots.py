@@ -44,7 +44,11 @@ async def tree_resources(db: Connection, stack_id: str) -> list[Row]:
 
 
 async def begin(db: Connection, service: Service, stack: Row, name: str) -> Row:
-    """Insert a snapshot for the stack's action to fill. Raises Fault 403 at the limit."""
+    """Insert and return an empty IN_PROGRESS stack snapshot, whose data `end` stores later.
+
+    Raises:
+        Fault: 403 if the stack has `SNAPSHOTS_MAX` snapshots or the project's quota is exceeded.
+    """
     if await rows.count(db, TABLE, TABLE.c.stack_id == stack["id"]) >= SNAPSHOTS_MAX:
         text = f"You have reached the maximum snapshots per stack, {SNAPSHOTS_MAX}."
         raise StackFault(403, "RequestLimitExceeded", text)

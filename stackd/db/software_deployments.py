@@ -79,7 +79,10 @@ def with_values(inputs: Iterable[Row], values: Mapping[str, Any]) -> list[Row]:
 
 
 def actions_of(source: Row) -> set[str]:
-    """Return the actions that a component config handles, or none for other configs."""
+    """Return the stack actions, such as CREATE, for which a SoftwareComponent has a config.
+
+    The set is empty if the software config row `source` is not a SoftwareComponent.
+    """
     if source["group"] != COMPONENT or not source["structured"]:
         return set()
     configs = software_configs.render_config(source)["config"]["configs"]

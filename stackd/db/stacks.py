@@ -168,7 +168,7 @@ async def resources_by_name(db: Connection, stack_id: str, *names: str) -> list[
 
 
 async def insert(db: Connection, service: Service, row: Row) -> None:
-    """Insert a new stack and, for a root stack in progress, its job.
+    """Insert a new stack. If it is a root stack with status IN_PROGRESS, also enqueue its job.
 
     Raises:
         Fault: 409 if the name is taken, or 403 if a limit is reached.

@@ -168,9 +168,10 @@ class ConvergePass(ReconcilePass):
         await self._complete(resolved)
 
     async def _clean_up(self, resources: list[Row], dropped: set[str]) -> bool:
-        """Delete retired and `dropped` resources, including those of nested stacks.
+        """Delete the resources that updates replaced or removed, including in nested stacks.
 
-        A nested stack takes part in the dependency order as a single resource.
+        `dropped` names the removed resources. A nested stack takes part in the dependency order as
+        a single resource.
 
         Returns:
             True once nothing is left to delete.
@@ -209,7 +210,7 @@ class ConvergePass(ReconcilePass):
         return not cleanup.failure
 
     async def commit_if_irreversible(self, db: Connection, row: Row) -> None:
-        """Make the update final (no rollback) if deleting `row` discards state."""
+        """Disable rollback of the current update if deleting resource `row` may lose data."""
         resource_type = resource_type_of(row["resolved_type"], row["name"])
         if isinstance(resource_type, NestedStack) or not resource_type.only_waits:
             await retirement.commit_update(db, self.stack)
@@ -550,9 +551,10 @@ class ConvergePass(ReconcilePass):
 
 
 class NestedCleanup(ConvergePass):
-    """Deletion of a completed nested stack's retired resources, as part of its parent's pass.
+    """Pass that deletes a nested stack's retired (replaced or removed) resources after its update.
 
-    The root stack's operation decides about cancellation, the timeout and the result.
+    It runs within the parent stack's pass. It is cancelled or times out with the root stack's
+    operation, and its failure fails that operation.
     """
 
     def __init__(self, service: Service, stack: Row, parent: ConvergePass) -> None:
@@ -561,7 +563,7 @@ class NestedCleanup(ConvergePass):
         self.failure = ""
 
     async def run(self, resources: list[Row]) -> bool:
-        """Advance the cleanup. Return True once no retired resource is left."""
+        """Continue deleting replaced and removed resources. Return True once none is left."""
         for row in resources:
             if (
                 row["replaced"]
@@ -578,7 +580,7 @@ class NestedCleanup(ConvergePass):
             yield db
 
     async def commit_if_irreversible(self, db: Connection, row: Row) -> None:
-        """Make the root stack's update final if removing `row` discards state."""
+        """Disable rollback of the root stack's update if deleting resource `row` may lose data."""
         await self._parent.commit_if_irreversible(db, row)
 
     def survives_rollback(self, row: Row) -> bool:

@@ -44,7 +44,10 @@ SELECT_STATE = sa.select(*stacks.TABLE.c[STATE_COLUMNS]).where(
 
 
 class Superseded(Exception):
-    """Signal that a stack or resource changed during a pass. The next pass handles it."""
+    """Exception that ends a reconcile pass because its stack or a resource changed concurrently.
+
+    The next pass starts from the new state.
+    """
 
 
 class ReconcilePass:
@@ -87,7 +90,7 @@ class ReconcilePass:
 
     @contextlib.asynccontextmanager
     async def transaction(self) -> AsyncIterator[Connection]:
-        """Open a transaction that other services can join.
+        """Open a database transaction that calls to other services in this process can join.
 
         Raises:
             Superseded: The stack's revision, action or status has changed since the pass began.

@@ -20,7 +20,11 @@ from stackd.resources.registry import (
 
 
 def dependencies_of(row: Row) -> set[str]:
-    """Return the names of the resources that must outlive `row` and its retired resources."""
+    """Return the names of the resources that may be deleted only after resource `row`.
+
+    For a nested stack, this includes the dependencies of its retired resources, which an update has
+    replaced or removed but not yet deleted.
+    """
     return {*row["requires"], *row["data"].get(RETIRED_DEPENDENCIES, ())}
 
 
@@ -72,7 +76,10 @@ def is_paused(row: Row | None, revision: int) -> bool:
 
 
 def is_converged(row: Row, revision: int) -> bool:
-    """Return True if a resource matches `revision`, so that its dependents can start."""
+    """Return True if a resource is COMPLETE for stack `revision` and no hook pauses it.
+
+    The resources that depend on it can then start.
+    """
     return (
         row["status"] == COMPLETE and row["revision"] == revision and not is_paused(row, revision)
     )

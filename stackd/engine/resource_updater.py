@@ -192,7 +192,11 @@ class ResourceUpdater:
     async def _replace(
         self, resolved: ResolvedTemplate, resource_type: ResourceType, desired: Row, row: Row | None
     ) -> None:
-        """Put a matching retired resource in the place of `row`, or else create a new one."""
+        """Replace resource `row`, if any, with a resource that matches `desired`.
+
+        A matching retired resource (replaced or removed earlier, but not yet deleted) is reused. If
+        there is none, a new resource is created.
+        """
         restored = resolved.restore_entry(desired["name"])
         if await self._reinstate(desired, row, restored):
             return
@@ -208,7 +212,10 @@ class ResourceUpdater:
     async def _reinstate(
         self, desired: Row, row: Row | None, restored: Row, *, exact: bool = False
     ) -> bool:
-        """Put a matching retired resource in the place of `row`. Return False if there is none."""
+        """Replace `row` with a retired resource that matches `desired`; return False if none does.
+
+        A retired resource is one that an update replaced or removed but has not yet deleted.
+        """
         retired = map(self._pass.context_for, self._retired[desired["name"]])
         match = await retirement.find_reusable(retired, desired, restored, exact=exact)
         if match is None:
@@ -321,7 +328,7 @@ class ResourceUpdater:
         previous: Row | None,
         properties: Mapping[str, Any],
     ) -> None:
-        """Create a physical resource, insert its row and retire the old one atomically."""
+        """Atomically create a resource, insert its row and mark `previous` as replaced."""
         context = ResourceContext(self._service, self._stack, desired, properties)
         await resource_type.prepare_create(context)
         async with self._pass.transaction() as db:

@@ -27,7 +27,10 @@ COMMITTED = "committed_revision"
 
 
 async def retire(db: Connection, resources: Iterable[Row]) -> None:
-    """Take `resources` out of their stack without deleting them."""
+    """Set the `replaced` flag on `resources`, so that they are no longer current in their stack.
+
+    The physical resources remain until the update's cleanup, so a rollback can reinstate them.
+    """
     for row in resources:
         await rows.update(db, RESOURCES, row["id"], {"replaced": True})
 
@@ -83,7 +86,10 @@ async def find_reusable(
 
 
 async def reinstate(db: Connection, retired: Row, current: Row | None) -> None:
-    """Make `retired` the current resource of its name, and retire `current`."""
+    """Put the previously replaced resource `retired` back in use, and mark `current` as replaced.
+
+    If `current` has no physical resource, its row is deleted instead.
+    """
     data = dict(retired["data"])
     is_rollback_target = not data.pop(REPLACED_EARLIER, False)
     await rows.update(db, RESOURCES, retired["id"], {"replaced": False, "data": data})

@@ -71,7 +71,10 @@ def _original_resource(retired: list[Row]) -> Row | None:
 
 
 async def undo(db: Connection, stack_id: str) -> None:
-    """Revert the replacements and group removals of an update before its rollback."""
+    """Prepare a rollback by reinstating the resources that the update replaced.
+
+    Resource groups also get back the members that the update's `removal_policies` removed.
+    """
     await restore_replaced(
         db, stack_id, lambda _, retired: any(REPLACED_EARLIER not in row["data"] for row in retired)
     )

@@ -150,9 +150,11 @@ def _predecessors(resource_rows: list[Row], *, backwards: bool) -> dict[str, set
 async def drifted_properties(
     resolved: ResolvedTemplate, context: ResourceContext, type_name: str
 ) -> dict[str, Any]:
-    """Return a resource's live properties if the update uses `converge`.
+    """Return a resource's actual properties, read from its service, to detect drift.
 
-    Both the preview and the update call this.
+    The result is empty unless the update uses Heat's `converge` option. It is also empty if the
+    resource is not fully created, is broken or changes its type. Both the preview and the update
+    call this.
 
     Raises:
         NotFound: The resource no longer exists.

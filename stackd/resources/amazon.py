@@ -33,7 +33,10 @@ def tags_of(values: Mapping[str, Any]) -> dict[str, str]:
 
 
 def name_and_tags(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the native `tags` as `key=value` strings, and `name` from the Name tag."""
+    """Convert the AWS `Tags` property to the OpenStack properties `tags` and `name`.
+
+    `tags` is a list of `key=value` strings. `name` is set only if there is a Name tag.
+    """
     tags = tags_of(values)
     fields: dict[str, Any] = {"tags": [f"{name}={value}" for name, value in tags.items()]}
     return fields | ({"name": tags["Name"]} if tags.get("Name") else {})
@@ -70,7 +73,7 @@ async def find_stack_resource(context: ResourceContext, physical_id: str, type_n
 
 
 class Translated(ResourceType):
-    """Base class for AWS types that map their properties to a `native` type."""
+    """Base class for AWS resource types that delegate to an OpenStack type, stored in `native`."""
 
     native: ClassVar[ResourceType]
 

@@ -166,7 +166,7 @@ class InternetGateway(ResourceType):
     attributes: ClassVar = {"InternetGatewayId": ""}
 
     async def create(self, context: ResourceContext) -> str:
-        """Return the row's ID, because there is no physical resource."""
+        """Create nothing, and return the stack resource's database ID as its physical ID."""
         return str(context.row["id"])
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
@@ -192,7 +192,10 @@ class VpcGatewayAttachment(ResourceType):
         return str(context.row["id"])
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Verify the new gateway. All gateways lead to the same external network."""
+        """Check that the new internet gateway exists.
+
+        The router needs no change, because all internet gateways use the same external network.
+        """
         del changed
         await find_stack_resource(context, context.properties["InternetGatewayId"], GATEWAY)
 
@@ -255,7 +258,7 @@ class RouteTable(ResourceType):
     attributes: ClassVar = {"RouteTableId": ""}
 
     async def create(self, context: ResourceContext) -> str:
-        """Record the VPC's router and return the row's ID."""
+        """Store the VPC's router ID, and return the resource's database ID as its physical ID."""
         context.data["router"] = await get_vpc_router(context, context.properties["VpcId"])
         return str(context.row["id"])
 

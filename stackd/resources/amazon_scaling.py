@@ -62,7 +62,10 @@ class LaunchConfiguration(ResourceType):
     }
 
     async def create(self, context: ResourceContext) -> str:
-        """Return the row's ID. The properties are read when an instance is created."""
+        """Create nothing, and return the stack resource's database ID as its physical ID.
+
+        A scaling group reads this resource's properties when it creates an instance.
+        """
         return str(context.row["id"])
 
 

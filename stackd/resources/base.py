@@ -71,7 +71,7 @@ OPTIONAL_STRING, REQUIRED_STRING = Property(), Property(required=True)
 
 
 def optional_strings(*names: str) -> dict[str, Property]:
-    """Return schemas for optional string parts with these names."""
+    """Return schemas that declare each name as an optional string field of a map property."""
     return dict.fromkeys(names, OPTIONAL_STRING)
 
 
@@ -232,7 +232,7 @@ def error_message_of(body: Any) -> str:
 
 
 class ResourceType:
-    """Base class of all resource types. By default, it needs no other service."""
+    """Base class of all resource types. Its default methods create no physical resource."""
 
     properties: ClassVar[Mapping[str, Property]] = {}
     # Properties as templates write them, if they differ from `properties`.
@@ -360,9 +360,9 @@ class ResourceType:
         """Start updating the resource in place."""
 
     async def release_for_replacement(self, context: ResourceContext) -> bool:
-        """Return True if the resource holds nothing that its replacement needs.
+        """Start releasing anything that the replacement resource needs, such as a server's ports.
 
-        Otherwise, start releasing those things and return False.
+        Return True once nothing is left to release.
         """
         del context
         return True
@@ -405,7 +405,9 @@ class ResourceType:
         raise Refused("NoSignal", "The resource does not support signals.")
 
     async def guest_document(self, db: Connection, context: ResourceContext) -> dict[str, Any]:
-        """Return the document that a guest reads from the resource's URL.
+        """Return the JSON document that a guest agent polls from the resource's secret URL.
+
+        For a server, the document holds its metadata and software deployments.
 
         Raises:
             NotFound: The type has no such document, which is the default.

@@ -228,7 +228,11 @@ class Bucket(Translated):
     }
 
     def translate(self, values: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the container name, after checking that other settings match the defaults."""
+        """Convert the bucket's properties to those of a Swift container, which has only `name`.
+
+        Raises:
+            TemplateFault: The name is invalid, or a setting differs from `DEFAULT_SETTINGS`.
+        """
         for name, defaults in DEFAULT_SETTINGS.items():
             for part, value in validate_map(values.get(name) or {}, defaults, name).items():
                 if str(value).lower() != str(defaults[part]).lower():

@@ -426,7 +426,11 @@ class TestResource(TimedResource):
     def update_behaviours(
         self, before: Mapping[str, Any], after: Mapping[str, Any]
     ) -> dict[str, str]:
-        """Return the update behaviours, replacing the resource if its properties say so."""
+        """Return the update behaviour of each changed property.
+
+        Every change requires replacement if `update_replace` is set or `update_replace_value` has
+        changed.
+        """
         changes = super().update_behaviours(before, after)
         if changes and (after.get("update_replace") or "update_replace_value" in changes):
             return dict.fromkeys(changes, REPLACE)

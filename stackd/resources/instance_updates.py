@@ -61,7 +61,9 @@ def plan_volumes(context: ResourceContext) -> None:
 
 
 async def sync_volumes(context: ResourceContext) -> bool:
-    """Start the next step of the volume plan, and return True if it is complete.
+    """Start the next volume detach or attach that `plan_volumes` recorded for the instance.
+
+    Return True once all of the recorded detaches and attaches are complete.
 
     Raises:
         Refused: A volume does not exist or cannot be attached.

@@ -566,7 +566,7 @@ class ResourceGroup(NestedStack):
 
 
 def _restore_order(context: ResourceContext) -> Row:
-    """Return the part of an unfinished restore that applies to this nested stack."""
+    """Return this nested stack's part of the plan for an unfinished snapshot restore, or {}."""
     return restore.entry_for(
         restore.order_of(context.stack["definition"]), context.row["name"], context.row["type"]
     )
@@ -575,7 +575,7 @@ def _restore_order(context: ResourceContext) -> Row:
 def _apply_snapshot_membership(context: ResourceContext) -> bool:
     """If the group is being restored, use the snapshot's member list and return True.
 
-    If a later update gives up a failed restore, the group gets its earlier member list back.
+    If the restore failed and a normal update follows, the member list from before it is used again.
     """
     restored, before = _restore_order(context), context.data.pop("unrestored", None)
     members = {name: context.data.pop(name) for name in MEMBERSHIP if name in context.data}

@@ -47,7 +47,10 @@ class _Resolver:
     async def canonical(
         self, schemas: Mapping[str, Property], values: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Return the canonical form of `values`, without the empty ones."""
+        """Return `values` with object names resolved to IDs and property aliases renamed.
+
+        Each alias becomes the property that it stands for. Empty values are omitted.
+        """
         result = {}
         for name, value in values.items():
             schema = schemas.get(name, Property())
@@ -104,12 +107,16 @@ async def record(context: ResourceContext, resource_type: ResourceType) -> None:
 async def equivalent_properties(
     context: ResourceContext, type_name: str, requested: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Return the `requested` properties that differ from the stored only in spelling.
+    """Return the `requested` properties that changed but still refer to the same objects.
+
+    For example, the template now gives an image by name instead of by ID, or uses an alias of the
+    property. The result maps property names to their requested values. It is empty if the resource
+    has not been created or its type changes.
 
     Args:
         context: The existing resource with its stored properties.
         type_name: The requested resource type, after the resource registry is applied.
-        requested: The requested properties. Values may be UNKNOWN.
+        requested: The requested properties. Those that contain UNKNOWN are never returned.
 
     Raises:
         Unavailable: A service that resolves names does not respond.

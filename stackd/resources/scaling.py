@@ -99,7 +99,10 @@ class AutoScalingGroup(ResourceGroup):
         return {name: pinned.get(name, definition) for name, definition in members.items()}
 
     async def plan_nested_update(self, context: ResourceContext) -> None:
-        """Plan the members, reverting to the previous size if the last resize failed."""
+        """Store in the resource data which members the group will have after the update.
+
+        If the last resize failed, the target size reverts to the size before that resize.
+        """
         before = context.data.pop("before", None)
         if context.row["status"] == stacks.FAILED and before is not None:
             context.data["size"] = before
@@ -185,7 +188,7 @@ class ScalingPolicy(Handle):
 
 
 async def _load_group(db: Connection, context: ResourceContext) -> tuple[Row, Row]:
-    """Return the rows of the group that a policy scales and of its idle stack.
+    """Return the rows of the group that a scaling policy resizes and of the stack containing it.
 
     Raises:
         NotFound: The project has no such group.

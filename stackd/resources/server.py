@@ -174,10 +174,11 @@ class Server(RestResource):
     def rollback_properties(
         self, current: Mapping[str, Any], restored: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Return `restored`, with each REPLACE update policy changed to the current policy.
+        """Return the properties to roll back to (`restored`), adjusted to avoid a replacement.
 
-        A change that the failed update made in place is then also rolled back in place, without
-        replacing the server.
+        If the image, flavor or user data update policy is REPLACE in `restored`, the policy from
+        `current` is used instead. A change that the failed update made in place is then also rolled
+        back in place.
         """
         policies = (f"{name}_update_policy" for name in ("image", "flavor", "user_data"))
         replacing = [policy for policy in policies if restored[policy] == POLICY_REPLACE]
@@ -268,7 +269,7 @@ class Server(RestResource):
         )
 
     async def is_deleted(self, context: ResourceContext) -> bool:
-        """Return True once the server is deleted, and then delete its implicit ports."""
+        """If the server is gone, delete the ports that were created for it and return True."""
         if not await super().is_deleted(context):
             return False
         await delete_implicit_ports(context)

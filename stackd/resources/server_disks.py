@@ -11,7 +11,7 @@ from stackd.resources.volume import resolve_image
 
 
 async def block_device_mappings(context: ResourceContext) -> list[dict[str, Any]]:
-    """Return the block device mappings of both template formats in the v2 format."""
+    """Convert `block_device_mapping` and `block_device_mapping_v2` to one Nova v2 mapping list."""
     disks: list[dict[str, Any]] = []
     for mapping in context.properties["block_device_mapping"] or ():
         source = "snapshot" if mapping.get("snapshot_id") else "volume"

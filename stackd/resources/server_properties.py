@@ -50,7 +50,10 @@ DISK = {
 
 
 class NetworkSpec(NamedTuple):
-    """The requested location of an interface, as IDs. Empty fields match anything."""
+    """Port, network and subnet IDs and the fixed IP requested for a server's interface.
+
+    Empty fields match any interface.
+    """
 
     port: str = ""
     network: str = ""

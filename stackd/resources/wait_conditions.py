@@ -118,7 +118,7 @@ class Handle(ResourceType):
 
 
 class CfnHandle(Handle):
-    """AWS::CloudFormation::WaitConditionHandle: its reference is the signal URL."""
+    """AWS::CloudFormation::WaitConditionHandle: a handle for which `Ref` returns the signal URL."""
 
     properties: ClassVar = {}
 

@@ -67,7 +67,7 @@ PseudoParameters = Mapping[str, Any]  # A stack's pseudo parameters, by name.
 
 
 class ResourceData(msgspec.Struct, frozen=True):
-    """The reference and attributes of an existing resource."""
+    """The `get_resource` value and the attributes of an existing resource."""
 
     reference: Any
     attributes: dict[str, Any] = {}
@@ -197,9 +197,9 @@ def environment_of(definition: StackDefinition) -> tuple[dict[str, Any], dict[st
 
 
 def secrets_of(definition: StackDefinition) -> tuple[str, ...]:
-    """Return the hidden values that a nested stack must not reveal.
+    """Return the hidden parameter values of a stack and its parents, for nested stacks to mask.
 
-    Strings too short to be recognised are omitted.
+    Values shorter than half of `SECRET_PREFIX_CHARS` are omitted.
     """
     values = {**definition.environment.parameter_defaults, **definition.environment.parameters}
     secrets = set(definition.secrets)
@@ -324,7 +324,10 @@ class ResolvedTemplate:
                     raise TemplateFault(error.message, path, kind=error.code) from None
 
     def add_resource_data(self, resources: Iterable[Row]) -> None:
-        """Record the references and attributes of complete, unreplaced resources."""
+        """Store the values that `get_resource` and `get_attr` return for these resources.
+
+        Resources that are not COMPLETE or that have been replaced are skipped.
+        """
         for row in resources:
             if row["status"] == "COMPLETE" and not row["replaced"]:
                 self.resource_data[row["name"]] = ResourceData(
@@ -337,7 +340,10 @@ class ResolvedTemplate:
         return self._resolver.charged_chars
 
     def reset_budget(self, evaluate: Evaluate) -> None:
-        """Reset the budgets for generated characters and expression time."""
+        """Reset the count of characters that functions generated, and switch to `evaluate`.
+
+        `evaluate` is a new yaql evaluator, which has its own CPU time limit.
+        """
         self.evaluate = evaluate
         self._resolver = Resolver(self, template_version(self.version))
 
@@ -368,7 +374,7 @@ class ResolvedTemplate:
         )
 
     def restore_entry(self, name: str) -> Row:
-        """Return a resource's part of the unfinished restore order."""
+        """Return a resource's part of the plan for an unfinished snapshot restore, or {}."""
         return restore.entry_for(self.restoring, name, self.resources[name].type)
 
     def is_function(self, raw: Mapping[str, Any]) -> bool:

@@ -188,7 +188,7 @@ def _check_text_limits(text: str, label: str) -> None:
 
 
 def check_limits(value: Any, label: str) -> None:
-    """Raise TemplateFault if `value` is too large or deep, or is not finite."""
+    """Raise TemplateFault if `value` is too large, too deeply nested, or holds NaN or infinity."""
     pending, count, chars = [(value, 0)], 0, 0
     while pending:
         node, depth = pending.pop()
@@ -224,7 +224,7 @@ def did_you_mean(name: str, known_names: Collection[str]) -> str:
 
 
 def section(value: Any, path: str) -> dict[str, Any]:
-    """Return an optional map, using an empty one for None.
+    """Return a template section after checking that it is a map. None becomes an empty dict.
 
     Raises:
         TemplateFault: The value is not a map with string keys.

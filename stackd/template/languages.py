@@ -52,7 +52,10 @@ def template_version(version: str) -> TemplateVersion:
 def pseudo_parameters_in(
     version: str, pseudo_parameters: Mapping[str, Any], region: str
 ) -> Mapping[str, Any]:
-    """Return the pseudo parameters (`stacks.pseudo_parameters`) under this format's names."""
+    """Return the pseudo parameters with `AWS::` names for a CloudFormation template `version`.
+
+    For a HOT version, `pseudo_parameters`, which has `OS::` names, is returned unchanged.
+    """
     return (
         aws_pseudo_parameters(pseudo_parameters, region)
         if version in amazon.VERSIONS.values()

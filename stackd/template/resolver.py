@@ -167,7 +167,11 @@ class Resolver:
         return result
 
     def charge(self, chars: int, location: str) -> None:
-        """Charge `chars` to the size budget, and raise TemplateFault if it is exceeded."""
+        """Add `chars` to the count of characters that the template's functions have generated.
+
+        Raises:
+            TemplateFault: The count exceeds `RESULT_CHARS_MAX`.
+        """
         self.charged_chars += chars
         if self.charged_chars > RESULT_CHARS_MAX:
             raise TemplateFault("the template's functions produce too much data", location)

@@ -68,9 +68,10 @@ def _enter_sandbox() -> None:
 
 
 def main() -> None:
-    """Serve requests until idle, forking a sandboxed child for each.
+    """Evaluate each yaql request from stdin in a sandboxed child; exit after `IDLE_S` idle seconds.
 
-    A line with the CPU seconds used follows each response, even a missing one.
+    After each child exits, a line with its CPU seconds is written to stdout, even if the child was
+    killed before it responded.
     """
     engine, context = yaql.YaqlFactory().create(LIMITS), yaql.create_context()
     engine(PRELOAD_EXPRESSION).evaluate({}, context)

@@ -50,7 +50,7 @@ class ResourceBudget:
         self._templates: list[ResolvedTemplate] = []
 
     def charge(self, resolved: ResolvedTemplate) -> None:
-        """Charge one stack to the budget, and raise TemplateFault if it is exceeded."""
+        """Add a stack's resource count and size to the totals. Raises TemplateFault at a limit."""
         self._resources_left -= len(resolved.resources)
         if self._resources_left < 0:
             text = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."

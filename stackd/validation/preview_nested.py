@@ -43,9 +43,10 @@ async def preview_tree(service: Service, stack: Row, budget: ResourceBudget) -> 
 async def _preview_stack(
     service: Service, stack: Row, budget: ResourceBudget, evaluate: Evaluate, result: list[Level]
 ) -> ResolvedTemplate:
-    """Append a stack's changes and return its template with predicted attributes.
+    """Preview the update of a stack and its nested stacks, appending their changes to `result`.
 
-    Expressions at all levels share one time budget.
+    Return the stack's resolved template with the predicted resource attributes. The yaql
+    expressions of all these stacks share the CPU time limit of `evaluate`.
     """
     async with service.database.read() as db:
         resource_rows = await stacks.list_resources(db, stack["id"])

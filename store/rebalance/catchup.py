@@ -38,7 +38,7 @@ Rows = dict[str, wire.Row[object]]
 
 
 class QuorumNotReady(Unavailable):
-    """Error raised when too few old replicas obey the joint epoch and respond."""
+    """Error raised when no majority of a partition's old replicas responds with the new ring."""
 
     def __init__(self, partition: int) -> None:
         super().__init__(
@@ -62,7 +62,7 @@ class PartitionMove(NamedTuple):
 
 
 class CatchUp:
-    """Catch-up of the joiners of one joint epoch.
+    """Copier of registers to the devices that become replicas (joiners) in one ring change.
 
     `copied` counts records and `ranges_seen` counts ranges.
     """
@@ -150,7 +150,7 @@ class CatchUp:
         old_ranges: Mapping[int, Mapping[bytes, maintenance_wire.RangeRow]],
         joiner_ranges: Mapping[bytes, maintenance_wire.RangeRow],
     ) -> None:
-        """Copy one range to the joiner: its fence, then every name on which it lags."""
+        """Copy a range's fence, tombstone floor and missing or newer records to its new replica."""
         rows = [old_ranges[replica.device].get(range_id) for replica in fenced]
         stage = max(row.stage for row in rows if row is not None)
         joiner_row = joiner_ranges.get(range_id)
@@ -227,7 +227,7 @@ class CatchUp:
             await asyncio.gather(*copies[start : start + NAME_CONCURRENCY])
 
     def _is_chosen(self, partition: PartitionMove, holders: list[Target]) -> bool:
-        """Return True if a value accepted by `holders` may be treated as chosen."""
+        """Return True if `holders` are a majority of the old replicas, so their value is final."""
         return partition.is_majority(len(holders))
 
     async def _copy_to_joiner(
@@ -239,7 +239,11 @@ class CatchUp:
         *,
         floor: bytes,
     ) -> None:
-        """Copy a chosen record from `sources` to the joiner, or settle it by a round."""
+        """Copy a record that a majority has accepted from `sources` to the new replica.
+
+        If there is no source, or its record has changed or is unreadable, run a CASPaxos round
+        instead. That round rewrites the current record on all responding replicas.
+        """
         self.copied += 1
         if not sources:
             await self._registers.renew(register)
@@ -334,7 +338,7 @@ class CatchUp:
         return page
 
     async def _call(self, target: Target, operation: int, head: bytes) -> Frame:
-        """Call a device that must obey the joint epoch or a later one.
+        """Call a device, and require that it has installed this catch-up's ring or a later one.
 
         Raises:
             Unavailable: The call failed, or the device has an older ring.

@@ -83,7 +83,10 @@ class RingRepository(Protocol):
 
 
 class Progress(NamedTuple):
-    """The conductor's latest view. `waiting` counts partitions not yet caught up."""
+    """Progress of a ring change at the conductor's last step.
+
+    `waiting` counts the partitions whose registers must still be copied to a new replica.
+    """
 
     epoch: int
     joint: bool
@@ -162,7 +165,8 @@ class Conductor:
     ) -> bool:
         """Return True if a device that the next ring removes may still hold data.
 
-        The data may be handoff copies, and a briefly silent device may yet report some.
+        Handoff copies count as data. A device that does not respond is assumed to hold data until
+        it has been unreachable for LOST_AFTER_S.
         """
         removed = {device.id for device in epoch.devices} - {
             device.id for device in next_epoch.devices
@@ -208,10 +212,10 @@ class Conductor:
         return self._progress(epoch, waiting, movement(epoch, tables), tables)
 
     def _should_revert(self, epoch: Epoch, tables: dict[int, DeviceSummary]) -> bool:
-        """Return True if the joint epoch should be reverted.
+        """Return True if the partition moves that the current epoch began should be undone.
 
-        That applies when the goal no longer includes a joiner, and either that joiner is silent or
-        the change is being rolled back.
+        A move's destination device must be absent from the target ring. In addition, that device
+        must be unresponsive, or the ring change must be rolling back.
         """
         assert self._catch_up is not None
         goal_devices, aborting = self._repository.goal_devices, self._repository.aborting

@@ -141,7 +141,10 @@ def _remaining(
     layout: Layout,
     tables: Mapping[int, DeviceSummary],
 ) -> tuple[int, int] | None:
-    """Return the pieces and bytes of one layout that have not arrived, or None."""
+    """Return the (pieces, bytes) of one layout that must still move to a partition's new device.
+
+    Return None if there is nothing to wait for.
+    """
     source = epoch.source(partition, policy.width)
     assert source is not None
     if source.replica >= len(layout.pieces):

@@ -55,7 +55,10 @@ async def call_device(link: Link, operation: int, device: int, head: bytes) -> F
 
 
 def newest_common_floor(floors: Iterable[bytes]) -> bytes:
-    """Return the newest range floor that every replica has had, or b"" if none."""
+    """Return the highest of the tombstone `floors` known to have reached every replica.
+
+    Return b"" if there is no such floor.
+    """
     return max(filter(is_on_all_replicas, floors), default=b"")
 
 

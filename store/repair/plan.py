@@ -97,7 +97,10 @@ def plan_piece_repair(
 
 
 class _Partition:
-    """The tables' view of one policy's partition, for fragments or for full copies."""
+    """The pieces that devices report for one partition of one storage policy.
+
+    An instance covers either fragments or full copies.
+    """
 
     def __init__(
         self,

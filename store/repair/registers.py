@@ -49,7 +49,8 @@ CompareSchedule = dict[tuple[int, int, bytes], float]
 class RegisterRepair:
     """Repair of one device's registers from one peer at a time.
 
-    `compared` is carried from pass to pass.
+    Pass the same `compared` schedule to every repair pass, so that large ranges that are being
+    written are not rescanned each time.
     """
 
     def __init__(
@@ -234,10 +235,11 @@ class RegisterRepair:
     async def _copy(
         self, device: Target, peer: Target, register: Register, *, damaged: bool = False
     ) -> None:
-        """Copy the peer's record to the device if it is chosen, or else run a round.
+        """Copy the peer's record to the device, if a majority of replicas has accepted it.
 
-        `damaged` means that the device accepted a record, possibly this one, that it can no longer
-        read.
+        Without such a majority, run a CASPaxos round that rewrites the current record on the
+        replicas. `damaged` means that the device accepted a record, possibly this one, that it can
+        no longer read.
         """
         range_id, name, _ = register
         frame = await self._read(peer, register, wire.WANT_ALL)

@@ -113,9 +113,10 @@ class Resync(CatchUp):
         return any(member.id == self._device.device for members in sets for member in members)
 
     def _deciding_set(self, partition: int) -> set[int]:
-        """Return the replica set that knows every decision of a partition.
+        """Return the device IDs of the replica set that has all committed writes of a partition.
 
-        While a range moves, that is the old set, because joiners may lag.
+        While the partition moves, that is the old set, because new replicas may lag. A set that
+        contains only the resynchronising device is skipped.
         """
         for members in reversed(self._epoch.index_sets(partition)):
             ids = {member.id for member in members}
@@ -181,9 +182,10 @@ class Resync(CatchUp):
         range_id: bytes,
         rows: Iterable[wire.Row[object]],
     ) -> None:
-        """Delete rows that predate the doubt and that none of `responders` holds.
+        """Delete `rows`, which none of `responders` holds, from the resynchronising device.
 
-        Nothing is deleted if the responders may have lost the rows themselves.
+        Rows with ballots later than the period of possible data loss are kept. Nothing is deleted
+        if the responders may have lost the rows themselves.
         """
         strays = [
             (row.name.encode(), row.ballot) for row in rows if clock_of(row.ballot) <= self._doubt

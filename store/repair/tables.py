@@ -24,7 +24,7 @@ R = TypeVar("R", bound=_Keyed)
 
 
 async def fetch(target: Target) -> DeviceSummary:
-    """Fetch one device's table, or raise Unavailable if it does not respond."""
+    """Fetch a device's counts and digests by partition. Raise Unavailable without a response."""
     pieces = await _fetch_rows(target, wire.PARTITIONS, maintenance_wire.decode_pieces)
     ranges = await _fetch_rows(target, wire.RANGE_PARTITIONS, maintenance_wire.decode_range_tallies)
     return DeviceSummary(
@@ -34,7 +34,7 @@ async def fetch(target: Target) -> DeviceSummary:
 
 
 async def fetch_all(targets: Iterable[Target]) -> dict[int, DeviceSummary]:
-    """Fetch the tables of all responding devices, keyed by device ID."""
+    """Fetch the per-partition counts and digests of all responding devices, by device ID."""
 
     async def try_fetch(target: Target) -> tuple[int, DeviceSummary | None]:
         try:

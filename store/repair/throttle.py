@@ -81,7 +81,11 @@ class Throttle:
             self._free_at_s = min(self._free_at_s, now_s + 1.0)
 
     def record_lag(self, late_s: float, now_s: float) -> None:
-        """Adapt the rate to a timer's delay. This is called many times a second."""
+        """Adapt the rate to CPU load, measured by how late (`late_s`) an event loop timer fired.
+
+        A delay below LAG_S raises the rate. A longer delay halves it, at most once per
+        HALVE_EVERY_S. This method is called many times a second.
+        """
         if late_s < LAG_S:
             self._adaptive_bytes_s = min(
                 self._busy_bytes_s, self._adaptive_bytes_s * INCREASE_FACTOR

@@ -28,9 +28,10 @@ RATE_BYTES_S = 8 * 1024 * 1024
 
 
 async def run_forever(cluster: Cluster, node: str) -> None:
-    """Run both collectors forever, while this node has the ring's first device.
+    """Run tombstone reclamation and blob garbage collection until cancelled.
 
-    One runner is enough. Two concurrent runners only postpone each other.
+    Passes run only while this node has the ring's first device. One node is enough, and passes on
+    two nodes would only postpone each other.
     """
     await asyncio.gather(_tombstone_loop(cluster, node), _orphan_loop(cluster, node))
 

@@ -70,7 +70,7 @@ class TombstoneSweep:
         self._reclaimed_count = 0
 
     async def run_pass(self) -> ReclaimResult:
-        """Process every range once, finding it through its first replica."""
+        """Reclaim the old tombstones of every range, visiting each once via its first replica."""
         self._reclaimed_count = 0
         complete = True
         for device in self._cluster.targets:

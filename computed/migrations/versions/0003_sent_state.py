@@ -10,7 +10,11 @@ down_revision = "0002"
 
 
 def upgrade() -> None:
-    """Create `compute_told`, add host columns and delete obsolete jobs."""
+    """Create `compute_told`, which records the servers and devices sent to each host.
+
+    Also add the host columns `version` and `strangers` (unknown guests), and delete jobs of
+    obsolete kinds.
+    """
     op.create_table(
         "compute_told",
         sa.Column("id", sa.String(length=64), nullable=False),

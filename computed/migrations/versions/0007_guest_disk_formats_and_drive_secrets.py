@@ -10,6 +10,9 @@ down_revision = "0006"
 
 
 def upgrade() -> None:
-    """Add both columns. Existing rows get NULL, so their disks are never formatted."""
+    """Add the columns `compute_disk.filesystem` and `compute_server.drive_secrets`.
+
+    Existing disks get a NULL `filesystem`, so they are never formatted.
+    """
     op.add_column("compute_disk", sa.Column("filesystem", sa.JSON(), nullable=True))
     op.add_column("compute_server", sa.Column("drive_secrets", sa.JSON(), nullable=True))

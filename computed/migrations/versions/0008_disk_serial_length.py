@@ -10,6 +10,9 @@ down_revision = "0007"
 
 
 def upgrade() -> None:
-    """Add the column. Existing disks keep the 20 characters that their guests have seen."""
+    """Add `compute_disk.serial_chars`, the length of the serial number that a guest sees.
+
+    Existing disks get 20, so that their serial numbers do not change.
+    """
     op.add_column("compute_disk", sa.Column("serial_chars", sa.Integer(), nullable=True))
     op.execute("UPDATE compute_disk SET serial_chars = 20")

@@ -52,7 +52,10 @@ class Outage(NamedTuple):
 
 
 def find_outages(devices: Sequence[dict[str, Any]]) -> list[Outage]:
-    """Return the unavailable devices, merging those of a node that is entirely down."""
+    """Return one Outage per unavailable device, or per node if all its devices are unavailable.
+
+    If all devices are on a single node, they are always listed individually.
+    """
     by_node: dict[str, list[dict[str, Any]]] = {}
     for device in devices:
         by_node.setdefault(device["node"], []).append(device)

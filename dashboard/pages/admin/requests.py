@@ -40,7 +40,11 @@ async def request(context: PageRequest) -> Response:
 
 
 def waterfall(request: dict[str, Any], disks: dict[int, str]) -> list[Bar]:
-    """Return one bar per call, in start order. Unanswered calls extend to the end."""
+    """Return a timeline bar for each internal call in a request's trace, in start order.
+
+    The bar of a call that got no response extends to the end of the timeline. `disks` maps device
+    IDs to names.
+    """
     total_us = max(
         [
             request["took_us"],

@@ -191,7 +191,10 @@ async def create_mapping(context: PageRequest) -> Response:
 async def _call_or_show_error(
     context: PageRequest, identity: IdentityClient, kind: str, method: str, path: str, body: Any
 ) -> Response:
-    """Make an API call and return to the page, showing the error if it is rejected."""
+    """Call the Identity API, then redirect to the provider's or mapping's page.
+
+    If the API rejects the call, render that page with the error message instead.
+    """
     try:
         await identity.request(method, path, body)
     except Refused as error:

@@ -88,7 +88,7 @@ async def buckets(context: PageRequest, message: str = "", name: str = "") -> Re
 
 
 async def create_bucket(context: PageRequest) -> Response:
-    """Create a bucket with a globally visible name, or show the error by the form."""
+    """Create a bucket through the S3 API, or show the form again with the error message."""
     name = context.field("name").strip()
     if NAME.fullmatch(name) is None:
         message = "Bucket names must be 3 to 63 lowercase letters, digits, dots and hyphens."
@@ -367,7 +367,8 @@ async def share(context: PageRequest) -> Response:
 async def delete(context: PageRequest) -> Response:
     """Delete the selected objects and folders recursively, after a confirmation.
 
-    Each request deletes about 1,000 objects and returns a page that continues.
+    Each request deletes about 1,000 objects. If more remain, the response is a progress page whose
+    form requests the next batch.
     """
     bucket, objects, folders = (
         context.path_params["bucket"],

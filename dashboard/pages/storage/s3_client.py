@@ -88,7 +88,7 @@ def _element(source: Any) -> Element:
 
 
 async def get_or_create_account(context: PageRequest) -> Account:
-    """Return the user's S3 account for this project, creating a key if needed.
+    """Return the user's S3 credentials for this project, creating an access key if needed.
 
     Raises:
         Refused: The user has no key and may not create one (code "NoKey").
@@ -165,9 +165,9 @@ class Bucket:
         return reply
 
     async def register_name(self) -> None:
-        """Register the bucket's name globally, or raise Refused.
+        """Claim the bucket's name in the global S3 namespace with CreateBucket, or raise Refused.
 
-        Creating a container through Swift does not register the name.
+        A container that was created through Swift has not claimed its name yet.
         """
         try:
             await self.request("PUT")

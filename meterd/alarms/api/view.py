@@ -42,7 +42,10 @@ def restricted_project(call: ApiRequest) -> str | None:
 
 
 def redact_secrets(call: ApiRequest, project_id: str, value: Any) -> Any:
-    """Mask signal secrets unless the caller may change the project's alarms."""
+    """Return `value` with the secrets in stack signal URLs masked.
+
+    A caller that may change the project's alarms receives `value` unchanged.
+    """
     if call.is_allowed("telemetry:change_alarm", {"project_id": project_id}):
         return value
     return msgspec.json.decode(SECRET.sub(HIDDEN, msgspec.json.encode(value).decode()))

@@ -13,7 +13,12 @@ down_revision = "0005"
 
 
 def upgrade() -> None:
-    """Create `network_told`, and add the change number and retained port columns."""
+    """Create `network_told`, which records the ports and routers that were sent to each host.
+
+    Add `network_host.kept`, the ports that a host still runs although the database has no record of
+    them. Replace `network_quarantine.version` with `number`, the position in the change log at
+    which the address was quarantined.
+    """
     op.create_table(
         "network_told",
         sa.Column("host", sa.String(length=255), nullable=False),
