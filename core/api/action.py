@@ -13,20 +13,17 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.microversion import Version
 from core.api.route import ANY_VERSION, Handler, Route
-from core.api.schema import Check, ObjectSchema
+from core.json_types import JsonObject
 
 
 class Action(NamedTuple):
-    """The definition of an API action, such as `os-extend`.
-
-    The request body has the form `{name: arguments}`, and `body` validates the arguments.
-    """
+    """An action definition, in which `body` is the type of the value under its name."""
 
     name: str
     rule: str
     handler: Handler
     success: int = 202
-    body: Check | None = None
+    body: object = None
     since: Version = ANY_VERSION
 
 
@@ -36,7 +33,7 @@ class Actions:
     def __init__(self, method: str, path: str, actions: Iterable[Action]) -> None:
         self.actions = {action.name: action for action in actions}
         first = next(iter(self.actions.values()))
-        self.route = Route(method, path, first.rule, self.handle, first.success, ObjectSchema({}))
+        self.route = Route(method, path, first.rule, self.handle, first.success, JsonObject)
 
     async def handle(self, call: ApiRequest) -> Any:
         """Look up the action named in the body, validate its arguments and run it."""
@@ -51,7 +48,7 @@ class Actions:
         call.route = self.route._replace(rule=action.rule, success=action.success)
         call.rule = action.rule
         if action.body is not None:
-            action.body(call.body[action.name], action.name)
+            call.validate_body(action.body, action.name)
         result = await action.handler(call)
         if isinstance(result, ApiResponse) and result.status:
             return result

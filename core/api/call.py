@@ -6,12 +6,15 @@ A handler receives an `ApiRequest` and calls `allow` with the policy target. It 
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from types import FunctionType
+from typing import Any, NamedTuple, cast
 
 from core.api.context import RequestContext
 from core.api.microversion import Version
 from core.api.query import Query
 from core.api.route import ANY_VERSION, Route
+from core.api.schema import ObjectSchema
+from core.api.validation import T, validate
 from core.auth.identity import Identity
 from core.auth.policy import Policy
 from core.http.server import Request
@@ -56,7 +59,26 @@ class ApiRequest(RequestContext):
         self.base = base  # Public base URL of the API, without a trailing slash.
         self.query = Query(request.query)
         self.body: dict[str, Any] = {}
+        self._body_type: object = None
+        self._validated: object = None
         self.raw = b""  # The undecoded body.
+
+    def validate_body(self, body_type: Any, key: str | None = None) -> None:
+        """Validate the body, or only its value under `key`, for `body_as`; or raise Fault 400."""
+        value = self.body if key is None else self.body[key]
+        if isinstance(body_type, ObjectSchema | FunctionType):  # Transitional.
+            body_type(value, key or "")
+            return
+        self._body_type = body_type
+        self._validated = validate(value, body_type, key or "", self.microversion)
+
+    def body_as(self, body_type: type[T]) -> T:
+        """Return the validated body of the route, or the validated arguments of the action.
+
+        `body_type` must be the type that the route or action declares.
+        """
+        assert body_type == self._body_type, f"the route does not declare {body_type}"
+        return cast("T", self._validated)
 
     def part(self, name: str) -> dict[str, Any]:
         """Return the object under a body key, already validated by the route's schema."""

@@ -13,7 +13,6 @@ from urllib.parse import unquote
 
 from core.api.fault import Fault, bad_request
 from core.api.microversion import Version
-from core.api.schema import Check
 
 A = TypeVar("A")
 
@@ -34,7 +33,7 @@ class Route(NamedTuple):
     Attributes:
         rule: A policy rule name, PUBLIC or OWN.
         success: The default status of a successful response.
-        body: Validator for the decoded JSON body, or None if the operation takes none.
+        body: The type of the JSON body (see `core.api.validation`), or None if there is no body.
         since: The first microversion in which the route exists.
         streams: If set, the handler reads a body of any length from `call.request.body`.
         body_bytes_max: The maximum size of a body that is read for the handler.
@@ -45,7 +44,7 @@ class Route(NamedTuple):
     rule: str
     handler: Handler
     success: int = 200
-    body: Check | None = None
+    body: object = None
     since: Version = ANY_VERSION
     streams: bool = False
     body_bytes_max: int = BODY_BYTES_MAX

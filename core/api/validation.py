@@ -1,0 +1,241 @@
+"""Validation of JSON request bodies against TypedDicts, with msgspec. Pure.
+
+A body type is a TypedDict, so mypy checks every handler's use of the body::
+
+    @closed
+    class NoteFields(TypedDict):
+        title: Annotated[str, length(1, 255)]
+        pinned: NotRequired[Annotated[bool, since((2, 19))]]
+
+msgspec checks types, required keys, lengths, ranges, patterns and `Literal` choices. It is strict:
+`"true"` is not a boolean, and `True` is not an integer. This module adds the rules that msgspec
+lacks for a TypedDict (`closed`, `since`, `until`, `coerce` and `check`), and reports errors in the
+wording of JSON Schema, as OpenStack does. Shared field types are in `core.api.fields`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from functools import cache
+from typing import Any, NamedTuple, TypeVar
+
+import msgspec
+from msgspec import inspect
+
+from core.api.fault import Fault, bad_request
+from core.api.microversion import Version
+
+T = TypeVar("T")
+
+NEWEST: Version = (999, 999)
+INTEGER_MAX = 2**63 - 1  # The largest value of an SQL BIGINT.
+ITEMS_MAX = 10_000
+JSON_TYPES = {"str": "string", "int": "integer", "float": "number", "bool": "boolean"}
+REASONS = (  # msgspec's messages, and their equivalents in JSON Schema.
+    (r"Expected `\w+` of length >= \d+", "is too short"),
+    (r"Expected `\w+` of length <= (\d+)", r"is too long (the maximum length is \1)"),
+    (r"Expected `str` matching regex .*", "does not match the required pattern"),
+    (r"Expected `\w+` >= (\S+)", r"is less than the minimum of \1"),
+    (r"Expected `\w+` <= (\S+)", r"is greater than the maximum of \1"),
+    (r"Invalid enum value (.{0,80}).*", r"\1 is not one of the allowed values"),
+    (r"Expected `(.*)`, got `.*`", r"is not of type '\1'"),
+)
+
+
+class _Rule(NamedTuple):
+    """A rule in the `extra` metadata of a field: `since`, `until`, `coerce` or `check`."""
+
+    kind: str
+    argument: Any
+
+
+def closed(body_type: type[T]) -> type[T]:
+    """Class decorator that makes a TypedDict reject unknown keys. Subclasses do not inherit it."""
+    setattr(body_type, "rejects_unknown_keys", True)  # noqa: B010
+    return body_type
+
+
+def length(minimum: int = 0, maximum: int | None = None) -> msgspec.Meta:
+    """Limit the length of a string (in characters), a list or a dictionary."""
+    return msgspec.Meta(min_length=minimum, max_length=maximum)
+
+
+def between(minimum: float, maximum: float = INTEGER_MAX) -> msgspec.Meta:
+    """Limit a number to an inclusive range."""
+    return msgspec.Meta(ge=minimum, le=maximum)
+
+
+def matches(pattern: str) -> msgspec.Meta:
+    """Require a whole string to match a regular expression."""
+    return msgspec.Meta(pattern=rf"\A(?:{pattern})\Z")
+
+
+def since(version: Version) -> msgspec.Meta:
+    """Treat a key as unknown before a microversion."""
+    return _rule("since", version)
+
+
+def until(version: Version) -> msgspec.Meta:
+    """Treat a key as unknown from a microversion on."""
+    return _rule("until", version)
+
+
+def coerce(function: Callable[[Any], object]) -> msgspec.Meta:
+    """Replace a value before its type is checked, for example `"3"` by `3`.
+
+    `function` receives any JSON value. It returns a value that it cannot convert unchanged, or
+    raises as described in `check`.
+    """
+    return _rule("coerce", function)
+
+
+def check(function: Callable[[Any], object]) -> msgspec.Meta:
+    """Call `function` with a value that has passed the type check.
+
+    The function rejects the value by raising Fault, or ValueError with a reason such as "is not an
+    IP address".
+    """
+    return _rule("check", function)
+
+
+def _rule(kind: str, argument: object) -> msgspec.Meta:
+    # msgspec merges the `extra` dictionaries of a field, so each rule needs its own key.
+    extra: dict[Any, None] = {_Rule(kind, argument): None}
+    return msgspec.Meta(extra=extra)
+
+
+def invalid_field(where: str, reason: str) -> Fault:
+    """Return the 400 fault for the field at the path `where`, such as `server.networks[0]`."""
+    return bad_request(f"Invalid input for field '{where[:200]}': {reason}")
+
+
+def validate(value: object, body_type: type[T], where: str = "", version: Version = NEWEST) -> T:
+    """Return a copy of a decoded JSON value, with coercions applied, if it matches `body_type`.
+
+    Unknown keys are kept, unless their object is `closed`. `where` is the value's path in error
+    messages.
+
+    Raises:
+        Fault: 400 if the value does not match.
+    """
+    walker = _Walker(version)
+    result: T = walker.visit(value, _type_info(body_type), where)
+    try:
+        msgspec.convert(result, body_type)
+    except msgspec.ValidationError as error:
+        raise _translate(str(error), where) from None
+    for function, item, path in walker.checks:
+        _call(function, item, path)
+    return result
+
+
+_type_info: Callable[[Any], inspect.Type] = cache(inspect.type_info)
+
+
+def _call(function: Callable[[Any], object], value: object, where: str) -> object:
+    try:
+        return function(value)
+    except ValueError as error:
+        raise invalid_field(where, str(error)) from None
+
+
+def _translate(message: str, where: str) -> Fault:
+    reason, at, path = message.rpartition(" - at `")
+    if not at:
+        reason, path = message, ""
+    where = (where + path.rpartition("$")[2].removesuffix("`")).lstrip(".")
+    if missing := re.fullmatch(r"Object missing required field `(.*)`", reason):
+        return bad_request(f"'{missing[1]}' is a required property of '{where or 'body'}'")
+    for pattern, replacement in REASONS:
+        if match := re.fullmatch(pattern, reason, re.DOTALL):
+            reason = match.expand(replacement)
+            break
+    if reason.startswith("is not of type"):
+        reason = re.sub(r"\w+", lambda word: JSON_TYPES.get(word[0], word[0]), reason)
+    return invalid_field(where, reason)
+
+
+def _rules(declared: inspect.Type, kind: str) -> list[Any]:
+    extra = declared.extra if isinstance(declared, inspect.Metadata) else None
+    return [rule.argument for rule in extra or () if rule.kind == kind]
+
+
+def _is_too_large(value: object) -> bool:
+    return isinstance(value, int) and abs(value) > INTEGER_MAX
+
+
+def _member(union: inspect.UnionType, value: object) -> inspect.Type:
+    """Return the member of a union whose rules apply to a value."""
+    kinds: dict[type, tuple[type[inspect.Type], ...]] = {
+        dict: (inspect.TypedDictType, inspect.DictType),
+        list: (inspect.ListType,),
+        str: (inspect.StrType, inspect.LiteralType),
+        int: (inspect.IntType, inspect.FloatType),
+        float: (inspect.FloatType,),
+        bool: (inspect.BoolType,),
+        type(None): (inspect.NoneType,),
+    }
+    for member in union.types:
+        bare = member.type if isinstance(member, inspect.Metadata) else member
+        if isinstance(bare, kinds.get(type(value), ())):
+            return member
+    return union.types[0]  # Its coercion may still accept the value.
+
+
+class _Walker:
+    """Applies the rules that precede msgspec's type check, and collects those that follow it."""
+
+    def __init__(self, version: Version) -> None:
+        self._version = version
+        self.checks: list[tuple[Callable[[Any], object], object, str]] = []
+
+    def visit(self, value: Any, declared: inspect.Type, where: str) -> Any:
+        if isinstance(declared, inspect.Metadata):
+            for function in _rules(declared, "coerce"):
+                value = _call(function, value, where)
+            value = self.visit(value, declared.type, where)
+            self.checks += [(function, value, where) for function in _rules(declared, "check")]
+        elif isinstance(declared, inspect.UnionType):
+            value = self.visit(value, _member(declared, value), where)
+        elif isinstance(declared, inspect.TypedDictType) and isinstance(value, dict):
+            value = self._object(value, declared, where)
+        elif isinstance(declared, inspect.DictType) and isinstance(value, dict):
+            value = {
+                self.visit(key, declared.key_type, f"{where} key"): self.visit(
+                    item, declared.value_type, f"{where}.{key[:80]}"
+                )
+                for key, item in value.items()
+            }
+        elif isinstance(declared, inspect.ListType) and isinstance(value, list):
+            if len(value) > ITEMS_MAX:
+                raise invalid_field(where, f"has more than {ITEMS_MAX} items")
+            item_type = declared.item_type
+            value = [self.visit(item, item_type, f"{where}[{n}]") for n, item in enumerate(value)]
+        elif isinstance(declared, inspect.StrType) and isinstance(value, str) and "\0" in value:
+            raise invalid_field(where, "contains a NUL character")  # PostgreSQL cannot store it.
+        elif (
+            isinstance(declared, inspect.IntType) and type(value) is int and value.bit_length() > 63
+        ):
+            raise invalid_field(where, "is out of range")
+        return value
+
+    def _object(self, value: dict[str, Any], declared: inspect.TypedDictType, where: str) -> Any:
+        fields = {field.name: field.type for field in declared.fields}
+        result = {}
+        for name, item in value.items():
+            field = fields.get(name)
+            if field is not None and self._is_available(field):
+                result[name] = self.visit(item, field, f"{where}.{name}" if where else name)
+            elif hasattr(declared.cls, "rejects_unknown_keys"):
+                raise bad_request(
+                    f"Additional properties are not allowed ('{name[:80]}' was unexpected)"
+                )
+            elif field is None:  # A key of another microversion must not reach the handler.
+                result[name] = item
+        return result
+
+    def _is_available(self, field: inspect.Type) -> bool:
+        return all(self._version >= first for first in _rules(field, "since")) and all(
+            self._version < end for end in _rules(field, "until")
+        )
