@@ -2,93 +2,117 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.sql.columns import (
-    NAME_CHARS,
-    id_column,
-    number_column,
-    object_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Name, Text, column, define_table, reference
 
-account = sa.Table(
-    "identity_account",
-    metadata,
-    reference("id", "identity_project.id", primary_key=True),
-    text_column("number", 12, unique=True),
-)
 
-# `kind` is "user", "group" or "role". A user shares its ID with an identity user that has no other
-# permissions.
-member = sa.Table(
+class AccountRow(TypedDict):
+    """A row of `identity_account`."""
+
+    id: Annotated[str, reference("identity_project.id", primary_key=True)]
+    number: Annotated[str, column(12, unique=True)]
+
+
+account = define_table("identity_account", metadata, AccountRow)
+
+
+class MemberRow(TypedDict):
+    """A row of `identity_account_member`."""
+
+    # `kind` is "user", "group" or "role". A user shares its ID with an identity user that has no
+    # other
+    # permissions.
+    id: Id
+    user_id: Annotated[str | None, reference("identity_user.id", index=True)]
+    project_id: Annotated[str, reference("identity_project.id")]
+    kind: Annotated[str, column(8)]
+    name: Name
+    lookup: Name  # The lower-case name, unique per kind in an account.
+    path: Annotated[str, column(512)]
+    description: Annotated[str, column(1000)]
+    trust: Text  # A role's trust policy.
+    # IDs of the trust policy's principals, keyed by their text.
+    trusted: Annotated[Any, column(server_default="{}")]
+    session_max_s: int
+    tags: Any
+    created_us: int
+
+
+member = define_table(
     "identity_account_member",
     metadata,
-    id_column(),
-    reference("user_id", "identity_user.id", nullable=True, index=True),
-    reference("project_id", "identity_project.id"),
-    text_column("kind", 8),
-    text_column("name", NAME_CHARS),
-    text_column("lookup", NAME_CHARS),  # The lower-case name, unique per kind in an account.
-    text_column("path", 512),
-    text_column("description", 1000),
-    sa.Column("trust", sa.Text, nullable=False),  # A role's trust policy.
-    # IDs of the trust policy's principals, keyed by their text.
-    object_column("trusted", server_default="{}"),
-    number_column("session_max_s"),
-    object_column("tags"),
-    time_column("created_us"),
+    MemberRow,
     sa.UniqueConstraint("project_id", "kind", "lookup"),
 )
 
-membership = sa.Table(
-    "identity_account_membership",
-    metadata,
-    reference("group_id", "identity_account_member.id", primary_key=True),
-    reference("user_id", "identity_account_member.id", primary_key=True, index=True),
-)
 
-inline_policy = sa.Table(
-    "identity_account_inline_policy",
-    metadata,
-    reference("member_id", "identity_account_member.id", primary_key=True),
-    text_column("name", NAME_CHARS, primary_key=True),
-    sa.Column("document", sa.Text, nullable=False),
-)
+class MembershipRow(TypedDict):
+    """A row of `identity_account_membership`."""
 
-policy = sa.Table(
+    group_id: Annotated[str, reference("identity_account_member.id", primary_key=True)]
+    user_id: Annotated[str, reference("identity_account_member.id", primary_key=True, index=True)]
+
+
+membership = define_table("identity_account_membership", metadata, MembershipRow)
+
+
+class InlinePolicyRow(TypedDict):
+    """A row of `identity_account_inline_policy`."""
+
+    member_id: Annotated[str, reference("identity_account_member.id", primary_key=True)]
+    name: Annotated[Name, column(primary_key=True)]
+    document: Text
+
+
+inline_policy = define_table("identity_account_inline_policy", metadata, InlinePolicyRow)
+
+
+class PolicyRow(TypedDict):
+    """A row of `identity_account_policy`."""
+
+    id: Id
+    project_id: Annotated[str, reference("identity_project.id")]
+    name: Name
+    lookup: Name
+    path: Annotated[str, column(512)]
+    description: Annotated[str, column(1000)]
+    default_version: int
+    last_version: int
+    tags: Any
+    created_us: int
+    updated_us: int
+
+
+policy = define_table(
     "identity_account_policy",
     metadata,
-    id_column(),
-    reference("project_id", "identity_project.id"),
-    text_column("name", NAME_CHARS),
-    text_column("lookup", NAME_CHARS),
-    text_column("path", 512),
-    text_column("description", 1000),
-    number_column("default_version"),
-    number_column("last_version"),
-    object_column("tags"),
-    time_column("created_us"),
-    time_column("updated_us"),
+    PolicyRow,
     sa.UniqueConstraint("project_id", "lookup"),
 )
 
-policy_version = sa.Table(
-    "identity_account_policy_version",
-    metadata,
-    reference("policy_id", "identity_account_policy.id", primary_key=True),
-    sa.Column("number", sa.BigInteger, primary_key=True, autoincrement=False),
-    sa.Column("document", sa.Text, nullable=False),
-    time_column("created_us"),
-)
 
-attachment = sa.Table(
-    "identity_account_attachment",
-    metadata,
-    reference("member_id", "identity_account_member.id", primary_key=True),
+class PolicyVersionRow(TypedDict):
+    """A row of `identity_account_policy_version`."""
+
+    policy_id: Annotated[str, reference("identity_account_policy.id", primary_key=True)]
+    number: Annotated[int, column(primary_key=True, autoincrement=False)]
+    document: Text
+    created_us: int
+
+
+policy_version = define_table("identity_account_policy_version", metadata, PolicyVersionRow)
+
+
+class AttachmentRow(TypedDict):
+    """A row of `identity_account_attachment`."""
+
+    member_id: Annotated[str, reference("identity_account_member.id", primary_key=True)]
     # Or the name of a built-in policy.
-    text_column("policy_id", primary_key=True, index=True),
-)
+    policy_id: Annotated[str, column(primary_key=True, index=True)]
+
+
+attachment = define_table("identity_account_attachment", metadata, AttachmentRow)

@@ -5,57 +5,75 @@ An application credential gives a program a subset of its user's permissions.
 
 from __future__ import annotations
 
+from typing import Annotated, TypedDict
+
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    number_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Name, Text, column, define_table, reference
 
-application_credential = sa.Table(
+
+class ApplicationCredentialRow(TypedDict):
+    """A row of `identity_application_credential`."""
+
+    id: Id
+    user_id: Annotated[str, reference("identity_user.id")]
+    project_id: Annotated[str, reference("identity_project.id", index=True)]
+    name: Name
+    hash: Name
+    description: Text | None
+    unrestricted: bool
+    limited: bool  # True if the credential has access rules.
+    created_us: int
+    expires_us: int | None
+
+
+application_credential = define_table(
     "identity_application_credential",
     metadata,
-    id_column(),
-    reference("user_id", "identity_user.id"),
-    reference("project_id", "identity_project.id", index=True),
-    text_column("name", NAME_CHARS),
-    text_column("hash", 255),
-    sa.Column("description", sa.Text, nullable=True),
-    flag_column("unrestricted"),
-    flag_column("limited"),  # True if the credential has access rules.
-    time_column("created_us"),
-    time_column("expires_us", nullable=True),
+    ApplicationCredentialRow,
     sa.UniqueConstraint("user_id", "name"),
 )
 
-application_credential_role = sa.Table(
-    "identity_application_credential_role",
-    metadata,
-    reference("credential_id", "identity_application_credential.id", primary_key=True),
-    reference("role_id", "identity_role.id", primary_key=True),
+
+class ApplicationCredentialRoleRow(TypedDict):
+    """A row of `identity_application_credential_role`."""
+
+    credential_id: Annotated[str, reference("identity_application_credential.id", primary_key=True)]
+    role_id: Annotated[str, reference("identity_role.id", primary_key=True)]
+
+
+application_credential_role = define_table(
+    "identity_application_credential_role", metadata, ApplicationCredentialRoleRow
 )
 
-access_rule = sa.Table(
+
+class AccessRuleRow(TypedDict):
+    """A row of `identity_access_rule`."""
+
+    id: Id
+    user_id: Annotated[str, reference("identity_user.id")]
+    service: Name
+    method: Annotated[str, column(16)]
+    path: Name
+
+
+access_rule = define_table(
     "identity_access_rule",
     metadata,
-    id_column(),
-    reference("user_id", "identity_user.id"),
-    text_column("service", NAME_CHARS),
-    text_column("method", 16),
-    text_column("path", NAME_CHARS),
+    AccessRuleRow,
     sa.UniqueConstraint("user_id", "service", "method", "path"),
 )
 
-application_credential_rule = sa.Table(
-    "identity_application_credential_rule",
-    metadata,
-    reference("credential_id", "identity_application_credential.id", primary_key=True),
-    reference("access_rule_id", "identity_access_rule.id", primary_key=True),
-    number_column("position", server_default="0"),
+
+class ApplicationCredentialRuleRow(TypedDict):
+    """A row of `identity_application_credential_rule`."""
+
+    credential_id: Annotated[str, reference("identity_application_credential.id", primary_key=True)]
+    access_rule_id: Annotated[str, reference("identity_access_rule.id", primary_key=True)]
+    position: Annotated[int, column(server_default="0")]
+
+
+application_credential_rule = define_table(
+    "identity_application_credential_rule", metadata, ApplicationCredentialRuleRow
 )

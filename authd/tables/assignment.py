@@ -5,20 +5,29 @@ An inherited grant applies only to the descendants of its target.
 
 from __future__ import annotations
 
+from typing import Annotated, TypedDict
+
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.sql.columns import ID_CHARS, reference
+from core.sql.table import Id, column, define_table, reference
 
-# actor: "user" or "group"; target: "project", "domain" or "system" (target_id "system").
-assignment = sa.Table(
+
+class AssignmentRow(TypedDict):
+    """A row of `identity_assignment`."""
+
+    # actor: "user" or "group"; target: "project", "domain" or "system" (target_id "system").
+    actor: Annotated[str, column(8, primary_key=True)]
+    actor_id: Id
+    target: Annotated[str, column(8, primary_key=True)]
+    target_id: Id
+    role_id: Annotated[str, reference("identity_role.id", primary_key=True)]
+    inherited: Annotated[bool, column(primary_key=True)]
+
+
+assignment = define_table(
     "identity_assignment",
     metadata,
-    sa.Column("actor", sa.String(8), primary_key=True),
-    sa.Column("actor_id", sa.String(ID_CHARS), primary_key=True),
-    sa.Column("target", sa.String(8), primary_key=True),
-    sa.Column("target_id", sa.String(ID_CHARS), primary_key=True),
-    reference("role_id", "identity_role.id", primary_key=True),
-    sa.Column("inherited", sa.Boolean, primary_key=True),
+    AssignmentRow,
     sa.Index("ix_identity_assignment_target", "target", "target_id"),
 )

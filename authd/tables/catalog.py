@@ -2,51 +2,46 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, Any, TypedDict
 
 from authd.tables.metadata import metadata
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    object_column,
-    reference,
-    text_column,
-)
+from core.sql.table import Id, Name, Text, column, define_table, reference
 
-region = sa.Table(
-    "identity_region",
-    metadata,
-    sa.Column("id", sa.String(NAME_CHARS), primary_key=True),
-    sa.Column(
-        "parent_region_id",
-        sa.String(NAME_CHARS),
-        sa.ForeignKey("identity_region.id"),
-        nullable=True,
-    ),
-    sa.Column("description", sa.Text, nullable=False),
-    object_column("extra"),
-)
 
-service = sa.Table(
-    "identity_service",
-    metadata,
-    id_column(),
-    text_column("type", NAME_CHARS),
-    flag_column("enabled"),
-    object_column("extra"),  # Includes the name and description.
-)
+class RegionRow(TypedDict):
+    """A row of `identity_region`."""
 
-endpoint = sa.Table(
-    "identity_endpoint",
-    metadata,
-    id_column(),
-    reference("service_id", "identity_service.id"),
-    sa.Column(
-        "region_id", sa.String(NAME_CHARS), sa.ForeignKey("identity_region.id"), nullable=True
-    ),
-    text_column("interface", 8),
-    sa.Column("url", sa.Text, nullable=False),
-    flag_column("enabled"),
-    object_column("extra"),
-)
+    id: Annotated[Name, column(primary_key=True)]
+    parent_region_id: Annotated[Name | None, reference("identity_region.id", ondelete=None)]
+    description: Text
+    extra: Any
+
+
+region = define_table("identity_region", metadata, RegionRow)
+
+
+class ServiceRow(TypedDict):
+    """A row of `identity_service`."""
+
+    id: Id
+    type: Name
+    enabled: bool
+    extra: Any  # Includes the name and description.
+
+
+service = define_table("identity_service", metadata, ServiceRow)
+
+
+class EndpointRow(TypedDict):
+    """A row of `identity_endpoint`."""
+
+    id: Id
+    service_id: Annotated[str, reference("identity_service.id")]
+    region_id: Annotated[Name | None, reference("identity_region.id", ondelete=None)]
+    interface: Annotated[str, column(8)]
+    url: Text
+    enabled: bool
+    extra: Any
+
+
+endpoint = define_table("identity_endpoint", metadata, EndpointRow)

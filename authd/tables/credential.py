@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, Any, TypedDict
 
 from authd.tables.metadata import metadata
-from core.sql.columns import NAME_CHARS, id_column, object_column, reference, text_column
+from core.sql.table import Id, Indexed, Name, column, define_table, reference
 
-# An EC2 credential's ID is the SHA-256 of its first access key; `lookup` is the SHA-256 of its
-# current one.
-credential = sa.Table(
-    "identity_credential",
-    metadata,
-    id_column(),
-    reference("user_id", "identity_user.id", index=True),
-    text_column("project_id", nullable=True, index=True),
-    text_column("type", NAME_CHARS),
-    text_column("lookup", nullable=True, unique=True),
-    sa.Column("encrypted_blob", sa.LargeBinary, nullable=False),
-    object_column("extra"),
-)
+
+class CredentialRow(TypedDict):
+    """A row of `identity_credential`."""
+
+    # An EC2 credential's ID is the SHA-256 of its first access key; `lookup` is the SHA-256 of its
+    # current one.
+    id: Id
+    user_id: Annotated[str, reference("identity_user.id", index=True)]
+    project_id: Indexed | None
+    type: Name
+    lookup: Annotated[str | None, column(unique=True)]
+    encrypted_blob: bytes
+    extra: Any
+
+
+credential = define_table("identity_credential", metadata, CredentialRow)

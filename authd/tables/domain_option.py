@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, Any, TypedDict
 
 from authd.tables.metadata import metadata
-from core.sql.columns import NAME_CHARS, reference, text_column
+from core.sql.table import Name, column, define_table, reference
 
-domain_option = sa.Table(
-    "identity_domain_option",
-    metadata,
-    reference("domain_id", "identity_project.id", primary_key=True),
-    text_column("section", NAME_CHARS, primary_key=True),
-    text_column("option", NAME_CHARS, primary_key=True),
-    sa.Column("value", sa.JSON, nullable=False),
-)
+
+class DomainOptionRow(TypedDict):
+    """A row of `identity_domain_option`."""
+
+    domain_id: Annotated[str, reference("identity_project.id", primary_key=True)]
+    section: Annotated[Name, column(primary_key=True)]
+    option: Annotated[Name, column(primary_key=True)]
+    value: Any
+
+
+domain_option = define_table("identity_domain_option", metadata, DomainOptionRow)

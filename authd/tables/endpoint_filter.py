@@ -2,30 +2,41 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, Any, TypedDict
 
 from authd.tables.metadata import metadata
-from core.sql.columns import NAME_CHARS, id_column, object_column, reference, text_column
+from core.sql.table import Id, Name, Text, define_table, reference
 
-project_endpoint = sa.Table(
-    "identity_project_endpoint",
-    metadata,
-    reference("project_id", "identity_project.id", primary_key=True),
-    reference("endpoint_id", "identity_endpoint.id", primary_key=True),
-)
 
-endpoint_group = sa.Table(
-    "identity_endpoint_group",
-    metadata,
-    id_column(),
-    text_column("name", NAME_CHARS),
-    sa.Column("description", sa.Text, nullable=True),
-    object_column("filters"),
-)
+class ProjectEndpointRow(TypedDict):
+    """A row of `identity_project_endpoint`."""
 
-project_endpoint_group = sa.Table(
-    "identity_project_endpoint_group",
-    metadata,
-    reference("project_id", "identity_project.id", primary_key=True),
-    reference("endpoint_group_id", "identity_endpoint_group.id", primary_key=True),
+    project_id: Annotated[str, reference("identity_project.id", primary_key=True)]
+    endpoint_id: Annotated[str, reference("identity_endpoint.id", primary_key=True)]
+
+
+project_endpoint = define_table("identity_project_endpoint", metadata, ProjectEndpointRow)
+
+
+class EndpointGroupRow(TypedDict):
+    """A row of `identity_endpoint_group`."""
+
+    id: Id
+    name: Name
+    description: Text | None
+    filters: Any
+
+
+endpoint_group = define_table("identity_endpoint_group", metadata, EndpointGroupRow)
+
+
+class ProjectEndpointGroupRow(TypedDict):
+    """A row of `identity_project_endpoint_group`."""
+
+    project_id: Annotated[str, reference("identity_project.id", primary_key=True)]
+    endpoint_group_id: Annotated[str, reference("identity_endpoint_group.id", primary_key=True)]
+
+
+project_endpoint_group = define_table(
+    "identity_project_endpoint_group", metadata, ProjectEndpointGroupRow
 )

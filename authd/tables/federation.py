@@ -2,55 +2,72 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.sql.columns import flag_column, reference, text_column
+from core.sql.table import Id, Name, Text, column, define_table, reference
 
-identity_provider = sa.Table(
-    "identity_provider",
-    metadata,
-    sa.Column("id", sa.String(64), primary_key=True),
-    reference("domain_id", "identity_project.id"),
-    flag_column("enabled"),
-    sa.Column("description", sa.Text, nullable=True),
-    sa.Column("remote_ids", sa.JSON, nullable=False),
-    sa.Column("authorization_ttl", sa.Integer, nullable=True),  # minutes
-)
 
-mapping = sa.Table(
-    "identity_mapping",
-    metadata,
-    sa.Column("id", sa.String(64), primary_key=True),
-    sa.Column("rules", sa.JSON, nullable=False),
-    text_column("schema_version", 5),
-)
+class IdentityProviderRow(TypedDict):
+    """A row of `identity_provider`."""
 
-protocol = sa.Table(
-    "identity_protocol",
-    metadata,
-    sa.Column("id", sa.String(64), primary_key=True),
-    reference("idp_id", "identity_provider.id", primary_key=True),
-    text_column("mapping_id"),
-    text_column("remote_id_attribute", nullable=True),
-)
+    id: Id
+    domain_id: Annotated[str, reference("identity_project.id")]
+    enabled: bool
+    description: Text | None
+    remote_ids: Any
+    authorization_ttl: Annotated[int | None, column(sa.Integer())]  # minutes
 
-service_provider = sa.Table(
-    "identity_service_provider",
-    metadata,
-    sa.Column("id", sa.String(64), primary_key=True),
-    text_column("auth_url", 256),
-    text_column("sp_url", 256),
-    flag_column("enabled"),
-    sa.Column("description", sa.Text, nullable=True),
-    text_column("relay_state_prefix", 256),
-)
 
-federated_user = sa.Table(
-    "identity_federated_user",
-    metadata,
-    reference("user_id", "identity_user.id", index=True),
-    text_column("idp_id", primary_key=True),
-    text_column("protocol_id", primary_key=True),
-    text_column("unique_id", 255, primary_key=True),
-)
+identity_provider = define_table("identity_provider", metadata, IdentityProviderRow)
+
+
+class MappingRow(TypedDict):
+    """A row of `identity_mapping`."""
+
+    id: Id
+    rules: Any
+    schema_version: Annotated[str, column(5)]
+
+
+mapping = define_table("identity_mapping", metadata, MappingRow)
+
+
+class ProtocolRow(TypedDict):
+    """A row of `identity_protocol`."""
+
+    id: Id
+    idp_id: Annotated[str, reference("identity_provider.id", primary_key=True)]
+    mapping_id: str
+    remote_id_attribute: str | None
+
+
+protocol = define_table("identity_protocol", metadata, ProtocolRow)
+
+
+class ServiceProviderRow(TypedDict):
+    """A row of `identity_service_provider`."""
+
+    id: Id
+    auth_url: Annotated[str, column(256)]
+    sp_url: Annotated[str, column(256)]
+    enabled: bool
+    description: Text | None
+    relay_state_prefix: Annotated[str, column(256)]
+
+
+service_provider = define_table("identity_service_provider", metadata, ServiceProviderRow)
+
+
+class FederatedUserRow(TypedDict):
+    """A row of `identity_federated_user`."""
+
+    user_id: Annotated[str, reference("identity_user.id", index=True)]
+    idp_id: Id
+    protocol_id: Id
+    unique_id: Annotated[Name, column(primary_key=True)]
+
+
+federated_user = define_table("identity_federated_user", metadata, FederatedUserRow)

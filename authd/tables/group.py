@@ -2,25 +2,37 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.sql.columns import NAME_CHARS, id_column, object_column, reference, text_column
+from core.sql.table import Id, Indexed, Name, Text, define_table, reference
 
-group = sa.Table(
+
+class GroupRow(TypedDict):
+    """A row of `identity_group`."""
+
+    id: Id
+    domain_id: Indexed
+    name: Name
+    description: Text
+    extra: Any
+
+
+group = define_table(
     "identity_group",
     metadata,
-    id_column(),
-    text_column("domain_id", index=True),
-    text_column("name", NAME_CHARS),
-    sa.Column("description", sa.Text, nullable=False),
-    object_column("extra"),
+    GroupRow,
     sa.UniqueConstraint("domain_id", "name"),
 )
 
-membership = sa.Table(
-    "identity_membership",
-    metadata,
-    reference("group_id", "identity_group.id", primary_key=True),
-    reference("user_id", "identity_user.id", primary_key=True, index=True),
-)
+
+class MembershipRow(TypedDict):
+    """A row of `identity_membership`."""
+
+    group_id: Annotated[str, reference("identity_group.id", primary_key=True)]
+    user_id: Annotated[str, reference("identity_user.id", primary_key=True, index=True)]
+
+
+membership = define_table("identity_membership", metadata, MembershipRow)

@@ -2,32 +2,48 @@
 
 from __future__ import annotations
 
+from typing import Annotated, TypedDict
+
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.sql.columns import NAME_CHARS, id_column, reference, text_column
+from core.sql.table import Id, Indexed, Name, Text, define_table, reference
 
-# An absent region, project or domain is stored as "", so that the unique constraints apply.
-registered_limit = sa.Table(
+
+class RegisteredLimitRow(TypedDict):
+    """A row of `identity_registered_limit`."""
+
+    # An absent region, project or domain is stored as "", so that the unique constraints apply.
+    id: Id
+    service_id: Indexed
+    region_id: Name
+    resource_name: Name
+    default_limit: int
+    description: Text | None
+
+
+registered_limit = define_table(
     "identity_registered_limit",
     metadata,
-    id_column(),
-    text_column("service_id", index=True),
-    text_column("region_id", NAME_CHARS),
-    text_column("resource_name", NAME_CHARS),
-    sa.Column("default_limit", sa.BigInteger, nullable=False),
-    sa.Column("description", sa.Text, nullable=True),
+    RegisteredLimitRow,
     sa.UniqueConstraint("service_id", "region_id", "resource_name"),
 )
 
-limit = sa.Table(
+
+class LimitRow(TypedDict):
+    """A row of `identity_limit`."""
+
+    id: Id
+    registered_limit_id: Annotated[str, reference("identity_registered_limit.id")]
+    project_id: Indexed
+    domain_id: Indexed
+    resource_limit: int
+    description: Text | None
+
+
+limit = define_table(
     "identity_limit",
     metadata,
-    id_column(),
-    reference("registered_limit_id", "identity_registered_limit.id"),
-    text_column("project_id", index=True),
-    text_column("domain_id", index=True),
-    sa.Column("resource_limit", sa.BigInteger, nullable=False),
-    sa.Column("description", sa.Text, nullable=True),
+    LimitRow,
     sa.UniqueConstraint("registered_limit_id", "project_id", "domain_id"),
 )

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, TypedDict
 
 from authd.tables.metadata import metadata
-from core.sql.columns import number_column, reference, time_column
+from core.sql.table import define_table, reference
 
-passcode = sa.Table(
-    "identity_passcode",
-    metadata,
-    reference("id", "identity_user.id", primary_key=True),
-    number_column("used_window"),
-    number_column("failed_count"),
-    time_column("failed_us"),
-)
+
+class PasscodeRow(TypedDict):
+    """A row of `identity_passcode`."""
+
+    id: Annotated[str, reference("identity_user.id", primary_key=True)]
+    used_window: int
+    failed_count: int
+    failed_us: int
+
+
+passcode = define_table("identity_passcode", metadata, PasscodeRow)

@@ -2,26 +2,32 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, Any, TypedDict
 
 from authd.tables.metadata import metadata
-from core.sql.columns import NAME_CHARS, id_column, object_column, reference, text_column
+from core.sql.table import Id, Name, Text, column, define_table, reference
 
-policy = sa.Table(
-    "identity_policy",
-    metadata,
-    id_column(),
-    text_column("type", NAME_CHARS),
-    sa.Column("blob", sa.Text, nullable=False),
-    object_column("extra"),
-)
 
-# An association names an endpoint, a service, or a service in a region. Unused columns are "".
-policy_association = sa.Table(
-    "identity_policy_association",
-    metadata,
-    text_column("endpoint_id", primary_key=True),
-    text_column("service_id", primary_key=True),
-    text_column("region_id", NAME_CHARS, primary_key=True),
-    reference("policy_id", "identity_policy.id", index=True),
-)
+class PolicyRow(TypedDict):
+    """A row of `identity_policy`."""
+
+    id: Id
+    type: Name
+    blob: Text
+    extra: Any
+
+
+policy = define_table("identity_policy", metadata, PolicyRow)
+
+
+class PolicyAssociationRow(TypedDict):
+    """A row of `identity_policy_association`."""
+
+    # An association names an endpoint, a service, or a service in a region. Unused columns are "".
+    endpoint_id: Id
+    service_id: Id
+    region_id: Annotated[Name, column(primary_key=True)]
+    policy_id: Annotated[str, reference("identity_policy.id", index=True)]
+
+
+policy_association = define_table("identity_policy_association", metadata, PolicyAssociationRow)

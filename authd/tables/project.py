@@ -2,37 +2,42 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    object_column,
-    reference,
-    text_column,
-)
+from core.sql.table import Id, Indexed, Name, Text, column, define_table, reference
 
-# A domain has "" as its domain and parent, which makes its name unique among domains.
-project = sa.Table(
+
+class ProjectRow(TypedDict):
+    """A row of `identity_project`."""
+
+    # A domain has "" as its domain and parent, which makes its name unique among domains.
+    id: Id
+    domain_id: Indexed
+    parent_id: Indexed
+    name: Name
+    description: Text
+    enabled: bool
+    is_domain: bool
+    options: Any
+    extra: Any
+
+
+project = define_table(
     "identity_project",
     metadata,
-    id_column(),
-    text_column("domain_id", index=True),
-    text_column("parent_id", index=True),
-    text_column("name", NAME_CHARS),
-    sa.Column("description", sa.Text, nullable=False),
-    flag_column("enabled"),
-    flag_column("is_domain"),
-    object_column("options"),
-    object_column("extra"),
+    ProjectRow,
     sa.UniqueConstraint("domain_id", "name"),
 )
 
-project_tag = sa.Table(
-    "identity_project_tag",
-    metadata,
-    reference("project_id", "identity_project.id", primary_key=True),
-    text_column("name", NAME_CHARS, primary_key=True),
-)
+
+class ProjectTagRow(TypedDict):
+    """A row of `identity_project_tag`."""
+
+    project_id: Annotated[str, reference("identity_project.id", primary_key=True)]
+    name: Annotated[Name, column(primary_key=True)]
+
+
+project_tag = define_table("identity_project_tag", metadata, ProjectTagRow)

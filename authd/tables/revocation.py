@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
+from typing import Annotated, NotRequired, TypedDict
+
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.sql.columns import text_column, time_column
+from core.sql.table import Name, column, define_table
 
-revocation = sa.Table(
+
+class RevocationRow(TypedDict):
+    """A row of `identity_revocation`."""
+
+    number: NotRequired[Annotated[int, column(sa.Integer(), primary_key=True, autoincrement=True)]]
+    kind: Annotated[str, column(32)]
+    key: Name
+    until_us: int
+    parent: Annotated[str, column(128, index=True)]  # Usually empty; see authd/revocations.py.
+
+
+revocation = define_table(
     "identity_revocation",
     metadata,
-    sa.Column("number", sa.Integer, primary_key=True, autoincrement=True),
-    text_column("kind", 32),
-    text_column("key", 255),
-    time_column("until_us"),
-    text_column("parent", 128, index=True),  # Usually empty; see authd/revocations.py.
+    RevocationRow,
     sqlite_autoincrement=True,
 )

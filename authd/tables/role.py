@@ -2,26 +2,38 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.sql.columns import NAME_CHARS, id_column, object_column, reference, text_column
+from core.sql.table import Id, Name, Text, define_table, reference
 
-role = sa.Table(
+
+class RoleRow(TypedDict):
+    """A row of `identity_role`."""
+
+    id: Id
+    domain_id: str
+    name: Name
+    description: Text | None
+    options: Any
+    extra: Any
+
+
+role = define_table(
     "identity_role",
     metadata,
-    id_column(),
-    text_column("domain_id"),
-    text_column("name", NAME_CHARS),
-    sa.Column("description", sa.Text, nullable=True),
-    object_column("options"),
-    object_column("extra"),
+    RoleRow,
     sa.UniqueConstraint("domain_id", "name"),
 )
 
-implied_role = sa.Table(
-    "identity_implied_role",
-    metadata,
-    reference("prior_role_id", "identity_role.id", primary_key=True),
-    reference("implied_role_id", "identity_role.id", primary_key=True),
-)
+
+class ImpliedRoleRow(TypedDict):
+    """A row of `identity_implied_role`."""
+
+    prior_role_id: Annotated[str, reference("identity_role.id", primary_key=True)]
+    implied_role_id: Annotated[str, reference("identity_role.id", primary_key=True)]
+
+
+implied_role = define_table("identity_implied_role", metadata, ImpliedRoleRow)

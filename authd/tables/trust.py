@@ -2,43 +2,38 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.sql.columns import (
-    flag_column,
-    id_column,
-    object_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Indexed, column, define_table, reference
 
-trust = sa.Table(
-    "identity_trust",
-    metadata,
-    id_column(),
-    reference("trustor_user_id", "identity_user.id", index=True),
-    reference("trustee_user_id", "identity_user.id", index=True),
-    text_column("project_id", nullable=True, index=True),
-    flag_column("impersonation"),
-    sa.Column("remaining_uses", sa.Integer, nullable=True),
-    sa.Column("redelegation_count", sa.Integer, nullable=False),
-    sa.Column(
-        "redelegated_trust_id",
-        sa.String(64),
-        sa.ForeignKey("identity_trust.id", ondelete="CASCADE"),
-        nullable=True,
-        index=True,
-    ),
-    time_column("created_us"),
-    time_column("expires_us", nullable=True),
-    object_column("extra"),
-)
 
-trust_role = sa.Table(
-    "identity_trust_role",
-    metadata,
-    reference("trust_id", "identity_trust.id", primary_key=True),
-    reference("role_id", "identity_role.id", primary_key=True),
-)
+class TrustRow(TypedDict):
+    """A row of `identity_trust`."""
+
+    id: Id
+    trustor_user_id: Annotated[str, reference("identity_user.id", index=True)]
+    trustee_user_id: Annotated[str, reference("identity_user.id", index=True)]
+    project_id: Indexed | None
+    impersonation: bool
+    remaining_uses: Annotated[int | None, column(sa.Integer())]
+    redelegation_count: Annotated[int, column(sa.Integer())]
+    redelegated_trust_id: Annotated[str | None, reference("identity_trust.id", index=True)]
+    created_us: int
+    expires_us: int | None
+    extra: Any
+
+
+trust = define_table("identity_trust", metadata, TrustRow)
+
+
+class TrustRoleRow(TypedDict):
+    """A row of `identity_trust_role`."""
+
+    trust_id: Annotated[str, reference("identity_trust.id", primary_key=True)]
+    role_id: Annotated[str, reference("identity_role.id", primary_key=True)]
+
+
+trust_role = define_table("identity_trust_role", metadata, TrustRoleRow)

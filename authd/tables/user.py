@@ -5,43 +5,47 @@ Only the newest password is valid; older ones serve the password history rule.
 
 from __future__ import annotations
 
+from typing import Annotated, Any, NotRequired, TypedDict
+
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    object_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Indexed, Name, column, define_table, reference
 
-user = sa.Table(
+
+class UserRow(TypedDict):
+    """A row of `identity_user`."""
+
+    id: Id
+    domain_id: Indexed
+    name: Name
+    enabled: bool
+    default_project_id: str | None
+    options: Any
+    extra: Any
+    created_us: int
+    active_us: int
+    failed_count: Annotated[int, column(sa.Integer())]
+    failed_us: int
+
+
+user = define_table(
     "identity_user",
     metadata,
-    id_column(),
-    text_column("domain_id", index=True),
-    text_column("name", NAME_CHARS),
-    flag_column("enabled"),
-    text_column("default_project_id", nullable=True),
-    object_column("options"),
-    object_column("extra"),
-    time_column("created_us"),
-    time_column("active_us"),
-    sa.Column("failed_count", sa.Integer, nullable=False),
-    time_column("failed_us"),
+    UserRow,
     sa.UniqueConstraint("domain_id", "name"),
 )
 
-password = sa.Table(
-    "identity_password",
-    metadata,
-    sa.Column("id", sa.Integer, primary_key=True, autoincrement=True),
-    reference("user_id", "identity_user.id", index=True),
-    text_column("hash", 255),
-    time_column("created_us"),
-    time_column("expires_us", nullable=True),
-    flag_column("self_service"),
-)
+
+class PasswordRow(TypedDict):
+    """A row of `identity_password`."""
+
+    id: NotRequired[Annotated[int, column(sa.Integer(), primary_key=True, autoincrement=True)]]
+    user_id: Annotated[str, reference("identity_user.id", index=True)]
+    hash: Name
+    created_us: int
+    expires_us: int | None
+    self_service: bool
+
+
+password = define_table("identity_password", metadata, PasswordRow)

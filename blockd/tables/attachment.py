@@ -6,32 +6,28 @@ second attachment.
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, Any, TypedDict
 
 from blockd.tables.metadata import metadata
-from core.sql.columns import (
-    NAME_CHARS,
-    id_column,
-    object_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Indexed, Name, column, define_table, reference
 
-attachment = sa.Table(
-    "block_attachment",
-    metadata,
-    id_column(),
-    reference("volume_id", "block_volume.id", index=True),
-    text_column("sole_volume_id", nullable=True, index=True, unique=True),
-    text_column("project_id", index=True),
-    text_column("instance_id", nullable=True),
-    text_column("host", NAME_CHARS, nullable=True),
-    text_column("mountpoint", NAME_CHARS, nullable=True),
-    text_column("mode"),
-    text_column("status"),
-    object_column("connector", nullable=True),
-    object_column("connection", nullable=True),
-    time_column("created_us"),
-    time_column("attached_us", nullable=True),
-)
+
+class AttachmentRow(TypedDict):
+    """A row of `block_attachment`."""
+
+    id: Id
+    volume_id: Annotated[str, reference("block_volume.id", index=True)]
+    sole_volume_id: Annotated[str | None, column(index=True, unique=True)]
+    project_id: Indexed
+    instance_id: str | None
+    host: Name | None
+    mountpoint: Name | None
+    mode: str
+    status: str
+    connector: Any | None
+    connection: Any | None
+    created_us: int
+    attached_us: int | None
+
+
+attachment = define_table("block_attachment", metadata, AttachmentRow)

@@ -2,43 +2,39 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, Any, TypedDict
 
 from blockd.tables.metadata import metadata
-from core.sql.columns import (
-    NAME_CHARS,
-    id_column,
-    number_column,
-    object_column,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Indexed, Name, Text, column, define_table
 
-backup = sa.Table(
-    "block_backup",
-    metadata,
-    id_column(),
-    text_column("project_id", index=True),
-    text_column("user_id"),
-    text_column("volume_id", index=True),
-    text_column("snapshot_id", nullable=True),
-    text_column("parent_id", nullable=True, index=True),
-    text_column("name", NAME_CHARS, nullable=True),
-    sa.Column("description", sa.Text),
-    text_column("status", index=True),
-    sa.Column("fail_reason", sa.Text),
-    number_column("size"),
-    number_column("object_count"),
-    text_column("container", NAME_CHARS, nullable=True),
-    text_column("prefix", NAME_CHARS),
-    text_column("manifest_digest", 128, nullable=True),
-    text_column("availability_zone", NAME_CHARS),
+
+class BackupRow(TypedDict):
+    """A row of `block_backup`."""
+
+    id: Id
+    project_id: Indexed
+    user_id: str
+    volume_id: Indexed
+    snapshot_id: str | None
+    parent_id: Indexed | None
+    name: Name | None
+    description: Text | None
+    status: Indexed
+    fail_reason: Text | None
+    size: int
+    object_count: int
+    container: Name | None
+    prefix: Name
+    manifest_digest: Annotated[str | None, column(128)]
+    availability_zone: Name
     # The engine volume and pin against which the next incremental backup is compared.
-    text_column("engine_id", nullable=True),
-    text_column("engine_snapshot_id", nullable=True),
-    text_column("restore_volume_id", nullable=True),
-    object_column("metadata"),
-    time_column("created_us"),
-    time_column("updated_us", nullable=True),
-    time_column("data_us", nullable=True),
-)
+    engine_id: str | None
+    engine_snapshot_id: str | None
+    restore_volume_id: str | None
+    metadata: Any
+    created_us: int
+    updated_us: int | None
+    data_us: int | None
+
+
+backup = define_table("block_backup", metadata, BackupRow)

@@ -2,60 +2,61 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, Any, TypedDict
 
 from blockd.tables.metadata import metadata
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    object_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Indexed, Name, Text, column, define_table, reference
 
-group_type = sa.Table(
-    "block_group_type",
-    metadata,
-    id_column(),
-    text_column("name", NAME_CHARS, unique=True),
-    sa.Column("description", sa.Text),
-    flag_column("is_public"),
-    object_column("group_specs"),
-    time_column("created_us"),
-    time_column("updated_us", nullable=True),
-)
 
-group = sa.Table(
-    "block_group",
-    metadata,
-    id_column(),
-    text_column("project_id", index=True),
-    text_column("user_id"),
-    text_column("name", NAME_CHARS, nullable=True),
-    sa.Column("description", sa.Text),
-    text_column("status"),
-    text_column("availability_zone", NAME_CHARS),
-    text_column("group_type_id"),
-    object_column("volume_types"),
-    text_column("group_snapshot_id", nullable=True),
-    text_column("source_group_id", nullable=True),
-    time_column("created_us"),
-    time_column("updated_us", nullable=True),
-)
+class GroupTypeRow(TypedDict):
+    """A row of `block_group_type`."""
 
-group_snapshot = sa.Table(
-    "block_group_snapshot",
-    metadata,
-    id_column(),
-    reference("group_id", "block_group.id", index=True),
-    text_column("project_id", index=True),
-    text_column("user_id"),
-    text_column("name", NAME_CHARS, nullable=True),
-    sa.Column("description", sa.Text),
-    text_column("status"),
-    text_column("group_type_id"),
-    time_column("created_us"),
-    time_column("updated_us", nullable=True),
-)
+    id: Id
+    name: Annotated[Name, column(unique=True)]
+    description: Text | None
+    is_public: bool
+    group_specs: Any
+    created_us: int
+    updated_us: int | None
+
+
+group_type = define_table("block_group_type", metadata, GroupTypeRow)
+
+
+class GroupRow(TypedDict):
+    """A row of `block_group`."""
+
+    id: Id
+    project_id: Indexed
+    user_id: str
+    name: Name | None
+    description: Text | None
+    status: str
+    availability_zone: Name
+    group_type_id: str
+    volume_types: Any
+    group_snapshot_id: str | None
+    source_group_id: str | None
+    created_us: int
+    updated_us: int | None
+
+
+group = define_table("block_group", metadata, GroupRow)
+
+
+class GroupSnapshotRow(TypedDict):
+    """A row of `block_group_snapshot`."""
+
+    id: Id
+    group_id: Annotated[str, reference("block_group.id", index=True)]
+    project_id: Indexed
+    user_id: str
+    name: Name | None
+    description: Text | None
+    status: str
+    group_type_id: str
+    created_us: int
+    updated_us: int | None
+
+
+group_snapshot = define_table("block_group_snapshot", metadata, GroupSnapshotRow)

@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import TypedDict
 
 from blockd.tables.metadata import metadata
-from core.sql.columns import id_column, text_column, time_column
+from core.sql.table import Id, Indexed, Text, define_table
 
-message = sa.Table(
-    "block_message",
-    metadata,
-    id_column(),
-    text_column("project_id", index=True),
-    text_column("request_id"),
-    text_column("resource_type", nullable=True),
-    text_column("resource_id", nullable=True),
-    text_column("event_id"),
-    text_column("level"),
-    sa.Column("text", sa.Text, nullable=False),
-    time_column("created_us"),
-    time_column("expires_us"),
-)
+
+class MessageRow(TypedDict):
+    """A row of `block_message`."""
+
+    id: Id
+    project_id: Indexed
+    request_id: str
+    resource_type: str | None
+    resource_id: str | None
+    event_id: str
+    level: str
+    text: Text
+    created_us: int
+    expires_us: int
+
+
+message = define_table("block_message", metadata, MessageRow)

@@ -5,23 +5,29 @@ Usage is not stored, but counted from the resource rows.
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, TypedDict
 
 from blockd.tables.metadata import metadata
-from core.sql.columns import NAME_CHARS, id_column, number_column, text_column
+from core.sql.table import Id, Name, column, define_table
 
-quota = sa.Table(
-    "block_quota",
-    metadata,
-    id_column("project_id"),
-    text_column("resource", NAME_CHARS + 20, primary_key=True),
-    number_column("hard_limit"),
-)
 
-quota_class = sa.Table(
-    "block_quota_class",
-    metadata,
-    text_column("class_name", NAME_CHARS, primary_key=True),
-    text_column("resource", NAME_CHARS + 20, primary_key=True),
-    number_column("hard_limit"),
-)
+class QuotaRow(TypedDict):
+    """A row of `block_quota`."""
+
+    project_id: Id
+    resource: Annotated[str, column(275, primary_key=True)]
+    hard_limit: int
+
+
+quota = define_table("block_quota", metadata, QuotaRow)
+
+
+class QuotaClassRow(TypedDict):
+    """A row of `block_quota_class`."""
+
+    class_name: Annotated[Name, column(primary_key=True)]
+    resource: Annotated[str, column(275, primary_key=True)]
+    hard_limit: int
+
+
+quota_class = define_table("block_quota_class", metadata, QuotaClassRow)

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, TypedDict
 
 from blockd.tables.metadata import metadata
-from core.sql.columns import NAME_CHARS, flag_column, text_column, time_column
+from core.sql.table import Id, Name, column, define_table
 
-service = sa.Table(
-    "block_service",
-    metadata,
-    text_column("host", NAME_CHARS, primary_key=True),
-    text_column("binary", primary_key=True),
-    flag_column("disabled"),
-    flag_column("frozen"),
-    text_column("reason", NAME_CHARS, nullable=True),
-    time_column("updated_us"),
-)
+
+class ServiceRow(TypedDict):
+    """A row of `block_service`."""
+
+    host: Annotated[Name, column(primary_key=True)]
+    binary: Id
+    disabled: bool
+    frozen: bool
+    reason: Name | None
+    updated_us: int
+
+
+service = define_table("block_service", metadata, ServiceRow)

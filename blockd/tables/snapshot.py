@@ -5,39 +5,39 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
 from blockd.tables.metadata import metadata
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    number_column,
-    object_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Indexed, Name, Text, define_table, reference
 
-snapshot = sa.Table(
+
+class SnapshotRow(TypedDict):
+    """A row of `block_snapshot`."""
+
+    id: Id
+    volume_id: Annotated[str, reference("block_volume.id", index=True)]
+    project_id: Indexed
+    user_id: str
+    name: Name | None
+    description: Text | None
+    size: int
+    status: Indexed
+    progress: str
+    volume_type_id: str
+    consumes_quota: bool
+    group_snapshot_id: Indexed | None
+    engine_id: str
+    engine_snapshot_id: str
+    metadata: Any
+    created_us: int
+    updated_us: int | None
+
+
+snapshot = define_table(
     "block_snapshot",
     metadata,
-    id_column(),
-    reference("volume_id", "block_volume.id", index=True),
-    text_column("project_id", index=True),
-    text_column("user_id"),
-    text_column("name", NAME_CHARS, nullable=True),
-    sa.Column("description", sa.Text),
-    number_column("size"),
-    text_column("status", index=True),
-    text_column("progress"),
-    text_column("volume_type_id"),
-    flag_column("consumes_quota"),
-    text_column("group_snapshot_id", nullable=True, index=True),
-    text_column("engine_id"),
-    text_column("engine_snapshot_id"),
-    object_column("metadata"),
-    time_column("created_us"),
-    time_column("updated_us", nullable=True),
+    SnapshotRow,
     sa.Index(None, "engine_id", "engine_snapshot_id", unique=True),
 )

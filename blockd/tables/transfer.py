@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, TypedDict
 
 from blockd.tables.metadata import metadata
-from core.sql.columns import NAME_CHARS, flag_column, id_column, reference, text_column, time_column
+from core.sql.table import Id, Indexed, Name, column, define_table, reference
 
-transfer = sa.Table(
-    "block_transfer",
-    metadata,
-    id_column(),
-    reference("volume_id", "block_volume.id", index=True),
-    text_column("project_id", index=True),
-    text_column("name", NAME_CHARS, nullable=True),
-    text_column("salt"),
-    text_column("key_digest", 128),
-    flag_column("no_snapshots"),
-    text_column("destination_project_id", nullable=True),
-    flag_column("accepted"),
-    time_column("created_us"),
-)
+
+class TransferRow(TypedDict):
+    """A row of `block_transfer`."""
+
+    id: Id
+    volume_id: Annotated[str, reference("block_volume.id", index=True)]
+    project_id: Indexed
+    name: Name | None
+    salt: str
+    key_digest: Annotated[str, column(128)]
+    no_snapshots: bool
+    destination_project_id: str | None
+    accepted: bool
+    created_us: int
+
+
+transfer = define_table("block_transfer", metadata, TransferRow)

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, TypedDict
 
 from blockd.tables.metadata import metadata
-from core.sql.columns import flag_column, id_column, number_column, text_column, time_column
+from core.sql.table import Id, column, define_table
 
-unmanaged = sa.Table(
-    "block_unmanaged",
-    metadata,
-    id_column("engine_id"),
-    text_column("volume_id", server_default=""),  # The volume's ID before it was unmanaged.
-    number_column("size"),
-    flag_column("bootable"),
-    flag_column("encrypted"),
-    text_column("encryption_key_id", nullable=True),
-    time_column("created_us"),
-)
+
+class UnmanagedRow(TypedDict):
+    """A row of `block_unmanaged`."""
+
+    engine_id: Id
+    volume_id: Annotated[str, column(server_default="")]  # The volume's ID before it was unmanaged.
+    size: int
+    bootable: bool
+    encrypted: bool
+    encryption_key_id: str | None
+    created_us: int
+
+
+unmanaged = define_table("block_unmanaged", metadata, UnmanagedRow)

@@ -2,53 +2,57 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, Any, TypedDict
 
 from blockd.tables.metadata import metadata
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    object_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Name, Text, column, define_table, reference
 
-qos = sa.Table(
-    "block_qos",
-    metadata,
-    id_column(),
-    text_column("name", NAME_CHARS, unique=True),
-    text_column("consumer"),
-    object_column("specs"),
-    time_column("created_us"),
-)
 
-volume_type = sa.Table(
-    "block_type",
-    metadata,
-    id_column(),
-    text_column("name", NAME_CHARS, unique=True),
-    sa.Column("description", sa.Text),
-    flag_column("is_public"),
-    text_column("qos_id", nullable=True),
-    object_column("extra_specs"),
-    object_column("encryption", nullable=True),
-    time_column("created_us"),
-    time_column("updated_us", nullable=True),
-)
+class QosRow(TypedDict):
+    """A row of `block_qos`."""
 
-access = sa.Table(
-    "block_type_access",
-    metadata,
-    reference("type_id", "block_type.id", primary_key=True),
-    text_column("project_id", primary_key=True),
-)
+    id: Id
+    name: Annotated[Name, column(unique=True)]
+    consumer: str
+    specs: Any
+    created_us: int
 
-default = sa.Table(
-    "block_default_type",
-    metadata,
-    id_column("project_id"),
-    reference("type_id", "block_type.id"),
-)
+
+qos = define_table("block_qos", metadata, QosRow)
+
+
+class VolumeTypeRow(TypedDict):
+    """A row of `block_type`."""
+
+    id: Id
+    name: Annotated[Name, column(unique=True)]
+    description: Text | None
+    is_public: bool
+    qos_id: str | None
+    extra_specs: Any
+    encryption: Any | None
+    created_us: int
+    updated_us: int | None
+
+
+volume_type = define_table("block_type", metadata, VolumeTypeRow)
+
+
+class AccessRow(TypedDict):
+    """A row of `block_type_access`."""
+
+    type_id: Annotated[str, reference("block_type.id", primary_key=True)]
+    project_id: Id
+
+
+access = define_table("block_type_access", metadata, AccessRow)
+
+
+class DefaultRow(TypedDict):
+    """A row of `block_default_type`."""
+
+    project_id: Id
+    type_id: Annotated[str, reference("block_type.id")]
+
+
+default = define_table("block_default_type", metadata, DefaultRow)

@@ -2,59 +2,61 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
 from computed.tables.metadata import metadata
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    number_column,
-    object_column,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Name, Text, column, define_table, reference
 
-flavor = sa.Table(
-    "compute_flavor",
-    metadata,
-    sa.Column("id", sa.String(NAME_CHARS), primary_key=True),
-    text_column("name", NAME_CHARS, unique=True),
-    number_column("ram_mb"),
-    number_column("vcpus"),
-    number_column("disk_gb"),
-    number_column("ephemeral_gb"),
-    number_column("swap_mb"),
-    sa.Column("rxtx_factor", sa.Float, nullable=False),
-    flag_column("public"),
-    flag_column("disabled"),
-    sa.Column("description", sa.Text),
-    object_column("extra_specs"),
-    time_column("created_us"),
-)
 
-flavor_access = sa.Table(
-    "compute_flavor_access",
-    metadata,
-    sa.Column(
-        "flavor_id",
-        sa.String(NAME_CHARS),
-        sa.ForeignKey("compute_flavor.id", ondelete="CASCADE"),
-        primary_key=True,
-    ),
-    sa.Column("project_id", sa.String(NAME_CHARS), primary_key=True),
-)
+class FlavorRow(TypedDict):
+    """A row of `compute_flavor`."""
 
-keypair = sa.Table(
+    id: Annotated[Name, column(primary_key=True)]
+    name: Annotated[Name, column(unique=True)]
+    ram_mb: int
+    vcpus: int
+    disk_gb: int
+    ephemeral_gb: int
+    swap_mb: int
+    rxtx_factor: float
+    public: bool
+    disabled: bool
+    description: Text | None
+    extra_specs: Any
+    created_us: int
+
+
+flavor = define_table("compute_flavor", metadata, FlavorRow)
+
+
+class FlavorAccessRow(TypedDict):
+    """A row of `compute_flavor_access`."""
+
+    flavor_id: Annotated[Name, reference("compute_flavor.id", primary_key=True)]
+    project_id: Annotated[Name, column(primary_key=True)]
+
+
+flavor_access = define_table("compute_flavor_access", metadata, FlavorAccessRow)
+
+
+class KeypairRow(TypedDict):
+    """A row of `compute_keypair`."""
+
+    id: Id
+    number: Annotated[int, column(unique=True)]
+    user_id: Name
+    name: Name
+    type: Annotated[str, column(16)]
+    public_key: Text
+    fingerprint: Name
+    created_us: int
+
+
+keypair = define_table(
     "compute_keypair",
     metadata,
-    id_column(),
-    number_column("number", unique=True),
-    text_column("user_id", NAME_CHARS),
-    text_column("name", NAME_CHARS),
-    text_column("type", 16),
-    sa.Column("public_key", sa.Text, nullable=False),
-    text_column("fingerprint", NAME_CHARS),
-    time_column("created_us"),
+    KeypairRow,
     sa.UniqueConstraint("user_id", "name"),
 )

@@ -2,107 +2,124 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
 from computed.tables.metadata import metadata
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    number_column,
-    object_column,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Indexed, Name, column, define_table
 
-host = sa.Table(
-    "compute_host",
-    metadata,
-    id_column(),  # Also the ID of its resource provider and hypervisor.
-    text_column("name", NAME_CHARS, unique=True),
-    number_column("number", unique=True),
-    text_column("service_id"),
-    object_column("capacity"),
-    flag_column("disabled"),
-    text_column("disabled_reason", NAME_CHARS, nullable=True),
-    flag_column("forced_down"),
-    time_column("created_us"),
-    time_column("updated_us"),
-    time_column("heartbeat_us"),
-    text_column(
-        "version", server_default=""
-    ),  # Version of the desired state when the host was last idle.
-    object_column(
-        "unknown_guests", server_default="[]"
-    ),  # Guests on the host that are unknown to this database.
-)
 
-sent_state = sa.Table(
+class HostRow(TypedDict):
+    """A row of `compute_host`."""
+
+    id: Id  # Also the ID of its resource provider and hypervisor.
+    name: Annotated[Name, column(unique=True)]
+    number: Annotated[int, column(unique=True)]
+    service_id: str
+    capacity: Any
+    disabled: bool
+    disabled_reason: Name | None
+    forced_down: bool
+    created_us: int
+    updated_us: int
+    heartbeat_us: int
+    # Version of the desired state when the host was last idle.
+    version: Annotated[str, column(server_default="")]
+    # Guests on the host that are unknown to this database.
+    unknown_guests: Annotated[Any, column(server_default="[]")]
+
+
+host = define_table("compute_host", metadata, HostRow)
+
+
+class SentStateRow(TypedDict):
+    """A row of `compute_sent_state`."""
+
+    id: Id
+    host: Name
+    server_id: str
+    devices: Any  # Attachment and port IDs.
+
+
+sent_state = define_table(
     "compute_sent_state",
     metadata,
-    id_column(),
-    text_column("host", NAME_CHARS),
-    text_column("server_id"),
-    object_column("devices"),  # Attachment and port IDs.
+    SentStateRow,
     sa.UniqueConstraint("host", "server_id"),
 )
 
-aggregate = sa.Table(
-    "compute_aggregate",
-    metadata,
-    id_column(),
-    number_column("number", unique=True),
-    text_column("name", NAME_CHARS, unique=True),
-    object_column("metadata"),
-    object_column("hosts"),
-    time_column("created_us"),
-    time_column("updated_us", nullable=True),
-)
 
-server_group = sa.Table(
-    "compute_server_group",
-    metadata,
-    id_column(),
-    text_column("project_id", index=True),
-    text_column("user_id"),
-    text_column("name", NAME_CHARS),
-    text_column("policy", 32),
-    object_column("rules"),
-    time_column("created_us"),
-)
+class AggregateRow(TypedDict):
+    """A row of `compute_aggregate`."""
 
-migration = sa.Table(
-    "compute_migration",
-    metadata,
-    id_column(),
-    number_column("number", unique=True),
-    text_column("server_id", index=True),
-    text_column("project_id"),
-    text_column("user_id"),
-    text_column("kind", 16),  # One of resize, migration or evacuation.
-    text_column("status", 32),
-    text_column("source", NAME_CHARS, nullable=True),
-    text_column("target", NAME_CHARS, nullable=True),
-    text_column("old_flavor_id", NAME_CHARS, nullable=True),
-    text_column("new_flavor_id", NAME_CHARS, nullable=True),
-    time_column("created_us"),
-    time_column("updated_us"),
-)
+    id: Id
+    number: Annotated[int, column(unique=True)]
+    name: Annotated[Name, column(unique=True)]
+    metadata: Any
+    hosts: Any
+    created_us: int
+    updated_us: int | None
 
-quota = sa.Table(
-    "compute_quota",
-    metadata,
-    sa.Column("project_id", sa.String(NAME_CHARS), primary_key=True),
+
+aggregate = define_table("compute_aggregate", metadata, AggregateRow)
+
+
+class ServerGroupRow(TypedDict):
+    """A row of `compute_server_group`."""
+
+    id: Id
+    project_id: Indexed
+    user_id: str
+    name: Name
+    policy: Annotated[str, column(32)]
+    rules: Any
+    created_us: int
+
+
+server_group = define_table("compute_server_group", metadata, ServerGroupRow)
+
+
+class MigrationRow(TypedDict):
+    """A row of `compute_migration`."""
+
+    id: Id
+    number: Annotated[int, column(unique=True)]
+    server_id: Indexed
+    project_id: str
+    user_id: str
+    kind: Annotated[str, column(16)]  # One of resize, migration or evacuation.
+    status: Annotated[str, column(32)]
+    source: Name | None
+    target: Name | None
+    old_flavor_id: Name | None
+    new_flavor_id: Name | None
+    created_us: int
+    updated_us: int
+
+
+migration = define_table("compute_migration", metadata, MigrationRow)
+
+
+class QuotaRow(TypedDict):
+    """A row of `compute_quota`."""
+
+    project_id: Annotated[Name, column(primary_key=True)]
     # Empty for the whole project.
-    sa.Column("user_id", sa.String(NAME_CHARS), primary_key=True),
-    sa.Column("resource", sa.String(64), primary_key=True),
-    number_column("hard_limit"),
-)
+    user_id: Annotated[Name, column(primary_key=True)]
+    resource: Id
+    hard_limit: int
 
-quota_class = sa.Table(
-    "compute_quota_class",
-    metadata,
-    sa.Column("name", sa.String(NAME_CHARS), primary_key=True),
-    sa.Column("resource", sa.String(64), primary_key=True),
-    number_column("hard_limit"),
-)
+
+quota = define_table("compute_quota", metadata, QuotaRow)
+
+
+class QuotaClassRow(TypedDict):
+    """A row of `compute_quota_class`."""
+
+    name: Annotated[Name, column(primary_key=True)]
+    resource: Id
+    hard_limit: int
+
+
+quota_class = define_table("compute_quota_class", metadata, QuotaClassRow)

@@ -6,103 +6,116 @@ therefore reads one row per host and class instead of summing thousands of alloc
 
 from __future__ import annotations
 
+from typing import Annotated, TypedDict
+
 import sqlalchemy as sa
 
 from computed.tables.metadata import metadata
-from core.sql.columns import (
-    NAME_CHARS,
-    id_column,
-    number_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Indexed, Name, column, define_table, reference
 
-provider = sa.Table(
-    "compute_provider",
-    metadata,
-    id_column(),
-    text_column("name", NAME_CHARS, unique=True),
-    number_column("generation"),
-    text_column("parent_id", nullable=True),
-    text_column("root_id", index=True),
-    time_column("created_us"),
-    time_column("updated_us"),
-)
 
-inventory = sa.Table(
+class ProviderRow(TypedDict):
+    """A row of `compute_provider`."""
+
+    id: Id
+    name: Annotated[Name, column(unique=True)]
+    generation: int
+    parent_id: str | None
+    root_id: Indexed
+    created_us: int
+    updated_us: int
+
+
+provider = define_table("compute_provider", metadata, ProviderRow)
+
+
+class InventoryRow(TypedDict):
+    """A row of `compute_inventory`."""
+
+    id: Id
+    provider_id: Annotated[str, reference("compute_provider.id", index=True)]
+    resource_class: Name
+    total: int
+    reserved: int
+    min_unit: int
+    max_unit: int
+    step_size: int
+    allocation_ratio: float
+    used: int
+    updated_us: int
+
+
+inventory = define_table(
     "compute_inventory",
     metadata,
-    id_column(),
-    reference("provider_id", "compute_provider.id", index=True),
-    text_column("resource_class", NAME_CHARS),
-    number_column("total"),
-    number_column("reserved"),
-    number_column("min_unit"),
-    number_column("max_unit"),
-    number_column("step_size"),
-    sa.Column("allocation_ratio", sa.Float, nullable=False),
-    number_column("used"),
-    time_column("updated_us"),
+    InventoryRow,
     sa.UniqueConstraint("provider_id", "resource_class"),
 )
 
-consumer = sa.Table(
-    "compute_consumer",
-    metadata,
-    id_column(),
-    text_column("project_id", NAME_CHARS, index=True),
-    text_column("user_id", NAME_CHARS),
-    text_column("kind", NAME_CHARS, nullable=True),
-    number_column("generation"),
-    time_column("updated_us"),
-)
 
-allocation = sa.Table(
-    "compute_allocation",
-    metadata,
-    id_column(),
-    text_column("consumer_id", index=True),
-    reference("provider_id", "compute_provider.id", index=True),
-    text_column("resource_class", NAME_CHARS),
-    number_column("used"),
-    time_column("updated_us"),
-)
+class ConsumerRow(TypedDict):
+    """A row of `compute_consumer`."""
 
-trait = sa.Table(
-    "compute_trait",
-    metadata,
-    sa.Column("name", sa.String(NAME_CHARS), primary_key=True),
-    time_column("updated_us"),
-)
+    id: Id
+    project_id: Annotated[Name, column(index=True)]
+    user_id: Name
+    kind: Name | None
+    generation: int
+    updated_us: int
 
-provider_trait = sa.Table(
-    "compute_provider_trait",
-    metadata,
-    sa.Column(
-        "provider_id",
-        sa.String(64),
-        sa.ForeignKey("compute_provider.id", ondelete="CASCADE"),
-        primary_key=True,
-    ),
-    sa.Column("trait", sa.String(NAME_CHARS), primary_key=True),
-)
 
-provider_aggregate = sa.Table(
-    "compute_provider_aggregate",
-    metadata,
-    sa.Column(
-        "provider_id",
-        sa.String(64),
-        sa.ForeignKey("compute_provider.id", ondelete="CASCADE"),
-        primary_key=True,
-    ),
-    sa.Column("aggregate_id", sa.String(64), primary_key=True),
-)
+consumer = define_table("compute_consumer", metadata, ConsumerRow)
 
-resource_class = sa.Table(
-    "compute_resource_class",
-    metadata,
-    sa.Column("name", sa.String(NAME_CHARS), primary_key=True),
-    time_column("updated_us"),
-)
+
+class AllocationRow(TypedDict):
+    """A row of `compute_allocation`."""
+
+    id: Id
+    consumer_id: Indexed
+    provider_id: Annotated[str, reference("compute_provider.id", index=True)]
+    resource_class: Name
+    used: int
+    updated_us: int
+
+
+allocation = define_table("compute_allocation", metadata, AllocationRow)
+
+
+class TraitRow(TypedDict):
+    """A row of `compute_trait`."""
+
+    name: Annotated[Name, column(primary_key=True)]
+    updated_us: int
+
+
+trait = define_table("compute_trait", metadata, TraitRow)
+
+
+class ProviderTraitRow(TypedDict):
+    """A row of `compute_provider_trait`."""
+
+    provider_id: Annotated[str, reference("compute_provider.id", primary_key=True)]
+    trait: Annotated[Name, column(primary_key=True)]
+
+
+provider_trait = define_table("compute_provider_trait", metadata, ProviderTraitRow)
+
+
+class ProviderAggregateRow(TypedDict):
+    """A row of `compute_provider_aggregate`."""
+
+    provider_id: Annotated[str, reference("compute_provider.id", primary_key=True)]
+    aggregate_id: Id
+
+
+provider_aggregate = define_table("compute_provider_aggregate", metadata, ProviderAggregateRow)
+
+
+class ResourceClassRow(TypedDict):
+    """A row of `compute_resource_class`."""
+
+    name: Annotated[Name, column(primary_key=True)]
+    updated_us: int
+
+
+resource_class = define_table("compute_resource_class", metadata, ResourceClassRow)

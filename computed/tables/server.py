@@ -7,179 +7,199 @@ that the host last reported.
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
 from computed.tables.metadata import metadata
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    number_column,
-    object_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Indexed, Name, Text, column, define_table, reference
 
-server = sa.Table(
+
+class ServerRow(TypedDict):
+    """A row of `compute_server`."""
+
+    id: Id
+    number: Annotated[int, column(unique=True)]  # Determines the instance name on the host.
+    project_id: str
+    user_id: str
+    name: Name
+    hostname: Name
+    description: Name | None
+    vm_state: Indexed
+    task_state: str | None
+    power: Annotated[str, column(16)]
+    commands: Any
+    command_number: int
+    present: bool  # The guest should exist on its host.
+    observed_power: Annotated[str, column(16)]
+    observed_command: int
+    observed: Any  # Attachment and port IDs plugged into the guest.
+    observed_fault: Annotated[str, column(1000)]
+    observed_vnc: int
+    image_id: str
+    image: Any  # Image properties and sizes, copied when the image was used.
+    flavor: Any
+    flavor_id: Annotated[Name, column(index=True)]
+    old_flavor: Any | None  # Set while a resize is unconfirmed.
+    old_host: Name | None
+    key_name: Name | None
+    key_data: Text | None
+    user_data: Text | None
+    config_drive: bool
+    drive_secrets: Any | None  # See `computed.guest.drive_secrets`.
+    files: Any
+    availability_zone: Name
+    pinned_zone: Name | None
+    host: Annotated[Name | None, column(index=True)]
+    metadata: Any
+    tags: Any
+    security_groups: Any
+    hints: Any
+    rescue: Any | None
+    locked: bool
+    locked_reason: Name | None
+    locked_by: Annotated[str | None, column(16)]
+    access_ipv4: str | None
+    access_ipv6: str | None
+    disk_config: Annotated[str, column(16)]
+    reservation_id: str
+    launch_index: int
+    root_device: Annotated[str, column(32)]
+    group_id: Indexed | None
+    fault: Any | None
+    password: Text | None  # Set and encrypted by the guest.
+    progress: int
+    created_us: int
+    updated_us: Annotated[int, column(index=True)]
+    launched_us: int | None
+    terminated_us: int | None
+    deleted_us: int  # 0 if not deleted.
+
+
+server = define_table(
     "compute_server",
     metadata,
-    id_column(),
-    number_column("number", unique=True),  # Determines the instance name on the host.
-    text_column("project_id"),
-    text_column("user_id"),
-    text_column("name", NAME_CHARS),
-    text_column("hostname", NAME_CHARS),
-    text_column("description", NAME_CHARS, nullable=True),
-    text_column("vm_state", index=True),
-    text_column("task_state", nullable=True),
-    text_column("power", 16),
-    object_column("commands"),
-    number_column("command_number"),
-    flag_column("present"),  # The guest should exist on its host.
-    text_column("observed_power", 16),
-    number_column("observed_command"),
-    object_column("observed"),  # Attachment and port IDs plugged into the guest.
-    text_column("observed_fault", 1000),
-    number_column("observed_vnc"),
-    text_column("image_id"),
-    object_column("image"),  # Image properties and sizes, copied when the image was used.
-    object_column("flavor"),
-    text_column("flavor_id", NAME_CHARS, index=True),
-    object_column("old_flavor", nullable=True),  # Set while a resize is unconfirmed.
-    text_column("old_host", NAME_CHARS, nullable=True),
-    text_column("key_name", NAME_CHARS, nullable=True),
-    sa.Column("key_data", sa.Text),
-    sa.Column("user_data", sa.Text),
-    flag_column("config_drive"),
-    object_column("drive_secrets", nullable=True),  # See `computed.guest.drive_secrets`.
-    object_column("files"),
-    text_column("availability_zone", NAME_CHARS),
-    text_column("pinned_zone", NAME_CHARS, nullable=True),
-    text_column("host", NAME_CHARS, nullable=True, index=True),
-    object_column("metadata"),
-    object_column("tags"),
-    object_column("security_groups"),
-    object_column("hints"),
-    object_column("rescue", nullable=True),
-    flag_column("locked"),
-    text_column("locked_reason", NAME_CHARS, nullable=True),
-    text_column("locked_by", 16, nullable=True),
-    text_column("access_ipv4", nullable=True),
-    text_column("access_ipv6", nullable=True),
-    text_column("disk_config", 16),
-    text_column("reservation_id"),
-    number_column("launch_index"),
-    text_column("root_device", 32),
-    text_column("group_id", nullable=True, index=True),
-    object_column("fault", nullable=True),
-    sa.Column("password", sa.Text),  # Set and encrypted by the guest.
-    number_column("progress"),
-    time_column("created_us"),
-    time_column("updated_us", index=True),
-    time_column("launched_us", nullable=True),
-    time_column("terminated_us", nullable=True),
-    time_column("deleted_us"),  # 0 if not deleted.
+    ServerRow,
     sa.Index(None, "project_id", "deleted_us"),  # Lets queries skip the many deleted servers.
 )
 
-disk = sa.Table(
-    "compute_disk",
-    metadata,
-    id_column(),
-    reference("server_id", "compute_server.id", index=True),
-    text_column("volume_id", nullable=True, index=True),
-    text_column("attachment_id", nullable=True),
-    text_column("source", 16),  # image, volume, snapshot, blank, rescue or replaced.
-    text_column("source_id"),
-    number_column("size_gb"),
-    text_column("device", 64),
-    number_column("boot_index"),
-    text_column("tag", NAME_CHARS, nullable=True),
-    text_column("bus", 16),
-    text_column("kind", 16),
-    text_column("volume_type", NAME_CHARS, nullable=True),
-    flag_column("delete_with_server"),
-    flag_column("hidden"),  # A local disk of the server, not a tenant's volume.
-    flag_column("plugged"),
-    object_column("connection", nullable=True),
-    object_column(
-        "filesystem", nullable=True
-    ),  # Local disks only; see `computed.create.local_disks`.
-    sa.Column("serial_chars", sa.Integer),  # 20 for disks from older releases; NULL: no limit
-    number_column("position"),
-    time_column("created_us"),
-)
 
-nic = sa.Table(
-    "compute_nic",
-    metadata,
-    id_column(),
-    reference("server_id", "compute_server.id", index=True),
-    text_column("port_id", nullable=True, index=True),
-    text_column("network_id"),
-    text_column("network_name", NAME_CHARS),
-    text_column("mac", 32),
-    number_column("mtu"),
-    object_column("requested"),  # The port's requested settings, and its host once it is bound.
-    object_column("addresses"),
-    text_column("tag", NAME_CHARS, nullable=True),
-    flag_column("owns_port"),  # The service created the port and will delete it.
-    flag_column("plugged"),
-    number_column("position"),
-    time_column("created_us"),
-)
+class DiskRow(TypedDict):
+    """A row of `compute_disk`."""
 
-action = sa.Table(
-    "compute_action",
-    metadata,
-    id_column(),
-    text_column("server_id", index=True),
-    text_column("request_id"),
-    text_column("action"),
-    text_column("project_id"),
-    text_column("user_id"),
-    text_column("message", NAME_CHARS, nullable=True),
-    object_column("events"),
-    time_column("start_us"),
-    time_column("updated_us"),
-)
+    id: Id
+    server_id: Annotated[str, reference("compute_server.id", index=True)]
+    volume_id: Indexed | None
+    attachment_id: str | None
+    source: Annotated[str, column(16)]  # image, volume, snapshot, blank, rescue or replaced.
+    source_id: str
+    size_gb: int
+    device: str
+    boot_index: int
+    tag: Name | None
+    bus: Annotated[str, column(16)]
+    kind: Annotated[str, column(16)]
+    volume_type: Name | None
+    delete_with_server: bool
+    hidden: bool  # A local disk of the server, not a tenant's volume.
+    plugged: bool
+    connection: Any | None
+    filesystem: Any | None  # Local disks only; see `computed.create.local_disks`.
+    # 20 for disks from older releases; NULL: no limit
+    serial_chars: Annotated[int | None, column(sa.Integer())]
+    position: int
+    created_us: int
 
-console = sa.Table(
-    "compute_console",
-    metadata,
-    id_column(),  # Digest of the token.
-    text_column("server_id", index=True),
-    text_column("kind", 16),
-    text_column("host", NAME_CHARS),
-    number_column("port"),
+
+disk = define_table("compute_disk", metadata, DiskRow)
+
+
+class NicRow(TypedDict):
+    """A row of `compute_nic`."""
+
+    id: Id
+    server_id: Annotated[str, reference("compute_server.id", index=True)]
+    port_id: Indexed | None
+    network_id: str
+    network_name: Name
+    mac: Annotated[str, column(32)]
+    mtu: int
+    requested: Any  # The port's requested settings, and its host once it is bound.
+    addresses: Any
+    tag: Name | None
+    owns_port: bool  # The service created the port and will delete it.
+    plugged: bool
+    position: int
+    created_us: int
+
+
+nic = define_table("compute_nic", metadata, NicRow)
+
+
+class ActionRow(TypedDict):
+    """A row of `compute_action`."""
+
+    id: Id
+    server_id: Indexed
+    request_id: str
+    action: str
+    project_id: str
+    user_id: str
+    message: Name | None
+    events: Any
+    start_us: int
+    updated_us: int
+
+
+action = define_table("compute_action", metadata, ActionRow)
+
+
+class ConsoleRow(TypedDict):
+    """A row of `compute_console`."""
+
+    id: Id  # Digest of the token.
+    server_id: Indexed
+    kind: Annotated[str, column(16)]
+    host: Name
+    port: int
     # The requester's identity. The console closes when that login is revoked.
-    object_column("identity"),
-    time_column("expires_us"),
-)
+    identity: Any
+    expires_us: int
 
-backup = sa.Table(
-    "compute_backup",
-    metadata,
-    id_column(),  # The image ID.
-    reference("server_id", "compute_server.id", index=True),
-    text_column("project_id"),  # The project that owns the image.
-    text_column("kind", NAME_CHARS),
-    time_column("created_us"),
-)
 
-firmware = sa.Table(
-    "compute_firmware",
-    metadata,
-    reference("id", "compute_server.id", primary_key=True),
-    sa.Column("variables", sa.LargeBinary, nullable=False),  # Compressed.
-)
+console = define_table("compute_console", metadata, ConsoleRow)
 
-scheduling_result = sa.Table(
-    "compute_scheduling_result",
-    metadata,
-    id_column(),  # The server ID.
-    object_column("reasons"),
-    text_column("host", NAME_CHARS, nullable=True),
-    time_column("created_us"),
-)
+
+class BackupRow(TypedDict):
+    """A row of `compute_backup`."""
+
+    id: Id  # The image ID.
+    server_id: Annotated[str, reference("compute_server.id", index=True)]
+    project_id: str  # The project that owns the image.
+    kind: Name
+    created_us: int
+
+
+backup = define_table("compute_backup", metadata, BackupRow)
+
+
+class FirmwareRow(TypedDict):
+    """A row of `compute_firmware`."""
+
+    id: Annotated[str, reference("compute_server.id", primary_key=True)]
+    variables: bytes  # Compressed.
+
+
+firmware = define_table("compute_firmware", metadata, FirmwareRow)
+
+
+class SchedulingResultRow(TypedDict):
+    """A row of `compute_scheduling_result`."""
+
+    id: Id  # The server ID.
+    reasons: Any
+    host: Name | None
+    created_us: int
+
+
+scheduling_result = define_table("compute_scheduling_result", metadata, SchedulingResultRow)

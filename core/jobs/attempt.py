@@ -22,9 +22,8 @@ from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import NamedTuple
 
-from core.jobs.queue import JobQueue
+from core.jobs.queue import JobQueue, JobRow
 from core.sql.database import GUARD, Connection, Database
-from core.sql.rows import Row
 
 
 class AttemptLost(Exception):
@@ -39,7 +38,7 @@ class Attempt(NamedTuple):
 
     database: Database
     queue: JobQueue
-    row: Row
+    row: JobRow
 
     async def check(self, db: Connection) -> None:
         """Raise AttemptLost if this attempt no longer holds the job."""

@@ -13,22 +13,15 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypedDict
 
 import sqlalchemy as sa
 
 from core.http.admission import has_share
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.columns import (
-    ID_CHARS,
-    id_column,
-    number_column,
-    object_column,
-    text_column,
-    time_column,
-)
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import ID_CHARS, Id, Indexed, Partial, Table, define_table
 
 LEASE_US = 20_000_000
 SECOND_US = 1_000_000
@@ -51,24 +44,26 @@ def _owner_prefix(node: str) -> str:
     return f"{node}/"
 
 
-def job_table(name: str, metadata: sa.MetaData) -> sa.Table:
+class JobRow(TypedDict):
+    """A pending or running job."""
+
+    id: Id
+    kind: str  # Selects the handler.
+    subject_id: Indexed  # The resource that the job works on.
+    project_id: str
+    user_id: str
+    request_id: str
+    parameters: JsonObject  # The keys depend on `kind`.
+    attempts: int
+    owner: str | None  # The worker that runs the current attempt.
+    lease_us: int  # Another worker may claim the job after this time.
+    created_us: int
+    deadline_us: int
+
+
+def job_table(name: str, metadata: sa.MetaData) -> Table[JobRow]:
     """Define a service's job table."""
-    return sa.Table(
-        name,
-        metadata,
-        id_column(),
-        text_column("kind"),
-        text_column("subject_id", index=True),
-        text_column("project_id"),
-        text_column("user_id"),
-        text_column("request_id"),
-        object_column("parameters"),
-        number_column("attempts"),
-        text_column("owner", nullable=True),
-        time_column("lease_us"),
-        time_column("created_us"),
-        time_column("deadline_us"),
-    )
+    return define_table(name, metadata, JobRow)
 
 
 class Requester(NamedTuple):
@@ -89,7 +84,7 @@ class Job(NamedTuple):
     now_us: int
     deadline_s: int = 600
     delay_s: int = 0
-    parameters: Row | None = None
+    parameters: JsonObject | None = None
 
 
 class JobQueue:
@@ -101,30 +96,32 @@ class JobQueue:
     """
 
     def __init__(
-        self, table: sa.Table, exclusive: Collection[str] = (), slow: Collection[str] = ()
+        self, table: Table[JobRow], exclusive: Collection[str] = (), slow: Collection[str] = ()
     ) -> None:
         self.table = table
         self._exclusive = exclusive
         self._slow = slow
 
-    def share_key(self, row: Row) -> str:
+    def share_key(self, row: JobRow) -> str:
         """Return the key under which a job's use of worker slots is counted.
 
         The key is the project ID. Slow kinds add a prefix, so that they are counted separately.
         """
         return (SLOW if row["kind"] in self._slow else "") + str(row["project_id"])
 
-    async def add(self, db: Connection, job: Job, owner: str | None = None) -> Row:
+    async def add(self, db: Connection, job: Job, owner: str | None = None) -> JobRow:
         """Insert the job that completes the operation started in this transaction.
 
         With `owner`, the first attempt is already started and held by that owner.
         """
         first_us = job.now_us + job.delay_s * SECOND_US
-        row: dict[str, Any] = {
+        row: JobRow = {
             "id": job.id,
             "kind": job.kind,
             "subject_id": job.subject_id,
-            **job.requester._asdict(),
+            "project_id": job.requester.project_id,
+            "user_id": job.requester.user_id,
+            "request_id": job.requester.request_id,
             "parameters": job.parameters or {},
             "attempts": 0,
             "owner": None,
@@ -145,7 +142,7 @@ class JobQueue:
         slots: int,
         running: Mapping[str, str] = NO_JOBS,
         kinds: Collection[str] | None = None,
-    ) -> list[Row]:
+    ) -> list[JobRow]:
         """Claim jobs that are unowned or whose lease has expired, oldest first per project.
 
         `running` maps the IDs of the owner's running jobs to their share keys (`share_key`). These
@@ -164,24 +161,28 @@ class JobQueue:
             partition_by=share, order_by=(table.c.created_us, table.c.id)
         )
         free = (
-            sa.select(table, rank.label("place"))
+            sa.select(table.c.id, rank.label("place"))
             .where(*self._claimable(now_us, running, kinds))
             .subquery()
         )
-        eligible = sa.select(free).where(free.c.place <= slots)
-        slots_by_share, claimed = Counter(running.values()), list[Row]()
-        for row in await rows.fetch_all(db, eligible.order_by(free.c.place, free.c.created_us)):
+        eligible = sa.select(table).join(free, free.c.id == table.c.id).where(free.c.place <= slots)
+        slots_by_share, claimed = Counter(running.values()), list[JobRow]()
+        for row in await rows.fetch_all(db, eligible.order_by(free.c.place, table.c.created_us)):
             name = self.share_key(row)
             if not has_free_slot(name, slots_by_share, slots):
                 continue
             slots_by_share[name] += 1
-            del row["place"]
             # Do not count the time spent queued behind other slow jobs, which can be days.
             if row["kind"] in self._slow and not row["attempts"]:
                 row["deadline_us"] += now_us - row["lease_us"]
-            row |= {"owner": owner, "lease_us": now_us + LEASE_US, "attempts": row["attempts"] + 1}
-            changes = {name: row[name] for name in ("owner", "lease_us", "attempts", "deadline_us")}
+            changes: Partial[JobRow] = {
+                "owner": owner,
+                "lease_us": now_us + LEASE_US,
+                "attempts": row["attempts"] + 1,
+                "deadline_us": row["deadline_us"],
+            }
             await rows.update(db, table, row["id"], changes)
+            row.update(changes)
             claimed.append(row)
         return claimed
 
@@ -200,7 +201,7 @@ class JobQueue:
         eligible = table.c.kind.not_in(list(self._exclusive)) | ~others | overdue
         return [*free, eligible]
 
-    async def renew(self, db: Connection, claimed: Iterable[Row], now_us: int) -> set[str]:
+    async def renew(self, db: Connection, claimed: Iterable[JobRow], now_us: int) -> set[str]:
         """Renew the leases of these attempts, and return the IDs of the jobs they still hold."""
         table, expected_holders = self.table, {row["id"]: _holder(row) for row in claimed}
         query = sa.select(table).where(table.c.id.in_(expected_holders.keys()))
@@ -210,11 +211,11 @@ class JobQueue:
             if _holder(row) == expected_holders[row["id"]]
         }
         if renewed_ids:
-            renewed = {"lease_us": now_us + LEASE_US}
+            renewed: Partial[JobRow] = {"lease_us": now_us + LEASE_US}
             await rows.update_where(db, table, renewed, table.c.id.in_(renewed_ids))
         return renewed_ids
 
-    async def holds(self, db: Connection, claimed: Row) -> bool:
+    async def holds(self, db: Connection, claimed: JobRow) -> bool:
         """Return True if the job still exists and is held by the attempt that claimed it."""
         row = await rows.by_id(db, self.table, claimed["id"])
         return row is not None and _holder(row) == _holder(claimed)
@@ -226,8 +227,13 @@ class JobQueue:
     async def postpone(self, db: Connection, job_id: str, now_us: int) -> None:
         """Postpone a job by an hour and give it a new deadline."""
         until_us = now_us + POSTPONE_S * SECOND_US
-        later = {"lease_us": until_us, "deadline_us": until_us + POSTPONED_DEADLINE_S * SECOND_US}
-        await rows.update(db, self.table, job_id, {"owner": None, **later})
+        deadline_us = until_us + POSTPONED_DEADLINE_S * SECOND_US
+        await rows.update(
+            db,
+            self.table,
+            job_id,
+            {"owner": None, "lease_us": until_us, "deadline_us": deadline_us},
+        )
 
     async def release_stale(self, db: Connection, node: str, now_us: int) -> None:
         """Release the jobs of this node's previous process, at startup.
@@ -240,8 +246,10 @@ class JobQueue:
             db, table, {"lease_us": now_us}, owned_by_node, table.c.lease_us > now_us
         )
         await rows.update_where(db, table, {"owner": None}, owned_by_node)
-        waited = {"deadline_us": table.c.deadline_us + now_us - table.c.lease_us}
-        await rows.update_where(db, table, waited | {"lease_us": now_us}, table.c.lease_us < now_us)
+        extended = table.c.deadline_us + now_us - table.c.lease_us
+        await rows.update_where(
+            db, table, {"deadline_us": extended, "lease_us": now_us}, table.c.lease_us < now_us
+        )
 
     async def end(self, db: Connection, job_id: str) -> None:
         """Delete a job that has completed or been abandoned."""
@@ -286,5 +294,5 @@ def has_free_slot(share: str, slots_by_share: Counter[str], slots: int) -> bool:
     )
 
 
-def _holder(row: Row) -> tuple[str | None, int]:
+def _holder(row: JobRow) -> tuple[str | None, int]:
     return row["owner"], row["attempts"]

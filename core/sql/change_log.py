@@ -10,14 +10,14 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Collection
-from typing import NamedTuple
+from typing import Annotated, NamedTuple, TypedDict
 
 import sqlalchemy as sa
 
 from core.notifier import Notifier
 from core.sql import rows
-from core.sql.columns import number_column, object_column
 from core.sql.database import Connection, Database, after_commit
+from core.sql.table import Table, column, define_table
 
 CHANGES_MAX = 1000  # Changes retained. A waiter that is further behind always reloads.
 PURGE_EVERY = 100  # Old changes are purged once per this many changes.
@@ -30,17 +30,22 @@ class Change(NamedTuple):
     resource_ids: frozenset[str]
 
 
-def change_table(name: str, metadata: sa.MetaData) -> sa.Table:
+class ChangeRow(TypedDict):
+    """The stored form of a `Change`."""
+
+    number: Annotated[int, column(primary_key=True)]
+    resource_ids: list[str]
+
+
+def change_table(name: str, metadata: sa.MetaData) -> Table[ChangeRow]:
     """Define a service's change log table."""
-    return sa.Table(
-        name, metadata, number_column("number", primary_key=True), object_column("resource_ids")
-    )
+    return define_table(name, metadata, ChangeRow)
 
 
 class ChangeLog:
     """One process's view of a service's change log. `notifier` wakes its waiters."""
 
-    def __init__(self, database: Database, table: sa.Table) -> None:
+    def __init__(self, database: Database, table: Table[ChangeRow]) -> None:
         self.notifier = Notifier()
         self._database = database
         self._table = table

@@ -1,39 +1,81 @@
-"""Helpers that all services use to read and write table rows as dictionaries."""
+"""Helpers that all services use to read and write typed table rows (see `core.sql.table`).
+
+mypy checks the arguments `row`, `new_rows`, `changes`, `column`, `order` and `filters` against the
+row type of `table`.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
-from typing import Any
+from typing import Any, TypeVar, TypeVarTuple, cast
 
 import sqlalchemy as sa
 
 from core.sql.database import Connection
 from core.sql.states import Step
+from core.sql.table import R, Table, WholeRow
 
-Row = dict[str, Any]
 BATCH_ROWS = 200
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+Parameters = Mapping[str, object]  # Values for the `sa.bindparam` placeholders of a statement.
+Condition = sa.ColumnElement[bool]
 
 
 async def fetch_one(
-    db: Connection, statement: sa.Select[Any], values: Row | None = None
-) -> Row | None:
-    """Return the first row, or None. `values` binds the statement's parameters."""
+    db: Connection, statement: sa.Select[WholeRow[R]], values: Parameters | None = None
+) -> R | None:
+    """Return the first row of `sa.select(table)`, or None."""
     row = (await db.execute(statement, values)).mappings().first()
-    return None if row is None else dict(row)
+    return None if row is None else cast("R", dict(row))
 
 
 async def fetch_all(
-    db: Connection, statement: sa.Select[Any], values: Row | None = None
-) -> list[Row]:
+    db: Connection, statement: sa.Select[WholeRow[R]], values: Parameters | None = None
+) -> list[R]:
+    """Return all rows of `sa.select(table)`."""
+    return await _fetch_dictionaries(db, statement, values)
+
+
+async def fetch_as(
+    db: Connection,
+    row_type: type[R],
+    statement: sa.Select[*tuple[Any, ...]],
+    values: Parameters | None = None,
+) -> list[R]:
+    """Return the rows of a join or a projection, whose column names are the keys of `row_type`."""
+    selected = set(statement.selected_columns.keys())
+    assert selected == set(row_type.__annotations__), f"{row_type.__name__} is not {selected}"
+    return await _fetch_dictionaries(db, statement, values)
+
+
+async def fetch_tuples(
+    db: Connection, statement: sa.Select[*Ts], values: Parameters | None = None
+) -> Sequence[tuple[*Ts]]:
+    """Return the rows of `sa.select(column, column, ...)` as tuples."""
+    return (await db.execute(statement, values)).all()
+
+
+async def fetch_values(
+    db: Connection, statement: sa.Select[T], values: Parameters | None = None
+) -> list[T]:
+    """Return the values of `sa.select(column)`."""
+    return [row[0] for row in await fetch_tuples(db, statement, values)]
+
+
+async def _fetch_dictionaries(
+    db: Connection, statement: sa.Select[*tuple[Any, ...]], values: Parameters | None
+) -> list[Any]:
     """Return all rows, yielding to the event loop between batches.
 
     Column names are read once, because SQLAlchemy's mappings look them up for each row.
     """
     result = await db.execute(statement, values)
     names = tuple(result.keys())
-    all_rows: list[Row] = []
+    all_rows: list[Any] = []
     while batch := result.fetchmany(BATCH_ROWS):
         all_rows += [dict(zip(names, row, strict=True)) for row in batch]
         if len(batch) == BATCH_ROWS:
@@ -41,7 +83,7 @@ async def fetch_all(
     return all_rows
 
 
-async def by_id(db: Connection, table: sa.Table, row_id: str) -> Row | None:
+async def by_id(db: Connection, table: Table[R], row_id: str) -> R | None:
     """Return the row with this primary key, or None."""
     return await fetch_one(db, _by_id(table), {"wanted_id": row_id})
 
@@ -52,8 +94,8 @@ def _by_id(table: sa.Table) -> sa.Select[Any]:
     return sa.select(table).where(table.c.id == sa.bindparam("wanted_id"))
 
 
-async def filter_by(db: Connection, table: sa.Table, **filters: Any) -> list[Row]:
-    """Return the rows whose columns equal the given values, ordered by ID."""
+async def filter_by(db: Connection, table: Table[R], **filters: object) -> list[R]:
+    """Return the rows whose columns equal the given values, ordered by primary key."""
     filter_columns = tuple((name, value is None) for name, value in filters.items())
     return await fetch_all(db, _matching(table, filter_columns), filters)
 
@@ -65,46 +107,46 @@ def _matching(table: sa.Table, filter_columns: tuple[tuple[str, bool], ...]) -> 
         table.c[name].is_(None) if is_null else table.c[name] == sa.bindparam(name)
         for name, is_null in filter_columns
     ]
-    return sa.select(table).where(*conditions).order_by(table.c.id)
+    return sa.select(table).where(*conditions).order_by(*table.primary_key)
 
 
 async def filter_in(
-    db: Connection, table: sa.Table, column: str, values: Iterable[str], *order: str
-) -> list[Row]:
+    db: Connection, table: Table[R], column: str, values: Iterable[str], *order: str
+) -> list[R]:
     """Return the rows whose `column` is in `values`, sorted by the `order` columns."""
     return await fetch_all(db, _select_in(table, column, order), {"among": list(values)})
 
 
 @cache
-def _select_in(table: sa.Table, column: str, order: tuple[str, ...]) -> sa.Select[Any]:
+def _select_in(table: sa.Table, name: str, sort_names: tuple[str, ...]) -> sa.Select[Any]:
     values: sa.BindParameter[Any] = sa.bindparam("among", expanding=True)
-    statement = sa.select(table).where(table.c[column].in_(values))
-    return statement.order_by(*(table.c[name] for name in order))
+    statement = sa.select(table).where(table.c[name].in_(values))
+    return statement.order_by(*(table.c[sort_name] for sort_name in sort_names))
 
 
-async def count(db: Connection, table: sa.FromClause, *conditions: sa.ColumnElement[bool]) -> int:
-    """Return the number of rows that match the conditions."""
-    statement = sa.select(sa.func.count()).select_from(table).where(*conditions)
+async def count(db: Connection, source: sa.FromClause, *conditions: Condition) -> int:
+    """Return the number of rows of a table or join that match the conditions."""
+    statement = sa.select(sa.func.count()).select_from(source).where(*conditions)
     return int((await db.execute(statement)).scalar_one())
 
 
-async def insert(db: Connection, table: sa.Table, row: Row) -> None:
+async def insert(db: Connection, table: Table[R], row: R) -> None:
     """Insert a row."""
     await db.execute(sa.insert(table), row)
 
 
-async def insert_all(db: Connection, table: sa.Table, new_rows: Sequence[Row]) -> None:
-    """Insert rows that all have the same columns."""
+async def insert_all(db: Connection, table: Table[R], new_rows: Sequence[R]) -> None:
+    """Insert several rows."""
     if new_rows:
         await db.execute(sa.insert(table), new_rows)
 
 
-async def update(db: Connection, table: sa.Table, name: str, changes: Row) -> None:
-    """Update columns of the row whose ID is `name`."""
+async def update(db: Connection, table: Table[R], row_id: str, changes: Parameters) -> None:
+    """Update columns of the row with this ID. A new value may be an SQL expression."""
     if any(isinstance(value, sa.ClauseElement) for value in changes.values()):
-        await update_where(db, table, changes, table.c.id == name)
+        await update_where(db, table, changes, table.c.id == row_id)
     elif changes:
-        await db.execute(_update(table), {"wanted_id": name, **changes})
+        await db.execute(_update(table), {"wanted_id": row_id, **changes})
 
 
 @cache
@@ -113,14 +155,15 @@ def _update(table: sa.Table) -> sa.Update:
 
 
 async def update_where(
-    db: Connection, table: sa.Table, changes: Row, *conditions: sa.ColumnElement[bool]
+    db: Connection, table: Table[R], changes: Parameters, *conditions: Condition
 ) -> int:
     """Update the rows that match the conditions and return their number."""
-    return int((await db.execute(sa.update(table).where(*conditions).values(changes))).rowcount)
+    statement = sa.update(table).where(*conditions).values(dict(changes))
+    return int((await db.execute(statement)).rowcount)
 
 
 async def transition(
-    db: Connection, table: sa.Table, row_id: str, event: Step, changes: Row
+    db: Connection, table: Table[R], row_id: str, event: Step, changes: Parameters
 ) -> bool:
     """Apply a status transition and `changes` to a row if its status allows it.
 
@@ -131,13 +174,18 @@ async def transition(
     return await update_where(db, table, {**changes, "status": event.to}, *same) > 0
 
 
-async def delete(db: Connection, table: sa.Table, *conditions: sa.ColumnElement[bool]) -> int:
+async def delete(db: Connection, table: sa.Table, *conditions: Condition) -> int:
     """Delete the rows that match the conditions and return their number."""
     assert conditions, "delete requires at least one condition"
     return int((await db.execute(sa.delete(table).where(*conditions))).rowcount)
 
 
-def split_extra(attributes: Row, columns: frozenset[str]) -> tuple[Row, Row]:
+def split_extra(
+    attributes: Mapping[str, Any], columns: frozenset[str]
+) -> tuple[dict[str, Any], dict[str, Any]]:
     """Split attributes into those that have a column and the rest."""
     column_values = {name: value for name, value in attributes.items() if name in columns}
     return column_values, {name: value for name, value in attributes.items() if name not in columns}
+
+
+Row = dict[str, Any]  # Transitional: deleted once no package imports it.

@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import TypedDict
 
-from core.sql.columns import id_column, time_column
+from core.sql.table import Id, define_table
 from imaged.tables.metadata import metadata
 
-deleted_id = sa.Table("image_deleted_id", metadata, id_column(), time_column("deleted_us"))
+
+class DeletedIdRow(TypedDict):
+    """A row of `image_deleted_id`."""
+
+    id: Id
+    deleted_us: int
+
+
+deleted_id = define_table("image_deleted_id", metadata, DeletedIdRow)

@@ -6,46 +6,47 @@ or will hold the data, or is "" if there is none.
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    number_column,
-    object_column,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Name, column, define_table
 from imaged.tables.metadata import metadata
 
-image = sa.Table(
+
+class ImageRow(TypedDict):
+    """A row of `image_image`."""
+
+    id: Id
+    name: Name | None
+    status: Annotated[str, column(32)]
+    visibility: Annotated[str, column(32)]
+    owner: Name | None
+    protected: bool
+    os_hidden: bool
+    min_disk: int
+    min_ram: int
+    disk_format: Annotated[str | None, column(32)]
+    container_format: Annotated[str | None, column(32)]
+    size: int | None
+    virtual_size: int | None
+    checksum: Annotated[str | None, column(32)]
+    os_hash_algo: str | None
+    os_hash_value: Annotated[str | None, column(128)]
+    properties: Any
+    tags: Any
+    created_us: int
+    updated_us: int
+    task_id: str | None
+    failed_import: Name | None
+    volume_id: Annotated[str, column(server_default="")]
+    boot_form: Annotated[str, column(32)]
+
+
+image = define_table(
     "image_image",
     metadata,
-    id_column(),
-    text_column("name", NAME_CHARS, nullable=True),
-    text_column("status", 32),
-    text_column("visibility", 32),
-    text_column("owner", NAME_CHARS, nullable=True),
-    flag_column("protected"),
-    flag_column("os_hidden"),
-    number_column("min_disk"),
-    number_column("min_ram"),
-    text_column("disk_format", 32, nullable=True),
-    text_column("container_format", 32, nullable=True),
-    number_column("size", nullable=True),
-    number_column("virtual_size", nullable=True),
-    text_column("checksum", 32, nullable=True),
-    text_column("os_hash_algo", nullable=True),
-    text_column("os_hash_value", 128, nullable=True),
-    object_column("properties"),
-    object_column("tags"),
-    time_column("created_us"),
-    time_column("updated_us"),
-    text_column("task_id", nullable=True),
-    text_column("failed_import", NAME_CHARS, nullable=True),
-    text_column("volume_id", server_default=""),
-    text_column("boot_form", 32),
+    ImageRow,
     sa.Index(None, "owner"),
     sa.Index(None, "visibility"),
 )

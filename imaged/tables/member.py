@@ -2,20 +2,29 @@
 
 from __future__ import annotations
 
+from typing import Annotated, TypedDict
+
 import sqlalchemy as sa
 
-from core.sql.columns import NAME_CHARS, id_column, reference, text_column, time_column
+from core.sql.table import Id, Name, column, define_table, reference
 from imaged.tables.metadata import metadata
 
-member = sa.Table(
+
+class MemberRow(TypedDict):
+    """A row of `image_member`."""
+
+    id: Id
+    image_id: Annotated[str, reference("image_image.id")]
+    member_id: Name
+    status: Annotated[str, column(32)]
+    created_us: int
+    updated_us: int
+
+
+member = define_table(
     "image_member",
     metadata,
-    id_column(),
-    reference("image_id", "image_image.id"),
-    text_column("member_id", NAME_CHARS),
-    text_column("status", 32),
-    time_column("created_us"),
-    time_column("updated_us"),
+    MemberRow,
     sa.UniqueConstraint("image_id", "member_id"),
     sa.Index(None, "member_id"),
 )

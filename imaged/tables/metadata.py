@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from core.sql.columns import new_metadata
+from core.sql.table import new_metadata
 
 metadata = new_metadata()

@@ -5,56 +5,71 @@ Objects, properties and tags share one table, because only their bodies differ.
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    object_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Name, column, define_table, reference
 from imaged.tables.metadata import metadata
 
-namespace = sa.Table(
+
+class NamespaceRow(TypedDict):
+    """A row of `image_metadef_namespace`."""
+
+    id: Id
+    namespace: Annotated[str, column(80)]
+    display_name: Annotated[str | None, column(80)]
+    description: Annotated[str | None, column(500)]
+    visibility: Annotated[str, column(32)]
+    protected: bool
+    owner: Name
+    created_us: int
+    updated_us: int
+
+
+namespace = define_table(
     "image_metadef_namespace",
     metadata,
-    id_column(),
-    text_column("namespace", 80),
-    text_column("display_name", 80, nullable=True),
-    text_column("description", 500, nullable=True),
-    text_column("visibility", 32),
-    flag_column("protected"),
-    text_column("owner", NAME_CHARS),
-    time_column("created_us"),
-    time_column("updated_us"),
+    NamespaceRow,
     sa.UniqueConstraint("namespace"),
 )
 
-definition = sa.Table(
+
+class DefinitionRow(TypedDict):
+    """A row of `image_metadef_definition`."""
+
+    id: Id
+    namespace_id: Annotated[str, reference("image_metadef_namespace.id")]
+    kind: Annotated[str, column(32)]
+    name: Name
+    body: Any
+    created_us: int
+    updated_us: int
+
+
+definition = define_table(
     "image_metadef_definition",
     metadata,
-    id_column(),
-    reference("namespace_id", "image_metadef_namespace.id"),
-    text_column("kind", 32),
-    text_column("name", NAME_CHARS),
-    object_column("body"),
-    time_column("created_us"),
-    time_column("updated_us"),
+    DefinitionRow,
     sa.UniqueConstraint("namespace_id", "kind", "name"),
 )
 
-association = sa.Table(
+
+class AssociationRow(TypedDict):
+    """A row of `image_metadef_association`."""
+
+    id: Id
+    namespace_id: Annotated[str, reference("image_metadef_namespace.id")]
+    name: Annotated[str, column(80)]
+    prefix: Annotated[str | None, column(80)]
+    properties_target: Annotated[str | None, column(80)]
+    created_us: int
+    updated_us: int
+
+
+association = define_table(
     "image_metadef_association",
     metadata,
-    id_column(),
-    reference("namespace_id", "image_metadef_namespace.id"),
-    text_column("name", 80),
-    text_column("prefix", 80, nullable=True),
-    text_column("properties_target", 80, nullable=True),
-    time_column("created_us"),
-    time_column("updated_us"),
+    AssociationRow,
     sa.UniqueConstraint("namespace_id", "name"),
 )

@@ -2,27 +2,36 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
-from core.sql.columns import NAME_CHARS, id_column, object_column, text_column, time_column
+from core.sql.table import Id, Name, Text, column, define_table
 from imaged.tables.metadata import metadata
 
-task = sa.Table(
+
+class TaskRow(TypedDict):
+    """A row of `image_task`."""
+
+    id: Id
+    type: Annotated[str, column(32)]
+    status: Annotated[str, column(32)]
+    owner: Name
+    user_id: Name
+    request_id: str
+    image_id: str | None
+    input: Any | None
+    result: Any | None
+    message: Text
+    created_us: int
+    updated_us: int
+    expires_us: int | None
+
+
+task = define_table(
     "image_task",
     metadata,
-    id_column(),
-    text_column("type", 32),
-    text_column("status", 32),
-    text_column("owner", NAME_CHARS),
-    text_column("user_id", NAME_CHARS),
-    text_column("request_id"),
-    text_column("image_id", nullable=True),
-    object_column("input", nullable=True),
-    object_column("result", nullable=True),
-    sa.Column("message", sa.Text, nullable=False),
-    time_column("created_us"),
-    time_column("updated_us"),
-    time_column("expires_us", nullable=True),
+    TaskRow,
     sa.Index(None, "image_id"),
     sa.Index(None, "status"),
 )

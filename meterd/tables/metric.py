@@ -2,85 +2,91 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
-from core.sql.columns import (
-    NAME_CHARS,
-    id_column,
-    number_column,
-    object_column,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Indexed, Name, column, define_table, reference
 from meterd.tables.metadata import metadata
 
 RESOURCE_NAME_CHARS = 289
 UNIT_CHARS = 31
 
-archive_policy = sa.Table(
-    "meter_archive_policy",
-    metadata,
-    text_column("name", NAME_CHARS, primary_key=True),
-    number_column("back_window"),
-    object_column("definition"),  # See `meterd.metrics.archive_policy.Span`.
-    object_column("aggregation_methods"),
-)
 
-archive_policy_rule = sa.Table(
-    "meter_archive_policy_rule",
-    metadata,
-    text_column("name", NAME_CHARS, primary_key=True),
-    text_column("metric_pattern", NAME_CHARS),
-    sa.Column(
-        "archive_policy_name",
-        sa.String(NAME_CHARS),
-        sa.ForeignKey("meter_archive_policy.name"),
-        nullable=False,
-        index=True,
-    ),
-)
+class ArchivePolicyRow(TypedDict):
+    """A row of `meter_archive_policy`."""
 
-resource_type = sa.Table(
-    "meter_resource_type",
-    metadata,
-    text_column("name", NAME_CHARS, primary_key=True),
-    object_column("attributes"),  # See `meterd.metrics.attributes`.
-)
+    name: Annotated[Name, column(primary_key=True)]
+    back_window: int
+    definition: Any  # See `meterd.metrics.archive_policy.Span`.
+    aggregation_methods: Any
 
-# Each row is one revision of a resource. The revision without an end time is the current one.
-resource = sa.Table(
-    "meter_resource",
-    metadata,
-    id_column(),
-    sa.Column("revision", sa.BigInteger, primary_key=True, autoincrement=False),
-    time_column("revision_start_us"),
-    time_column("revision_end_us", nullable=True),
-    text_column("type", NAME_CHARS, index=True),
-    text_column("original_resource_id", RESOURCE_NAME_CHARS),
-    text_column("creator_user_id", NAME_CHARS),
-    text_column("creator_project_id", index=True),
-    text_column("user_id", NAME_CHARS, nullable=True),
-    text_column("project_id", NAME_CHARS, nullable=True, index=True),
-    time_column("started_us"),
-    time_column("ended_us", nullable=True, index=True),
-    object_column("attributes"),
-)
 
-metric = sa.Table(
+archive_policy = define_table("meter_archive_policy", metadata, ArchivePolicyRow)
+
+
+class ArchivePolicyRuleRow(TypedDict):
+    """A row of `meter_archive_policy_rule`."""
+
+    name: Annotated[Name, column(primary_key=True)]
+    metric_pattern: Name
+    archive_policy_name: Annotated[
+        Name, reference("meter_archive_policy.name", ondelete=None, index=True)
+    ]
+
+
+archive_policy_rule = define_table("meter_archive_policy_rule", metadata, ArchivePolicyRuleRow)
+
+
+class ResourceTypeRow(TypedDict):
+    """A row of `meter_resource_type`."""
+
+    name: Annotated[Name, column(primary_key=True)]
+    attributes: Any  # See `meterd.metrics.attributes`.
+
+
+resource_type = define_table("meter_resource_type", metadata, ResourceTypeRow)
+
+
+class ResourceRow(TypedDict):
+    """A row of `meter_resource`."""
+
+    # Each row is one revision of a resource. The revision without an end time is the current one.
+    id: Id
+    revision: Annotated[int, column(primary_key=True, autoincrement=False)]
+    revision_start_us: int
+    revision_end_us: int | None
+    type: Annotated[Name, column(index=True)]
+    original_resource_id: Annotated[str, column(289)]
+    creator_user_id: Name
+    creator_project_id: Indexed
+    user_id: Name | None
+    project_id: Annotated[Name | None, column(index=True)]
+    started_us: int
+    ended_us: Annotated[int | None, column(index=True)]
+    attributes: Any
+
+
+resource = define_table("meter_resource", metadata, ResourceRow)
+
+
+class MetricRow(TypedDict):
+    """A row of `meter_metric`."""
+
+    id: Id
+    archive_policy_name: Annotated[
+        Name, reference("meter_archive_policy.name", ondelete=None, index=True)
+    ]
+    creator_user_id: Name
+    creator_project_id: Indexed
+    resource_id: str | None
+    name: Name | None
+    unit: Annotated[str | None, column(31)]
+
+
+metric = define_table(
     "meter_metric",
     metadata,
-    id_column(),
-    sa.Column(
-        "archive_policy_name",
-        sa.String(NAME_CHARS),
-        sa.ForeignKey("meter_archive_policy.name"),
-        nullable=False,
-        index=True,
-    ),
-    text_column("creator_user_id", NAME_CHARS),
-    text_column("creator_project_id", index=True),
-    text_column("resource_id", nullable=True),
-    text_column("name", NAME_CHARS, nullable=True),
-    text_column("unit", UNIT_CHARS, nullable=True),
+    MetricRow,
     sa.UniqueConstraint("resource_id", "name"),
 )

@@ -5,21 +5,30 @@ Points are not stored in SQL: see `meterd.contract`.
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
-from core.sql.columns import NAME_CHARS, id_column, object_column, text_column, time_column
+from core.sql.table import Id, Name, column, define_table
 from meterd.tables.metadata import metadata
 
-series = sa.Table(
+
+class SeriesRow(TypedDict):
+    """A row of `meter_series`."""
+
+    id: Id
+    project_id: str
+    name: Name
+    digest: str  # Digest of all labels.
+    labels: Any
+    created_us: int
+    seen_us: Annotated[int, column(index=True)]  # Time of the last write, accurate to a day.
+
+
+series = define_table(
     "meter_series",
     metadata,
-    id_column(),
-    text_column("project_id"),
-    text_column("name", NAME_CHARS),
-    text_column("digest"),  # Digest of all labels.
-    object_column("labels"),
-    time_column("created_us"),
-    time_column("seen_us", index=True),  # Time of the last write, accurate to a day.
+    SeriesRow,
     sa.UniqueConstraint("project_id", "digest"),
     sa.Index(None, "project_id", "name"),
 )

@@ -2,61 +2,71 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
 from core.sql.change_log import change_table
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    object_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Name, column, define_table, reference
 from networkd.tables.metadata import metadata
 
-host = sa.Table(
-    "network_host",
-    metadata,
-    text_column("host", NAME_CHARS, primary_key=True),
-    text_column("version"),
-    text_column("tunnel_address"),
-    object_column("ports"),
-    object_column("routers"),
-    object_column("physical"),
-    object_column("mtus"),
-    object_column("faults"),
-    object_column("retained"),
-    time_column("started_us"),
-    time_column("heartbeat_us"),
-)
+
+class HostRow(TypedDict):
+    """A row of `network_host`."""
+
+    host: Annotated[Name, column(primary_key=True)]
+    version: str
+    tunnel_address: str
+    ports: Any
+    routers: Any
+    physical: Any
+    mtus: Any
+    faults: Any
+    retained: Any
+    started_us: int
+    heartbeat_us: int
+
+
+host = define_table("network_host", metadata, HostRow)
 
 change = change_table("network_change", metadata)
 
-# Ports and routers that were sent to a host and whose removal it has not confirmed.
-sent_state = sa.Table(
-    "network_sent_state",
-    metadata,
-    text_column("host", NAME_CHARS, primary_key=True),
-    text_column("resource_id", primary_key=True),
-)
 
-agent = sa.Table(
+class SentStateRow(TypedDict):
+    """A row of `network_sent_state`."""
+
+    # Ports and routers that were sent to a host and whose removal it has not confirmed.
+    host: Annotated[Name, column(primary_key=True)]
+    resource_id: Id
+
+
+sent_state = define_table("network_sent_state", metadata, SentStateRow)
+
+
+class AgentRow(TypedDict):
+    """A row of `network_agent`."""
+
+    id: Id
+    host: Annotated[Name, column(index=True)]
+    kind: str
+    description: Name
+    admin_state_up: bool
+    created_us: int
+
+
+agent = define_table(
     "network_agent",
     metadata,
-    id_column(),
-    text_column("host", NAME_CHARS, index=True),
-    text_column("kind"),
-    text_column("description", NAME_CHARS),
-    flag_column("admin_state_up"),
-    time_column("created_us"),
+    AgentRow,
     sa.UniqueConstraint("host", "kind"),
 )
 
-dhcp = sa.Table(
-    "network_dhcp",
-    metadata,
-    reference("network_id", "network_network.id", primary_key=True),
-    text_column("host", NAME_CHARS, primary_key=True),
-)
+
+class DhcpRow(TypedDict):
+    """A row of `network_dhcp`."""
+
+    network_id: Annotated[str, reference("network_network.id", primary_key=True)]
+    host: Annotated[Name, column(primary_key=True)]
+
+
+dhcp = define_table("network_dhcp", metadata, DhcpRow)

@@ -2,35 +2,26 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, TypedDict
 
 import sqlalchemy as sa
 
-from core.sql.columns import (
-    NAME_CHARS,
-    id_column,
-    new_metadata,
-    number_column,
-    object_column,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Indexed, Name, new_metadata
 
 metadata = new_metadata()
 
 
-def standard() -> list[sa.Column[Any]]:
-    """Return the columns for ID, owner, name, description, tags, times and revision."""
-    return [
-        id_column(),
-        text_column("project_id", index=True),
-        text_column("name", NAME_CHARS),
-        text_column("description", NAME_CHARS),
-        object_column("tags"),
-        time_column("created_us"),
-        time_column("updated_us"),
-        number_column("revision_number"),
-    ]
+class StandardRow(TypedDict):
+    """The columns that all tenant resources have."""
+
+    id: Id
+    project_id: Indexed
+    name: Name
+    description: Name
+    tags: list[str]
+    created_us: int
+    updated_us: int
+    revision_number: int
 
 
 def partial_unique_index(name: str, condition: str, *columns: sa.Column[Any]) -> sa.Index:

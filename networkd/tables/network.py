@@ -2,63 +2,62 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, Any
 
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    number_column,
-    object_column,
-    reference,
-    text_column,
-)
-from networkd.tables.metadata import metadata, standard
+from core.sql.table import Indexed, Name, column, define_table, reference
+from networkd.tables.metadata import StandardRow, metadata
 
-network = sa.Table(
-    "network_network",
-    metadata,
-    *standard(),
-    flag_column("admin_state_up"),
-    flag_column("shared"),
-    flag_column("external"),
-    flag_column("is_default"),
-    flag_column("port_security_enabled"),
-    number_column("mtu"),
-    text_column("kind"),
-    text_column("physical", NAME_CHARS),
-    number_column("number", nullable=True, unique=True),
-    text_column("dns_domain", NAME_CHARS),
-    object_column("availability_zone_hints"),
-)
 
-subnet = sa.Table(
-    "network_subnet",
-    metadata,
-    *standard(),
-    reference("network_id", "network_network.id", index=True),
-    number_column("ip_version"),
-    text_column("cidr"),
-    text_column("gateway_ip", nullable=True),
-    flag_column("enable_dhcp"),
-    text_column("ipv6_ra_mode", nullable=True),
-    text_column("ipv6_address_mode", nullable=True),
-    text_column("subnetpool_id", nullable=True, index=True),
-    object_column("allocation_pools"),
-    object_column("dns_nameservers"),
-    object_column("host_routes"),
-    object_column("service_types"),
-)
+class NetworkRow(StandardRow):
+    """A row of `network_network`."""
 
-subnetpool = sa.Table(
-    "network_subnetpool",
-    metadata,
-    *standard(),
-    number_column("ip_version"),
-    object_column("prefixes"),
-    number_column("min_prefixlen"),
-    number_column("max_prefixlen"),
-    number_column("default_prefixlen"),
-    number_column("default_quota", nullable=True),
-    flag_column("shared"),
-    flag_column("is_default"),
-)
+    admin_state_up: bool
+    shared: bool
+    external: bool
+    is_default: bool
+    port_security_enabled: bool
+    mtu: int
+    kind: str
+    physical: Name
+    number: Annotated[int | None, column(unique=True)]
+    dns_domain: Name
+    availability_zone_hints: Any
+
+
+network = define_table("network_network", metadata, NetworkRow)
+
+
+class SubnetRow(StandardRow):
+    """A row of `network_subnet`."""
+
+    network_id: Annotated[str, reference("network_network.id", index=True)]
+    ip_version: int
+    cidr: str
+    gateway_ip: str | None
+    enable_dhcp: bool
+    ipv6_ra_mode: str | None
+    ipv6_address_mode: str | None
+    subnetpool_id: Indexed | None
+    allocation_pools: Any
+    dns_nameservers: Any
+    host_routes: Any
+    service_types: Any
+
+
+subnet = define_table("network_subnet", metadata, SubnetRow)
+
+
+class SubnetpoolRow(StandardRow):
+    """A row of `network_subnetpool`."""
+
+    ip_version: int
+    prefixes: Any
+    min_prefixlen: int
+    max_prefixlen: int
+    default_prefixlen: int
+    default_quota: int | None
+    shared: bool
+    is_default: bool
+
+
+subnetpool = define_table("network_subnetpool", metadata, SubnetpoolRow)

@@ -2,37 +2,37 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    number_column,
-    object_column,
-    reference,
-    text_column,
-    time_column,
-)
-from networkd.tables.metadata import metadata, partial_unique_index, standard
+from core.sql.table import Id, Name, column, define_table, reference
+from networkd.tables.metadata import StandardRow, metadata, partial_unique_index
 
-port = sa.Table(
+
+class PortRow(StandardRow):
+    """A row of `network_port`."""
+
+    network_id: Annotated[str, reference("network_network.id")]
+    mac_address: str
+    admin_state_up: bool
+    status: str
+    device_id: Annotated[Name, column(index=True)]
+    device_owner: Name
+    host: Annotated[Name, column(index=True)]
+    vnic_type: str
+    profile: Any
+    port_security_enabled: bool
+    allowed_address_pairs: Any
+    extra_dhcp_opts: Any
+    dns_name: Name
+    dns_name_set_us: int
+
+
+port = define_table(
     "network_port",
     metadata,
-    *standard(),
-    reference("network_id", "network_network.id"),
-    text_column("mac_address"),
-    flag_column("admin_state_up"),
-    text_column("status"),
-    text_column("device_id", NAME_CHARS, index=True),
-    text_column("device_owner", NAME_CHARS),
-    text_column("host", NAME_CHARS, index=True),
-    text_column("vnic_type"),
-    object_column("profile"),
-    flag_column("port_security_enabled"),
-    object_column("allowed_address_pairs"),
-    object_column("extra_dhcp_opts"),
-    text_column("dns_name", NAME_CHARS),
-    time_column("dns_name_set_us"),
+    PortRow,
     sa.UniqueConstraint("network_id", "mac_address"),
     sa.Index(None, "network_id", "host"),
 )
@@ -40,37 +40,44 @@ partial_unique_index(
     "uq_network_port_dhcp", "device_owner = 'network:dhcp'", port.c.network_id, port.c.device_id
 )
 
-address = sa.Table(
+
+class AddressRow(TypedDict):
+    """A row of `network_address`."""
+
+    subnet_id: Annotated[str, reference("network_subnet.id", primary_key=True)]
+    address: Id
+    # The address bytes in hexadecimal, which sort correctly, unlike the text form.
+    packed: str
+    port_id: Annotated[str, reference("network_port.id", index=True)]
+    position: int
+
+
+address = define_table(
     "network_address",
     metadata,
-    reference("subnet_id", "network_subnet.id", primary_key=True),
-    text_column("address", primary_key=True),
-    # The address bytes in hexadecimal, which sort correctly, unlike the text form.
-    text_column("packed"),
-    reference("port_id", "network_port.id", index=True),
-    number_column("position"),
+    AddressRow,
     sa.UniqueConstraint("subnet_id", "packed"),
 )
 
-quarantine = sa.Table(
-    "network_quarantine",
-    metadata,
-    reference("subnet_id", "network_subnet.id", primary_key=True),
-    text_column("address", primary_key=True),
-    text_column("port_id"),
-    sa.Column(
-        "host",
-        sa.String(NAME_CHARS),
-        sa.ForeignKey("network_host.host", ondelete="CASCADE"),
-        primary_key=True,
-        index=True,
-    ),
-    number_column("number"),  # Number of the last change before the address left the host.
-)
 
-port_group = sa.Table(
-    "network_port_group",
-    metadata,
-    reference("port_id", "network_port.id", primary_key=True),
-    reference("group_id", "network_security_group.id", primary_key=True, index=True),
-)
+class QuarantineRow(TypedDict):
+    """A row of `network_quarantine`."""
+
+    subnet_id: Annotated[str, reference("network_subnet.id", primary_key=True)]
+    address: Id
+    port_id: str
+    host: Annotated[Name, reference("network_host.host", primary_key=True, index=True)]
+    number: int  # Number of the last change before the address left the host.
+
+
+quarantine = define_table("network_quarantine", metadata, QuarantineRow)
+
+
+class PortGroupRow(TypedDict):
+    """A row of `network_port_group`."""
+
+    port_id: Annotated[str, reference("network_port.id", primary_key=True)]
+    group_id: Annotated[str, reference("network_security_group.id", primary_key=True, index=True)]
+
+
+port_group = define_table("network_port_group", metadata, PortGroupRow)

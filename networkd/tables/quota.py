@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import TypedDict
 
-from core.sql.columns import number_column, text_column
+from core.sql.table import Id, define_table
 from networkd.tables.metadata import metadata
 
-quota = sa.Table(
-    "network_quota",
-    metadata,
-    text_column("project_id", primary_key=True),
-    text_column("resource", primary_key=True),
-    number_column("hard_limit"),
-)
+
+class QuotaRow(TypedDict):
+    """A row of `network_quota`."""
+
+    project_id: Id
+    resource: Id
+    hard_limit: int
+
+
+quota = define_table("network_quota", metadata, QuotaRow)

@@ -2,44 +2,47 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Any
+
 import sqlalchemy as sa
 
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    number_column,
-    object_column,
-    reference,
-    text_column,
-)
-from networkd.tables.metadata import metadata, standard
+from core.sql.table import Indexed, Name, column, define_table, reference
+from networkd.tables.metadata import StandardRow, metadata
 
-router = sa.Table(
-    "network_router",
-    metadata,
-    *standard(),
-    flag_column("admin_state_up"),
-    flag_column("enable_snat"),
-    text_column("gateway_port_id", nullable=True),
-    text_column("gateway_network_id", nullable=True, index=True),
-    text_column("host", NAME_CHARS, index=True),
-    flag_column("up"),
-    object_column("routes"),
-    object_column("availability_zone_hints"),
-)
 
-floatingip = sa.Table(
+class RouterRow(StandardRow):
+    """A row of `network_router`."""
+
+    admin_state_up: bool
+    enable_snat: bool
+    gateway_port_id: str | None
+    gateway_network_id: Indexed | None
+    host: Annotated[Name, column(index=True)]
+    up: bool
+    routes: Any
+    availability_zone_hints: Any
+
+
+router = define_table("network_router", metadata, RouterRow)
+
+
+class FloatingipRow(StandardRow):
+    """A row of `network_floatingip`."""
+
+    floating_network_id: Annotated[str, reference("network_network.id", index=True)]
+    floating_ip_address: str
+    floating_port_id: Indexed
+    port_id: Indexed | None
+    fixed_ip_address: str | None
+    router_id: Indexed | None
+    dns_name: Name
+    dns_domain: Name
+
+
+floatingip = define_table(
     "network_floatingip",
     metadata,
-    *standard(),
-    reference("floating_network_id", "network_network.id", index=True),
-    text_column("floating_ip_address"),
-    text_column("floating_port_id", index=True),
-    text_column("port_id", nullable=True, index=True),
-    text_column("fixed_ip_address", nullable=True),
-    text_column("router_id", nullable=True, index=True),
-    text_column("dns_name", NAME_CHARS),
-    text_column("dns_domain", NAME_CHARS),
+    FloatingipRow,
     sa.UniqueConstraint("floating_network_id", "floating_ip_address"),
     sa.UniqueConstraint(
         "port_id",
@@ -49,16 +52,18 @@ floatingip = sa.Table(
     ),
 )
 
-forwarding = sa.Table(
-    "network_forwarding",
-    metadata,
-    *standard(),
-    reference("floatingip_id", "network_floatingip.id", index=True),
-    text_column("protocol"),
-    number_column("external_first"),
-    number_column("external_last"),
-    text_column("internal_port_id", index=True),
-    text_column("internal_ip_address"),
-    number_column("internal_first"),
-    number_column("internal_last"),
-)
+
+class ForwardingRow(StandardRow):
+    """A row of `network_forwarding`."""
+
+    floatingip_id: Annotated[str, reference("network_floatingip.id", index=True)]
+    protocol: str
+    external_first: int
+    external_last: int
+    internal_port_id: Indexed
+    internal_ip_address: str
+    internal_first: int
+    internal_last: int
+
+
+forwarding = define_table("network_forwarding", metadata, ForwardingRow)

@@ -2,39 +2,45 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, Any
 
-from core.sql.columns import flag_column, number_column, object_column, reference, text_column
-from networkd.tables.metadata import metadata, partial_unique_index, standard
+from core.sql.table import Indexed, define_table, reference
+from networkd.tables.metadata import StandardRow, metadata, partial_unique_index
 
-security_group = sa.Table(
-    "network_security_group",
-    metadata,
-    *standard(),
-    flag_column("stateful"),
-    flag_column("is_default"),
-)
 
-security_group_rule = sa.Table(
-    "network_security_group_rule",
-    metadata,
-    *standard(),
-    reference("security_group_id", "network_security_group.id", index=True),
-    text_column("direction"),
-    text_column("ethertype"),
-    text_column("protocol", nullable=True),
-    number_column("port_range_min", nullable=True),
-    number_column("port_range_max", nullable=True),
-    text_column("remote_ip_prefix", nullable=True),
-    text_column("remote_group_id", nullable=True, index=True),
-    text_column("remote_address_group_id", nullable=True, index=True),
-)
+class SecurityGroupRow(StandardRow):
+    """A row of `network_security_group`."""
+
+    stateful: bool
+    is_default: bool
+
+
+security_group = define_table("network_security_group", metadata, SecurityGroupRow)
+
+
+class SecurityGroupRuleRow(StandardRow):
+    """A row of `network_security_group_rule`."""
+
+    security_group_id: Annotated[str, reference("network_security_group.id", index=True)]
+    direction: str
+    ethertype: str
+    protocol: str | None
+    port_range_min: int | None
+    port_range_max: int | None
+    remote_ip_prefix: str | None
+    remote_group_id: Indexed | None
+    remote_address_group_id: Indexed | None
+
+
+security_group_rule = define_table("network_security_group_rule", metadata, SecurityGroupRuleRow)
 
 partial_unique_index("uq_network_security_group_default", "is_default", security_group.c.project_id)
 
-address_group = sa.Table(
-    "network_address_group",
-    metadata,
-    *standard(),
-    object_column("addresses"),
-)
+
+class AddressGroupRow(StandardRow):
+    """A row of `network_address_group`."""
+
+    addresses: Any
+
+
+address_group = define_table("network_address_group", metadata, AddressGroupRow)

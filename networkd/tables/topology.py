@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import TypedDict
 
-from core.sql.columns import id_column, text_column
+from core.sql.table import Id, define_table
 from networkd.tables.metadata import metadata
 
-topology = sa.Table(
-    "network_topology",
-    metadata,
-    id_column("project_id"),
-    text_column("network_id"),
-    text_column("router_id"),
-)
+
+class TopologyRow(TypedDict):
+    """A row of `network_topology`."""
+
+    project_id: Id
+    network_id: str
+    router_id: str
+
+
+topology = define_table("network_topology", metadata, TopologyRow)

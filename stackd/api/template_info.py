@@ -11,8 +11,8 @@ from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Route
 from core.api.schema import any_object
-from core.sql.columns import NAME_CHARS
 from core.sql.rows import Row
+from core.sql.table import NAME_CHARS
 from stackd import custom_constraints, sources
 from stackd.admin_rights import contributing_admins
 from stackd.api.lookup import require_own_project, stack_owner

@@ -6,34 +6,35 @@ to.
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
-from core.sql.columns import (
-    NAME_CHARS,
-    id_column,
-    number_column,
-    object_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Name, Text, define_table, reference
 from stackd.tables.metadata import metadata
 
-change_set = sa.Table(
+
+class ChangeSetRow(TypedDict):
+    """A row of `stack_change_set`."""
+
+    id: Id
+    stack_id: Annotated[str, reference("stack_stack.id", index=True)]
+    name: Name
+    description: Text
+    kind: str
+    status: str
+    reason: Text
+    execution: str
+    request: Any
+    changes: Any
+    revision: int
+    size_bytes: int
+    created_us: int
+
+
+change_set = define_table(
     "stack_change_set",
     metadata,
-    id_column(),
-    reference("stack_id", "stack_stack.id", index=True),
-    text_column("name", NAME_CHARS),
-    sa.Column("description", sa.Text, nullable=False),
-    text_column("kind"),
-    text_column("status"),
-    sa.Column("reason", sa.Text, nullable=False),
-    text_column("execution"),
-    object_column("request"),
-    object_column("changes"),
-    number_column("revision"),
-    number_column("size_bytes"),
-    time_column("created_us"),
+    ChangeSetRow,
     sa.Index(None, "stack_id", "name", unique=True),
 )

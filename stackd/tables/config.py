@@ -2,29 +2,25 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Any, TypedDict
 
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    object_column,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Indexed, Name, Text, define_table
 from stackd.tables.metadata import metadata
 
-config = sa.Table(
-    "stack_config",
-    metadata,
-    id_column(),
-    text_column("project_id", index=True),
-    text_column("name", NAME_CHARS),
-    text_column("group", NAME_CHARS),
-    sa.Column("config", sa.Text, nullable=False),
-    flag_column("structured"),
-    object_column("inputs"),
-    object_column("outputs"),
-    object_column("options"),
-    time_column("created_us"),
-)
+
+class ConfigRow(TypedDict):
+    """A row of `stack_config`."""
+
+    id: Id
+    project_id: Indexed
+    name: Name
+    group: Name
+    config: Text
+    structured: bool
+    inputs: Any
+    outputs: Any
+    options: Any
+    created_us: int
+
+
+config = define_table("stack_config", metadata, ConfigRow)

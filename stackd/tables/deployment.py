@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, Any, TypedDict
 
-from core.sql.columns import NAME_CHARS, id_column, object_column, text_column, time_column
+from core.sql.table import Id, Indexed, Name, Text, column, define_table
 from stackd.tables.metadata import metadata
 
-deployment = sa.Table(
-    "stack_deployment",
-    metadata,
-    id_column(),
-    text_column("project_id", index=True),
-    text_column("config_id"),
-    text_column("server_id", NAME_CHARS, index=True),
-    text_column("action"),
-    text_column("status"),
-    sa.Column("status_reason", sa.Text, nullable=False),
-    object_column("input_values"),
-    object_column("output_values"),
-    time_column("created_us"),
-    time_column("updated_us", nullable=True),
-)
+
+class DeploymentRow(TypedDict):
+    """A row of `stack_deployment`."""
+
+    id: Id
+    project_id: Indexed
+    config_id: str
+    server_id: Annotated[Name, column(index=True)]
+    action: str
+    status: str
+    status_reason: Text
+    input_values: Any
+    output_values: Any
+    created_us: int
+    updated_us: int | None
+
+
+deployment = define_table("stack_deployment", metadata, DeploymentRow)

@@ -2,30 +2,32 @@
 
 from __future__ import annotations
 
+from typing import Annotated, TypedDict
+
 import sqlalchemy as sa
 
-from core.sql.columns import (
-    NAME_CHARS,
-    id_column,
-    number_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Name, Text, define_table, reference
 from stackd.tables.metadata import metadata
 
-event = sa.Table(
+
+class EventRow(TypedDict):
+    """A row of `stack_event`."""
+
+    id: Id
+    stack_id: Annotated[str, reference("stack_stack.id", index=True)]
+    number: int
+    resource_name: Name
+    resource_type: Name
+    physical_id: Name | None
+    action: str
+    status: str
+    reason: Text
+    created_us: int
+
+
+event = define_table(
     "stack_event",
     metadata,
-    id_column(),
-    reference("stack_id", "stack_stack.id", index=True),
-    number_column("number"),
-    text_column("resource_name", NAME_CHARS),
-    text_column("resource_type", NAME_CHARS),
-    text_column("physical_id", NAME_CHARS, nullable=True),
-    text_column("action"),
-    text_column("status"),
-    sa.Column("reason", sa.Text, nullable=False),
-    time_column("created_us"),
+    EventRow,
     sa.Index(None, "stack_id", "number"),  # Each new event looks up the latest number.
 )

@@ -5,18 +5,27 @@ A name belongs to one stack at a time.
 
 from __future__ import annotations
 
+from typing import Annotated, Any, TypedDict
+
 import sqlalchemy as sa
 
-from core.sql.columns import NAME_CHARS, id_column, object_column, reference, text_column
+from core.sql.table import Id, Name, define_table, reference
 from stackd.tables.metadata import metadata
 
-export = sa.Table(
+
+class ExportRow(TypedDict):
+    """A row of `stack_export`."""
+
+    id: Id
+    project_id: str
+    name: Name
+    value: Any
+    stack_id: Annotated[str, reference("stack_stack.id", index=True)]
+
+
+export = define_table(
     "stack_export",
     metadata,
-    id_column(),
-    text_column("project_id"),
-    text_column("name", NAME_CHARS),
-    object_column("value"),
-    reference("stack_id", "stack_stack.id", index=True),
+    ExportRow,
     sa.Index(None, "project_id", "name", unique=True),
 )

@@ -13,40 +13,34 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, Any, TypedDict
 
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    number_column,
-    object_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Name, Text, define_table, reference
 from stackd.tables.metadata import metadata
 
-resource = sa.Table(
-    "stack_resource",
-    metadata,
-    id_column(),
-    reference("stack_id", "stack_stack.id", index=True),
-    text_column("name", NAME_CHARS),
-    text_column("type", NAME_CHARS),
-    text_column("resolved_type", NAME_CHARS),
-    text_column("physical_id", NAME_CHARS, nullable=True),
-    text_column("action"),
-    text_column("status"),
-    sa.Column("reason", sa.Text, nullable=False),
-    number_column("revision"),
-    flag_column("replaced"),
-    text_column("deletion_policy"),
-    object_column("properties"),
-    object_column("attributes"),
-    object_column("metadata"),
-    object_column("requires"),
-    object_column("data"),
-    time_column("created_us"),
-    time_column("updated_us"),
-)
+
+class ResourceRow(TypedDict):
+    """A row of `stack_resource`."""
+
+    id: Id
+    stack_id: Annotated[str, reference("stack_stack.id", index=True)]
+    name: Name
+    type: Name
+    resolved_type: Name
+    physical_id: Name | None
+    action: str
+    status: str
+    reason: Text
+    revision: int
+    replaced: bool
+    deletion_policy: str
+    properties: Any
+    attributes: Any
+    metadata: Any
+    requires: Any
+    data: Any
+    created_us: int
+    updated_us: int
+
+
+resource = define_table("stack_resource", metadata, ResourceRow)

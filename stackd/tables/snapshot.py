@@ -6,28 +6,23 @@ images and backups of its resources.
 
 from __future__ import annotations
 
-import sqlalchemy as sa
+from typing import Annotated, Any, TypedDict
 
-from core.sql.columns import (
-    NAME_CHARS,
-    id_column,
-    number_column,
-    object_column,
-    reference,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Name, Text, define_table, reference
 from stackd.tables.metadata import metadata
 
-snapshot = sa.Table(
-    "stack_snapshot",
-    metadata,
-    id_column(),
-    reference("stack_id", "stack_stack.id", index=True),
-    text_column("name", NAME_CHARS),
-    text_column("status"),
-    sa.Column("reason", sa.Text, nullable=False),
-    object_column("data"),
-    number_column("size_bytes"),
-    time_column("created_us"),
-)
+
+class SnapshotRow(TypedDict):
+    """A row of `stack_snapshot`."""
+
+    id: Id
+    stack_id: Annotated[str, reference("stack_stack.id", index=True)]
+    name: Name
+    status: str
+    reason: Text
+    data: Any
+    size_bytes: int
+    created_us: int
+
+
+snapshot = define_table("stack_snapshot", metadata, SnapshotRow)

@@ -11,42 +11,43 @@
 
 from __future__ import annotations
 
+from typing import Any, TypedDict
+
 import sqlalchemy as sa
 
-from core.sql.columns import (
-    NAME_CHARS,
-    flag_column,
-    id_column,
-    number_column,
-    object_column,
-    text_column,
-    time_column,
-)
+from core.sql.table import Id, Indexed, Name, Text, define_table
 from stackd.tables.metadata import metadata
 
-stack = sa.Table(
+
+class StackRow(TypedDict):
+    """A row of `stack_stack`."""
+
+    id: Id
+    name: Name
+    project_id: Indexed
+    user_id: str
+    user_name: Name
+    owner_id: Indexed | None
+    root_id: Indexed
+    action: str
+    status: str
+    reason: Text
+    revision: int
+    definition: Any
+    previous_definition: Any | None
+    timeout_min: int | None
+    disable_rollback: bool
+    tags: Any
+    created_us: int
+    updated_us: int | None
+    started_us: int
+    deleted_us: int
+    summary: Any
+
+
+stack = define_table(
     "stack_stack",
     metadata,
-    id_column(),
-    text_column("name", NAME_CHARS),
-    text_column("project_id", index=True),
-    text_column("user_id"),
-    text_column("user_name", NAME_CHARS),
-    text_column("owner_id", nullable=True, index=True),
-    text_column("root_id", index=True),
-    text_column("action"),
-    text_column("status"),
-    sa.Column("reason", sa.Text, nullable=False),
-    number_column("revision"),
-    object_column("definition"),
-    object_column("previous_definition", nullable=True),
-    number_column("timeout_min", nullable=True),
-    flag_column("disable_rollback"),
-    object_column("tags"),
-    time_column("created_us"),
-    time_column("updated_us", nullable=True),
-    time_column("started_us"),
-    time_column("deleted_us"),
-    object_column("summary"),
+    StackRow,
     sa.Index(None, "project_id", "name", "deleted_us", unique=True),
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypedDict
 
 import aiosqlite
 import pytest
@@ -17,14 +17,21 @@ from core.jobs.attempt import AttemptLost, confirm
 from core.jobs.queue import Job, JobQueue, Requester, job_table
 from core.jobs.worker import HOLD_S, Finish, JobHandler, Worker
 from core.sql import rows, sqlite
-from core.sql.columns import id_column, text_column
 from core.sql.database import Connection, Database
 from core.sql.rows import Row
+from core.sql.table import Id, define_table
 from tests.support.databases import FakeClockDatabase, open_database
 from tests.support.identity_harness import FakeClockEnv
 
 METADATA = sa.MetaData()
-RESOURCES = sa.Table("things", METADATA, id_column(), text_column("state"))
+
+
+class ThingRow(TypedDict):
+    id: Id
+    state: str
+
+
+RESOURCES = define_table("things", METADATA, ThingRow)
 QUEUE = JobQueue(job_table("work", METADATA))
 
 
