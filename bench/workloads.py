@@ -269,7 +269,9 @@ class StreamWorkload:
                 if not (received // MIB) % COMPARED_EVERY:
                     offset = received % MIB
                     if part != piece[offset : offset + len(part)]:
-                        raise Failed(f"the downloaded data differs from the upload at offset {received}")
+                        raise Failed(
+                            f"the downloaded data differs from the upload at offset {received}"
+                        )
                 received += len(part)
         if received != self._size:
             raise Failed("wrong length")

@@ -17,7 +17,10 @@ from core.json_types import JsonObject
 
 
 class Action(NamedTuple):
-    """An action definition, in which `body` is the type of the value under its name."""
+    """The definition of an API action, such as `os-extend`.
+
+    The request body has the form `{name: arguments}`, and `body` is the type of the arguments.
+    """
 
     name: str
     rule: str
