@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any
 from urllib.parse import urlencode
 
 from core.api.call import ApiRequest
-from core.api.query import page_of
+from core.api.query import R, page_of
+from core.json_types import JsonObject
 
 PAGE_ROWS_MAX = 10_000
 
-Render = Callable[[ApiRequest, dict[str, Any]], dict[str, Any]]
+Render = Callable[[ApiRequest, R], JsonObject]
 
 
 def collection(
-    call: ApiRequest, name: str, rows: Iterable[dict[str, Any]], render: Render, *filters: str
-) -> dict[str, Any]:
+    call: ApiRequest, name: str, rows: Iterable[R], render: Render[R], *filters: str
+) -> JsonObject:
     """Return one page of `rows` under the key `name`, with Identity API links.
 
     `rows` must be sorted by ID, and `render` converts each row.
@@ -26,10 +26,10 @@ def collection(
     page = page_of(rows, call.query, *filters, limit_max=PAGE_ROWS_MAX)
     self_url = call.base + call.route.path.format(**call.variables)
     query = f"?{call.request.query}" if call.request.query else ""
-    links: dict[str, Any] = {"next": None, "self": self_url + query, "previous": None}
-    body: dict[str, Any] = {name: [render(call, row) for row in page.rows], "links": links}
+    links: JsonObject = {"next": None, "self": self_url + query, "previous": None}
+    body: JsonObject = {name: [render(call, row) for row in page.rows], "links": links}
     if page.truncated:
         fields = [field for field in call.query.fields if field[0] != "marker"]
-        links["next"] = self_url + "?" + urlencode([*fields, ("marker", page.rows[-1]["id"])])
+        links["next"] = self_url + "?" + urlencode([*fields, ("marker", str(page.rows[-1]["id"]))])
         body["truncated"] = True
     return body

@@ -8,13 +8,15 @@ Identity API reference. Attributes that an operation does not declare as filters
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import Generic, NamedTuple, TypeVar
 from urllib.parse import parse_qsl
 
 from core.api.fault import bad_request
 
 LIMIT_MAX = 10_000
 FIELD_COUNT_MAX = 100
+
+R = TypeVar("R", bound=Mapping[str, object])  # A row type with the key `id`.
 
 COMPARATORS: Mapping[str, Callable[[str, str], bool]] = {
     "contains": lambda value, operand: operand in value,
@@ -34,7 +36,7 @@ class InexactFilter(NamedTuple):
     comparator: str
     operand: str
 
-    def matches(self, row: Mapping[str, Any]) -> bool:
+    def matches(self, row: Mapping[str, object]) -> bool:
         """Return True if a row passes the filter; a missing attribute never passes."""
         value = row.get(self.attribute)
         return isinstance(value, str) and COMPARATORS[self.comparator](value, self.operand)
@@ -108,14 +110,14 @@ class Query:
         return self._last.get("marker")
 
 
-class Page(NamedTuple):
+class Page(NamedTuple, Generic[R]):
     """A page of rows and a flag for whether more follow."""
 
-    rows: list[dict[str, Any]]
+    rows: list[R]
     truncated: bool
 
 
-def page_of(rows: Iterable[dict[str, Any]], query: Query, *filters: str, limit_max: int) -> Page:
+def page_of(rows: Iterable[R], query: Query, *filters: str, limit_max: int) -> Page[R]:
     """Filter and paginate rows that are sorted by ID.
 
     `filters` lists the attributes that support inexact filters. The marker's row need not exist any
@@ -124,9 +126,9 @@ def page_of(rows: Iterable[dict[str, Any]], query: Query, *filters: str, limit_m
     inexact_filters = query.inexact(*filters)
     limit = query.limit() or limit_max
     marker = query.marker()
-    page: list[dict[str, Any]] = []
+    page: list[R] = []
     for row in rows:
-        if marker is not None and row["id"] <= marker:
+        if marker is not None and str(row["id"]) <= marker:
             continue
         if not all(row_filter.matches(row) for row_filter in inexact_filters):
             continue
