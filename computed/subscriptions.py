@@ -33,8 +33,6 @@ async def on_ports_changed(service: Service, db: Connection, port_ids: Sequence[
 
     An interface whose port is gone is deleted and removed from the guest.
     """
-    if service.env.mutant_enabled("ports-not-heard"):
-        return
     nics = servers.NICS
     nic_rows = await rows.fetch_all(db, sa.select(nics).where(nics.c.port_id.in_(port_ids)))
     ports_by_id = await get_ports(db, service, nic_rows)

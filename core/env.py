@@ -252,11 +252,3 @@ class Env(Protocol):
     def open_memory(self, handle: str) -> memoryview | None:
         """Map another process's shared memory, or return None if it is inaccessible."""
         ...
-
-    def mutant_enabled(self, name: str) -> bool:
-        """Return True if the simulator has enabled the deliberate bug (mutant) with this name.
-
-        The simulator enables mutants to prove that its checks detect them. In production, the
-        result is always False.
-        """
-        ...

@@ -118,11 +118,6 @@ class RealEnv:
         """
         return open_memory(handle)
 
-    def mutant_enabled(self, name: str) -> bool:
-        """Return False. Mutants are deliberate bugs that only the simulator enables."""
-        del name
-        return False
-
 
 def _fill_cached(fd: int, path: str, offset: int, target: bytearray | memoryview) -> bool:
     """Fill `target` if the whole range is in the page cache, and return True if so.

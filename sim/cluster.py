@@ -90,15 +90,13 @@ class ProxyNode:
 
     def _start(self) -> None:
         self.env = SimEnv(self._cluster.loop, self._cluster.fork_rng(), self._skew_us)
-        broken = frozenset(self._cluster.broken)
-        self._links = Cluster(self.env, self._cluster.epoch, KEY, broken=broken)
+        self._links = Cluster(self.env, self._cluster.epoch, KEY)
         self._links.start()
         self.compared = {}
         self.store = ClusterStore(
             self._links,
             reap_delay_s=5.0,
             long_version_bytes=self._cluster.long_version_bytes,
-            broken=broken,
         )
         if self._cluster.repairing:
             asyncio.ensure_future(self._repair_forever())  # noqa: RUF006
@@ -138,17 +136,13 @@ class ProxyNode:
     async def reclaim(self, older_than_us: int) -> ReclaimResult:
         """Run one pass of tombstone reclamation."""
         assert self._links is not None
-        broken = frozenset(self._cluster.broken)
-        sweep = TombstoneSweep(self._links, Throttle(), older_than_us=older_than_us, broken=broken)
+        sweep = TombstoneSweep(self._links, Throttle(), older_than_us=older_than_us)
         return await sweep.run_pass()
 
     async def sweep(self) -> SweepResult:
         """Run one pass of the orphan sweep."""
         assert self._links is not None
-        broken = frozenset(self._cluster.broken)
-        return await OrphanSweep(
-            self._links, Throttle(), slice_blobs=SLICE_BLOBS, broken=broken
-        ).run_pass()
+        return await OrphanSweep(self._links, Throttle(), slice_blobs=SLICE_BLOBS).run_pass()
 
     def kill(self) -> None:
         """Kill the proxy immediately. Requests in flight get no response."""
@@ -214,11 +208,10 @@ class PrimaryNode:
     def _start(self) -> None:
         self.up = True
         env = SimEnv(self._cluster.loop, self._cluster.fork_rng(), self._skew_us)
-        broken = self._cluster.broken
-        links = Cluster(env, self.epoch, KEY, broken=broken)
+        links = Cluster(env, self.epoch, KEY)
         links.start()
-        registers = Registers(links, broken=broken)
-        conductor = Conductor(links, registers, self, Throttle(), broken=broken)
+        registers = Registers(links)
+        conductor = Conductor(links, registers, self, Throttle())
         interval_s = CONDUCTOR_INTERVAL_S * (0.1 + env.random())
         asyncio.ensure_future(run_conductor(conductor, interval_s, self._on_progress))  # noqa: RUF006
 
@@ -233,7 +226,10 @@ class PrimaryNode:
 
 
 class SimCluster:
-    """Storage nodes, proxies and their network, all driven by one seed."""
+    """Storage nodes, proxies and their network, all driven by one seed.
+
+    `broken` names the mutants of devices and disks. `sim.injection.inject` enables the others.
+    """
 
     def __init__(  # noqa: PLR0913
         self,

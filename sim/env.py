@@ -16,20 +16,13 @@ EPOCH_US = 1_700_000_000_000_000
 class SimEnv:
     """Clock and random source of one node.
 
-    `skew_us` is added to the true time. `broken` names the rules that mutants disable.
+    `skew_us` is added to the true time.
     """
 
-    def __init__(
-        self,
-        loop: SimLoop,
-        rng: random.Random,
-        skew_us: int = 0,
-        broken: frozenset[str] = frozenset(),
-    ) -> None:
+    def __init__(self, loop: SimLoop, rng: random.Random, skew_us: int = 0) -> None:
         self._loop = loop
         self._rng = rng
         self.skew_us = skew_us
-        self.broken = broken
 
     def wall_us(self) -> int:
         """Return this node's virtual wall clock time in microseconds."""
@@ -63,7 +56,3 @@ class SimEnv:
     def open_memory(self, handle: str) -> None:
         """Return None, because simulated processes cannot share memory."""
         del handle
-
-    def mutant_enabled(self, name: str) -> bool:
-        """Return True if the named rule is disabled by a mutant."""
-        return name in self.broken

@@ -1,7 +1,7 @@
 """Mutants: rules disabled on purpose, to prove that the checkers detect it. Pure.
 
-Each name is checked in one place in the code under test or in the simulated hardware. Only the
-simulator can enable a mutant.
+`sim.mutant_patches` implements the mutants of the store client. `sim.storage` and
+`sim.mutant_classes` implement those of devices and disks.
 """
 
 from __future__ import annotations

@@ -34,8 +34,10 @@ from sim import linearizability, versioning_clients, versions
 from sim.cluster import SimCluster
 from sim.faults import Faults, loses_records, swarm
 from sim.history import History, Operation
+from sim.injection import inject
 from sim.loop import SimLoop
 from sim.moves import Mover
+from sim.mutant_patches import PATCHES
 from sim.nemesis import Nemesis
 from sim.uploads import Uploader
 from sim.workload import ACCOUNT, CONTAINERS, Client, InvariantViolation, choose_keys, read_etag
@@ -84,7 +86,8 @@ def run_seed(
     gc.collect()
     gc.disable()  # Otherwise, the timing of garbage collection would depend on earlier runs.
     try:
-        return _run_seed(seed, broken, faults, moving=moving)
+        with inject(PATCHES, broken):
+            return _run_seed(seed, broken, faults, moving=moving)
     finally:
         gc.enable()
         gc.collect()

@@ -11,9 +11,8 @@ therefore propagate automatically.
 from __future__ import annotations
 
 import asyncio
-import itertools
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from core.ballot import HybridClock
@@ -28,7 +27,7 @@ from ring.file import decode_epoch, encode_epoch
 from ring.policy import Policy
 from store.availability import available_fraction
 from store.local_files import SharedFiles
-from store.majority import Majority, simple_majority
+from store.majority import Majority
 from store.shared_memory import SharedBufferPool
 
 log = logging.getLogger("ringstack.cluster")
@@ -72,50 +71,33 @@ class Placement:
 
     Lookups stay consistent with each other even if a new ring arrives. An operation that awaits
     between lookups keeps the placement that it started with. A device that has since left the ring
-    does not respond. `broken` has the same meaning as in `Cluster`.
+    does not respond.
     """
 
-    def __init__(
-        self, epoch: Epoch, targets: Mapping[int, Target], broken: frozenset[str] = frozenset()
-    ) -> None:
+    def __init__(self, epoch: Epoch, targets: Mapping[int, Target]) -> None:
         self.epoch = epoch
         self.targets = dict(targets)  # By device ID.
         self.policies = {policy.id: policy for policy in epoch.policies}
         self._replicas: dict[bytes, Replicas] = {}
-        self._broken = broken
 
     def index_replicas(self, range_id: bytes) -> Replicas:
         """Return the devices that hold a range, in replica order, with their majority rule."""
         replicas = self._replicas.get(range_id)
         if replicas is None:
-            replicas = self._compute_replicas(range_id)
+            partition = self.epoch.partition(range_id)
+            replicas = self._compute_replicas(partition, self.epoch.index_sets(partition))
             if len(self._replicas) > CACHED_MAX:
                 self._replicas.clear()
             self._replicas[range_id] = replicas
         return replicas
 
-    def _compute_replicas(self, range_id: bytes) -> Replicas:
-        partition = self.epoch.partition(range_id)
-        sets = self.epoch.index_sets(partition)
-        if "no-joint-majority" in self._broken:
-            sets = sets[-1:]
+    def _compute_replicas(self, partition: int, sets: Sequence[Sequence[Device]]) -> Replicas:
         ids = list(dict.fromkeys(device.id for members in sets for device in members))
-        if "hand-off-votes" in self._broken:
-            return self._compute_replicas_with_handoff(partition, ids)
         positions = tuple(tuple(ids.index(device.id) for device in members) for members in sets)
         return Replicas(
             tuple(self.targets[device_id] for device_id in ids),
             Majority(len(ids), positions),
             self.epoch.since[partition],
-        )
-
-    def _compute_replicas_with_handoff(self, partition: int, ids: list[int]) -> Replicas:
-        """Count a handoff as a replica. This is a deliberate bug (mutant) for tests."""
-        others = self.epoch.handoffs(partition, self.epoch.index_replicas)
-        ids += [device.id for device in itertools.islice(others, 1) if device.id not in ids]
-        targets = tuple(self.targets[device_id] for device_id in ids)
-        return Replicas(
-            targets, simple_majority(self.epoch.index_replicas), self.epoch.since[partition]
         )
 
     def blob_targets(self, blob: bytes, policy: Policy) -> tuple[Target, ...]:
@@ -133,8 +115,7 @@ class Cluster:
     """The ring epoch in force and a pair of links for each address.
 
     `address_of` may return a shorter route than the ring's, such as the Unix socket of an objectd
-    on the same machine. `background` means that no client waits for this instance's calls. `broken`
-    names rules that are deliberately disabled, as in `store.registers`.
+    on the same machine. `background` means that no client waits for this instance's calls.
     """
 
     def __init__(
@@ -146,7 +127,6 @@ class Cluster:
         address_of: Callable[[Device], str] = ring_address,
         trust: Trust | None = None,
         background: bool = False,
-        broken: frozenset[str] = frozenset(),
     ) -> None:
         self.env = env
         proposer = int.from_bytes(env.random_bytes(4), "big")
@@ -161,7 +141,6 @@ class Cluster:
         self._address_of = address_of
         self._trust = trust
         self.background = background
-        self._broken = broken
         self._started = False
         self._links: dict[str, tuple[Link, Link]] = {}
         self._exchanging: dict[str, asyncio.Task[None]] = {}
@@ -193,7 +172,7 @@ class Cluster:
                 link.epoch = epoch.number
                 if self._started:
                     link.start()
-        return Placement(epoch, targets, self._broken)
+        return Placement(epoch, targets)
 
     def _target(self, device: Device) -> Target:
         address = self._address_of(device)

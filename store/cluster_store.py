@@ -81,14 +81,12 @@ class ClusterStore:
         *,
         reap_delay_s: float = DELAY_S,
         long_version_bytes: int = versions.LONG_BYTES,
-        broken: frozenset[str] = frozenset(),
     ) -> None:
         self._cluster = cluster
         self._env = cluster.env
-        self._broken = broken
-        self.registers = Registers(cluster, broken=broken)
+        self.registers = Registers(cluster)
         self._ranges = Ranges(cluster, self.registers)
-        self._containers = Containers(cluster, self.registers, self._ranges, broken=broken)
+        self._containers = Containers(cluster, self.registers, self._ranges)
         self.blobs = Blobs(cluster)
         self._capacity = capacity = Capacity(cluster) if reap_delay_s > LOW_SPACE_DELAY_S else None
         self.readers = ReaderLeases(
@@ -110,7 +108,6 @@ class ClusterStore:
             self.blobs,
             self.reaper,
             long_version_bytes=long_version_bytes,
-            broken=broken,
         )
         self.time = self.records.deletion_clock
         # Bound directly, so that reads pass through no extra coroutine.
@@ -518,8 +515,6 @@ class ClusterStore:
         policy: str = "",
     ) -> StoredObject:
         names.check_names(where.account, where.container, where.name)
-        if "request-repeated" in self._broken:
-            request_id = b""
         if draft.etag is None:
             raise Refused("EtagRequired", "a composed object needs an ETag")
         if sum(length for _, _, length in pieces) <= INLINE_BYTES_MAX:

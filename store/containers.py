@@ -86,15 +86,7 @@ RecordPurgeIntent = Callable[[str, str, ContainerHandle, int], Awaitable[bool]]
 class Containers:
     """One process's client for accounts and containers."""
 
-    def __init__(
-        self,
-        cluster: Cluster,
-        registers: Registers,
-        ranges: Ranges,
-        *,
-        broken: frozenset[str] = frozenset(),
-    ) -> None:
-        self._broken = broken
+    def __init__(self, cluster: Cluster, registers: Registers, ranges: Ranges) -> None:
         self._cluster = cluster
         self._env: Env = cluster.env
         self._registers = registers
@@ -295,7 +287,7 @@ class Containers:
         rejects their writes as stale, so they read the record again.
         """
         self.evict(account, container)
-        if not FENCED_ATTRIBUTES.isdisjoint(change) and "versions-unfenced" not in self._broken:
+        if not FENCED_ATTRIBUTES.isdisjoint(change):
             handle = await self.read(account, container)
             with contextlib.suppress(Stale):  # The range is already fenced at a later stage.
                 await self._fence(handle.range_id(OBJECTS), handle.record.stage)

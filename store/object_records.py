@@ -74,7 +74,6 @@ class ObjectRecords:
         reaper: Reaper,
         *,
         long_version_bytes: int,
-        broken: frozenset[str],
     ) -> None:
         self._env = cluster.env
         self._registers = registers
@@ -84,7 +83,6 @@ class ObjectRecords:
         self.deletion_clock = DeletionClock(cluster.env, registers)
         self._cluster = cluster
         self._long_version_bytes = long_version_bytes
-        self._broken = broken
 
     # -- Reading -----------------------------------------------------------------------------------
 
@@ -228,8 +226,6 @@ class ObjectRecords:
 
     async def lock_time_us(self) -> int:
         """Return the time used to check retention expiry, or raise Unavailable."""
-        if "locks-by-own-clock" in self._broken:
-            return self._env.wall_us()
         return await self.deletion_clock.now_us()
 
     async def _write_overflow(
@@ -420,8 +416,6 @@ class ObjectRecords:
             for candidate in sources
             if candidate.record.manifest and not candidate.record.shared
         }
-        if "names-untold" in self._broken:
-            return
         await map_concurrently(unshared.values(), mark_shared, concurrency=SHARE_CONCURRENCY)
 
     async def own_blobs(self, stored_object: StoredObject) -> None:

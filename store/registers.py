@@ -67,18 +67,13 @@ class PendingAccept(NamedTuple):
 
 
 class Registers:
-    """The register proposer of one process.
+    """The register proposer of one process."""
 
-    `broken` names rules that are deliberately disabled. These mutants prove that the simulator's
-    checkers detect violations.
-    """
-
-    def __init__(self, cluster: Cluster, *, broken: frozenset[str] = frozenset()) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._locks = KeyedLock()
         self._series: dict[bytes, Series] = {}  # By range ID.
         self._rotation = 0
-        self._broken = broken
 
     # -- Reading ----------------------------------------------------------------------------------
 
@@ -98,7 +93,7 @@ class Registers:
             except Moved as moved:
                 value = await self._wait_for_ring(moved)
             if isinstance(value, QuorumValue):
-                if (value.confirmed or "no-write-back" in self._broken) and value.complete:
+                if value.confirmed and value.complete:
                     return stored_of(value, envelope_of(value))
                 return (await self.mutate(register, _keep_current, needs_inline=inline)).before
             waited = loop.time() - start
@@ -273,9 +268,7 @@ class Registers:
         range_id, _, stage = registers[0]
         replicas = self._cluster.index_replicas(range_id)
         ballot = self._cluster.clock.ballot(stage, replicas.config)
-        envelope = Envelope(ballot, (ballot,), msgspec.Raw(new.record))
-        if "overwrite-untold" in self._broken:
-            envelope = Envelope(ZERO, (), envelope.record)
+        envelope = _overwrite_envelope(ballot, new.record)
         body = b"".join((new.summary, envelopes.encode_envelope(envelope), new.inline))
         check_size(new, body)
         heads = [accept_head(register, 0, ballot, new=new, body=body) for register in registers]
@@ -388,7 +381,7 @@ class Registers:
         Raise UnknownOutcome if the request is too old for the record's recent request IDs to show
         that.
         """
-        if not attempt.request_id or "no-lineage" in self._broken:
+        if not attempt.request_id:
             return False
         applied = envelopes.was_applied(parent, attempt.request_id)
         if applied is None and not attempt.sent:
@@ -415,10 +408,7 @@ class Registers:
         """
         current = stored_of(value, envelope_of(value))
         state = value.state
-        # After this request has sent an accept, only a higher accepted ballot prevents it from
-        # taking effect.
-        unsure = attempt.sent or not value.confirmed
-        if unsure and "unconfirmed-refusal" not in self._broken:
+        if _must_reaccept(value, attempt):
             if state.inline_bytes and attempt.want != wire.WANT_ALL:
                 attempt.want = wire.WANT_ALL
                 return Blocked(ZERO, 0, full=False)
@@ -526,7 +516,7 @@ class Registers:
         cheaper for data that is not read soon.
         """
         targets, majority, _ = replicas
-        granted = _any_granted if "write-quorum-1" in self._broken else majority.granted
+        granted = _accept_condition(replicas)
         first = preferred_replicas(targets, majority, 0) if alone else None
         accept_round = Round(targets, operation, lambda _: head, body=body, enough=granted)
         accept_round.begin(
@@ -567,9 +557,20 @@ class Registers:
         await asyncio.sleep(delay_s * (0.5 + self._cluster.env.random()))
 
 
-def _any_granted(replies: Replies) -> bool:
-    """Treat one replica as a majority. This is a deliberate bug (mutant) for tests."""
-    return any(frame.status == wire.OK for frame in replies.values())
+def _accept_condition(replicas: Replicas) -> Callable[[Replies], bool]:
+    """Return the test of whether enough replicas have stored a record to acknowledge it."""
+    return replicas.majority.granted
+
+
+def _overwrite_envelope(ballot: bytes, record: bytes) -> Envelope:
+    """Return an envelope that names its writer and declares all earlier requests unknown."""
+    return Envelope(ballot, (ballot,), msgspec.Raw(record))
+
+
+def _must_reaccept(value: QuorumValue, attempt: Attempt) -> bool:
+    # After this request has sent an accept, only a higher accepted ballot prevents it from
+    # taking effect.
+    return attempt.sent or not value.confirmed
 
 
 def _keep_current(current: StoredRecord) -> None:

@@ -106,7 +106,6 @@ class Log:
         window: int,
         committed: Callable[[Ticket], None],
         failed: Callable[[RingstackError], None],
-        broken: frozenset[str] = frozenset(),
     ) -> None:
         self._objects = objects
         self._recovery = recovery
@@ -115,7 +114,6 @@ class Log:
         self._window = window
         self._on_committed = committed
         self._on_failed = failed
-        self._broken = broken
         self._queue: deque[Ticket] = deque()
         self._in_flight: deque[Ticket] = deque()
         # Committed entries not yet passed to the `committed` callback.
@@ -169,8 +167,6 @@ class Log:
             self._next += 1
             self._in_flight.append(ticket)
             self._send(ticket)
-            if "early-flush" in self._broken:
-                ticket.commit(sequence)
         if not self._queue:
             _wake(self._capacity_waiters)
 

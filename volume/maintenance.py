@@ -249,36 +249,39 @@ class Maintenance:
         """Publish a checkpoint; return the state and the now unused entries and parts."""
         now_us = self._context.env.wall_us()
         confirmed_us = self._clock.read_us(now_us, asyncio.get_running_loop().time())
-        ledger, size = self._progress.ledger, self._progress.size
+        size = self._progress.size
         free: list[int] = []
         parts: set[CheckpointPart] = set()
 
         def change(state: VolumeState) -> VolumeState:
-            self._check_not_fenced(state)
-            state = without_expired(state, confirmed_us)
-            checkpoints = self._retained_checkpoints(state, new, now_us, confirmed_us)
-            limit = checkpoints[0].position
-            pins = [] if "no-pins" in self._context.tuning.broken else retained_positions(state)
-            free[:] = ledger.removable(pins, limit)
-            deaths = [ledger.dead_since[number] for number in free]
-            new_state = next_state(
-                state,
-                rows=self._retained_rows(state, limit),
-                checkpoints=checkpoints,
-                position=max(state.position, new.position),
-                size=max(state.size, size),
-                stored_bytes=(ledger.blocks - int(ledger.sizes_of(free).sum())) * BLOCK_BYTES,
-                horizon=max([state.horizon, *deaths]),
-            )
-            parts.clear()
-            parts.update(parts_of([state]) - parts_of([new_state]))
+            nonlocal free, parts
+            new_state, free, parts = self._with_checkpoint(state, new, size, now_us, confirmed_us)
             return new_state
 
-        if "early-removal" in self._context.tuning.broken:
-            change((await self._context.states.load(self._row.volume)).state)
-            await self._remove(list(free))
         state = await self._context.states.change(self._row.volume, change)
         return state, free, parts
+
+    def _with_checkpoint(
+        self, state: VolumeState, new: Checkpoint, size: int, now_us: int, confirmed_us: int
+    ) -> tuple[VolumeState, list[int], set[CheckpointPart]]:
+        """Return the state with a new checkpoint, and the entries and parts that it frees."""
+        self._check_not_fenced(state)
+        ledger = self._progress.ledger
+        state = without_expired(state, confirmed_us)
+        checkpoints = self._retained_checkpoints(state, new, now_us, confirmed_us)
+        limit = checkpoints[0].position
+        free = list(ledger.removable(retained_positions(state), limit))
+        deaths = [ledger.dead_since[number] for number in free]
+        new_state = next_state(
+            state,
+            rows=self._retained_rows(state, limit),
+            checkpoints=checkpoints,
+            position=max(state.position, new.position),
+            size=max(state.size, size),
+            stored_bytes=(ledger.blocks - int(ledger.sizes_of(free).sum())) * BLOCK_BYTES,
+            horizon=max([state.horizon, *deaths]),
+        )
+        return new_state, free, parts_of([state]) - parts_of([new_state])
 
     def _check_not_fenced(self, state: VolumeState) -> None:
         """Raise Fenced unless the state still names this attachment's branch."""

@@ -55,11 +55,14 @@ async def close_branch(
     if expected is not None and end.table.last.branch != expected.state.writer:
         await context.states.swap(expected, next_state(expected.state, rows=end.table.rows))
         raise Overtaken(expected.state.id)
+    return await _append_end_entry(context, end, size, expected)
+
+
+async def _append_end_entry(
+    context: VolumeContext, end: LogEnd, size: int, expected: VersionedState | None
+) -> ClosedBranch:
     branch, table, position = new_branch(context), end.table, end.position
     entries: list[Entry] = []
-    if "no-end" in context.tuning.broken:
-        row = BranchRow(position + 1, table.last.volume, branch)
-        return ClosedBranch([], LogEnd(position, table.extended(row)))
     while True:
         row, sequence = table.last, position + 1
         end_entry = Entry(END, row.branch, sequence, context.env.wall_us(), size, successor=branch)

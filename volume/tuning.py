@@ -14,10 +14,7 @@ MIB = 1 << 20
 
 
 class Tuning(NamedTuple):
-    """Tuning parameters of the volume engine, with sizes in 4 KiB blocks unless named otherwise.
-
-    `broken` names deliberate bugs that the crash tests enable, to prove that they detect them.
-    """
+    """Tuning parameters of the volume engine, with sizes in 4 KiB blocks unless named otherwise."""
 
     batch_blocks: int = DATA_BLOCKS_MAX
     window: int = 8  # Entries in flight. It also bounds the search beyond the end of the log.
@@ -48,7 +45,6 @@ class Tuning(NamedTuple):
     kept_checkpoints: int = 32
     rows_kept: int = 16  # Branch rows in the state above which empty branches are removed.
     remove_concurrency: int = 16
-    broken: frozenset[str] = frozenset()
 
 
 DEFAULT_TUNING = Tuning()

@@ -92,7 +92,6 @@ class Writer:
             window=tuning.window,
             committed=self._apply_committed,
             failed=self._on_log_failed,
-            broken=tuning.broken,
         )
         self._open_batch = Batch(tuning.batch_blocks)
         self._pending: deque[Batch] = deque()

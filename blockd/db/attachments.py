@@ -83,6 +83,10 @@ def new_row(service: Service, volume: Row, **columns: Any) -> Row:
     }
 
 
+def _is_attachable(status: str, *, allow_creating: bool) -> bool:
+    return status == "available" or (allow_creating and status == "creating")
+
+
 async def reserve(
     db: Connection,
     service: Service,
@@ -100,10 +104,7 @@ async def reserve(
         Fault: 400 if the volume is unavailable, or is read-only and `mode` is "rw".
     """
     shared = volume["multiattach"] and volume["status"] in IDLE_STATUSES
-    allowed_statuses = ("available", "creating") if allow_creating else ("available",)
-    status_allowed = volume["status"] in allowed_statuses or service.env.mutant_enabled(
-        "status-not-asked"
-    )
+    status_allowed = _is_attachable(volume["status"], allow_creating=allow_creating)
     if not shared and (not status_allowed or await volumes.get_attachments(db, volume["id"])):
         raise bad_request(
             f"Volume {volume['id']} status must be available to reserve, but the current "

@@ -200,8 +200,6 @@ class VolumeAttachments:
                 f"available, but it is {volume.status}."
             )
         used_devices = {disk["device"] for disk in disk_rows}
-        if self._service.env.mutant_enabled("devices-not-asked"):
-            used_devices = {"vda"}
         # Validate the requested device name but ignore it, as other virtio drivers do, because
         # guests name their own disks.
         block_device_mappings.parse_device_name(fields.get("device"))

@@ -180,8 +180,7 @@ async def port_row(
         raise bad_request(f"Port id {port_id[:80]} could not be found.") from None
     if port.project_id != project_id:
         raise bad_request(f"Port {port_id} not usable for instance.")
-    if port.device_id and not service.env.mutant_enabled("port-not-asked"):
-        raise conflict(f"Port {port_id} is still in use.")
+    _check_port_unused(port_id, port.device_id)
     if not port.addresses:
         raise bad_request(f"Port {port_id} requires a FixedIP in order to be used.")
     network = await service.networks.network(db, port.network_id)
@@ -192,6 +191,11 @@ async def port_row(
         "mac": port.mac,
     }
     return nic_row(service, port.network_id, **columns, owns_port=False, tag=tag)
+
+
+def _check_port_unused(port_id: str, device_id: str) -> None:
+    if device_id:
+        raise conflict(f"Port {port_id} is still in use.")
 
 
 async def default_network(service: Service, call: ApiRequest) -> str:

@@ -251,9 +251,7 @@ class Worker(Generic[S]):
         try:
             async with lease:
                 self._leased[row["id"]] = leased_job
-                attempt = Attempt(self._service.database, self._queue, row)
-                fenced = not self._service.env.mutant_enabled("attempt-not-fenced")
-                with current(attempt) if fenced else contextlib.nullcontext():
+                with current(Attempt(self._service.database, self._queue, row)):
                     yield
         except TimeoutError:
             if not lease.expired():

@@ -21,8 +21,10 @@ import numpy as np
 from core.errors import NotFound, RingstackError
 from sim.block.crash_store import CrashObjects, CrashPoint, StoreState
 from sim.block.model import AllowedStates, Content, Expected, block_data, content_of
+from sim.block.mutant_patches import PATCHES
 from sim.block.workload import STEPS, Workload, run_workload
 from sim.env import SimEnv
+from sim.injection import inject
 from sim.loop import SimLoop
 from volume.context import create_context
 from volume.contract import BLOCK_BYTES
@@ -30,7 +32,7 @@ from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
 from volume.tuning import Tuning
 
-MUTANTS = ("early-flush", "early-removal", "no-end", "no-pins")
+MUTANTS = tuple(PATCHES)
 VIOLATIONS_MAX = 20
 SMALL_TUNING = Tuning(
     batch_blocks=6,
@@ -95,8 +97,8 @@ def check(
     `points` limits the test to about that many evenly spaced points. The test stops after `enough`
     violations.
     """
-    tuning = SMALL_TUNING._replace(broken=broken)
-    workload, recorded = record(seed, steps, tuning)
+    with inject(PATCHES, broken):
+        workload, recorded = record(seed, steps, SMALL_TUNING)
     report = Report(
         seed, points=len(recorded), steps=workload.counts, wrong=list(workload.violations)
     )

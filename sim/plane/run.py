@@ -23,10 +23,12 @@ from pathlib import Path
 
 import msgspec
 
+from sim.injection import inject
 from sim.loop import NODE
 from sim.plane.driver import Simulation, create_initial_resources
 from sim.plane.faults import Faults, describe, swarm
 from sim.plane.loop import ProcessLoop
+from sim.plane.mutant_patches import PATCHES
 from sim.plane.scenarios import STORIES
 from sim.plane.sim_cloud import SimCloud
 from sim.plane.world import World
@@ -175,14 +177,15 @@ def run_scenario(cloud: SimCloud, scenario: Scenario) -> Outcome:
     world.set_faults(Faults())
     world.rng.seed(rng.getrandbits(64))
     for env in cloud.envs.values():
-        env.reset(rng.getrandbits(64), scenario.broken)
+        env.reset(rng.getrandbits(64))
     world.log = [] if scenario.log else None
     logging.getLogger().handlers[:] = [LogCapture(world)]
     logging.getLogger("ringstack").setLevel(logging.INFO if scenario.log else logging.WARNING)
     simulation = Simulation(cloud, rng)
     began = time.process_time()
     script = STORIES[scenario.story] if scenario.story else partial(run_random_users, faults=faults)
-    violations = world.loop.run_until_complete(simulation.run_script(script))
+    with inject(PATCHES, scenario.broken):
+        violations = world.loop.run_until_complete(simulation.run_script(script))
     return Outcome(
         scenario.name,
         violations,

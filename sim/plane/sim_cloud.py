@@ -57,10 +57,9 @@ TRACED_METHODS = frozenset(
 class MachineEnv(SimEnv):
     """Clock and random source of one machine."""
 
-    def reset(self, seed: int, broken: frozenset[str]) -> None:
-        """Reseed the random source and set the rules that mutants disable."""
+    def reset(self, seed: int) -> None:
+        """Reseed the random source."""
         self._rng.seed(seed)
-        self.broken = broken
 
     async def offload(self, function: Callable[[], T], *, idle: bool = False) -> T:
         """Run the function inline, skipping the hashing of zeros."""

@@ -69,13 +69,10 @@ class CatchUp:
 
     _voters_only = True  # Query only devices that take part in decisions.
 
-    def __init__(
-        self, cluster: Cluster, registers: Registers, throttle: Throttle, *, broken: frozenset[str]
-    ) -> None:
+    def __init__(self, cluster: Cluster, registers: Registers, throttle: Throttle) -> None:
         self._cluster = cluster
         self._registers = registers
         self._throttle = throttle
-        self._broken = broken
         self._epoch = cluster.epoch
         self._targets = cluster.placement.targets
         self.copied = 0
@@ -87,8 +84,6 @@ class CatchUp:
 
         Partitions that cannot be completed now are left for the next call.
         """
-        if "no-catch-up" in self._broken:
-            self.waiting.clear()
         by_device: dict[int, list[PartitionMove]] = defaultdict(list)
         for number in sorted(self.waiting):
             partition = self._partition_move(number)

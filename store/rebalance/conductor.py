@@ -106,19 +106,12 @@ class Conductor:
     """Driver of a ring change, advanced by repeated calls to `step`."""
 
     def __init__(
-        self,
-        cluster: Cluster,
-        registers: Registers,
-        repository: RingRepository,
-        throttle: Throttle,
-        *,
-        broken: frozenset[str] = frozenset(),
+        self, cluster: Cluster, registers: Registers, repository: RingRepository, throttle: Throttle
     ) -> None:
         self._cluster = cluster
         self._registers = registers
         self._repository = repository
         self._throttle = throttle
-        self._broken = broken
         self._catch_up: CatchUp | None = None
         self._catch_up_epoch = 0
         self._silent_since_s: dict[int, float] = {}
@@ -194,9 +187,7 @@ class Conductor:
         self, epoch: Epoch, tables: dict[int, DeviceSummary]
     ) -> Progress:
         if self._catch_up is None or self._catch_up_epoch != epoch.number:
-            self._catch_up = CatchUp(
-                self._cluster, self._registers, self._throttle, broken=self._broken
-            )
+            self._catch_up = CatchUp(self._cluster, self._registers, self._throttle)
             self._catch_up_epoch = epoch.number
         if not self._repository.paused:
             if self._should_revert(epoch, tables):

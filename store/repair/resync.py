@@ -98,7 +98,7 @@ class Resync(CatchUp):
         device: Target,
         doubts: Mapping[int, int],
     ) -> None:
-        super().__init__(cluster, registers, throttle, broken=frozenset())
+        super().__init__(cluster, registers, throttle)
         self._device = device
         self._reported_doubts = doubts
         self._doubt = doubts[device.device]

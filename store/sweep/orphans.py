@@ -62,24 +62,14 @@ class _Candidate(msgspec.Struct, gc=False):
 
 
 class OrphanSweep:
-    """Coordinator of the orphan sweep.
-
-    `broken` disables rules, to prove that the simulator detects the violation.
-    """
+    """Coordinator of the orphan sweep."""
 
     def __init__(
-        self,
-        cluster: Cluster,
-        throttle: Throttle,
-        *,
-        slice_blobs: int = SLICE_BLOBS,
-        broken: frozenset[str] = frozenset(),
+        self, cluster: Cluster, throttle: Throttle, *, slice_blobs: int = SLICE_BLOBS
     ) -> None:
         self._cluster = cluster
         self._throttle = throttle
         self._slice_blobs = slice_blobs
-        self._skips_grace = "sweep-without-grace" in broken
-        self._tables = (False,) if "sweep-forgets-replaced" in broken else (False, True)
         self._epoch = 0
         self._generation = 0
         self._targets: dict[int, Target] = {}
@@ -231,7 +221,7 @@ class OrphanSweep:
             )
             page = maintenance_wire.decode_blobs(frame.body)
             for row in page:
-                if row.stamp >= self._generation - 1 and not self._skips_grace:
+                if self._is_young(row.stamp):
                     young.add(row.blob)
                 else:
                     candidate = candidates.setdefault(row.blob, _Candidate([]))
@@ -245,6 +235,10 @@ class OrphanSweep:
                 return self._sort_key(page[-1].blob)
             await self._throttle.spend(0)
 
+    def _is_young(self, stamp: int) -> bool:
+        """Return True if a blob is so recent that its upload may still commit."""
+        return stamp >= self._generation - 1
+
     def _sort_key(self, blob: bytes) -> SortKey:
         return self._cluster.epoch.partition(blob), blob
 
@@ -257,7 +251,7 @@ class OrphanSweep:
             Corrupt: A record cannot be decoded.
         """
         for target in self._targets.values():
-            for replaced in self._tables:
+            for replaced in (False, True):
                 async for page in self._references(target, replaced=replaced):
                     for row in page:
                         await _exclude_blobs_of(candidates, row.meta)
@@ -285,14 +279,18 @@ class OrphanSweep:
         for blob, candidate in orphans.items():
             for device in candidate.devices:
                 by_device.setdefault(device, []).append(blob)
-        below = 0 if self._skips_grace else self._generation - 1
-        if not below and not self._skips_grace:
+        below = self._drop_below()
+        if below is None:
             return
         for device, blobs in by_device.items():
             for start in range(0, len(blobs), DROP_IDS):
                 call = wire.DropBlobs(blobs[start : start + DROP_IDS], below)
                 await self._call(self._targets[device], wire.DROP_BLOBS, call)
         self.dropped += len(orphans)
+
+    def _drop_below(self) -> int | None:
+        """Return the stamp below which devices may drop orphans, or None in the first pass."""
+        return self._generation - 1 or None
 
     async def _check_ring_unchanged(self) -> None:
         """Check that every device still has the ring that the pass began with."""

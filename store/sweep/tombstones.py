@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -50,23 +50,14 @@ class ReclaimResult(NamedTuple):
 
 
 class TombstoneSweep:
-    """Coordinator of tombstone reclamation.
-
-    `broken` disables rules, to prove that the simulator detects the violation.
-    """
+    """Coordinator of tombstone reclamation."""
 
     def __init__(
-        self,
-        cluster: Cluster,
-        throttle: Throttle,
-        *,
-        older_than_us: int = OLDER_THAN_US,
-        broken: frozenset[str] = frozenset(),
+        self, cluster: Cluster, throttle: Throttle, *, older_than_us: int = OLDER_THAN_US
     ) -> None:
         self._cluster = cluster
         self._throttle = throttle
         self._older_than_us = older_than_us
-        self._broken = broken
         self._reclaimed_count = 0
 
     async def run_pass(self) -> ReclaimResult:
@@ -148,9 +139,7 @@ class TombstoneSweep:
                         targets, maintenance_wire.Floor(range_id, config, highest, common_floor)
                     )
                     floor = highest
-                reached_floor = (
-                    b"" if "tombstone-early" in self._broken else mark_on_all_replicas(highest)
-                )
+                reached_floor = mark_on_all_replicas(highest)
                 await self._reclaim(
                     targets, maintenance_wire.RowsCall(range_id, config, names, reached_floor)
                 )
@@ -189,7 +178,7 @@ class TombstoneSweep:
             everywhere = [
                 name
                 for position, name in enumerate(names)
-                if self._held_by_all(presence[position] for presence in presence_by_device.values())
+                if all(presence[position] for presence in presence_by_device.values())
             ]
             await self._throttle.spend(NAME_BYTES * len(names))
             if everywhere:
@@ -198,14 +187,6 @@ class TombstoneSweep:
                     targets, wire.RECLAIM, part, maintenance_wire.decode_count
                 )
                 self._reclaimed_count += max(done.values())
-
-    def _held_by_all(self, answers: Iterable[bool]) -> bool:
-        """Return True if every replica holds the tombstone."""
-        # Mutant: a majority of the responses is enough.
-        if "tombstone-early" in self._broken:
-            votes = list(answers)
-            return sum(votes) * 2 > len(votes)
-        return all(answers)
 
     async def _call_all(
         self,
@@ -223,17 +204,12 @@ class TombstoneSweep:
         answers = await asyncio.gather(
             *(call_replica(target, operation, head) for target in targets), return_exceptions=True
         )
-        failures = [result for result in answers if isinstance(result, BaseException)]
-        allowed = 0
-        if "tombstone-early" in self._broken:
-            allowed = (len(targets) - 1) // 2
-        if len(failures) > allowed:
-            raise failures[0]
-        return {
-            target.device: decode(body)
-            for target, body in zip(targets, answers, strict=True)
-            if not isinstance(body, BaseException)
-        }
+        decoded = {}
+        for target, answer in zip(targets, answers, strict=True):
+            if isinstance(answer, BaseException):
+                raise answer
+            decoded[target.device] = decode(answer)
+        return decoded
 
 
 async def call_replica(target: Target, operation: int, head: bytes) -> bytes | memoryview:

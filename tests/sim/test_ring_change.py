@@ -18,6 +18,8 @@ from objectd import wire
 from ring.build import build
 from sim.cluster import ObjectNode, PrimaryNode, SimCluster, ring_device
 from sim.faults import no_faults
+from sim.injection import inject
+from sim.mutant_patches import PATCHES
 from sim.mutants import SCHEDULED
 from store import names
 from store.cluster_store import ClusterStore
@@ -276,7 +278,8 @@ def run_schedule(schedule: Schedule, broken: frozenset[str]) -> tuple[str | None
         await scenario.begin()
         return await schedule(scenario)
 
-    return run(work)
+    with inject(PATCHES, broken):
+        return run(work)
 
 
 def test_every_scheduled_mutant_has_a_schedule() -> None:

@@ -9,7 +9,9 @@ from typing import Any
 
 from sim.cluster import POLICIES, SimCluster
 from sim.faults import no_faults
+from sim.injection import inject
 from sim.loop import SimLoop
+from sim.mutant_patches import PATCHES
 from store.cluster_store import ClusterStore
 from store.record import Draft, ObjectName, StoredObject
 
@@ -139,7 +141,8 @@ def on_cloud(
         async def main() -> Any:
             return await scenario(await Cloud(loop, seed, broken, nodes).start())
 
-        result = loop.run_until_complete(main())
+        with inject(PATCHES, broken):
+            result = loop.run_until_complete(main())
         assert not loop.failures, loop.failures[0]
         return result
     finally:

@@ -14,6 +14,8 @@ from core.rpc.frame import Frame
 from objectd import wire
 from objectd.device import Device
 from objectd.index import rows
+from sim.injection import inject
+from sim.mutant_patches import PATCHES
 from store import envelope, names
 from store.blobs import WrittenBlob
 from store.cluster import Target
@@ -282,7 +284,7 @@ def test_record_replaced_on_its_only_holder_can_still_be_chosen(
         first = await rounds.accept(a, 1, record_of(old), basis=0, stamp=old.stamp)
         assert first.status == wire.OK
         await sweep(cluster)
-        orphan_sweep = OrphanSweep(cluster.cluster, Throttle(1e12), broken=frozenset({broken}))
+        orphan_sweep = OrphanSweep(cluster.cluster, Throttle(1e12))
         await orphan_sweep._begin()
         promises = [await rounds.prepare(target, 5) for target in (a, c)]
         new = await cluster.store.blobs.write(policy, bytes(16), BODY)
@@ -291,7 +293,8 @@ def test_record_replaced_on_its_only_holder_can_still_be_chosen(
         basis = cluster.cluster.generation
         replaced = await rounds.accept(a, 9, record_of(new), basis=basis, stamp=new.stamp)
         assert replaced.status == wire.OK
-        await orphan_sweep._sweep()
+        with inject(PATCHES, {broken}):
+            await orphan_sweep._sweep()
         await orphan_sweep._end()
         late = await rounds.accept(
             c, 5, record_of(old), basis=promises[0].generation, stamp=wire.NOTHING_NEW
