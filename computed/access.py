@@ -8,16 +8,16 @@ from __future__ import annotations
 
 from computed.db import servers
 from computed.fault import resource_not_found
+from computed.tables.server import ServerRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 
-def policy_target(row: Row) -> dict[str, str]:
-    """Return the attributes of a row that policy rules check: its project ID and user ID."""
-    return {"project_id": row["project_id"], "user_id": row.get("user_id") or ""}
+def policy_target(row: ServerRow) -> dict[str, str]:
+    """Return the attributes of a server that policy rules check: its project ID and user ID."""
+    return {"project_id": row["project_id"], "user_id": row["user_id"]}
 
 
 def is_admin(call: ApiRequest) -> bool:
@@ -25,12 +25,14 @@ def is_admin(call: ApiRequest) -> bool:
     return call.is_allowed("context_is_admin")
 
 
-def is_visible(call: ApiRequest, row: Row) -> bool:
-    """Return True if the caller may see a row."""
+def is_visible(call: ApiRequest, row: ServerRow) -> bool:
+    """Return True if the caller may see a server."""
     return row["project_id"] == call.identity.project_id or is_admin(call)
 
 
-async def get_visible_server(db: Connection, call: ApiRequest, name: str | None = None) -> Row:
+async def get_visible_server(
+    db: Connection, call: ApiRequest, name: str | None = None
+) -> ServerRow:
     """Return a server's row if the caller may see it.
 
     `name` is the server's ID. It defaults to the `server_id` variable of the request path.
@@ -47,7 +49,7 @@ async def get_visible_server(db: Connection, call: ApiRequest, name: str | None 
     return row
 
 
-async def get_authorized_server(db: Connection, call: ApiRequest) -> Row:
+async def get_authorized_server(db: Connection, call: ApiRequest) -> ServerRow:
     """Return the server named in the request path, after enforcing the route's policy rule.
 
     Raises Fault 404 if the server is missing or the caller may not see it.

@@ -37,7 +37,7 @@ async def purge_expired(db: Connection, now_us: int, retained_max: int = RETAINE
     expired = sa.select(deleted.c.id).where(
         (deleted.c.deleted_us < now_us - RETENTION_US) | (deleted.c.place > retained_max)
     )
-    expired_ids = [row["id"] for row in await rows.fetch_all(db, expired)]
+    expired_ids = await rows.fetch_values(db, expired)
     for start in range(0, len(expired_ids), DELETE_BATCH_SIZE):
         ids = expired_ids[start : start + DELETE_BATCH_SIZE]
         await rows.delete(db, servers.ACTIONS, servers.ACTIONS.c.server_id.in_(ids))

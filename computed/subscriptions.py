@@ -43,7 +43,7 @@ async def on_ports_changed(service: Service, db: Connection, port_ids: Sequence[
     for host in (await db.execute(hosts_query)).scalars() if nic_rows else ():
         notify_host(db, service, host)
     for nic in nic_rows:
-        port = ports_by_id.get(nic["port_id"])
+        port = ports_by_id.get(nic["port_id"] or "")
         if port is None:
             await rows.delete(db, nics, nics.c.id == nic["id"])
         else:
@@ -57,12 +57,12 @@ async def on_volumes_extended(service: Service, db: Connection, volume_ids: Sequ
         row = await rows.by_id(db, servers.TABLE, disk["server_id"])
         if row is None or row["task_state"] == "deleting":
             continue
-        volume = await service.volumes.volume(db, service.context(), disk["volume_id"])
+        volume = await service.volumes.volume(db, service.context(), servers.volume_id_of(disk))
         await rows.update(db, DISKS, disk["id"], {"size_gb": volume.size_gb})
         if disk["hidden"]:  # Local disks grow only while the guest is off.
             continue
         columns = servers.power_request_columns(
-            row, row["power"], "resize_disk", disk["attachment_id"]
+            row, row["power"], "resize_disk", servers.attachment_id_of(disk)
         )
         owner = service.context(row["project_id"], row["user_id"])
         action = ActionStart("extend_volume", "disk.grow", row["task_state"])

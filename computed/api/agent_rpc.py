@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from typing import Any
 
 import msgspec
+import sqlalchemy as sa
 
 from computed.contract import DesiredHostState, FirmwareVariables, HostReport
 from computed.db import hosts, servers
@@ -21,12 +21,13 @@ from computed.jobs import devices
 from computed.scheduler import select_host
 from computed.service import Service
 from computed.tables import server as tables
+from computed.tables.server import ServerRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 WAIT_S_MAX = 60.0
 POLL_EVERY_S = 2.0
@@ -158,7 +159,7 @@ class HostAgentApi:
         )
         return ApiResponse(document, headers=(("Content-Type", content_type),))
 
-    async def explain_scheduling(self, call: ApiRequest) -> dict[str, Any]:
+    async def explain_scheduling(self, call: ApiRequest) -> JsonObject:
         """Explain why a server was scheduled to its host, or why no host was found."""
         call.allow()
         async with self._database.read() as db:
@@ -176,10 +177,10 @@ class HostAgentApi:
             "host_count": host_count,
         }
 
-    async def _get_server_by_port(self, db: Connection, call: ApiRequest) -> Row:
+    async def _get_server_by_port(self, db: Connection, call: ApiRequest) -> ServerRow:
         """Return the server attached to the port in the path, or raise Fault 404."""
         where = tables.nic.c.port_id == call.variables["port_id"]
-        nic = await rows.fetch_one(db, tables.nic.select().where(where))
+        nic = await rows.fetch_one(db, sa.select(tables.nic).where(where))
         if nic is None:
             raise Fault(404, "No server is attached to this port.")
         return await servers.get(db, nic["server_id"])

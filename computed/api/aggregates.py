@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Literal, NotRequired, TypedDict
 
 import sqlalchemy as sa
 
@@ -12,33 +12,70 @@ from computed.api.paths import with_project_variants
 from computed.api.services import get_host_or_404
 from computed.db import hosts, quotas, servers
 from computed.fault import not_implemented
-from computed.schemas import aggregate_metadata, integer, single_key_body, trimmed_name
+from computed.schemas import MetadataKey, NonEmptyText, PositiveInteger, TrimmedName
 from computed.service import Service
 from computed.tables import host as tables
+from computed.tables.host import AggregateRow, ServerGroupRow
 from computed.times import format_precise_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
+from core.api.fields import NOT_EMPTY, ShortText
 from core.api.route import Route
-from core.api.schema import ObjectSchema, any_object, array, choice, nullable, text
+from core.api.validation import closed, length, matches, validate
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 API = "os_compute_api:"
 AGGREGATES, GROUPS = tables.aggregate, tables.server_group
-ZONE = nullable(text(1, 255, pattern=r"[^:]*\S[^:]*"))
-CREATE = single_key_body(
-    "aggregate",
-    ObjectSchema({"name": trimmed_name, "availability_zone": ZONE}, ["name"], more=False),
-)
-UPDATE = single_key_body(
-    "aggregate",
-    ObjectSchema({"name": trimmed_name, "availability_zone": ZONE}, more=False, min_properties=1),
-)
-HOST = ObjectSchema({"host": text(1, 255)}, ["host"], more=False)
-METADATA = ObjectSchema({"metadata": aggregate_metadata}, ["metadata"], more=False)
-POLICIES = ("anti-affinity", "affinity", "soft-anti-affinity", "soft-affinity")
+Zone = Annotated[NonEmptyText, matches(r"[^:]*\S[^:]*")]
+GroupPolicy = Literal["anti-affinity", "affinity", "soft-anti-affinity", "soft-affinity"]
+
+
+@closed
+class NewAggregate(TypedDict):
+    """The attributes of a new aggregate."""
+
+    name: TrimmedName
+    availability_zone: NotRequired[Zone | None]
+
+
+@closed
+class AggregateChanges(TypedDict, total=False):
+    """The attributes that an update can change."""
+
+    name: TrimmedName
+    availability_zone: Zone | None
+
+
+@closed
+class CreateAggregateBody(TypedDict):
+    """The body that creates an aggregate."""
+
+    aggregate: NewAggregate
+
+
+@closed
+class UpdateAggregateBody(TypedDict):
+    """The body that updates an aggregate."""
+
+    aggregate: Annotated[AggregateChanges, NOT_EMPTY]
+
+
+@closed
+class HostArguments(TypedDict):
+    """The arguments of `add_host` and `remove_host`."""
+
+    host: NonEmptyText
+
+
+@closed
+class MetadataArguments(TypedDict):
+    """The arguments of `set_metadata`."""
+
+    metadata: dict[MetadataKey, ShortText | None]
 
 
 class Aggregates:
@@ -55,16 +92,18 @@ class Aggregates:
             f"{API}os-aggregates",
         )
         actions = [
-            Action("add_host", f"{rule}:add_host", self.add_host, 200, HOST),
-            Action("remove_host", f"{rule}:remove_host", self.remove_host, 200, HOST),
-            Action("set_metadata", f"{rule}:set_metadata", self.set_metadata, 200, METADATA),
+            Action("add_host", f"{rule}:add_host", self.add_host, 200, HostArguments),
+            Action("remove_host", f"{rule}:remove_host", self.remove_host, 200, HostArguments),
+            Action(
+                "set_metadata", f"{rule}:set_metadata", self.set_metadata, 200, MetadataArguments
+            ),
         ]
         return with_project_variants(
             [
                 Route("GET", base_path, f"{rule}:index", self.list),
-                Route("POST", base_path, f"{rule}:create", self.create, 200, CREATE),
+                Route("POST", base_path, f"{rule}:create", self.create, 200, CreateAggregateBody),
                 Route("GET", item_path, f"{rule}:show", self.show),
-                Route("PUT", item_path, f"{rule}:update", self.update, 200, UPDATE),
+                Route("PUT", item_path, f"{rule}:update", self.update, 200, UpdateAggregateBody),
                 Route("DELETE", item_path, f"{rule}:delete", self.delete),
                 Actions("POST", f"{item_path}/action", actions).route,
                 Route(
@@ -73,14 +112,14 @@ class Aggregates:
                     f"{API}compute:aggregates:images",
                     self.images,
                     202,
-                    any_object,
+                    JsonObject,
                     since=(2, 81),
                 ),
             ]
         )
 
-    def _render(self, call: ApiRequest, row: Row) -> dict[str, Any]:
-        body = {
+    def _render(self, call: ApiRequest, row: AggregateRow) -> JsonObject:
+        body: JsonObject = {
             "id": row["number"],
             "name": row["name"],
             "availability_zone": row["metadata"].get(hosts.ZONE_KEY),
@@ -95,29 +134,30 @@ class Aggregates:
             body["uuid"] = row["id"]
         return body
 
-    async def _row(self, db: Connection, call: ApiRequest) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> AggregateRow:
         aggregate_id = call.variables["aggregate_id"]
         for row in await hosts.aggregates(db):
             if str(row["number"]) == aggregate_id:
                 return row
         raise Fault(404, f"Aggregate {aggregate_id[:80]} could not be found.")
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         call.allow()
         async with self._database.read() as db:
             aggregate_rows = await hosts.aggregates(db)
         return {"aggregates": [self._render(call, row) for row in aggregate_rows]}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         call.allow()
         async with self._database.read() as db:
             return {"aggregate": self._render(call, await self._row(db, call))}
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         call.allow()
-        fields = call.part("aggregate")
+        fields = call.body_as(CreateAggregateBody)["aggregate"]
         zone = fields.get("availability_zone")
-        row = {
+        row: AggregateRow = {
+            "number": 0,
             "id": self._service.new_id(),
             "name": fields["name"],
             "metadata": {hosts.ZONE_KEY: zone} if zone else {},
@@ -136,27 +176,26 @@ class Aggregates:
         return {"aggregate": body}
 
     async def _update_and_render(
-        self, db: Connection, call: ApiRequest, row: Row, columns: Row
-    ) -> dict[str, Any]:
+        self, db: Connection, call: ApiRequest, row: AggregateRow, columns: Partial[AggregateRow]
+    ) -> JsonObject:
         columns["updated_us"] = self._service.now_us()
         await rows.update(db, AGGREGATES, row["id"], columns)
         return {"aggregate": self._render(call, {**row, **columns})}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Change an aggregate's name or availability zone."""
         call.allow()
-        fields = call.part("aggregate")
+        fields = call.body_as(UpdateAggregateBody)["aggregate"]
         async with self._database.write() as db:
             row = await self._row(db, call)
-            columns: Row = {}
+            columns: Partial[AggregateRow] = {}
             if "name" in fields:
                 columns["name"] = fields["name"]
                 conditions = (AGGREGATES.c.name == fields["name"], AGGREGATES.c.id != row["id"])
                 if await rows.count(db, AGGREGATES, *conditions):
                     raise conflict(f"Aggregate {fields['name']} already exists.")
-            if fields.get("availability_zone"):
-                zone = {hosts.ZONE_KEY: fields["availability_zone"]}
-                columns["metadata"] = {**row["metadata"], **zone}
+            if zone := fields.get("availability_zone"):
+                columns["metadata"] = {**row["metadata"], hosts.ZONE_KEY: zone}
             return await self._update_and_render(db, call, row, columns)
 
     async def delete(self, call: ApiRequest) -> None:
@@ -168,10 +207,10 @@ class Aggregates:
                 raise bad_request("Cannot remove host from aggregate: Host aggregate is not empty.")
             await rows.delete(db, AGGREGATES, AGGREGATES.c.id == row["id"])
 
-    async def add_host(self, call: ApiRequest) -> dict[str, Any]:
+    async def add_host(self, call: ApiRequest) -> JsonObject:
         """Add a host to an aggregate. A host can be in only one availability zone."""
         call.allow()
-        name = call.body["add_host"]["host"]
+        name = call.body_as(HostArguments)["host"]
         async with self._database.write() as db:
             row = await self._row(db, call)
             await get_host_or_404(db, name)
@@ -187,9 +226,9 @@ class Aggregates:
                     )
             return await self._update_and_render(db, call, row, {"hosts": [*row["hosts"], name]})
 
-    async def remove_host(self, call: ApiRequest) -> dict[str, Any]:
+    async def remove_host(self, call: ApiRequest) -> JsonObject:
         call.allow()
-        name = call.body["remove_host"]["host"]
+        name = call.body_as(HostArguments)["host"]
         async with self._database.write() as db:
             row = await self._row(db, call)
             if name not in row["hosts"]:
@@ -199,15 +238,15 @@ class Aggregates:
             remaining = [host for host in row["hosts"] if host != name]
             return await self._update_and_render(db, call, row, {"hosts": remaining})
 
-    async def set_metadata(self, call: ApiRequest) -> dict[str, Any]:
+    async def set_metadata(self, call: ApiRequest) -> JsonObject:
         """Merge keys into an aggregate's metadata; a null value removes the key."""
         call.allow()
-        updates = call.body["set_metadata"]["metadata"]
+        updates = call.body_as(MetadataArguments)["metadata"]
         async with self._database.write() as db:
             row = await self._row(db, call)
             merged = {**row["metadata"], **updates}
-            merged = {key: value for key, value in merged.items() if value is not None}
-            return await self._update_and_render(db, call, row, {"metadata": merged})
+            metadata = {key: value for key, value in merged.items() if value is not None}
+            return await self._update_and_render(db, call, row, {"metadata": metadata})
 
     async def images(self, call: ApiRequest) -> None:
         """Reject image pre-caching, because hosts do not cache images."""
@@ -217,21 +256,35 @@ class Aggregates:
         raise not_implemented("Image pre-caching")
 
 
-GROUP_BEFORE_2_64 = ObjectSchema(
-    {"name": trimmed_name, "policies": array(choice(*POLICIES), minimum=1, maximum=1)},
-    ["name", "policies"],
-    more=False,
-)
-GROUP_SINCE_2_64 = ObjectSchema(
-    {
-        "name": trimmed_name,
-        "policy": choice(*POLICIES),
-        "rules": ObjectSchema({"max_server_per_host": integer(1)}, more=False),
-    },
-    ["name", "policy"],
-    more=False,
-)
-GROUP = ObjectSchema({"server_group": any_object}, ["server_group"], more=False)
+@closed
+class RequestedRules(TypedDict, total=False):
+    """The rules of a new anti-affinity group."""
+
+    max_server_per_host: PositiveInteger
+
+
+@closed
+class LegacyGroupFields(TypedDict):
+    """The attributes of a new server group before microversion 2.64."""
+
+    name: TrimmedName
+    policies: Annotated[list[GroupPolicy], length(1, 1)]
+
+
+@closed
+class GroupFields(TypedDict):
+    """The attributes of a new server group."""
+
+    name: TrimmedName
+    policy: GroupPolicy
+    rules: NotRequired[RequestedRules]
+
+
+@closed
+class CreateGroupBody(TypedDict):
+    """The body that creates a server group, whose format depends on the microversion."""
+
+    server_group: JsonObject
 
 
 class ServerGroups:
@@ -250,22 +303,22 @@ class ServerGroups:
         return with_project_variants(
             [
                 Route("GET", base_path, f"{rule}:index", self.list),
-                Route("POST", base_path, f"{rule}:create", self.create, 200, GROUP),
+                Route("POST", base_path, f"{rule}:create", self.create, 200, CreateGroupBody),
                 Route("GET", item_path, f"{rule}:show", self.show),
                 Route("DELETE", item_path, f"{rule}:delete", self.delete, 204),
             ]
         )
 
-    async def _render(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
+    async def _render(self, db: Connection, call: ApiRequest, row: ServerGroupRow) -> JsonObject:
         version, table = call.microversion, servers.TABLE
         conditions = (table.c.group_id == row["id"], table.c.deleted_us == 0)
-        member_rows = await rows.fetch_all(
+        member_ids = await rows.fetch_values(
             db, sa.select(table.c.id).where(*conditions).order_by(table.c.number)
         )
-        body: dict[str, Any] = {
+        body: JsonObject = {
             "id": row["id"],
             "name": row["name"],
-            "members": [member["id"] for member in member_rows],
+            "members": member_ids,
         }
         if version >= (2, 64):
             body |= {"policy": row["policy"], "rules": row["rules"]}
@@ -275,7 +328,7 @@ class ServerGroups:
             body |= {"project_id": row["project_id"], "user_id": row["user_id"]}
         return body
 
-    async def _row(self, db: Connection, call: ApiRequest) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> ServerGroupRow:
         call.not_found_is_public = True
         row = await rows.by_id(db, GROUPS, call.variables["group_id"])
         if row is None or (row["project_id"] != call.identity.project_id and not is_admin(call)):
@@ -285,7 +338,7 @@ class ServerGroups:
         call.allow(of={"project_id": row["project_id"], "user_id": row["user_id"]})
         return row
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the project's server groups, or all groups if an admin sets `all_projects`."""
         authorize_for_project(call)
         where = [GROUPS.c.project_id == call.identity.project_id]
@@ -301,29 +354,32 @@ class ServerGroups:
             ]
             return {"server_groups": [await self._render(db, call, row) for row in group_rows]}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         async with self._database.read() as db:
             return {"server_group": await self._render(db, call, await self._row(db, call))}
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         authorize_for_project(call)
-        fields, version = call.part("server_group"), call.microversion
-        (GROUP_SINCE_2_64 if version >= (2, 64) else GROUP_BEFORE_2_64)(fields, "server_group")
-        policy = fields.get("policy") or fields["policies"][0]
+        value, version = call.body_as(CreateGroupBody)["server_group"], call.microversion
+        if version >= (2, 64):
+            fields = validate(value, GroupFields, "server_group")
+        else:
+            legacy = validate(value, LegacyGroupFields, "server_group")
+            fields = {"name": legacy["name"], "policy": legacy["policies"][0]}
+        policy = fields["policy"]
         if policy.startswith("soft") and version < (2, 15):
             raise bad_request(
                 "Invalid input for field 'policies': soft policies require microversion 2.15"
             )
         if fields.get("rules") and policy != "anti-affinity":
             raise bad_request("Only anti-affinity policy supports rules.")
-        rules = {name: int(value) for name, value in (fields.get("rules") or {}).items()}
-        row = {
+        row: ServerGroupRow = {
             "id": self._service.new_id(),
             "project_id": caller_project(call),
             "user_id": call.identity.user_id,
             "name": fields["name"],
             "policy": policy,
-            "rules": rules,
+            "rules": fields.get("rules", {}),
             "created_us": self._service.now_us(),
         }
         async with self._database.write() as db:

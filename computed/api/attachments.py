@@ -6,7 +6,7 @@ The paths are `/servers/{id}/os-volume_attachments` and `/servers/{id}/os-interf
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Annotated, Any, Required, TypedDict
 
 from computed import states
 from computed.access import get_authorized_server
@@ -18,67 +18,87 @@ from computed.db import servers
 from computed.db.servers import ActionStart
 from computed.fault import resource_not_found
 from computed.jobs import devices, hotplug
-from computed.schemas import any_address, as_bool, flag, single_key_body, tag, uuid
+from computed.schemas import NonEmptyText, Tag
+from computed.server_schemas import RequestedNetwork
 from computed.service import Service
+from computed.tables.server import DiskRow, NicRow, ServerRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
+from core.api.fields import Flag, IpAddress, Uuid
 from core.api.route import Route
-from core.api.schema import ObjectSchema, any_value, array, nullable, text
+from core.api.validation import closed, length, matches, since
 from core.errors import NotFound, Refused
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from networkd.port_api import Port
 
 API = "os_compute_api:"
-ATTACH_VOLUME = single_key_body(
-    "volumeAttachment",
-    ObjectSchema(
-        {
-            "volumeId": uuid,
-            "device": nullable(text(1, 255, pattern=r"(/dev/)?[a-z0-9/]+")),
-            "tag": tag,
-            "delete_on_termination": flag,
-        },
-        ["volumeId"],
-        more=False,
-    ),
-)
-UPDATE = single_key_body(
-    "volumeAttachment",
-    ObjectSchema(
-        {
-            "volumeId": uuid,
-            "delete_on_termination": flag,
-            "device": any_value,
-            "serverId": uuid,
-            "tag": any_value,
-            "id": uuid,
-        },
-        ["volumeId"],
-        more=False,
-    ),
-)
-ATTACH_INTERFACE = single_key_body(
-    "interfaceAttachment",
-    ObjectSchema(
-        {
-            "net_id": uuid,
-            "port_id": uuid,
-            "fixed_ips": array(
-                ObjectSchema({"ip_address": any_address}, ["ip_address"]), minimum=1, maximum=1
-            ),
-            "tag": tag,
-        },
-        more=False,
-    ),
-)
 
 
-def render_volume_attachment(call: ApiRequest, row: Row) -> dict[str, Any]:
+@closed
+class NewVolumeAttachment(TypedDict, total=False):
+    """The attributes of a new volume attachment."""
+
+    volumeId: Required[Uuid]
+    device: Annotated[NonEmptyText, matches(r"(/dev/)?[a-z0-9/]+")] | None
+    tag: Annotated[Tag, since((2, 49))]
+    delete_on_termination: Annotated[Flag, since((2, 79))]
+
+
+@closed
+class VolumeAttachmentChanges(TypedDict, total=False):
+    """An attachment in an update, of which only `delete_on_termination` can change."""
+
+    volumeId: Required[Uuid]
+    delete_on_termination: Flag
+    device: Any
+    serverId: Uuid
+    tag: Any
+    id: Uuid
+
+
+@closed
+class AttachVolumeBody(TypedDict):
+    """The body that attaches a volume."""
+
+    volumeAttachment: NewVolumeAttachment
+
+
+@closed
+class UpdateAttachmentBody(TypedDict):
+    """The body that updates a volume attachment."""
+
+    volumeAttachment: VolumeAttachmentChanges
+
+
+class FixedIp(TypedDict):
+    """The requested address of a new interface."""
+
+    ip_address: IpAddress
+
+
+@closed
+class NewInterface(TypedDict, total=False):
+    """The attributes of a new interface."""
+
+    net_id: Uuid
+    port_id: Uuid
+    fixed_ips: Annotated[list[FixedIp], length(1, 1)]
+    tag: Annotated[Tag, since((2, 49))]
+
+
+@closed
+class AttachInterfaceBody(TypedDict):
+    """The body that attaches an interface."""
+
+    interfaceAttachment: NewInterface
+
+
+def render_volume_attachment(call: ApiRequest, row: DiskRow) -> JsonObject:
     """Return the API representation of a volume attachment."""
     version = call.microversion
-    body: dict[str, Any] = {
+    body: JsonObject = {
         "volumeId": row["volume_id"],
         "serverId": row["server_id"],
         "device": f"/dev/{row['device']}",
@@ -108,25 +128,25 @@ class VolumeAttachments:
         return with_project_variants(
             [
                 Route("GET", base_path, f"{rule}:index", self.list),
-                Route("POST", base_path, f"{rule}:create", self.attach, 200, ATTACH_VOLUME),
+                Route("POST", base_path, f"{rule}:create", self.attach, 200, AttachVolumeBody),
                 Route("GET", item_path, f"{rule}:show", self.show),
-                Route("PUT", item_path, f"{rule}:update", self.update, 202, UPDATE),
+                Route("PUT", item_path, f"{rule}:update", self.update, 202, UpdateAttachmentBody),
                 Route("DELETE", item_path, f"{rule}:delete", self.detach, 202),
             ]
         )
 
-    async def _disks(self, db: Connection, row: Row) -> list[Row]:
+    async def _disks(self, db: Connection, row: ServerRow) -> list[DiskRow]:
         disk_rows = await servers.get_disks(db, row["id"])
         return [disk for disk in disk_rows if not disk["hidden"] and disk["volume_id"]]
 
-    async def _disk(self, db: Connection, call: ApiRequest, row: Row) -> Row:
+    async def _disk(self, db: Connection, call: ApiRequest, row: ServerRow) -> DiskRow:
         volume_id = call.variables["volume_id"]
         for disk in await self._disks(db, row):
             if disk["volume_id"] == volume_id:
                 return disk
         raise Fault(404, f"Instance {row['id']} is not attached to volume {volume_id[:80]}.")
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
             disk_rows = await self._disks(db, row)
@@ -134,7 +154,7 @@ class VolumeAttachments:
         disk_rows = disk_rows[start : start + listing.limit_of(call)]
         return {"volumeAttachments": [render_volume_attachment(call, disk) for disk in disk_rows]}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
             return {
@@ -143,19 +163,15 @@ class VolumeAttachments:
 
     async def attach(self, call: ApiRequest) -> ApiResponse:
         """Reserve the volume and start the job that attaches it on the host."""
-        fields = call.part("volumeAttachment")
-        version = call.microversion
-        for name, since in (("tag", (2, 49)), ("delete_on_termination", (2, 79))):
-            if name in fields and version < since:
-                raise bad_request(
-                    f"Additional properties are not allowed ('{name}' was unexpected)"
-                )
+        fields = call.body_as(AttachVolumeBody)["volumeAttachment"]
         async with self._database.write() as db:
             disk = await self._attach(db, call, fields)
         self._service.wake()
         return ApiResponse({"volumeAttachment": render_volume_attachment(call, disk)})
 
-    async def _attach(self, db: Connection, call: ApiRequest, fields: Row) -> Row:
+    async def _attach(
+        self, db: Connection, call: ApiRequest, fields: NewVolumeAttachment
+    ) -> DiskRow:
         """Create the disk row, the volume attachment and the job atomically."""
         row = await get_authorized_server(db, call)
         servers.check_unlocked(call, row)
@@ -183,8 +199,13 @@ class VolumeAttachments:
         return disk
 
     async def _new_disk(
-        self, db: Connection, call: ApiRequest, row: Row, disk_rows: Sequence[Row], fields: Row
-    ) -> Row:
+        self,
+        db: Connection,
+        call: ApiRequest,
+        row: ServerRow,
+        disk_rows: Sequence[DiskRow],
+        fields: NewVolumeAttachment,
+    ) -> DiskRow:
         volume_id = fields["volumeId"]
         try:
             volume = await self._service.volumes.volume(db, call, volume_id)
@@ -211,14 +232,14 @@ class VolumeAttachments:
             size_gb=volume.size_gb,
             device=create_request.next_device_name(used_devices),
             tag=fields.get("tag"),
-            delete_with_server=as_bool(fields.get("delete_on_termination", False)),
+            delete_with_server=fields.get("delete_on_termination", False),
             position=len(disk_rows),
         )
         return disk | {"server_id": row["id"]}
 
     async def update(self, call: ApiRequest) -> None:
         """Set `delete_on_termination` (2.85). Swapping volumes is not implemented."""
-        fields = call.part("volumeAttachment")
+        fields = call.body_as(UpdateAttachmentBody)["volumeAttachment"]
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             disk = await self._disk(db, call, row)
@@ -227,7 +248,7 @@ class VolumeAttachments:
                 raise Fault(501, "Swapping a volume is not supported.")
             if call.microversion < (2, 85):
                 raise bad_request("The old and new volume must be different.")
-            delete_with_server = as_bool(fields.get("delete_on_termination", False))
+            delete_with_server = fields.get("delete_on_termination", False)
             await rows.update(
                 db, servers.DISKS, disk["id"], {"delete_with_server": delete_with_server}
             )
@@ -246,10 +267,10 @@ class VolumeAttachments:
         self._service.wake()
 
 
-def render_interface(call: ApiRequest, row: Row, port: Port | None) -> dict[str, Any]:
+def render_interface(call: ApiRequest, row: NicRow, port: Port | None) -> JsonObject:
     """Return the API representation of an interface attachment."""
     fixed = () if port is None else port.addresses
-    body: dict[str, Any] = {
+    body: JsonObject = {
         "net_id": row["network_id"],
         "port_id": row["port_id"],
         "mac_addr": row["mac"] or (port.mac if port else ""),
@@ -274,13 +295,13 @@ class Interfaces:
         return with_project_variants(
             [
                 Route("GET", base_path, f"{rule}:list", self.list),
-                Route("POST", base_path, f"{rule}:create", self.attach, 200, ATTACH_INTERFACE),
+                Route("POST", base_path, f"{rule}:create", self.attach, 200, AttachInterfaceBody),
                 Route("GET", item_path, f"{rule}:show", self.show),
                 Route("DELETE", item_path, f"{rule}:delete", self.detach, 202),
             ]
         )
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
             nics = await servers.get_nics(db, row["id"])
@@ -290,34 +311,30 @@ class Interfaces:
         ]
         return {"interfaceAttachments": rendered}
 
-    async def _nic(self, db: Connection, call: ApiRequest, row: Row) -> Row:
+    async def _nic(self, db: Connection, call: ApiRequest, row: ServerRow) -> NicRow:
         port_id = call.variables["port_id"]
         for nic in await servers.get_nics(db, row["id"]):
             if nic["port_id"] == port_id:
                 return nic
         raise resource_not_found("Port", port_id)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
-            nic = await self._nic(db, call, row)
+            nic, port_id = await self._nic(db, call, row), call.variables["port_id"]
             try:
-                port = await self._service.networks.port(
-                    db, self._service.context(), nic["port_id"]
-                )
+                port = await self._service.networks.port(db, self._service.context(), port_id)
             except NotFound:
-                raise resource_not_found("Port", nic["port_id"]) from None
+                raise resource_not_found("Port", port_id) from None
         return {"interfaceAttachment": render_interface(call, nic, port)}
 
-    async def attach(self, call: ApiRequest) -> dict[str, Any]:
+    async def attach(self, call: ApiRequest) -> JsonObject:
         """Create or claim a port and start the job that attaches it on the host."""
-        fields = call.body.get("interfaceAttachment") or {}
+        fields = call.body_as(AttachInterfaceBody)["interfaceAttachment"]
         if fields.get("net_id") and fields.get("port_id"):
             raise bad_request("Must not input both network_id and port_id")
         if fields.get("fixed_ips") and not fields.get("net_id"):
             raise bad_request("Must input network_id when request IP address")
-        if "tag" in fields and call.microversion < (2, 49):
-            raise bad_request("Additional properties are not allowed ('tag' was unexpected)")
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
@@ -337,7 +354,9 @@ class Interfaces:
         self._service.wake()
         return {"interfaceAttachment": render_interface(call, nic, port)}
 
-    async def _requested_nic(self, db: Connection, call: ApiRequest, row: Row, fields: Row) -> Row:
+    async def _requested_nic(
+        self, db: Connection, call: ApiRequest, row: ServerRow, fields: NewInterface
+    ) -> NicRow:
         if fields.get("port_id"):
             try:
                 return await nic_request.port_row(
@@ -347,14 +366,16 @@ class Interfaces:
                 raise Fault(
                     404 if "could not be found" in fault.message else fault.status, fault.message
                 ) from None
-        requested_networks = [{"uuid": fields["net_id"]}] if fields.get("net_id") else None
+        requested_networks: list[RequestedNetwork] | None = (
+            [{"uuid": fields["net_id"]}] if "net_id" in fields else None
+        )
         if requested_networks and fields.get("fixed_ips"):
             requested_networks[0]["fixed_ip"] = fields["fixed_ips"][0]["ip_address"]
         resolved = await nic_request.resolve_nics(
             db,
             self._service,
             call,
-            {"networks": requested_networks},
+            requested_networks,
             ["default"],
             project_id=row["project_id"],
         )

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from computed.api.extension_list import EXTENSIONS
 from computed.version import MICROVERSIONS
 from core.api.call import ApiRequest
 from core.api.fault import Fault
 from core.api.microversion import version_text
 from core.api.route import OWN, PUBLIC, Route
+from core.json_types import JsonObject
 
 UPDATED = "2013-07-23T11:33:21Z"
 
 
-def version(call: ApiRequest) -> dict[str, Any]:
+def version(call: ApiRequest) -> JsonObject:
     """Return the discovery entry for version 2.1."""
     return {
         "id": "v2.1",
@@ -26,7 +25,7 @@ def version(call: ApiRequest) -> dict[str, Any]:
     }
 
 
-def legacy_version(call: ApiRequest) -> dict[str, Any]:
+def legacy_version(call: ApiRequest) -> JsonObject:
     """Return the discovery entry for version 2, which is 2.1 without microversions."""
     return {
         "id": "v2.0",
@@ -53,10 +52,10 @@ class Discovery:
             )
         return route_list
 
-    async def all_versions(self, call: ApiRequest) -> dict[str, Any]:
+    async def all_versions(self, call: ApiRequest) -> JsonObject:
         return {"versions": [legacy_version(call), version(call)]}
 
-    async def show_version(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_version(self, call: ApiRequest) -> JsonObject:
         """Return the discovery document for version 2.1, or for 2.0 on the legacy path."""
         body = legacy_version(call) if "old" in call.request.context else version(call)
         body["links"].append(
@@ -70,12 +69,12 @@ class Discovery:
         ]
         return {"version": body}
 
-    async def extensions(self, call: ApiRequest) -> dict[str, Any]:
+    async def extensions(self, call: ApiRequest) -> JsonObject:
         """List the version 2 extensions, all of which are built into 2.1."""
         del call
         return {"extensions": [render_extension(alias, name) for alias, name in EXTENSIONS.items()]}
 
-    async def extension(self, call: ApiRequest) -> dict[str, Any]:
+    async def extension(self, call: ApiRequest) -> JsonObject:
         """Show one extension by alias."""
         alias = call.variables["alias"]
         if alias not in EXTENSIONS:
@@ -83,7 +82,7 @@ class Discovery:
         return {"extension": render_extension(alias, EXTENSIONS[alias])}
 
 
-def render_extension(alias: str, name: str) -> dict[str, Any]:
+def render_extension(alias: str, name: str) -> JsonObject:
     """Return the API representation of an extension."""
     return {
         "alias": alias,

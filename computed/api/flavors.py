@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import math
 import re
-from typing import Any
+from contextlib import suppress
+from typing import Annotated, Required, TypedDict
 
 import sqlalchemy as sa
 
@@ -12,85 +12,110 @@ from computed.access import is_admin
 from computed.api import listing
 from computed.api.paths import links, with_project_variants
 from computed.db import flavors
-from computed.schemas import INT_MAX, as_bool, flag, integer, single_key_body, trimmed_name
+from computed.schemas import (
+    NonEmptyText,
+    NonNegativeInteger,
+    PositiveInteger,
+    PositiveNumber,
+    TrimmedName,
+)
 from computed.service import Service
+from computed.tables.flavor import FlavorRow
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
+from core.api.fields import Flag, ShortText
 from core.api.route import Route
-from core.api.schema import ObjectSchema, any_object, invalid_field, nullable, text
+from core.api.validation import check, closed, coerce, length, matches, since, validate
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 API = "os_compute_api:"
 TABLE, ACCESS = flavors.TABLE, flavors.ACCESS
-ID = re.compile(r"[\w.][\w. -]{0,254}", re.ASCII)
 SPEC_KEY = re.compile(r"[a-zA-Z0-9_:. -]{1,255}")
-FACTOR_MAX = 3.40282e38
 
 
-def validate_factor(value: Any, where: str) -> None:
-    """Validate a flavor's `rxtx_factor`: a number greater than 0 and at most `FACTOR_MAX`."""
-    try:
-        number = float(value)
-    except (TypeError, ValueError):
-        raise invalid_field(where, value, "is not a number") from None
-    if isinstance(value, bool) or not math.isfinite(number) or not 0 < number <= FACTOR_MAX:
-        raise invalid_field(where, value, "is not a positive number")
+def _to_number(value: object) -> object:
+    with suppress(ValueError):
+        return float(value) if isinstance(value, str) else value
+    return value
 
 
-def validate_flavor_id(value: Any, where: str) -> None:
-    """Validate a flavor ID, which is a string or an integer."""
-    if isinstance(value, int) and not isinstance(value, bool):
-        return
-    if not isinstance(value, str) or not ID.fullmatch(value) or value.strip() != value:
-        raise invalid_field(where, value, "is not a flavor id")
+def _check_spec_key(key: str) -> None:
+    if not SPEC_KEY.fullmatch(key):
+        raise bad_request(
+            "Key Names can only contain alphanumeric characters, periods, dashes, "
+            f"underscores, colons and spaces. '{key[:80]}'"
+        )
 
 
-def validate_extra_specs(value: Any, where: str) -> None:
-    """Validate extra specs.
-
-    Keys consist of letters, digits, spaces and `_:.-`. Values are strings or numbers of at most 255
-    characters.
-    """
-    any_object(value, where)
-    for key, item in value.items():
-        if not SPEC_KEY.fullmatch(key):
-            raise bad_request(
-                "Key Names can only contain alphanumeric characters, periods, dashes, "
-                f"underscores, colons and spaces. '{key[:80]}'"
-            )
-        if (
-            isinstance(item, bool)
-            or not isinstance(item, (str, int, float))
-            or len(str(item)) > 255
-        ):
-            raise invalid_field(f"{where}.{key}", item, "is not a string of at most 255 characters")
+def _number_to_text(value: object) -> object:
+    return str(value) if type(value) in {int, float} else value
 
 
-NEW_FLAVOR = ObjectSchema(
-    {
-        "name": trimmed_name,
-        "id": nullable(validate_flavor_id),
-        "ram": integer(1, INT_MAX),
-        "vcpus": integer(1, INT_MAX),
-        "disk": integer(0, INT_MAX),
-        "OS-FLV-EXT-DATA:ephemeral": integer(0, INT_MAX),
-        "swap": integer(0, INT_MAX),
-        "rxtx_factor": validate_factor,
-        "os-flavor-access:is_public": flag,
-        "description": nullable(text(0, 65535)),
-    },
-    ["name", "ram", "vcpus", "disk"],
-    more=False,
+FlavorId = Annotated[NonEmptyText, matches(r"[a-zA-Z0-9_.][a-zA-Z0-9_. -]*(?<! )")]
+FlavorDescription = Annotated[str, length(0, 65535)]
+ExtraSpecs = dict[
+    Annotated[str, check(_check_spec_key)], Annotated[ShortText, coerce(_number_to_text)]
+]
+_FlavorExtensions = TypedDict(
+    "_FlavorExtensions",
+    {"OS-FLV-EXT-DATA:ephemeral": NonNegativeInteger, "os-flavor-access:is_public": Flag},
+    total=False,
 )
-CREATE = single_key_body("flavor", NEW_FLAVOR)
-UPDATE = single_key_body(
-    "flavor", ObjectSchema({"description": nullable(text(0, 65535))}, ["description"], more=False)
-)
-SPECS = single_key_body("extra_specs", validate_extra_specs)
-PROJECT = ObjectSchema({"tenant": text(1, 255)}, ["tenant"], more=False)
+
+
+@closed
+class NewFlavor(_FlavorExtensions, total=False):
+    """The attributes of a new flavor."""
+
+    name: Required[TrimmedName]
+    ram: Required[PositiveInteger]
+    vcpus: Required[PositiveInteger]
+    disk: Required[NonNegativeInteger]
+    id: FlavorId | int | None
+    swap: NonNegativeInteger
+    rxtx_factor: Annotated[PositiveNumber, coerce(_to_number)]
+    description: Annotated[FlavorDescription | None, since((2, 55))]
+
+
+@closed
+class FlavorChanges(TypedDict):
+    """The attributes that an update can change."""
+
+    description: FlavorDescription | None
+
+
+@closed
+class CreateFlavorBody(TypedDict):
+    """The body that creates a flavor."""
+
+    flavor: NewFlavor
+
+
+@closed
+class UpdateFlavorBody(TypedDict):
+    """The body that updates a flavor."""
+
+    flavor: FlavorChanges
+
+
+@closed
+class SpecsBody(TypedDict):
+    """The body that adds extra specs."""
+
+    extra_specs: ExtraSpecs
+
+
+@closed
+class AccessArguments(TypedDict):
+    """The project that gains or loses access to a flavor."""
+
+    tenant: NonEmptyText
+
+
 SORT_COLUMNS = {
     "flavorid": "id",
     "id": "id",
@@ -110,9 +135,9 @@ SORT_COLUMNS = {
 }
 
 
-def render_flavor(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_flavor(call: ApiRequest, row: FlavorRow) -> JsonObject:
     """Return the detailed API representation of a flavor."""
-    body: dict[str, Any] = {
+    body: JsonObject = {
         "id": row["id"],
         "name": row["name"],
         "ram": row["ram_mb"],
@@ -147,36 +172,48 @@ class Flavors:
         specs_path, spec_path = f"{item_path}/os-extra_specs", f"{item_path}/os-extra_specs/{{key}}"
         access = f"{API}os-flavor-access"
         actions = [
-            Action("addTenantAccess", f"{access}:add_tenant_access", self.add_access, 200, PROJECT),
+            Action(
+                "addTenantAccess",
+                f"{access}:add_tenant_access",
+                self.add_access,
+                200,
+                AccessArguments,
+            ),
             Action(
                 "removeTenantAccess",
                 f"{access}:remove_tenant_access",
                 self.remove_access,
                 200,
-                PROJECT,
+                AccessArguments,
             ),
         ]
         return with_project_variants(
             [
                 Route("GET", base_path, f"{API}flavors", self.list),
                 Route("GET", f"{base_path}/detail", f"{API}flavors", self.detail),
-                Route("POST", base_path, f"{manage}:create", self.create, 200, CREATE),
+                Route("POST", base_path, f"{manage}:create", self.create, 200, CreateFlavorBody),
                 Route("GET", item_path, f"{API}flavors", self.show),
                 Route(
-                    "PUT", item_path, f"{manage}:update", self.update, 200, UPDATE, since=(2, 55)
+                    "PUT",
+                    item_path,
+                    f"{manage}:update",
+                    self.update,
+                    200,
+                    UpdateFlavorBody,
+                    since=(2, 55),
                 ),
                 Route("DELETE", item_path, f"{manage}:delete", self.delete, 202),
                 Route("GET", specs_path, f"{extra}:index", self.list_specs),
-                Route("POST", specs_path, f"{extra}:create", self.add_specs, 200, SPECS),
+                Route("POST", specs_path, f"{extra}:create", self.add_specs, 200, SpecsBody),
                 Route("GET", spec_path, f"{extra}:show", self.show_spec),
-                Route("PUT", spec_path, f"{extra}:update", self.set_spec, 200, any_object),
+                Route("PUT", spec_path, f"{extra}:update", self.set_spec, 200, JsonObject),
                 Route("DELETE", spec_path, f"{extra}:delete", self.remove_spec),
                 Route("GET", f"{item_path}/os-flavor-access", access, self.list_access),
                 Actions("POST", f"{item_path}/action", actions).route,
             ]
         )
 
-    async def _get_visible_flavor(self, db: Connection, call: ApiRequest) -> Row:
+    async def _get_visible_flavor(self, db: Connection, call: ApiRequest) -> FlavorRow:
         row = await flavors.get(db, call.variables["flavor_id"])
         if not is_admin(call) and not await flavors.may_use(db, row, call.identity.project_id):
             raise Fault(404, f"Flavor {row['id']} could not be found.")
@@ -199,7 +236,7 @@ class Flavors:
             conditions.append(TABLE.c.public == listing.parse_boolean(is_public, "is_public"))
         return conditions
 
-    async def _page(self, call: ApiRequest) -> listing.Page:
+    async def _page(self, call: ApiRequest) -> listing.Page[FlavorRow]:
         call.allow(of={"project_id": call.identity.project_id})
         key = call.query.get("sort_key") or "flavorid"
         direction = call.query.get("sort_dir") or "asc"
@@ -211,12 +248,12 @@ class Flavors:
         async with self._database.read() as db:
             return listing.paginate(call, await rows.fetch_all(db, statement))
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List flavors with their names and links."""
         page = await self._page(call)
         summaries = []
         for row in page.rows:
-            item = {
+            item: JsonObject = {
                 "id": row["id"],
                 "name": row["name"],
                 "links": links(call, "flavors", row["id"]),
@@ -226,31 +263,27 @@ class Flavors:
             summaries.append(item)
         return {"flavors": summaries} | listing.next_link(call, "flavors_links", page)
 
-    async def detail(self, call: ApiRequest) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> JsonObject:
         """List flavors with all fields."""
         page = await self._page(call)
-        body: dict[str, Any] = {"flavors": [render_flavor(call, row) for row in page.rows]}
+        body: JsonObject = {"flavors": [render_flavor(call, row) for row in page.rows]}
         return body | listing.next_link(call, "flavors_links", page)
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         call.allow()
-        fields = call.part("flavor")
-        if "description" in fields and call.microversion < (2, 55):
-            raise bad_request(
-                "Additional properties are not allowed ('description' was unexpected)"
-            )
+        fields = call.body_as(CreateFlavorBody)["flavor"]
         requested_id = fields.get("id")
         row = flavors.new_row(
             self._service,
             self._service.new_id() if requested_id in {None, "auto"} else str(requested_id),
             fields["name"],
-            ram_mb=int(fields["ram"]),
-            vcpus=int(fields["vcpus"]),
-            disk_gb=int(fields["disk"]),
-            ephemeral_gb=int(fields.get("OS-FLV-EXT-DATA:ephemeral") or 0),
-            swap_mb=int(fields.get("swap") or 0),
-            rxtx_factor=float(fields.get("rxtx_factor") or 1.0),
-            public=as_bool(fields.get("os-flavor-access:is_public", True)),
+            ram_mb=fields["ram"],
+            vcpus=fields["vcpus"],
+            disk_gb=fields["disk"],
+            ephemeral_gb=fields.get("OS-FLV-EXT-DATA:ephemeral", 0),
+            swap_mb=fields.get("swap", 0),
+            rxtx_factor=float(fields.get("rxtx_factor", 1.0)),
+            public=fields.get("os-flavor-access:is_public", True),
             description=fields.get("description"),
         )
         async with self._database.write() as db:
@@ -264,19 +297,19 @@ class Flavors:
     async def _grant(self, db: Connection, flavor: str, project_id: str) -> None:
         await rows.insert(db, ACCESS, {"flavor_id": flavor, "project_id": project_id})
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
             return {"flavor": render_flavor(call, await self._get_visible_flavor(db, call))}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Change a flavor's description."""
         call.allow()
         async with self._database.write() as db:
             row = await flavors.get(db, call.variables["flavor_id"])
-            changes = {"description": call.part("flavor")["description"]}
-            await rows.update(db, TABLE, row["id"], changes)
-        return {"flavor": render_flavor(call, {**row, **changes})}
+            row["description"] = call.body_as(UpdateFlavorBody)["flavor"]["description"]
+            await rows.update(db, TABLE, row["id"], {"description": row["description"]})
+        return {"flavor": render_flavor(call, row)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a flavor. Existing servers keep the values they were created with."""
@@ -285,26 +318,26 @@ class Flavors:
             row = await flavors.get(db, call.variables["flavor_id"])
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
-    async def list_specs(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_specs(self, call: ApiRequest) -> JsonObject:
         """List a flavor's extra specs."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
             return {"extra_specs": (await self._get_visible_flavor(db, call))["extra_specs"]}
 
-    async def add_specs(self, call: ApiRequest) -> dict[str, Any]:
+    async def add_specs(self, call: ApiRequest) -> JsonObject:
         """Add or overwrite extra specs."""
         call.allow()
-        new_specs = {key: str(value) for key, value in call.part("extra_specs").items()}
+        new_specs = call.body_as(SpecsBody)["extra_specs"]
         await self._write_specs(call, new_specs)
         return {"extra_specs": new_specs}
 
     async def _write_specs(self, call: ApiRequest, new_specs: dict[str, str]) -> None:
         async with self._database.write() as db:
             row = await flavors.get(db, call.variables["flavor_id"])
-            changes = {"extra_specs": {**row["extra_specs"], **new_specs}}
+            changes: Partial[FlavorRow] = {"extra_specs": {**row["extra_specs"], **new_specs}}
             await rows.update(db, TABLE, row["id"], changes)
 
-    async def show_spec(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_spec(self, call: ApiRequest) -> JsonObject:
         """Show one extra spec."""
         call.allow(of={"project_id": call.identity.project_id})
         key = call.variables["key"]
@@ -314,14 +347,13 @@ class Flavors:
             raise Fault(404, f"Flavor has no extra specs with key {key[:80]}.")
         return {key: extra_specs[key]}
 
-    async def set_spec(self, call: ApiRequest) -> dict[str, Any]:
+    async def set_spec(self, call: ApiRequest) -> JsonObject:
         """Set one extra spec."""
         call.allow()
         key = call.variables["key"]
-        validate_extra_specs(call.body, "extra_specs")
-        if list(call.body) != [key]:
+        new_specs = validate(call.body, ExtraSpecs, "extra_specs")
+        if list(new_specs) != [key]:
             raise bad_request("Request body and URI mismatch")
-        new_specs = {key: str(call.body[key])}
         await self._write_specs(call, new_specs)
         return new_specs
 
@@ -336,7 +368,7 @@ class Flavors:
             remaining = {name: value for name, value in row["extra_specs"].items() if name != key}
             await rows.update(db, TABLE, row["id"], {"extra_specs": remaining})
 
-    async def _render_access_list(self, db: Connection, row: Row) -> dict[str, Any]:
+    async def _render_access_list(self, db: Connection, row: FlavorRow) -> JsonObject:
         access_rows = await rows.fetch_all(
             db,
             sa.select(ACCESS).where(ACCESS.c.flavor_id == row["id"]).order_by(ACCESS.c.project_id),
@@ -348,7 +380,7 @@ class Flavors:
             ]
         }
 
-    async def list_access(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_access(self, call: ApiRequest) -> JsonObject:
         """List the projects that may use a private flavor."""
         call.allow()
         async with self._database.read() as db:
@@ -357,10 +389,10 @@ class Flavors:
                 raise Fault(404, "Access list not available for public flavors.")
             return await self._render_access_list(db, row)
 
-    async def add_access(self, call: ApiRequest) -> dict[str, Any]:
+    async def add_access(self, call: ApiRequest) -> JsonObject:
         """Grant a project access to a flavor."""
         call.allow()
-        project_id = call.body["addTenantAccess"]["tenant"]
+        project_id = call.body_as(AccessArguments)["tenant"]
         async with self._database.write() as db:
             row = await flavors.get(db, call.variables["flavor_id"])
             if row["public"] and call.microversion >= (2, 7):
@@ -374,10 +406,10 @@ class Flavors:
             await self._grant(db, row["id"], project_id)
             return await self._render_access_list(db, row)
 
-    async def remove_access(self, call: ApiRequest) -> dict[str, Any]:
+    async def remove_access(self, call: ApiRequest) -> JsonObject:
         """Revoke a project's access to a flavor."""
         call.allow()
-        project_id = call.body["removeTenantAccess"]["tenant"]
+        project_id = call.body_as(AccessArguments)["tenant"]
         async with self._database.write() as db:
             row = await flavors.get(db, call.variables["flavor_id"])
             conditions = (ACCESS.c.flavor_id == row["id"], ACCESS.c.project_id == project_id)

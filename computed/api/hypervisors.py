@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from typing import Any
+from typing import Literal
 
 from computed.api import listing
 from computed.api.paths import with_project_variants
 from computed.db import hosts, servers
 from computed.scheduler import filters
-from computed.schemas import as_bool
 from computed.service import Service
+from computed.tables.host import HostRow
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
+from core.api.fields import parse_boolean
 from core.api.route import Route
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 API = "os_compute_api:"
 TOTALS = (
@@ -68,7 +69,7 @@ class Hypervisors:
             ),
         ]
 
-    def _render_summary(self, call: ApiRequest, row: Row) -> dict[str, Any]:
+    def _render_summary(self, call: ApiRequest, row: HostRow) -> JsonObject:
         return {
             "id": row["id"] if call.microversion >= (2, 53) else row["number"],
             "hypervisor_hostname": row["name"],
@@ -76,9 +77,9 @@ class Hypervisors:
             "status": "disabled" if row["disabled"] else "enabled",
         }
 
-    async def _render_detail(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
+    async def _render_detail(self, db: Connection, call: ApiRequest, row: HostRow) -> JsonObject:
         version, capacity = call.microversion, row["capacity"]
-        body: dict[str, Any] = {
+        body: JsonObject = {
             **self._render_summary(call, row),
             "host_ip": capacity.get("host_ip") or "127.0.0.1",
             "hypervisor_type": capacity["hypervisor_type"],
@@ -94,13 +95,13 @@ class Hypervisors:
             return body
         return body | await self._capacity_fields(db, call, row)
 
-    async def _capacity_fields(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
+    async def _capacity_fields(self, db: Connection, call: ApiRequest, row: HostRow) -> JsonObject:
         """Return the capacity and usage fields, which exist up to microversion 2.87."""
         usage = await hosts.usage(db, row["id"])
         count = len(await servers.list_on_host(db, row["name"]))
 
-        def amount(name: str, field: str) -> int:
-            return int(usage[name][field]) if name in usage else 0
+        def amount(name: str, field: Literal["total", "used", "reserved"]) -> int:
+            return usage[name][field] if name in usage else 0
 
         memory, disk = filters.MEMORY_MB, filters.DISK_GB
         info = row["capacity"].get("cpu_info") or {}
@@ -121,7 +122,7 @@ class Hypervisors:
             "vcpus_used": amount(filters.VCPU, "used"),
         }
 
-    async def _page(self, db: Connection, call: ApiRequest) -> listing.Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> listing.Page[HostRow]:
         host_rows = await hosts.list_all(db)
         pattern = call.query.get("hypervisor_hostname_pattern")
         if pattern is not None and call.microversion >= (2, 53):
@@ -133,7 +134,7 @@ class Hypervisors:
             return listing.paginate(call, host_rows, key)
         return listing.Page(host_rows, more=False)
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List hypervisors without details."""
         call.allow()
         async with self._database.read() as db:
@@ -144,17 +145,15 @@ class Hypervisors:
             ]
         return {"hypervisors": rendered} | self._next_link(call, page)
 
-    def _next_link(self, call: ApiRequest, page: listing.Page) -> dict[str, Any]:
+    def _next_link(self, call: ApiRequest, page: listing.Page[HostRow]) -> JsonObject:
         if call.microversion < (2, 33):
             return {}
         key = "id" if call.microversion >= (2, 53) else "number"
         return listing.next_link(call, "hypervisors_links", page, key)
 
-    async def _with_servers(
-        self, db: Connection, call: ApiRequest, body: dict[str, Any]
-    ) -> dict[str, Any]:
+    async def _with_servers(self, db: Connection, call: ApiRequest, body: JsonObject) -> JsonObject:
         """Add the hypervisor's servers to `body` if `with_servers` is set (2.53)."""
-        if call.microversion < (2, 53) or not as_bool(call.query.get("with_servers") or "false"):
+        if call.microversion < (2, 53) or not parse_boolean(call.query.get("with_servers") or ""):
             return body
         server_rows = await servers.list_on_host(db, body["hypervisor_hostname"])
         if server_rows or call.microversion >= (2, 75):
@@ -164,7 +163,7 @@ class Hypervisors:
             ]
         return body
 
-    async def detail(self, call: ApiRequest) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> JsonObject:
         """List hypervisors with all fields."""
         call.allow()
         async with self._database.read() as db:
@@ -175,9 +174,9 @@ class Hypervisors:
             ]
         return {"hypervisors": rendered} | self._next_link(call, page)
 
-    async def _row(self, db: Connection, call: ApiRequest) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> HostRow:
         hypervisor_id = call.variables["hypervisor_id"]
-        key = "id" if call.microversion >= (2, 53) else "number"
+        key: Literal["id", "number"] = "id" if call.microversion >= (2, 53) else "number"
         if key == "id" and len(hypervisor_id.replace("-", "")) != 32:
             raise bad_request(f"Invalid uuid {hypervisor_id[:80]}")
         for row in await hosts.list_all(db):
@@ -185,13 +184,13 @@ class Hypervisors:
                 return row
         raise Fault(404, f"Hypervisor with ID '{hypervisor_id[:80]}' could not be found.")
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         call.allow()
         async with self._database.read() as db:
             body = await self._render_detail(db, call, await self._row(db, call))
             return {"hypervisor": await self._with_servers(db, call, body)}
 
-    async def uptime(self, call: ApiRequest) -> dict[str, Any]:
+    async def uptime(self, call: ApiRequest) -> JsonObject:
         """Return an empty uptime, because hosts do not report it."""
         call.allow()
         async with self._database.read() as db:
@@ -200,7 +199,7 @@ class Hypervisors:
             raise bad_request("The host is down.")
         return {"hypervisor": {**self._render_summary(call, row), "uptime": ""}}
 
-    async def statistics(self, call: ApiRequest) -> dict[str, Any]:
+    async def statistics(self, call: ApiRequest) -> JsonObject:
         """Return capacity and usage totals over all hypervisors."""
         call.allow()
         async with self._database.read() as db:
@@ -210,21 +209,21 @@ class Hypervisors:
         totals = {name: sum(sizes[name] for sizes in host_sizes) for name in TOTALS}
         return {"hypervisor_statistics": {**totals, "count": len(host_sizes)}}
 
-    async def _matching(self, db: Connection, call: ApiRequest) -> Sequence[Row]:
+    async def _matching(self, db: Connection, call: ApiRequest) -> Sequence[HostRow]:
         substring = call.variables["hypervisor_id"]
         host_rows = [row for row in await hosts.list_all(db) if substring in row["name"]]
         if not host_rows:
             raise Fault(404, f"No hypervisor matching '{substring[:80]}' could be found.")
         return host_rows
 
-    async def search(self, call: ApiRequest) -> dict[str, Any]:
+    async def search(self, call: ApiRequest) -> JsonObject:
         """List the hypervisors whose names contain a substring."""
         call.allow()
         async with self._database.read() as db:
             host_rows = await self._matching(db, call)
         return {"hypervisors": [self._render_summary(call, row) for row in host_rows]}
 
-    async def servers(self, call: ApiRequest) -> dict[str, Any]:
+    async def servers(self, call: ApiRequest) -> JsonObject:
         """List the hypervisors whose names contain a substring, with their servers."""
         call.allow()
         rendered = []

@@ -2,36 +2,45 @@
 
 from __future__ import annotations
 
+from typing import NotRequired, TypedDict
+
 from computed.access import get_authorized_server, policy_target
 from computed.create import request as create_request
 from computed.db import quotas, servers
 from computed.db.servers import ActionStart
 from computed.jobs import images, quiesce
-from computed.schemas import integer, name
-from computed.schemas import metadata as validate_metadata
+from computed.schemas import MetadataItems, NonEmptyText, NonNegativeInteger, PrintableName
 from computed.service import Service
+from computed.tables.server import BackupRow, ServerRow
 from core.api.action import Action
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
-from core.api.schema import ObjectSchema, any_object, text
+from core.api.validation import closed, validate
 from core.errors import Refused
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 API = "os_compute_api:"
 IMAGE_DEADLINE_S = 3600
-CREATE_IMAGE = ObjectSchema({"name": text(1, 255), "metadata": any_object}, ["name"], more=False)
-BACKUP = ObjectSchema(
-    {
-        "name": name,
-        "backup_type": text(),
-        "rotation": integer(0),
-        "metadata": any_object,
-    },
-    ["name", "backup_type", "rotation"],
-    more=False,
-)
+
+
+@closed
+class ImageArguments(TypedDict):
+    """The arguments of `createImage`."""
+
+    name: NonEmptyText
+    metadata: NotRequired[JsonObject]  # Validated after the quota check.
+
+
+@closed
+class BackupArguments(TypedDict):
+    """The arguments of `createBackup`."""
+
+    name: PrintableName
+    backup_type: str
+    rotation: NonNegativeInteger
+    metadata: NotRequired[MetadataItems]
 
 
 class ImageActions:
@@ -44,14 +53,14 @@ class ImageActions:
     def actions(self) -> list[Action]:
         return [
             Action(
-                "createImage", f"{API}servers:create_image", self.create_image, 202, CREATE_IMAGE
+                "createImage", f"{API}servers:create_image", self.create_image, 202, ImageArguments
             ),
-            Action("createBackup", f"{API}os-create-backup", self.backup, 202, BACKUP),
+            Action("createBackup", f"{API}os-create-backup", self.backup, 202, BackupArguments),
         ]
 
     async def create_image(self, call: ApiRequest) -> ApiResponse:
         """Create an image of the server's disk."""
-        fields = call.body["createImage"]
+        fields = call.body_as(ImageArguments)
         metadata = fields.get("metadata") or {}
         if not fields["name"].strip():
             raise bad_request("Invalid input for field 'name'")
@@ -60,10 +69,11 @@ class ImageActions:
             await quotas.check_per_server_limit(
                 db, row["project_id"], "metadata_items", len(metadata)
             )
-            validate_metadata(metadata, "metadata")
+            validate(metadata, MetadataItems, "metadata")
             servers.check_state(row, "createImage")
             quiesce.check_possible(row)
-            job_kind, job_params = "server.image", Row(quiesce=quiesce.applies_to(row))
+            job_kind = "server.image"
+            job_params: JsonObject = {"quiesce": quiesce.applies_to(row)}
             if not row["image_id"]:
                 call.allow(f"{API}servers:create_image:allow_volume_backed", of=policy_target(row))
                 job_kind = "server.volumes_image"
@@ -85,7 +95,7 @@ class ImageActions:
         return ApiResponse(None, 202, (location_header,))
 
     async def _snapshot_volumes(
-        self, db: Connection, call: ApiRequest, row: Row, image_name: str
+        self, db: Connection, call: ApiRequest, row: ServerRow, image_name: str
     ) -> tuple[dict[str, str], list[str]]:
         """Snapshot a server's volumes; return the image metadata and the snapshot IDs.
 
@@ -99,9 +109,8 @@ class ImageActions:
 
     async def backup(self, call: ApiRequest) -> ApiResponse:
         """Create a backup image, keeping only the newest `rotation` backups of its type."""
-        fields = call.body["createBackup"]
+        fields = call.body_as(BackupArguments)
         properties = {**(fields.get("metadata") or {}), "backup_type": fields["backup_type"]}
-        validate_metadata(fields.get("metadata") or {}, "metadata")
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
@@ -116,8 +125,8 @@ class ImageActions:
                 db, self._service, call, row, fields["name"], properties, kind="backup"
             )
             action = ActionStart("createBackup", "server.image", "image_backup", IMAGE_DEADLINE_S)
-            retention = {"backup_type": fields["backup_type"], "rotation": int(fields["rotation"])}
-            backup_row = {
+            retention = {"backup_type": fields["backup_type"], "rotation": fields["rotation"]}
+            backup_row: BackupRow = {
                 "id": image_id,
                 "server_id": row["id"],
                 "project_id": call.identity.project_id,
@@ -125,7 +134,9 @@ class ImageActions:
                 "created_us": self._service.now_us(),
             }
             await rows.insert(db, servers.BACKUPS, backup_row)
-            parameters = Row(image_id=image_id, backup=retention, quiesce=quiesce.applies_to(row))
+            parameters = JsonObject(
+                image_id=image_id, backup=retention, quiesce=quiesce.applies_to(row)
+            )
             await servers.start_action(db, self._service, call, row, action, **parameters)
         self._service.wake()
         if call.microversion >= (2, 45):

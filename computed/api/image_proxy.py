@@ -10,12 +10,12 @@ from computed.access import caller_project
 from computed.api import listing
 from computed.api.paths import links, with_project_variants
 from computed.api.proxies import API, LAST_PROXY_VERSION, ProxyClient, body_or_fault
-from computed.schemas import metadata, single_key_body
+from computed.schemas import MetaBody, MetadataBody
 from computed.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.sql.rows import Row
+from core.json_types import JsonObject
 
 IMAGE_STATUSES = {
     "active": "ACTIVE",
@@ -54,31 +54,12 @@ class ImageProxy:
         ) + with_project_variants(
             [
                 Route("GET", metadata_path, rule, self.metadata),
+                Route("POST", metadata_path, metadata_rule, self.add_metadata, 200, MetadataBody),
                 Route(
-                    "POST",
-                    metadata_path,
-                    metadata_rule,
-                    self.add_metadata,
-                    200,
-                    single_key_body("metadata", metadata),
-                ),
-                Route(
-                    "PUT",
-                    metadata_path,
-                    metadata_rule,
-                    self.replace_metadata,
-                    200,
-                    single_key_body("metadata", metadata),
+                    "PUT", metadata_path, metadata_rule, self.replace_metadata, 200, MetadataBody
                 ),
                 Route("GET", key_path, rule, self.show_item),
-                Route(
-                    "PUT",
-                    key_path,
-                    metadata_rule,
-                    self.set_item,
-                    200,
-                    single_key_body("meta", metadata),
-                ),
+                Route("PUT", key_path, metadata_rule, self.set_item, 200, MetaBody),
                 Route("DELETE", key_path, metadata_rule, self.remove_item, 204),
             ],
             until=(2, 38),
@@ -88,7 +69,7 @@ class ImageProxy:
         call.allow(of={"project_id": caller_project(call)})
         return ProxyClient(self._service, call)
 
-    async def _image(self, call: ApiRequest) -> Row:
+    async def _image(self, call: ApiRequest) -> JsonObject:
         image_id = call.variables["image_id"]
         path = f"/images/{quote(image_id, safe='')}"
         image = await self._authorized_client(call).image(
@@ -96,7 +77,7 @@ class ImageProxy:
         )
         return dict(image)
 
-    async def _images(self, call: ApiRequest) -> Sequence[Row]:
+    async def _images(self, call: ApiRequest) -> Sequence[JsonObject]:
         fields: list[tuple[str, str]] = []
         for name, value in call.query.fields:
             if name in {"name", "limit", "marker"}:
@@ -117,13 +98,13 @@ class ImageProxy:
         )
         return list(response_body["images"])
 
-    def _render(self, call: ApiRequest, image: Row) -> dict[str, Any]:
+    def _render(self, call: ApiRequest, image: JsonObject) -> JsonObject:
         properties = {
             name: str(value)
             for name, value in image.items()
             if name not in BASE_ATTRIBUTES and value is not None
         }
-        body: dict[str, Any] = {
+        body: JsonObject = {
             "id": image["id"],
             "name": image.get("name"),
             "status": IMAGE_STATUSES.get(image["status"], "UNKNOWN"),
@@ -149,7 +130,7 @@ class ImageProxy:
             body["server"] = {"id": server_id, "links": server_links}
         return body
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List images with their names and links."""
         rendered = []
         for image in await self._images(call):
@@ -157,17 +138,17 @@ class ImageProxy:
             rendered.append({name: full[name] for name in ("id", "name", "links")})
         return {"images": rendered} | self._next_link(call, rendered)
 
-    async def detail(self, call: ApiRequest) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> JsonObject:
         """List images with all fields."""
         rendered = [self._render(call, image) for image in await self._images(call)]
         return {"images": rendered} | self._next_link(call, rendered)
 
-    def _next_link(self, call: ApiRequest, rendered: Any) -> dict[str, Any]:
+    def _next_link(self, call: ApiRequest, rendered: Any) -> JsonObject:
         limit = listing.integer_param(call, "limit")
         page = listing.Page(rendered, bool(limit) and len(rendered) == limit)
         return listing.next_link(call, "images_links", page)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         return {"image": self._render(call, await self._image(call))}
 
     async def delete(self, call: ApiRequest) -> None:
@@ -175,12 +156,12 @@ class ImageProxy:
         path = f"/images/{quote(image_id, safe='')}"
         await self._authorized_client(call).image("DELETE", path, label=f"Image {image_id[:80]}")
 
-    async def metadata(self, call: ApiRequest) -> dict[str, Any]:
+    async def metadata(self, call: ApiRequest) -> JsonObject:
         """Return the image's properties as metadata."""
         return {"metadata": self._render(call, await self._image(call))["metadata"]}
 
     async def _patch(self, call: ApiRequest, before: dict[str, str], after: dict[str, str]) -> None:
-        changes: list[Row] = []
+        changes: list[JsonObject] = []
         for name in sorted(before.keys() | after.keys()):
             pointer = "/" + name.replace("~", "~0").replace("/", "~1")
             if name not in after:
@@ -196,20 +177,21 @@ class ImageProxy:
             )
             body_or_fault(status, response_body, "Image")
 
-    async def add_metadata(self, call: ApiRequest) -> dict[str, Any]:
+    async def add_metadata(self, call: ApiRequest) -> JsonObject:
         """Merge items into the image's metadata."""
         before = self._render(call, await self._image(call))["metadata"]
-        after = {**before, **call.part("metadata")}
+        after = {**before, **call.body_as(MetadataBody)["metadata"]}
         await self._patch(call, before, after)
         return {"metadata": after}
 
-    async def replace_metadata(self, call: ApiRequest) -> dict[str, Any]:
+    async def replace_metadata(self, call: ApiRequest) -> JsonObject:
         """Replace all of the image's metadata."""
         before = self._render(call, await self._image(call))["metadata"]
-        await self._patch(call, before, call.part("metadata"))
-        return {"metadata": call.part("metadata")}
+        after = call.body_as(MetadataBody)["metadata"]
+        await self._patch(call, before, after)
+        return {"metadata": after}
 
-    async def show_item(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_item(self, call: ApiRequest) -> JsonObject:
         """Show one metadata item."""
         key = call.variables["key"]
         properties = self._render(call, await self._image(call))["metadata"]
@@ -217,9 +199,9 @@ class ImageProxy:
             raise Fault(404, "Metadata item was not found")
         return {"meta": {key: properties[key]}}
 
-    async def set_item(self, call: ApiRequest) -> dict[str, Any]:
+    async def set_item(self, call: ApiRequest) -> JsonObject:
         """Set one metadata item."""
-        meta, key = call.part("meta"), call.variables["key"]
+        meta, key = call.body_as(MetaBody)["meta"], call.variables["key"]
         if list(meta) != [key]:
             raise bad_request("Request body and URI mismatch")
         before = self._render(call, await self._image(call))["metadata"]

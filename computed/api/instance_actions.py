@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Literal, TypedDict
 
 import sqlalchemy as sa
 
@@ -12,35 +12,39 @@ from computed.api.paths import with_project_variants
 from computed.api.server_view import host_id
 from computed.db import consoles, migration_records, servers
 from computed.fault import resource_not_found
-from computed.schemas import single_key_body
 from computed.service import Service
+from computed.tables.host import MigrationRow
+from computed.tables.server import ActionRow, ServerRow
+from computed.tables.server_json import ActionEvent
 from computed.times import format_precise_time
 from core.api.call import ApiRequest
 from core.api.fault import Fault
 from core.api.route import Route
-from core.api.schema import ObjectSchema, choice
+from core.api.validation import closed
 from core.cooperative_yield import iterate_cooperatively
 from core.errors import RingstackError
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 API = "os_compute_api:"
 ACTIONS = servers.ACTIONS
 RENDER_BATCH_SIZE = 200  # Records rendered before yielding to other tasks.
-CONSOLE = single_key_body(
-    "remote_console",
-    ObjectSchema(
-        {
-            "protocol": choice("vnc", "spice", "rdp", "serial", "mks"),
-            "type": choice(
-                "novnc", "xvpvnc", "spice-html5", "rdp-html5", "serial", "webmks", "spice-direct"
-            ),
-        },
-        ["protocol", "type"],
-        more=False,
-    ),
-)
+
+
+@closed
+class ConsoleFields(TypedDict):
+    """The protocol and type of a remote console."""
+
+    protocol: Literal["vnc", "spice", "rdp", "serial", "mks"]
+    type: Literal["novnc", "xvpvnc", "spice-html5", "rdp-html5", "serial", "webmks", "spice-direct"]
+
+
+@closed
+class ConsoleBody(TypedDict):
+    """The body that creates a remote console."""
+
+    remote_console: ConsoleFields
 
 
 class InstanceActions:
@@ -59,7 +63,7 @@ class InstanceActions:
             ]
         )
 
-    async def _server(self, db: Connection, call: ApiRequest) -> Row:
+    async def _server(self, db: Connection, call: ApiRequest) -> ServerRow:
         """Return the server in the path, including a deleted one from microversion 2.21."""
         if call.microversion < (2, 21):
             return await get_authorized_server(db, call)
@@ -70,7 +74,7 @@ class InstanceActions:
         call.allow(of=policy_target(row))
         return row
 
-    def _render(self, call: ApiRequest, row: Row) -> dict[str, Any]:
+    def _render(self, call: ApiRequest, row: ActionRow) -> JsonObject:
         body = {
             "action": row["action"],
             "instance_uuid": row["server_id"],
@@ -84,7 +88,7 @@ class InstanceActions:
             body["updated_at"] = format_precise_time(row["updated_us"])
         return body
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List a server's actions, newest first."""
         paged = call.microversion >= (2, 58)
         async with self._database.read() as db:
@@ -106,10 +110,10 @@ class InstanceActions:
             self._render(call, action)
             async for action in iterate_cooperatively(page.rows, RENDER_BATCH_SIZE)
         ]
-        body: dict[str, Any] = {"instanceActions": rendered}
+        body: JsonObject = {"instanceActions": rendered}
         return body | (listing.next_link(call, "links", page, "request_id") if paged else {})
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show one action with its events."""
         async with self._database.read() as db:
             row = await self._server(db, call)
@@ -131,7 +135,7 @@ class InstanceActions:
             body["events"] = [self._render_event(call, row, event) for event in action["events"]]
         return {"instanceAction": body}
 
-    def _render_event(self, call: ApiRequest, row: Row, event: Row) -> dict[str, Any]:
+    def _render_event(self, call: ApiRequest, row: ServerRow, event: ActionEvent) -> JsonObject:
         body = {
             "event": event["event"],
             "start_time": format_precise_time(event["start_us"]),
@@ -142,7 +146,7 @@ class InstanceActions:
         if details or call.microversion < (2, 51):
             body["traceback"] = event["traceback"]
         if call.microversion >= (2, 62):
-            body["hostId"] = host_id({**row, "host": event["host"]})
+            body["hostId"] = host_id(row["project_id"], event["host"])
             if details:
                 body["host"] = event["host"]
         if call.microversion >= (2, 84):
@@ -173,13 +177,13 @@ class Migrations:
                     f"{rule}:force_complete",
                     self.not_found,
                     202,
-                    ObjectSchema({}),
+                    JsonObject,
                     since=(2, 22),
                 ),
             ]
         )
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List migrations, newest first."""
         call.allow()
         table, version = migration_records.TABLE, call.microversion
@@ -211,12 +215,12 @@ class Migrations:
             if paged
             else listing.Page(migration_rows, more=False)
         )
-        body: dict[str, Any] = {
+        body: JsonObject = {
             "migrations": [self._render(call, migration) for migration in page.rows]
         }
         return body | (listing.next_link(call, "migrations_links", page) if paged else {})
 
-    def _render(self, call: ApiRequest, row: Row) -> dict[str, Any]:
+    def _render(self, call: ApiRequest, row: MigrationRow) -> JsonObject:
         version = call.microversion
         body = {
             "created_at": format_precise_time(row["created_us"]),
@@ -240,7 +244,7 @@ class Migrations:
             body |= {"user_id": row["user_id"], "project_id": row["project_id"]}
         return body
 
-    async def list_for_server(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_for_server(self, call: ApiRequest) -> JsonObject:
         """List a server's live migrations; the list is always empty."""
         async with self._database.read() as db:
             await get_visible_server(db, call)
@@ -283,18 +287,18 @@ class Consoles:
         )
         return with_project_variants(
             [
-                Route("POST", base_path, rule, self.open, 200, CONSOLE, since=(2, 6)),
+                Route("POST", base_path, rule, self.open, 200, ConsoleBody, since=(2, 6)),
                 Route("GET", item_path, f"{API}os-console-auth-tokens", self.show_token),
             ]
         )
 
-    async def open(self, call: ApiRequest) -> dict[str, Any]:
+    async def open(self, call: ApiRequest) -> JsonObject:
         """Create a console and return its URL."""
-        fields = call.part("remote_console")
+        fields = call.body_as(ConsoleBody)["remote_console"]
         url = await consoles.open_console(self._service, call, fields["protocol"], fields["type"])
         return {"remote_console": {**fields, "url": url}}
 
-    async def show_token(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_token(self, call: ApiRequest) -> JsonObject:
         """Return the server, host and port that a console token gives access to."""
         call.allow()
         row = await consoles.get_by_token(self._service, call.variables["token"])
@@ -318,13 +322,13 @@ NIC_DIAGNOSTICS = tuple(
 DISK_DIAGNOSTICS = ("read_bytes", "read_requests", "write_bytes", "write_requests", "errors_count")
 
 
-def fill_diagnostics(reported: dict[str, Any]) -> dict[str, Any]:
+def fill_diagnostics(reported: JsonObject) -> JsonObject:
     """Return diagnostics with every key that microversion 2.48 documents.
 
     Values that the host did not report are null. This function is pure.
     """
 
-    def filled(name: str, keys: tuple[str, ...]) -> list[dict[str, Any]]:
+    def filled(name: str, keys: tuple[str, ...]) -> list[JsonObject]:
         return [{**dict.fromkeys(keys), **dict(entry)} for entry in reported.get(name) or ()]
 
     return {
@@ -362,25 +366,25 @@ class Diagnostics:
             ]
         )
 
-    async def diagnostics(self, call: ApiRequest) -> dict[str, Any]:
+    async def diagnostics(self, call: ApiRequest) -> JsonObject:
         """Return the server's counters in the 2.48 format, or the older flat format."""
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
             servers.check_state(row, "get_diagnostics")
-        servers.check_on_host(row)
+        host = servers.check_on_host(row)
         try:
-            reported = await self._service.agents.diagnostics(row["host"], row["id"])
+            reported = await self._service.agents.diagnostics(host, row["id"])
         except RingstackError as error:
             raise Fault(409, f"Could not get diagnostics from the host: {error.message}") from None
         if call.microversion >= (2, 48):
             return fill_diagnostics(reported)
         details = reported.get("memory_details") or {}
-        flat: dict[str, Any] = {"memory": int(details.get("maximum") or 0) * 1024}
+        flat: JsonObject = {"memory": int(details.get("maximum") or 0) * 1024}
         for index, entry in enumerate(reported.get("cpu_details") or ()):
             flat[f"cpu{index}_time"] = entry.get("time")
         return flat
 
-    async def topology(self, call: ApiRequest) -> dict[str, Any]:
+    async def topology(self, call: ApiRequest) -> JsonObject:
         """Return an empty topology, because guests have no NUMA topology."""
         async with self._database.read() as db:
             await get_authorized_server(db, call)

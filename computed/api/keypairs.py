@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import Any
+from typing import Annotated, Literal, Required, TypedDict
 
 import sqlalchemy as sa
 
@@ -15,42 +15,46 @@ from computed.api import listing
 from computed.api.paths import with_project_variants
 from computed.db import hosts, quotas
 from computed.guest import keypairs
-from computed.schemas import name as validate_name
-from computed.schemas import single_key_body
+from computed.schemas import NonEmptyText, TrimmedName
 from computed.service import Service
 from computed.tables import flavor as tables
+from computed.tables.flavor import KeypairRow
 from computed.times import format_precise_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
 from core.api.route import Route
-from core.api.schema import ObjectSchema, choice, text
+from core.api.validation import closed, matches, since, validate
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 TABLE = tables.keypair
 SSH = "ssh"
 RULE = "os_compute_api:os-keypairs"
-CREATE = single_key_body(
-    "keypair",
-    ObjectSchema(
-        {
-            "name": validate_name,
-            "public_key": text(),
-            "type": choice(SSH, "x509"),
-            "user_id": text(1, 255),
-        },
-        ["name"],
-        more=False,
-    ),
-)
-NAME_BEFORE_2_92 = text(1, 255, pattern=r"[a-zA-Z0-9 _-]*")
-NAME_SINCE_2_92 = text(1, 255, pattern=r"[a-zA-Z0-9 _@.-]*")
+LegacyName = Annotated[str, matches(r"[a-zA-Z0-9 _-]*")]  # Before microversion 2.92.
+KeypairName = Annotated[str, matches(r"[a-zA-Z0-9 _@.-]*")]
 
 
-def render_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
+@closed
+class NewKeypair(TypedDict, total=False):
+    """The attributes of a new key pair."""
+
+    name: Required[TrimmedName]
+    public_key: str
+    type: Annotated[Literal["ssh", "x509"], since((2, 2))]
+    user_id: Annotated[NonEmptyText, since((2, 10))]
+
+
+@closed
+class CreateKeypairBody(TypedDict):
+    """The body that imports or generates a key pair."""
+
+    keypair: NewKeypair
+
+
+def render_summary(call: ApiRequest, row: KeypairRow) -> JsonObject:
     """Return the API representation of a key pair, without timestamps."""
-    body: dict[str, Any] = {
+    body: JsonObject = {
         "name": row["name"],
         "public_key": row["public_key"],
         "fingerprint": row["fingerprint"],
@@ -72,7 +76,7 @@ class Keypairs:
         return with_project_variants(
             [
                 Route("GET", base_path, f"{RULE}:index", self.list),
-                Route("POST", base_path, f"{RULE}:create", self.create, 200, CREATE),
+                Route("POST", base_path, f"{RULE}:create", self.create, 200, CreateKeypairBody),
                 Route("GET", item_path, f"{RULE}:show", self.show),
                 Route("DELETE", item_path, f"{RULE}:delete", self.delete, 202),
             ]
@@ -88,7 +92,7 @@ class Keypairs:
         call.allow(of={"user_id": user_id, "project_id": call.identity.project_id})
         return user_id
 
-    async def _row(self, db: Connection, call: ApiRequest) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> KeypairRow:
         user_id = self._authorized_user_id(call, call.query.get("user_id"))
         keypair_name = call.variables["keypair_name"]
         conditions = (TABLE.c.user_id == user_id, TABLE.c.name == keypair_name)
@@ -97,7 +101,7 @@ class Keypairs:
             raise Fault(404, f"Keypair {keypair_name[:80]} not found for user {user_id}")
         return row
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List a user's key pairs."""
         user_id = self._authorized_user_id(call, call.query.get("user_id"))
         statement = sa.select(TABLE).where(TABLE.c.user_id == user_id).order_by(TABLE.c.name)
@@ -107,14 +111,14 @@ class Keypairs:
         if call.microversion >= (2, 35):
             page = listing.paginate(call, keypair_rows, "name")
         rendered = [{"keypair": render_summary(call, row)} for row in page.rows]
-        body: dict[str, Any] = {"keypairs": rendered}
+        body: JsonObject = {"keypairs": rendered}
         if call.microversion >= (2, 35):
             body |= listing.next_link(call, "keypairs_links", page, "name")
         return body
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Import a public key, or generate a key pair."""
-        fields = call.part("keypair")
+        fields = call.body_as(CreateKeypairBody)["keypair"]
         user_id = self._authorized_user_id(call, fields.get("user_id"))
         self._validate_create(call, fields)
         private, public = "", fields.get("public_key")
@@ -133,7 +137,7 @@ class Keypairs:
             conditions = (TABLE.c.user_id == user_id, TABLE.c.name == fields["name"])
             if await rows.count(db, TABLE, *conditions):
                 raise conflict(f"Key pair '{fields['name']}' already exists.")
-            row = {
+            row: KeypairRow = {
                 "id": self._service.new_id(),
                 "number": await hosts.next_number(db, TABLE),
                 "user_id": user_id,
@@ -155,21 +159,13 @@ class Keypairs:
         now = datetime.fromtimestamp(self._service.now_us() // 1_000_000, UTC)
         return lambda: keypairs.generate_certificate(user_id, now)
 
-    def _validate_create(self, call: ApiRequest, fields: Row) -> None:
+    def _validate_create(self, call: ApiRequest, fields: NewKeypair) -> None:
         version = call.microversion
-        if "type" in fields and version < (2, 2):
-            raise bad_request("Additional properties are not allowed ('type' was unexpected)")
-        if "user_id" in fields and version < (2, 10):
-            raise bad_request("Additional properties are not allowed ('user_id' was unexpected)")
-        if fields["name"] != fields["name"].strip():
-            raise bad_request(
-                "Invalid input for field 'name': it has leading or trailing whitespace"
-            )
-        (NAME_SINCE_2_92 if version >= (2, 92) else NAME_BEFORE_2_92)(fields["name"], "name")
+        validate(fields["name"], KeypairName if version >= (2, 92) else LegacyName, "name")
         if version >= (2, 92) and "public_key" not in fields:
             raise bad_request("'public_key' is a required property")
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         async with self._database.read() as db:
             row = await self._row(db, call)
         body = {

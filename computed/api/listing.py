@@ -6,7 +6,7 @@ Handles `limit`, `marker`, `sort_key`, `sort_dir` and the link to the next page.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Generic, Literal, NamedTuple, TypedDict
 from urllib.parse import urlencode
 
 import sqlalchemy as sa
@@ -15,14 +15,16 @@ from computed import states
 from computed.access import is_admin
 from computed.api.regex_filter import Pattern
 from computed.db import servers
-from computed.schemas import FALSE, TRUE
+from computed.tables.server_json import NicAddress
 from computed.times import end_of, parse_time
+from core.api import fields as core_fields
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.cooperative_yield import iterate_cooperatively
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Database
-from core.sql.rows import Row
+from core.sql.table import R
 
 LIMIT_MAX = 1000
 NUMBER_MAX = 2**31 - 1
@@ -96,13 +98,33 @@ FILTERS_SINCE_2_83 = {
     "user_id",
 }
 ADDRESS_FILTERS = ("ip", "ip6")
-REGEX_FILTERS = {"name": "name", "display_name": "name", "description": "description"}
+REGEX_FILTERS: dict[str, Literal["name", "description"]] = {
+    "name": "name",
+    "display_name": "name",
+    "description": "description",
+}
 
 
-class Page(NamedTuple):
+class FilteredServer(TypedDict):
+    """The server columns that the pattern and tag filters read."""
+
+    id: str
+    name: str
+    description: str | None
+    tags: list[str]
+
+
+class InterfaceAddresses(TypedDict):
+    """The interface columns that the address filters read."""
+
+    server_id: str
+    addresses: list[NicAddress]
+
+
+class Page(NamedTuple, Generic[R]):
     """A page of rows and a flag for whether more may follow."""
 
-    rows: list[Row]
+    rows: list[R]
     more: bool
 
 
@@ -126,7 +148,7 @@ def limit_of(call: ApiRequest) -> int:
     return LIMIT_MAX if limit is None else min(limit, LIMIT_MAX)
 
 
-def paginate(call: ApiRequest, all_rows: Sequence[Row], key: str = "id") -> Page:
+def paginate(call: ApiRequest, all_rows: Sequence[R], key: str = "id") -> Page[R]:
     """Return the requested page from rows that are already in memory.
 
     Raises:
@@ -143,7 +165,7 @@ def paginate(call: ApiRequest, all_rows: Sequence[Row], key: str = "id") -> Page
     return Page(selected, len(selected) == limit and limit > 0)
 
 
-def next_link(call: ApiRequest, name: str, page: Page, key: str = "id") -> dict[str, Any]:
+def next_link(call: ApiRequest, name: str, page: Page[R], key: str = "id") -> JsonObject:
     """Return the link to the next page if this page is full, or an empty dict.
 
     A page is full when it reaches the requested limit or the maximum page size.
@@ -159,11 +181,10 @@ def next_link(call: ApiRequest, name: str, page: Page, key: str = "id") -> dict[
 
 def parse_boolean(value: str, parameter: str) -> bool:
     """Parse a boolean query parameter, or raise Fault 400."""
-    if value in TRUE:
-        return True
-    if value in FALSE:
-        return False
-    raise bad_request(f"Invalid input for query parameters {parameter}. Value: {value[:80]}.")
+    parsed = core_fields.parse_boolean(value)
+    if parsed is None:
+        raise bad_request(f"Invalid input for query parameters {parameter}. Value: {value[:80]}.")
+    return parsed
 
 
 def allowed_filters(call: ApiRequest) -> dict[str, list[str]]:
@@ -210,7 +231,9 @@ def filter_conditions(
     if "locked" in fields:
         clauses.append(TABLE.c.locked == parse_boolean(fields["locked"][-1], "locked"))
     if "config_drive" in fields:
-        clauses.append(TABLE.c.config_drive == (fields["config_drive"][-1] in TRUE))
+        clauses.append(
+            TABLE.c.config_drive == bool(core_fields.parse_boolean(fields["config_drive"][-1]))
+        )
     if "power_state" in fields:
         power_states = [
             power
@@ -317,28 +340,19 @@ def deletion_conditions(
     return [TABLE.c.deleted_us == 0]
 
 
-def filter_predicates(
-    fields: dict[str, list[str]],
-) -> tuple[list[str], list[Callable[[Row], bool]]]:
-    """Convert the pattern and tag filters, which SQL cannot apply, to row predicates.
+def filter_predicates(fields: dict[str, list[str]]) -> list[Callable[[FilteredServer], bool]]:
+    """Convert the pattern and tag filters, which SQL cannot apply, to row predicates."""
 
-    Return the names of the columns that the predicates read, and the predicates.
-    """
-    predicates: list[Callable[[Row], bool]] = []
-    columns: list[str] = []
-    for name, column in REGEX_FILTERS.items():
-        if name in fields:
-            columns.append(column)
-            pattern = Pattern(fields[name][-1])
-            predicates.append(lambda row, p=pattern, c=column: p.search(row[c] or ""))  # type: ignore[misc]
-    tagged = {name: set(fields[name][-1].split(",")) for name in TAG_FILTERS if name in fields}
-    if tagged:
-        columns.append("tags")
-        for name, requested_tags in tagged.items():
-            predicates.append(
-                lambda row, t=TAG_FILTERS[name], w=requested_tags: t(set(row["tags"]), w)  # type: ignore[misc]
-            )
-    return columns, predicates
+    def by_pattern(name: str) -> Callable[[FilteredServer], bool]:
+        pattern, column = Pattern(fields[name][-1]), REGEX_FILTERS[name]
+        return lambda row: pattern.search(row[column] or "")
+
+    def by_tags(name: str) -> Callable[[FilteredServer], bool]:
+        requested = set(fields[name][-1].split(","))
+        return lambda row: TAG_FILTERS[name](set(row["tags"]), requested)
+
+    predicates = [by_pattern(name) for name in REGEX_FILTERS if name in fields]
+    return predicates + [by_tags(name) for name in TAG_FILTERS if name in fields]
 
 
 TAG_FILTERS: dict[str, Callable[[set[str], set[str]], bool]] = {
@@ -378,7 +392,9 @@ def order_of(call: ApiRequest) -> list[sa.ColumnElement[Any]]:
     return order
 
 
-async def find_servers_by_address(nics: Sequence[Row], fields: dict[str, list[str]]) -> set[str]:
+async def find_servers_by_address(
+    nics: Sequence[InterfaceAddresses], fields: dict[str, list[str]]
+) -> set[str]:
     """Return the IDs of servers with an address matching the `ip` or `ip6` filter."""
     patterns = [(Pattern(fields[name][-1]), name) for name in ADDRESS_FILTERS if name in fields]
     server_ids: set[str] = set()
@@ -393,61 +409,53 @@ async def find_servers_by_address(nics: Sequence[Row], fields: dict[str, list[st
     return server_ids
 
 
-# Skip the columns that no list displays, since a page may hold 1,000 servers.
-DETAIL_COLUMNS = [
-    column
-    for column in TABLE.c
-    if column.name not in {"files", "hints", "old_flavor", "commands", "rescue", "observed"}
-]
-SUMMARY_COLUMNS = [TABLE.c.id, TABLE.c.name]
-
-
 async def list_servers(
-    database: Database,
-    call: ApiRequest,
-    selected_columns: Sequence[sa.Column[Any]],
-    *where: sa.ColumnElement[bool],
-) -> Page:
-    """Return the requested page of servers with the given columns.
+    database: Database, call: ApiRequest, row_type: type[R], *where: sa.ColumnElement[bool]
+) -> Page[R]:
+    """Return the requested page of servers, with the columns that are the keys of `row_type`.
 
     Pattern filters run on rows already fetched, so a slow search does not hold a database
     connection.
     """
     fields = allowed_filters(call)
-    columns, predicates = filter_predicates(fields)
+    predicates = filter_predicates(fields)
     clauses = (*where, *deletion_conditions(call, fields), *filter_conditions(call, fields))
-    statement = (
-        sa.select(TABLE.c.id, *(TABLE.c[name] for name in columns))
-        .where(*clauses)
-        .order_by(*order_of(call))
-    )
+    order = order_of(call)
     by_address = any(name in fields for name in ADDRESS_FILTERS)
     limit, marker = limit_of(call), call.query.get("marker")
     simple = not predicates and not by_address and marker is None
-    nics: list[Row] = []
+    nics: list[InterfaceAddresses] = []
+    candidates: list[FilteredServer] = []
+    ids: list[str] = []
     async with database.read() as db:
-        candidates = await rows.fetch_all(db, statement.limit(limit) if simple else statement)
+        if predicates:
+            statement = servers.select_columns(FilteredServer).where(*clauses).order_by(*order)
+            candidates = await rows.fetch_as(db, FilteredServer, statement)
+        else:
+            id_query = sa.select(TABLE.c.id).where(*clauses).order_by(*order)
+            ids = await rows.fetch_values(db, id_query.limit(limit) if simple else id_query)
         if by_address:
             server_condition = servers.NICS.c.server_id.in_(sa.select(TABLE.c.id).where(*clauses))
             nic_columns = (servers.NICS.c.server_id, servers.NICS.c.addresses)
-            nics = await rows.fetch_all(db, sa.select(*nic_columns).where(server_condition))
-    matching_ids = await find_servers_by_address(nics, fields) if by_address else set()
-    ids = [
-        str(row["id"])
-        async for row in iterate_cooperatively(
-            candidates, FILTER_BATCH_SIZE if predicates else LIMIT_MAX
-        )
-        if (not by_address or row["id"] in matching_ids)
-        and all(predicate(row) for predicate in predicates)
+            nics = await rows.fetch_as(
+                db, InterfaceAddresses, sa.select(*nic_columns).where(server_condition)
+            )
+    ids += [
+        row["id"]
+        async for row in iterate_cooperatively(candidates, FILTER_BATCH_SIZE)
+        if all(predicate(row) for predicate in predicates)
     ]
+    if by_address:
+        matching_ids = await find_servers_by_address(nics, fields)
+        ids = [server_id for server_id in ids if server_id in matching_ids]
     if marker is not None:
         if marker not in ids:
             raise bad_request(f"marker [{marker[:80]}] not found")
         ids = ids[ids.index(marker) + 1 :]
     selected = ids[:limit]
     async with database.read() as db:
-        server_rows = await rows.fetch_all(
-            db, sa.select(*selected_columns).where(TABLE.c.id.in_(selected))
+        server_rows = await rows.fetch_as(
+            db, row_type, servers.select_columns(row_type).where(TABLE.c.id.in_(selected))
         )
     by_id = {row["id"]: row for row in server_rows}
     return Page([by_id[name] for name in selected if name in by_id], 0 < limit == len(selected))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any, NotRequired, TypedDict
 
 from computed import states
 from computed.access import get_authorized_server, policy_target
@@ -11,38 +11,65 @@ from computed.db import claims, flavors, hosts, migration_records, quotas, serve
 from computed.db.servers import ActionStart
 from computed.fault import not_implemented
 from computed.scheduler import select_host
-from computed.schemas import empty, flag
-from computed.server_schemas import DISK_CONFIG
+from computed.schemas import NULL_AS_EMPTY, NoArguments, NonEmptyText
+from computed.server_schemas import DiskConfig
 from computed.service import Service
+from computed.tables.host import MigrationRow
+from computed.tables.server import ServerRow
+from computed.tables.server_json import EmbeddedFlavor, SchedulerHints
 from core.api.action import Action
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, conflict
-from core.api.schema import ObjectSchema, any_value, nullable, text
+from core.api.fields import Flag, ShortText
+from core.api.validation import closed, since, until, validate
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 API = "os_compute_api:"
 MOVE_DEADLINE_S = 900
-RESIZE = ObjectSchema(
-    {"flavorRef": any_value, "OS-DCF:diskConfig": DISK_CONFIG}, ["flavorRef"], more=False
-)
-MIGRATE_TO = nullable(ObjectSchema({"host": nullable(text(1, 255))}, more=False))
-EVACUATE = ObjectSchema(
-    {"host": text(1, 255), "adminPass": text(0, 255), "onSharedStorage": flag, "force": flag},
-    more=False,
-)
-UNSHELVE = nullable(
-    ObjectSchema({"availability_zone": nullable(text(1, 255)), "host": text(1, 255)}, more=False)
-)
-LIVE_MIGRATE = ObjectSchema(
-    {
-        "host": nullable(text(1, 255)),
-        "block_migration": any_value,
-        "disk_over_commit": any_value,
-        "force": flag,
-    },
-    ["host"],
-)
+_DiskConfigField = TypedDict("_DiskConfigField", {"OS-DCF:diskConfig": DiskConfig}, total=False)
+
+
+@closed
+class ResizeArguments(_DiskConfigField):
+    """The arguments of `resize`."""
+
+    flavorRef: Any  # noqa: N815
+
+
+@closed
+class MigrateArguments(TypedDict, total=False):
+    """The arguments of `migrate`, from microversion 2.56."""
+
+    host: NonEmptyText | None
+
+
+@closed
+class EvacuateArguments(TypedDict, total=False):
+    """The arguments of `evacuate`."""
+
+    host: NonEmptyText
+    adminPass: ShortText
+    onSharedStorage: Annotated[Flag, until((2, 14))]
+    force: Annotated[Flag, since((2, 29)), until((2, 68))]
+
+
+@closed
+class UnshelveFields(TypedDict, total=False):
+    """The destination of `unshelve`."""
+
+    availability_zone: NonEmptyText | None
+    host: Annotated[NonEmptyText, since((2, 91))]
+
+
+class LiveMigrateArguments(TypedDict):
+    """The checked arguments of `os-migrateLive`."""
+
+    host: NonEmptyText | None
+    force: NotRequired[Flag]
+
+
+UnshelveArguments = Annotated[UnshelveFields, NULL_AS_EMPTY]
 
 
 class MoveActions:
@@ -54,24 +81,26 @@ class MoveActions:
 
     def actions(self) -> list[Action]:
         return [
-            Action("resize", f"{API}servers:resize", self.resize, 202, RESIZE),
-            Action("confirmResize", f"{API}servers:confirm_resize", self.confirm, 204, empty),
-            Action("revertResize", f"{API}servers:revert_resize", self.revert, 202, empty),
-            Action("migrate", f"{API}os-migrate-server:migrate", self.migrate, 202, any_value),
-            Action("evacuate", f"{API}os-evacuate", self.evacuate, 200, EVACUATE),
-            Action("shelve", f"{API}os-shelve:shelve", self.shelve, 202, empty),
-            Action("shelveOffload", f"{API}os-shelve:shelve_offload", self.offload, 202, empty),
-            Action("unshelve", f"{API}os-shelve:unshelve", self.unshelve, 202, UNSHELVE),
+            Action("resize", f"{API}servers:resize", self.resize, 202, ResizeArguments),
+            Action("confirmResize", f"{API}servers:confirm_resize", self.confirm, 204, NoArguments),
+            Action("revertResize", f"{API}servers:revert_resize", self.revert, 202, NoArguments),
+            Action("migrate", f"{API}os-migrate-server:migrate", self.migrate, 202),
+            Action("evacuate", f"{API}os-evacuate", self.evacuate, 200, EvacuateArguments),
+            Action("shelve", f"{API}os-shelve:shelve", self.shelve, 202, NoArguments),
+            Action(
+                "shelveOffload", f"{API}os-shelve:shelve_offload", self.offload, 202, NoArguments
+            ),
+            Action("unshelve", f"{API}os-shelve:unshelve", self.unshelve, 202, UnshelveArguments),
             Action(
                 "os-migrateLive",
                 f"{API}os-migrate-server:migrate_live",
                 self.live_migrate,
                 202,
-                LIVE_MIGRATE,
+                LiveMigrateArguments,
             ),
         ]
 
-    async def _server_for_action(self, db: Connection, call: ApiRequest, action: str) -> Row:
+    async def _server_for_action(self, db: Connection, call: ApiRequest, action: str) -> ServerRow:
         row = await get_authorized_server(db, call)
         servers.check_unlocked(call, row)
         servers.check_state(row, action)
@@ -79,7 +108,7 @@ class MoveActions:
 
     async def resize(self, call: ApiRequest) -> None:
         """Resize the server to another flavor."""
-        fields = call.body["resize"]
+        fields = call.body_as(ResizeArguments)
         async with self._database.read() as db:
             row = await self._server_for_action(db, call, "resize")
             servers.check_on_host(row)
@@ -103,18 +132,18 @@ class MoveActions:
             increase = {name: amount for name, amount in increase.items() if amount > 0}
             await quotas.check(db, row["project_id"], row["user_id"], increase)
             if fields.get("OS-DCF:diskConfig"):
-                columns = {"disk_config": fields["OS-DCF:diskConfig"]}
-                await servers.update(db, self._service, row["id"], **columns)
+                await servers.update(
+                    db, self._service, row["id"], disk_config=fields["OS-DCF:diskConfig"]
+                )
             await self._start_migration(db, call, row, flavor=new, kind="resize")
         self._service.wake()
 
     async def migrate(self, call: ApiRequest) -> None:
         """Cold-migrate the server to another host, keeping its flavor."""
         host = ""
-        if call.microversion >= (2, 56):  # Earlier microversions ignore the body.
-            fields = call.body["migrate"]
-            MIGRATE_TO(fields, "migrate")
-            host = (fields or {}).get("host") or ""
+        # Earlier microversions ignore the arguments.
+        if call.microversion >= (2, 56) and call.body["migrate"] is not None:
+            host = validate(call.body["migrate"], MigrateArguments, "migrate").get("host") or ""
         async with self._database.write() as db:
             row = await self._server_for_action(db, call, "migrate")
             if host:
@@ -130,7 +159,14 @@ class MoveActions:
         self._service.wake()
 
     async def _start_migration(
-        self, db: Connection, call: ApiRequest, row: Row, *, flavor: Row, kind: str, host: str = ""
+        self,
+        db: Connection,
+        call: ApiRequest,
+        row: ServerRow,
+        *,
+        flavor: EmbeddedFlavor,
+        kind: str,
+        host: str = "",
     ) -> None:
         """Select a target host, claim resources on it and start a resize or cold migration.
 
@@ -140,11 +176,11 @@ class MoveActions:
             Fault: 400 if no host is suitable.
         """
         migration_id = self._service.new_id()
-        owner = {"project_id": row["project_id"], "user_id": row["user_id"]}
+        owner: claims.Owner = {"project_id": row["project_id"], "user_id": row["user_id"]}
         await claims.move(
             db, self._service, row["id"], migration_id, owner={**owner, "kind": "MIGRATION"}
         )
-        excluded = frozenset({row["host"]}) if kind == "migration" else frozenset()
+        excluded = frozenset({servers.host_of(row)}) if kind == "migration" else frozenset()
         request_spec = await select_host.build_request_spec(
             db, {**row, "flavor": flavor}, host=host, excluded=excluded
         )
@@ -152,10 +188,9 @@ class MoveActions:
         if selection.host is None:
             raise bad_request(selection.summary())
         target = selection.host.name
-        columns = {
+        columns: Partial[MigrationRow] = {
             "kind": kind,
             "target": target,
-            "old_flavor_id": row["flavor_id"],
             "new_flavor_id": flavor["id"],
         }
         await migration_records.add(db, self._service, call, row, migration_id, columns)
@@ -177,7 +212,7 @@ class MoveActions:
             migration_id=migration_id,
         )
 
-    async def _get_unconfirmed_migration(self, db: Connection, row: Row) -> Row:
+    async def _get_unconfirmed_migration(self, db: Connection, row: ServerRow) -> MigrationRow:
         """Return the migration awaiting confirmation or revert, or raise Fault 400."""
         migration = await migration_records.get_unconfirmed(db, row["id"])
         if migration is None:
@@ -195,8 +230,9 @@ class MoveActions:
             await claims.release(db, self._service, migration["id"])
             await migration_records.set_status(db, self._service, migration["id"], "confirmed")
             vm_state = states.ACTIVE if row["power"] == "running" else states.STOPPED
-            columns = {"vm_state": vm_state, "old_flavor": None, "old_host": None}
-            await servers.update(db, self._service, row["id"], **columns)
+            await servers.update(
+                db, self._service, row["id"], vm_state=vm_state, old_flavor=None, old_host=None
+            )
             await servers.record_action_finish(db, self._service, action_id, host=row["host"])
         self._service.wake()
 
@@ -223,20 +259,13 @@ class MoveActions:
 
     async def evacuate(self, call: ApiRequest) -> ApiResponse:
         """Move the server off a host that is down; raise Fault 400 if the host is up."""
-        fields = call.body["evacuate"]
-        version = call.microversion
-        if "onSharedStorage" in fields and version >= (2, 14):
-            raise bad_request(
-                "Additional properties are not allowed ('onSharedStorage' was unexpected)"
-            )
-        if "force" in fields and not (2, 29) <= version < (2, 68):
-            raise bad_request("Additional properties are not allowed ('force' was unexpected)")
+        fields = call.body_as(EvacuateArguments)
         async with self._database.write() as db:
             row = await self._server_for_action(db, call, "evacuate")
             servers.check_on_host(row)
             await self._evacuate(db, call, row, fields.get("host") or "")
         self._service.wake()
-        if version < (2, 14):
+        if call.microversion < (2, 14):
             return ApiResponse(
                 {
                     "adminPass": fields.get("adminPass")
@@ -245,8 +274,8 @@ class MoveActions:
             )
         return ApiResponse(None, 200)
 
-    async def _evacuate(self, db: Connection, call: ApiRequest, row: Row, host: str) -> None:
-        source_host = await hosts.get_by_name(db, row["host"])
+    async def _evacuate(self, db: Connection, call: ApiRequest, row: ServerRow, host: str) -> None:
+        source_host = await hosts.get_by_name(db, servers.host_of(row))
         if source_host is not None and hosts.is_alive(self._service, source_host):
             raise bad_request(f"Compute service of {row['host']} is still in use.")
         if host and await hosts.get_by_name(db, host) is None:
@@ -254,23 +283,21 @@ class MoveActions:
         if host == row["host"]:
             raise bad_request("The target host can't be the same one.")
         request_spec = await select_host.build_request_spec(
-            db, row, host=host, excluded=frozenset({row["host"]})
+            db, row, host=host, excluded=frozenset({servers.host_of(row)})
         )
         await claims.release(db, self._service, row["id"])
         selection = await select_host.select_and_claim(db, self._service, row, request_spec)
         if selection.host is None:
             raise bad_request(selection.summary())
         migration_id = self._service.new_id()
-        columns = {
+        columns: Partial[MigrationRow] = {
             "kind": "evacuation",
             "target": selection.host.name,
-            "old_flavor_id": row["flavor_id"],
-            "new_flavor_id": row["flavor_id"],
             "status": "accepted",
         }
         await migration_records.add(db, self._service, call, row, migration_id, columns)
         action_start = ActionStart("evacuate", "server.evacuate", "rebuilding", MOVE_DEADLINE_S)
-        host_columns = {
+        host_columns: Partial[ServerRow] = {
             "host": selection.host.name,
             "availability_zone": selection.host.zone,
             "observed_power": "absent",
@@ -301,7 +328,7 @@ class MoveActions:
                 image_id = await create_request.create_queued_image(
                     db, self._service, call, row, name, {}
                 )
-            hints = {**row["hints"], "shelved_image": image_id}
+            hints: SchedulerHints = {**row["hints"], "shelved_image": image_id}
             action_start = ActionStart("shelve", "server.shelve", "shelving", MOVE_DEADLINE_S)
             await servers.start_action(
                 db, self._service, call, row, action_start, {"hints": hints}, image_id=image_id
@@ -316,15 +343,13 @@ class MoveActions:
 
     async def unshelve(self, call: ApiRequest) -> None:
         """Schedule a shelved server onto a host again."""
-        fields: dict[str, Any] = call.body["unshelve"] or {}
+        fields = call.body_as(UnshelveArguments)
         version = call.microversion
         if fields and version < (2, 77):
             raise bad_request("Invalid input for field 'unshelve': it is not of type 'null'")
         if call.body["unshelve"] == {} and (2, 77) <= version < (2, 91):
             raise bad_request("'availability_zone' is a required property")
         if "host" in fields:
-            if version < (2, 91):
-                raise bad_request("Additional properties are not allowed ('host' was unexpected)")
             call.allow(f"{API}os-shelve:unshelve_to_host")
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
@@ -348,7 +373,7 @@ class MoveActions:
             selection = await select_host.select_and_claim(db, self._service, row, request_spec)
             if selection.host is None:
                 raise conflict(selection.summary())
-            columns = {
+            columns: Partial[ServerRow] = {
                 "host": selection.host.name,
                 "availability_zone": selection.host.zone,
                 "pinned_zone": row["pinned_zone"],
@@ -366,8 +391,8 @@ class MoveActions:
         """Validate the request and reject it, because live migration is not implemented."""
         async with self._database.read() as db:
             row = await self._server_for_action(db, call, "os-migrateLive")
-            host = call.body["os-migrateLive"].get("host")
+            host = call.body_as(LiveMigrateArguments)["host"]
             if host and await hosts.get_by_name(db, host) is None:
-                raise bad_request(f"Compute host {str(host)[:80]} could not be found.")
+                raise bad_request(f"Compute host {host[:80]} could not be found.")
         servers.check_on_host(row)
         raise not_implemented("Live migration")

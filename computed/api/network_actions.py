@@ -2,28 +2,42 @@
 
 from __future__ import annotations
 
+from typing import NotRequired, TypedDict
 from urllib.parse import quote
 
 from computed.access import get_authorized_server
 from computed.db import servers
 from computed.fault import error_message
 from computed.jobs.devices import get_ports
-from computed.schemas import any_address
+from computed.schemas import NonEmptyText
 from computed.service import Service
+from computed.tables.server import ServerRow
 from core.api.action import Action
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
-from core.api.schema import ObjectSchema, text
+from core.api.fields import IpAddress
+from core.api.validation import closed
 from core.errors import Conflict, NotFound
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 API = "os_compute_api:"
-GROUP = ObjectSchema({"name": text(1, 255)}, ["name"], more=False)
-FLOATING = ObjectSchema(
-    {"address": any_address, "fixed_address": any_address}, ["address"], more=False
-)
 FLOATING_UNTIL = (2, 43)
+
+
+@closed
+class GroupArguments(TypedDict):
+    """The name or ID of the security group to add or remove."""
+
+    name: NonEmptyText
+
+
+@closed
+class FloatingIpArguments(TypedDict):
+    """The floating IP to add or remove."""
+
+    address: IpAddress
+    fixed_address: NotRequired[IpAddress]
 
 
 class NetworkActions:
@@ -35,29 +49,39 @@ class NetworkActions:
 
     def actions(self) -> list[Action]:
         return [
-            Action("addSecurityGroup", f"{API}os-security-groups:add", self.add_group, 202, GROUP),
+            Action(
+                "addSecurityGroup",
+                f"{API}os-security-groups:add",
+                self.add_group,
+                202,
+                GroupArguments,
+            ),
             Action(
                 "removeSecurityGroup",
                 f"{API}os-security-groups:remove",
                 self.remove_group,
                 202,
-                GROUP,
+                GroupArguments,
             ),
             Action(
-                "addFloatingIp", f"{API}os-floating-ips:add", self.add_floating_ip, 202, FLOATING
+                "addFloatingIp",
+                f"{API}os-floating-ips:add",
+                self.add_floating_ip,
+                202,
+                FloatingIpArguments,
             ),
             Action(
                 "removeFloatingIp",
                 f"{API}os-floating-ips:remove",
                 self.remove_floating_ip,
                 202,
-                FLOATING,
+                FloatingIpArguments,
             ),
         ]
 
     async def add_floating_ip(self, call: ApiRequest) -> None:
         """Associate a floating IP with one of the server's ports (up to 2.43)."""
-        fields = call.body["addFloatingIp"]
+        fields = call.body_as(FloatingIpArguments)
         row, floating_ip = await self._get_server_and_floating_ip(call, fields["address"])
         if floating_ip is None:
             raise Fault(404, "floating IP not found")
@@ -82,7 +106,7 @@ class NetworkActions:
     async def remove_floating_ip(self, call: ApiRequest) -> None:
         """Disassociate a floating IP from the server."""
         row, floating_ip = await self._get_server_and_floating_ip(
-            call, call.body["removeFloatingIp"]["address"]
+            call, call.body_as(FloatingIpArguments)["address"]
         )
         if floating_ip is None:
             raise Fault(404, "floating IP not found")
@@ -94,7 +118,7 @@ class NetworkActions:
 
     async def _get_server_and_floating_ip(
         self, call: ApiRequest, address: str
-    ) -> tuple[Row, Row | None]:
+    ) -> tuple[ServerRow, JsonObject | None]:
         if call.microversion > FLOATING_UNTIL:
             raise Fault(404, "The action is not available in this API microversion.")
         async with self._database.read() as db:
@@ -104,7 +128,9 @@ class NetworkActions:
         floating_ips = body["floatingips"] if status == 200 else []
         return row, floating_ips[0] if floating_ips else None
 
-    async def _update_floating_ip(self, call: ApiRequest, floating_ip: Row, change: Row) -> None:
+    async def _update_floating_ip(
+        self, call: ApiRequest, floating_ip: JsonObject, change: JsonObject
+    ) -> None:
         path = f"/network/v2.0/floatingips/{floating_ip['id']}"
         status, body = await self._service.apps.request(call, "PUT", path, {"floatingip": change})
         if status >= 300:
@@ -112,17 +138,17 @@ class NetworkActions:
 
     async def add_group(self, call: ApiRequest) -> None:
         """Add a security group to the server's ports."""
-        await self._change_groups(call, "addSecurityGroup", add=True)
+        await self._change_groups(call, add=True)
 
     async def remove_group(self, call: ApiRequest) -> None:
         """Remove a security group from the server's ports."""
-        await self._change_groups(call, "removeSecurityGroup", add=False)
+        await self._change_groups(call, add=False)
 
-    async def _change_groups(self, call: ApiRequest, key: str, *, add: bool) -> None:
+    async def _change_groups(self, call: ApiRequest, *, add: bool) -> None:
         """Update the groups of all the server's ports and of the server row atomically."""
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
-            group_id = await self._resolve_group_id(db, call, call.body[key]["name"])
+            group_id = await self._resolve_group_id(db, call, call.body_as(GroupArguments)["name"])
             networks, service_context = self._service.networks, self._service.context()
             remaining_group_ids, was_associated = set[str](), False
             nics = await servers.get_nics(db, row["id"])
@@ -141,8 +167,8 @@ class NetworkActions:
                     404, f"Security group {group_id} not associated with the instance {row['id']}"
                 )
             names = await networks.group_names(db, service_context, sorted(remaining_group_ids))
-            columns = {"security_groups": sorted(set(names.values()))}
-            await servers.update(db, self._service, row["id"], **columns)
+            groups = sorted(set(names.values()))
+            await servers.update(db, self._service, row["id"], security_groups=groups)
 
     async def _resolve_group_id(self, db: Connection, call: ApiRequest, name_or_id: str) -> str:
         """Return the ID of the requested security group.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Literal, TypedDict
 from urllib.parse import quote, urlencode
 
 from computed.access import caller_project, get_authorized_server
@@ -11,20 +11,45 @@ from computed.api.paths import with_project_variants
 from computed.api.proxies import API, LAST_PROXY_VERSION, ProxyClient
 from computed.db import servers
 from computed.jobs.devices import get_ports
-from computed.schemas import single_key_body
 from computed.service import Service
 from core.api.body import decode_json
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
+from core.api.fields import ShortText
 from core.api.route import Route
-from core.api.schema import ObjectSchema, any_object, nullable, text
-from core.sql.rows import Row
+from core.api.validation import closed
+from core.json_types import JsonObject
 
-GROUP = single_key_body(
-    "security_group",
-    ObjectSchema({"name": nullable(text(0, 255)), "description": nullable(text(0, 255))}),
-)
-RULE = ObjectSchema({"security_group_rule": any_object}, ["security_group_rule"])
+
+class GroupFields(TypedDict, total=False):
+    """The attributes of a security group."""
+
+    name: ShortText | None
+    description: ShortText | None
+
+
+@closed
+class GroupBody(TypedDict):
+    """The body that creates or updates a security group."""
+
+    security_group: GroupFields
+
+
+class RuleFields(TypedDict, total=False):
+    """The attributes of a new rule, which the handler and the Networking API validate."""
+
+    parent_group_id: Any
+    group_id: Any
+    ip_protocol: Any
+    from_port: Any
+    to_port: Any
+    cidr: Any
+
+
+class RuleBody(TypedDict):
+    """The body that creates a security group rule."""
+
+    security_group_rule: RuleFields
 
 
 class NetworkProxy:
@@ -76,13 +101,18 @@ class NetworkProxy:
                     202,
                 ),
                 Route("GET", groups, f"{rule}:get", self.list_groups),
-                Route("POST", groups, f"{rule}:create", self.create_group, 200, GROUP),
+                Route("POST", groups, f"{rule}:create", self.create_group, 200, GroupBody),
                 Route("GET", f"{groups}/{{group_id}}", f"{rule}:show", self.show_group),
                 Route(
-                    "PUT", f"{groups}/{{group_id}}", f"{rule}:update", self.update_group, 200, GROUP
+                    "PUT",
+                    f"{groups}/{{group_id}}",
+                    f"{rule}:update",
+                    self.update_group,
+                    200,
+                    GroupBody,
                 ),
                 Route("DELETE", f"{groups}/{{group_id}}", f"{rule}:delete", self.delete_group, 202),
-                Route("POST", rules, f"{rule}:rule:create", self.create_rule, 200, RULE),
+                Route("POST", rules, f"{rule}:rule:create", self.create_rule, 200, RuleBody),
                 Route(
                     "DELETE", f"{rules}/{{rule_id}}", f"{rule}:rule:delete", self.delete_rule, 202
                 ),
@@ -103,11 +133,11 @@ class NetworkProxy:
         call.allow(of={"project_id": caller_project(call), "user_id": call.identity.user_id})
         return ProxyClient(self._service, call)
 
-    async def _networks(self, call: ApiRequest) -> list[Row]:
+    async def _networks(self, call: ApiRequest) -> list[JsonObject]:
         response_body = await self._authorized_client(call).network("GET", "/networks")
         return list(response_body["networks"])
 
-    async def list_networks(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_networks(self, call: ApiRequest) -> JsonObject:
         """List networks."""
         return {
             "networks": [
@@ -115,7 +145,7 @@ class NetworkProxy:
             ]
         }
 
-    async def _fetch_network(self, call: ApiRequest) -> Row:
+    async def _fetch_network(self, call: ApiRequest) -> JsonObject:
         name = call.variables["network_id"]
         path = f"/networks/{quote(name, safe='')}"
         response_body = await self._authorized_client(call).network(
@@ -123,12 +153,12 @@ class NetworkProxy:
         )
         return dict(response_body["network"])
 
-    async def show_network(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_network(self, call: ApiRequest) -> JsonObject:
         """Show a network."""
         row = await self._fetch_network(call)
         return {"network": {"id": row["id"], "label": row["name"]}}
 
-    async def list_tenant_networks(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_tenant_networks(self, call: ApiRequest) -> JsonObject:
         """List networks in the `os-tenant-networks` format."""
         network_rows = await self._networks(call)
         return {
@@ -137,23 +167,23 @@ class NetworkProxy:
             ]
         }
 
-    async def show_tenant_network(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_tenant_network(self, call: ApiRequest) -> JsonObject:
         """Show a network in the `os-tenant-networks` format."""
         row = await self._fetch_network(call)
         return {"network": {"id": row["id"], "label": row["name"], "cidr": "None"}}
 
-    async def _external_networks(self, client: ProxyClient) -> list[Row]:
+    async def _external_networks(self, client: ProxyClient) -> list[JsonObject]:
         response_body = await client.network("GET", "/networks?router:external=true")
         return list(response_body["networks"])
 
-    async def list_pools(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_pools(self, call: ApiRequest) -> JsonObject:
         """List the external networks that floating IPs are allocated from."""
         external_networks = await self._external_networks(self._authorized_client(call))
         return {
             "floating_ip_pools": [{"name": row["name"] or row["id"]} for row in external_networks]
         }
 
-    async def _render_floating_ip(self, client: ProxyClient, row: Row) -> dict[str, Any]:
+    async def _render_floating_ip(self, client: ProxyClient, row: JsonObject) -> JsonObject:
         pools = {
             network["id"]: network["name"] for network in await self._external_networks(client)
         }
@@ -169,7 +199,7 @@ class NetworkProxy:
             "instance_id": server_id,
         }
 
-    async def list_floating_ips(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_floating_ips(self, call: ApiRequest) -> JsonObject:
         """List the project's floating IPs."""
         client = self._authorized_client(call)
         response_body = await client.network(
@@ -181,13 +211,13 @@ class NetworkProxy:
             ]
         }
 
-    async def show_floating_ip(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_floating_ip(self, call: ApiRequest) -> JsonObject:
         client, name = self._authorized_client(call), call.variables["floating_id"]
         path = f"/floatingips/{quote(name, safe='')}"
         response_body = await client.network("GET", path, label=f"Floating IP {name[:80]}")
         return {"floating_ip": await self._render_floating_ip(client, response_body["floatingip"])}
 
-    async def allocate_floating_ip(self, call: ApiRequest) -> dict[str, Any]:
+    async def allocate_floating_ip(self, call: ApiRequest) -> JsonObject:
         """Allocate a floating IP."""
         client = self._authorized_client(call)
         pool_name = call.raw and _json_body(call).get("pool")
@@ -208,7 +238,7 @@ class NetworkProxy:
             "DELETE", path, label=f"Floating IP {name[:80]}"
         )
 
-    async def _render_group(self, call: ApiRequest, row: Row) -> dict[str, Any]:
+    async def _render_group(self, call: ApiRequest, row: JsonObject) -> JsonObject:
         ids = {rule.get("remote_group_id") for rule in row.get("security_group_rules", ())}
         names = await self._group_names(call, ids)
         return {
@@ -223,7 +253,7 @@ class NetworkProxy:
             ],
         }
 
-    def _render_rule(self, row: Row, names: Mapping[str, str]) -> dict[str, Any]:
+    def _render_rule(self, row: JsonObject, names: Mapping[str, str]) -> JsonObject:
         protocol = row.get("protocol")
         low, high = row.get("port_range_min"), row.get("port_range_max")
         if protocol is None and low is None:
@@ -257,7 +287,7 @@ class NetworkProxy:
         async with self._service.database.read() as db:
             return await self._service.networks.group_names(db, call, group_ids)
 
-    async def list_groups(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_groups(self, call: ApiRequest) -> JsonObject:
         """List the project's security groups."""
         client = self._authorized_client(call)
         query = (
@@ -278,32 +308,30 @@ class NetworkProxy:
             raise bad_request("Security group id should be uuid")
         return f"/security-groups/{quote(name, safe='')}", f"Security group {name}"
 
-    async def show_group(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_group(self, call: ApiRequest) -> JsonObject:
         """Show a security group."""
         client = self._authorized_client(call)
         path, label = self._group_path(call)
         response_body = await client.network("GET", path, label=label)
         return {"security_group": await self._render_group(call, response_body["security_group"])}
 
-    def _group_attributes(self, call: ApiRequest) -> dict[str, Any]:
-        fields = call.part("security_group")
-        for name in ("name", "description"):
-            value = fields.get(name)
-            if name == "name" and (value is None or not value.strip()):
-                raise bad_request(f"Security group {name} cannot be empty.")
+    def _group_attributes(self, call: ApiRequest) -> JsonObject:
+        fields = call.body_as(GroupBody)["security_group"]
+        if not (fields.get("name") or "").strip():
+            raise bad_request("Security group name cannot be empty.")
         return {
             "name": fields["name"],
             "description": (fields.get("description") or "").strip(),
         }
 
-    async def create_group(self, call: ApiRequest) -> dict[str, Any]:
+    async def create_group(self, call: ApiRequest) -> JsonObject:
         client = self._authorized_client(call)
         response_body = await client.network(
             "POST", "/security-groups", {"security_group": self._group_attributes(call)}
         )
         return {"security_group": await self._render_group(call, response_body["security_group"])}
 
-    async def update_group(self, call: ApiRequest) -> dict[str, Any]:
+    async def update_group(self, call: ApiRequest) -> JsonObject:
         """Change a security group's name or description."""
         client = self._authorized_client(call)
         path, label = self._group_path(call)
@@ -319,9 +347,12 @@ class NetworkProxy:
         except Fault as fault:
             raise Fault(400 if fault.status == 409 else fault.status, fault.message) from None
 
-    async def create_rule(self, call: ApiRequest) -> dict[str, Any]:
+    async def create_rule(self, call: ApiRequest) -> JsonObject:
         """Create an ingress security group rule."""
-        client, fields = self._authorized_client(call), call.part("security_group_rule")
+        client, fields = (
+            self._authorized_client(call),
+            call.body_as(RuleBody)["security_group_rule"],
+        )
         group_id = str(fields.get("parent_group_id") or "")
         if len(group_id.replace("-", "")) != 32:
             raise bad_request("Security group id should be uuid")
@@ -335,7 +366,7 @@ class NetworkProxy:
             raise bad_request("IP protocol is required.")
         if low is not None and high is not None and low > high >= 0:
             raise bad_request("Former value cannot be greater than the later")
-        rule: Row = {
+        rule: JsonObject = {
             "security_group_id": group_id,
             "direction": "ingress",
             "ethertype": "IPv6" if ":" in str(cidr or "") else "IPv4",
@@ -366,7 +397,7 @@ class NetworkProxy:
             "DELETE", path, label=f"Security group rule {name}"
         )
 
-    async def list_groups_of_server(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_groups_of_server(self, call: ApiRequest) -> JsonObject:
         """List the security groups on a server's ports."""
         client = self._authorized_client(call)
         async with self._service.database.read() as db:
@@ -384,7 +415,7 @@ class NetworkProxy:
         }
 
 
-def _parse_port(fields: Row, name: str) -> int | None:
+def _parse_port(fields: RuleFields, name: Literal["from_port", "to_port"]) -> int | None:
     value = fields.get(name)
     if value is None or value == "":
         return None
@@ -397,7 +428,7 @@ def _parse_port(fields: Row, name: str) -> int | None:
     return number
 
 
-def _json_body(call: ApiRequest) -> Row:
+def _json_body(call: ApiRequest) -> JsonObject:
 
     try:
         body = decode_json(call.raw)

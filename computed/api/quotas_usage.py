@@ -3,42 +3,59 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
-
-import sqlalchemy as sa
+from typing import TypedDict
 
 from computed import states
 from computed.api import listing
 from computed.api.paths import with_project_variants
 from computed.db import quotas, servers
-from computed.schemas import as_bool, flag, parse_integer
+from computed.schemas import IntegerOrMinusOne
 from computed.service import Service
+from computed.tables.host import QuotaClassRow, QuotaRow
+from computed.tables.server_json import EmbeddedFlavor
 from computed.times import format_precise_time, parse_time
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
+from core.api.fields import Flag
 from core.api.route import Route
-from core.api.schema import ObjectSchema, any_object
+from core.api.validation import closed, validate
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import R, Table
 
 API = "os_compute_api:"
-BODY = ObjectSchema({"quota_set": any_object}, ["quota_set"], more=False)
-CLASS_BODY = ObjectSchema({"quota_class_set": any_object}, ["quota_class_set"], more=False)
 FILE_QUOTAS = ("injected_files", "injected_file_content_bytes", "injected_file_path_bytes")
 DAY_US = 86_400 * 1_000_000
 HOUR_US = 3_600 * 1_000_000
 AMOUNT_MAX = 2**31 - 1
-USAGE_COLUMNS = (
-    "id",
-    "project_id",
-    "name",
-    "flavor",
-    "vm_state",
-    "created_us",
-    "launched_us",
-    "deleted_us",
-)
+
+
+@closed
+class QuotaSetBody(TypedDict):
+    """The body that sets limits. The resource names depend on the microversion."""
+
+    quota_set: JsonObject
+
+
+@closed
+class QuotaClassBody(TypedDict):
+    """The body that sets the limits of a quota class."""
+
+    quota_class_set: JsonObject
+
+
+class ServerUsage(TypedDict):
+    """The server columns that usage reports read."""
+
+    id: str
+    project_id: str
+    name: str
+    flavor: EmbeddedFlavor
+    vm_state: str
+    created_us: int
+    launched_us: int | None
+    deleted_us: int
 
 
 def quota_resource_names(call: ApiRequest) -> list[str]:
@@ -66,10 +83,12 @@ class Quotas:
                 Route("GET", item_path, f"{rule}:show", self.show),
                 Route("GET", f"{item_path}/detail", f"{rule}:detail", self.detail),
                 Route("GET", f"{item_path}/defaults", f"{rule}:defaults", self.defaults),
-                Route("PUT", item_path, f"{rule}:update", self.update, 200, BODY),
+                Route("PUT", item_path, f"{rule}:update", self.update, 200, QuotaSetBody),
                 Route("DELETE", item_path, f"{rule}:delete", self.delete, 202),
                 Route("GET", base_path, f"{classes}:show", self.show_class),
-                Route("PUT", base_path, f"{classes}:update", self.update_class, 200, CLASS_BODY),
+                Route(
+                    "PUT", base_path, f"{classes}:update", self.update_class, 200, QuotaClassBody
+                ),
             ]
         )
 
@@ -84,7 +103,7 @@ class Quotas:
         call.allow(of={"project_id": project_id})
         return project_id
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show the limits of a project, or of a user within the project."""
         project_id = self._authorized_project_id(call)
         async with self._database.read() as db:
@@ -96,7 +115,7 @@ class Quotas:
             }
         }
 
-    async def detail(self, call: ApiRequest) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> JsonObject:
         """Show the limits together with current usage."""
         project_id = self._authorized_project_id(call)
         user_id = call.query.get("user_id") or ""
@@ -109,7 +128,7 @@ class Quotas:
         }
         return {"quota_set": {"id": project_id, **details}}
 
-    async def defaults(self, call: ApiRequest) -> dict[str, Any]:
+    async def defaults(self, call: ApiRequest) -> JsonObject:
         """Show the default limits, which apply to projects without their own."""
         project_id = call.variables["target_id"]
         call.allow(of={"project_id": call.identity.project_id})
@@ -122,7 +141,7 @@ class Quotas:
             }
         }
 
-    def _parse_limits(self, call: ApiRequest, fields: Row) -> dict[str, int]:
+    def _parse_limits(self, call: ApiRequest, fields: JsonObject) -> dict[str, int]:
         limits = {}
         allowed_keys = {*quota_resource_names(call), "force", "tenant_id", "id"}
         for name, value in fields.items():
@@ -131,18 +150,18 @@ class Quotas:
                     f"Additional properties are not allowed ('{name[:80]}' was unexpected)"
                 )
             if name == "force":
-                flag(value, "force")
+                validate(value, Flag, "force")
             elif name not in {"tenant_id", "id"}:
-                limits[name] = parse_integer(value, name, -1, AMOUNT_MAX)
+                limits[name] = validate(value, IntegerOrMinusOne, name)
         return limits
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Set the limits of a project or user."""
         project_id = self._authorized_project_id(call)
         user_id = call.query.get("user_id") or ""
-        fields = call.part("quota_set")
+        fields = call.body_as(QuotaSetBody)["quota_set"]
         new_limits = self._parse_limits(call, fields)
-        force = as_bool(fields.get("force", False))
+        force = validate(fields.get("force", False), Flag, "force")
         async with self._database.write() as db:
             used = await quotas.get_usage(db, project_id, user_id)
             project_limits = await quotas.get_limits(db, project_id) if user_id else {}
@@ -157,17 +176,20 @@ class Quotas:
                         f"Quota limit {limit} for {name} must be less than or equal to "
                         f"{project_limits[name]}."
                     )
-                key = {"project_id": project_id, "user_id": user_id, "resource": name}
-                await self._set_limit(db, quotas.TABLE, key, limit)
+                row: QuotaRow = {
+                    "project_id": project_id,
+                    "user_id": user_id,
+                    "resource": name,
+                    "hard_limit": limit,
+                }
+                await self._set_limit(db, quotas.TABLE, row)
             limits = await quotas.get_limits(db, project_id, user_id)
         return {"quota_set": {name: limits[name] for name in quota_resource_names(call)}}
 
-    async def _set_limit(
-        self, db: Connection, table: sa.Table, key: dict[str, str], limit: int
-    ) -> None:
-        conditions = [table.c[name] == value for name, value in key.items()]
-        if not await rows.update_where(db, table, {"hard_limit": limit}, *conditions):
-            await rows.insert(db, table, {**key, "hard_limit": limit})
+    async def _set_limit(self, db: Connection, table: Table[R], row: R) -> None:
+        conditions = [column == row[column.name] for column in table.primary_key]
+        if not await rows.update_where(db, table, row, *conditions):
+            await rows.insert(db, table, row)
 
     async def delete(self, call: ApiRequest) -> None:
         """Reset the limits to the defaults."""
@@ -179,7 +201,7 @@ class Quotas:
         async with self._database.write() as db:
             await rows.delete(db, table, *conditions)
 
-    async def show_class(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_class(self, call: ApiRequest) -> JsonObject:
         """Show the limits of a quota class; the class `default` applies to all projects."""
         call.allow()
         name = call.variables["class_name"]
@@ -195,16 +217,15 @@ class Quotas:
             ]
         return {name: limits[name] for name in resource_names}
 
-    async def update_class(self, call: ApiRequest) -> dict[str, Any]:
+    async def update_class(self, call: ApiRequest) -> JsonObject:
         """Set the limits of a quota class."""
         call.allow()
         name = call.variables["class_name"]
-        new_limits = self._parse_limits(call, call.part("quota_class_set"))
+        new_limits = self._parse_limits(call, call.body_as(QuotaClassBody)["quota_class_set"])
         async with self._database.write() as db:
             for resource, limit in new_limits.items():
-                await self._set_limit(
-                    db, quotas.CLASSES, {"name": name, "resource": resource}, limit
-                )
+                row: QuotaClassRow = {"name": name, "resource": resource, "hard_limit": limit}
+                await self._set_limit(db, quotas.CLASSES, row)
             limits = await quotas.defaults(db, name)
         return {"quota_class_set": self._class_limits(call, limits)}
 
@@ -219,7 +240,7 @@ class Limits:
     def routes(self) -> list[Route]:
         return with_project_variants([Route("GET", "/limits", f"{API}limits", self.show)])
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         caller_project_id = call.identity.project_id
         call.allow(of={"project_id": caller_project_id})
         project_id = call.query.get("tenant_id")
@@ -296,7 +317,9 @@ class Usage:
             raise bad_request("Invalid start time. The start time cannot occur after the end time.")
         return bounds[0], bounds[1]
 
-    async def _servers(self, start_us: int, end_us: int, project_id: str = "") -> Sequence[Row]:
+    async def _servers(
+        self, start_us: int, end_us: int, project_id: str = ""
+    ) -> Sequence[ServerUsage]:
         table = servers.TABLE
         where = [
             table.c.created_us < end_us,
@@ -305,12 +328,10 @@ class Usage:
         if project_id:
             where.append(table.c.project_id == project_id)
         async with self._database.read() as db:
-            columns = [table.c[name] for name in USAGE_COLUMNS]
-            return await rows.fetch_all(
-                db, sa.select(*columns).where(*where).order_by(table.c.number)
-            )
+            query = servers.select_columns(ServerUsage).where(*where).order_by(table.c.number)
+            return await rows.fetch_as(db, ServerUsage, query)
 
-    def _server_usage(self, row: Row, start_us: int, end_us: int) -> dict[str, Any]:
+    def _server_usage(self, row: ServerUsage, start_us: int, end_us: int) -> JsonObject:
         flavor = row["flavor"]
         started_us = max(start_us, row["launched_us"] or row["created_us"])
         until_us = row["deleted_us"] or self._service.now_us()
@@ -334,8 +355,8 @@ class Usage:
         }
 
     def _project_usage(
-        self, project_id: str, usages: Sequence[dict[str, Any]], period: tuple[int, int]
-    ) -> dict[str, Any]:
+        self, project_id: str, usages: Sequence[JsonObject], period: tuple[int, int]
+    ) -> JsonObject:
         return {
             "tenant_id": project_id,
             "start": format_precise_time(period[0]),
@@ -347,8 +368,8 @@ class Usage:
         }
 
     def _page(
-        self, call: ApiRequest, server_rows: Sequence[Row], key: str
-    ) -> tuple[Sequence[Row], Row]:
+        self, call: ApiRequest, server_rows: Sequence[ServerUsage], key: str
+    ) -> tuple[Sequence[ServerUsage], JsonObject]:
         """Return the requested page of `server_rows` and the link to the next page.
 
         Pages count servers and not projects. Before microversion 2.40, all rows are returned.
@@ -358,12 +379,12 @@ class Usage:
         page = listing.paginate(call, server_rows)
         return page.rows, listing.next_link(call, key, page)
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """Report the usage of all projects."""
         call.allow()
         period = self._period(call)
         server_rows, links = self._page(call, await self._servers(*period), "tenant_usages_links")
-        by_project: dict[str, Any] = {}
+        by_project: dict[str, list[JsonObject]] = {}
         for row in server_rows:
             by_project.setdefault(row["project_id"], []).append(self._server_usage(row, *period))
         detailed = call.query.get("detailed") == "1"
@@ -375,7 +396,7 @@ class Usage:
             tenant_usages.append(body)
         return {"tenant_usages": tenant_usages} | links
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Report the usage of one project."""
         project_id = call.variables["target_id"]
         call.allow(of={"project_id": project_id})
@@ -393,7 +414,7 @@ class Usage:
             }
         } | links
 
-    async def audit(self, call: ApiRequest) -> dict[str, Any]:
+    async def audit(self, call: ApiRequest) -> JsonObject:
         """Return an empty audit log.
 
         There is no periodic audit task: usage is computed from the server rows on request.
@@ -401,7 +422,7 @@ class Usage:
         call.allow()
         return {"instance_usage_audit_logs": self._empty_audit_log(self._service.now_us())}
 
-    async def audit_before(self, call: ApiRequest) -> dict[str, Any]:
+    async def audit_before(self, call: ApiRequest) -> JsonObject:
         """Return an empty audit log for the period before a given time."""
         call.allow()
         us = parse_time(call.variables["before"])
@@ -409,7 +430,7 @@ class Usage:
             raise bad_request(f"Invalid timestamp for date {call.variables['before'][:80]}")
         return {"instance_usage_audit_log": self._empty_audit_log(us)}
 
-    def _empty_audit_log(self, until_us: int) -> dict[str, Any]:
+    def _empty_audit_log(self, until_us: int) -> JsonObject:
         return {
             "hosts_not_run": [],
             "log": {},

@@ -6,7 +6,7 @@ handlers in `image_actions`, `move_actions` and `network_actions`.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any, Literal, TypedDict
 
 from computed import server_schemas, states
 from computed.access import get_authorized_server, policy_target
@@ -15,7 +15,7 @@ from computed.api.move_actions import MoveActions
 from computed.api.network_actions import NetworkActions
 from computed.api.paths import with_project_variants
 from computed.api.server_view import render_server
-from computed.api.servers import begin_delete, without_extension_fields
+from computed.api.servers import begin_delete, updated_columns, without_extension_fields
 from computed.contract import PAUSED, RUNNING, STOPPED, SUSPENDED
 from computed.create import request as create_request
 from computed.create import transaction
@@ -25,34 +25,30 @@ from computed.fault import not_implemented
 from computed.guest import drive_secrets, image_properties
 from computed.jobs import images, move, power, rescue_rebuild
 from computed.jobs.devices import rename_ports
-from computed.schemas import empty, integer
+from computed.schemas import NULL_AS_EMPTY, IntegerOrMinusOne, NoArguments, NonEmptyText
+from computed.server_schemas import ImageReference, RebuildFields
 from computed.service import Service
+from computed.tables.server import ServerRow
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
+from core.api.fields import ShortText
 from core.api.microversion import Version
-from core.api.route import Route
-from core.api.schema import Check, ObjectSchema, any_object, choice, nullable, text
+from core.api.route import Handler, Route
+from core.api.validation import closed, since
 from core.errors import Refused, RingstackError
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 API = "os_compute_api:"
-REBOOT = ObjectSchema(
-    {"type": choice("HARD", "Hard", "hard", "SOFT", "Soft", "soft")}, ["type"], more=False
-)
-RESCUE = ObjectSchema({"adminPass": text(0, 255), "rescue_image_ref": text(0, 512)}, more=False)
-STATE = ObjectSchema({"state": choice("active", "error")}, ["state"], more=False)
-PASSWORD = ObjectSchema({"adminPass": text(0, 255)}, ["adminPass"], more=False)
-LOCK = nullable(ObjectSchema({"locked_reason": text(1, 255)}, more=False))
 CONSOLE_TYPES: dict[str, str] = {
     "os-getVNCConsole": "vnc",
     "os-getSerialConsole": "serial",
     "os-getSPICEConsole": "spice",
     "os-getRDPConsole": "rdp",
 }
-OUTPUT = nullable(ObjectSchema({"length": nullable(integer(-1))}, more=False))
 # Maps each action to (policy rule, state table action, desired power state, command). The task
 # state comes from the state table.
 POWER_ACTIONS: dict[str, tuple[str, str, str, str]] = {
@@ -66,6 +62,60 @@ POWER_ACTIONS: dict[str, tuple[str, str, str, str]] = {
 POWER_DEADLINE_S = 180
 
 
+@closed
+class RebootArguments(TypedDict):
+    """The arguments of `reboot`."""
+
+    type: Literal["HARD", "Hard", "hard", "SOFT", "Soft", "soft"]
+
+
+@closed
+class RescueFields(TypedDict, total=False):
+    """The password and image for `rescue`."""
+
+    adminPass: ShortText
+    rescue_image_ref: ImageReference
+
+
+@closed
+class StateArguments(TypedDict):
+    """The arguments of `os-resetState`."""
+
+    state: Literal["active", "error"]
+
+
+@closed
+class PasswordArguments(TypedDict):
+    """The arguments of `changePassword`."""
+
+    adminPass: ShortText
+
+
+@closed
+class LockFields(TypedDict, total=False):
+    """The reason for `lock`."""
+
+    locked_reason: Annotated[NonEmptyText, since((2, 73))]
+
+
+@closed
+class OutputFields(TypedDict, total=False):
+    """The number of lines for `os-getConsoleOutput`."""
+
+    length: IntegerOrMinusOne | None
+
+
+class ConsoleArguments(TypedDict, total=False):
+    """The arguments of the legacy console actions. The handler validates `type`."""
+
+    type: Any
+
+
+RescueArguments = Annotated[RescueFields, NULL_AS_EMPTY]
+LockArguments = Annotated[LockFields, NULL_AS_EMPTY]
+OutputArguments = Annotated[OutputFields, NULL_AS_EMPTY]
+
+
 class ServerActions:
     """Handlers for server actions."""
 
@@ -74,26 +124,32 @@ class ServerActions:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        definitions: list[tuple[str, str, Any, int, Check]] = [
-            ("reboot", "servers:reboot", self.reboot, 202, REBOOT),
-            ("lock", "os-lock-server:lock", self.lock, 202, LOCK),
-            ("unlock", "os-lock-server:unlock", self.unlock, 202, empty),
-            ("rescue", "os-rescue", self.rescue, 200, nullable(RESCUE)),
-            ("unrescue", "os-unrescue", self.unrescue, 202, empty),
-            ("rebuild", "servers:rebuild", self.rebuild, 202, any_object),
-            ("forceDelete", "os-deferred-delete:force", self.force_delete, 202, empty),
-            ("restore", "os-deferred-delete:restore", self.restore, 202, empty),
-            ("os-resetState", "os-admin-actions:reset_state", self.reset_state, 202, STATE),
-            ("changePassword", "os-admin-password", self.change_password, 202, PASSWORD),
-            ("os-getConsoleOutput", "os-console-output", self.console_output, 200, OUTPUT),
-            ("trigger_crash_dump", "servers:trigger_crash_dump", self.crash_dump, 202, empty),
-            ("resetNetwork", "os-admin-actions:reset_state", self.reset_network, 202, empty),
+        definitions: list[tuple[str, str, Handler, int, object]] = [
+            ("reboot", "servers:reboot", self.reboot, 202, RebootArguments),
+            ("lock", "os-lock-server:lock", self.lock, 202, LockArguments),
+            ("unlock", "os-lock-server:unlock", self.unlock, 202, NoArguments),
+            ("rescue", "os-rescue", self.rescue, 200, RescueArguments),
+            ("unrescue", "os-unrescue", self.unrescue, 202, NoArguments),
+            ("rebuild", "servers:rebuild", self.rebuild, 202, JsonObject),
+            ("forceDelete", "os-deferred-delete:force", self.force_delete, 202, NoArguments),
+            ("restore", "os-deferred-delete:restore", self.restore, 202, NoArguments),
+            (
+                "os-resetState",
+                "os-admin-actions:reset_state",
+                self.reset_state,
+                202,
+                StateArguments,
+            ),
+            ("changePassword", "os-admin-password", self.change_password, 202, PasswordArguments),
+            ("os-getConsoleOutput", "os-console-output", self.console_output, 200, OutputArguments),
+            ("trigger_crash_dump", "servers:trigger_crash_dump", self.crash_dump, 202, NoArguments),
+            ("resetNetwork", "os-admin-actions:reset_state", self.reset_network, 202, NoArguments),
             (
                 "injectNetworkInfo",
                 "os-admin-actions:inject_network_info",
                 self.reset_network,
                 202,
-                empty,
+                NoArguments,
             ),
         ]
         actions = [
@@ -101,11 +157,11 @@ class ServerActions:
             for key, rule, call, status, body in definitions
         ]
         actions += [
-            Action(key, API + rule, self.change_power, 202, empty)
+            Action(key, API + rule, self.change_power, 202, NoArguments)
             for key, (rule, *_) in POWER_ACTIONS.items()
         ]
         actions += [
-            Action(key, f"{API}os-remote-consoles", self.console, 200, any_object)
+            Action(key, f"{API}os-remote-consoles", self.console, 200, ConsoleArguments)
             for key in CONSOLE_TYPES
         ]
         actions += ImageActions(self._service).actions()
@@ -117,7 +173,7 @@ class ServerActions:
 
     async def _get_server(
         self, db: Connection, call: ApiRequest, *, allow_locked: bool = False
-    ) -> Row:
+    ) -> ServerRow:
         row = await get_authorized_server(db, call)
         if not allow_locked:
             servers.check_unlocked(call, row)
@@ -132,7 +188,14 @@ class ServerActions:
         self._service.wake()
 
     async def start_power_change(
-        self, db: Connection, call: ApiRequest, row: Row, action: str, *, goal: str, command: str
+        self,
+        db: Connection,
+        call: ApiRequest,
+        row: ServerRow,
+        action: str,
+        *,
+        goal: str,
+        command: str,
     ) -> None:
         """Set the desired power state and add the power job in the caller's transaction."""
         servers.check_state(row, action)
@@ -155,7 +218,7 @@ class ServerActions:
 
     async def reboot(self, call: ApiRequest) -> None:
         """Reboot the server through the guest (soft) or by resetting its power (hard)."""
-        hard = call.body["reboot"]["type"].upper() == "HARD"
+        hard = call.body_as(RebootArguments)["type"].upper() == "HARD"
         async with self._database.write() as db:
             row = await self._get_server(db, call)
             action, command = ("reboot_hard", "reset") if hard else ("reboot", "reboot")
@@ -164,11 +227,6 @@ class ServerActions:
 
     async def lock(self, call: ApiRequest) -> None:
         """Lock the server so that only administrators can change it."""
-        fields = call.body["lock"]
-        if fields and call.microversion < (2, 73):
-            raise bad_request(
-                "Invalid input for field 'lock': a lock reason requires microversion 2.73"
-            )
         async with self._database.write() as db:
             row = await self._get_server(db, call, allow_locked=True)
             is_owner = (
@@ -184,7 +242,7 @@ class ServerActions:
                 locked_by="owner"
                 if is_owner and not call.is_allowed("context_is_admin")
                 else "admin",
-                locked_reason=(fields or {}).get("locked_reason"),
+                locked_reason=call.body_as(LockArguments).get("locked_reason"),
             )
 
     async def unlock(self, call: ApiRequest) -> None:
@@ -195,12 +253,13 @@ class ServerActions:
                 override = f"{API}os-lock-server:unlock:unlock_override"
                 call.allow(override, of=policy_target(row))
             await servers.record_action_start(db, self._service, call, row["id"], "unlock")
-            columns = {"locked": False, "locked_by": None, "locked_reason": None}
-            await servers.update(db, self._service, row["id"], **columns)
+            await servers.update(
+                db, self._service, row["id"], locked=False, locked_by=None, locked_reason=None
+            )
 
-    async def rescue(self, call: ApiRequest) -> dict[str, Any]:
+    async def rescue(self, call: ApiRequest) -> JsonObject:
         """Boot the server from a rescue image."""
-        fields = call.body["rescue"] or {}
+        fields = call.body_as(RescueArguments)
         async with self._database.write() as db:
             row = await self._rescue(db, call, fields)
             password = fields.get("adminPass") or create_request.generate_password(self._service)
@@ -208,7 +267,7 @@ class ServerActions:
         self._service.wake()
         return {"adminPass": password}
 
-    async def _rescue(self, db: Connection, call: ApiRequest, fields: Row) -> Row:
+    async def _rescue(self, db: Connection, call: ApiRequest, fields: RescueFields) -> ServerRow:
         row = await self._get_server(db, call)
         disks = await servers.get_disks(db, row["id"])
         servers.check_state(row, "rescue")
@@ -225,7 +284,7 @@ class ServerActions:
                 *(server_disk["size_gb"] for server_disk in disks if not server_disk["boot_index"]),
             ]
         )
-        disk = create_request.root_disk_row(self._service, image, {"disk_gb": 0}, max_size_gb)
+        disk = create_request.root_disk_row(self._service, image, 0, max_size_gb)
         create_request.check_buses(row["image"].get("properties", {}), [*disks, disk])
         used_devices = {server_disk["device"] for server_disk in disks}
         disk |= {
@@ -251,12 +310,8 @@ class ServerActions:
 
     async def rebuild(self, call: ApiRequest) -> ApiResponse:
         """Rebuild the server with a new root disk from an image."""
-        fields = call.body["rebuild"]
-        versions = server_schemas.REBUILD_VERSIONS
-        validators, version = server_schemas.REBUILD_FIELDS, call.microversion
-        server_schemas.validate_fields(
-            fields, validators, version, versions=versions, required=("imageRef",)
-        )
+        version = call.microversion
+        fields = server_schemas.parse_fields(call.body_as(JsonObject), RebuildFields, version)
         async with self._database.write() as db:
             row = await self._get_server(db, call)
             servers.check_state(row, "rebuild")
@@ -271,7 +326,7 @@ class ServerActions:
                 0 if has_local_root else image.min_disk
             )  # A user's volume may have any size.
             new_root = create_request.root_disk_row(
-                self._service, image, row["flavor"], max_size_gb
+                self._service, image, row["flavor"]["disk_gb"], max_size_gb
             )
             disk_rows = await servers.get_disks(db, row["id"])
             others = [disk for disk in disk_rows if disk["boot_index"] != 0]
@@ -282,15 +337,22 @@ class ServerActions:
             device = create_request.next_device_name(used_devices, new_root["bus"])
             new_root |= {"server_id": row["id"], "boot_index": -1, "device": device}
             await transaction.check_per_server_quotas(db, row["project_id"], fields)
-            columns = await self._rebuild_columns(db, call, row, fields)
+            columns = await self._rebuild_columns(db, call, fields)
             columns["progress"], image_metadata = 0, create_request.embedded_image(image)
             # A volume-backed server takes on the image's properties only after the volume is
             # reimaged.
-            job_params: Row = {"image_id": image.id if reimage else "", "image": image_metadata}
+            job_params: JsonObject = {
+                "image_id": image.id if reimage else "",
+                "image": image_metadata,
+            }
             if has_local_root:
                 columns |= {"image_id": image.id, "image": image_metadata}
                 await rows.insert(db, servers.DISKS, new_root)
-                before = {name: row[name] for name in ("image_id", "image", "root_device")}
+                before: Partial[ServerRow] = {
+                    "image_id": row["image_id"],
+                    "image": row["image"],
+                    "root_device": row["root_device"],
+                }
                 columns["root_device"] = device
                 job_params = {"disk_id": new_root["id"], "before": before}
             job_kind = "server.rebuild" if has_local_root else "server.reimage"
@@ -309,7 +371,7 @@ class ServerActions:
         return ApiResponse({"server": body}, headers=(("Location", body["links"][0]["href"]),))
 
     async def _check_root_reimage(
-        self, db: Connection, call: ApiRequest, row: Row, image_id: str
+        self, db: Connection, call: ApiRequest, row: ServerRow, image_id: str
     ) -> bool:
         """Return True if the rebuild reimages the server's root volume (2.93).
 
@@ -327,12 +389,12 @@ class ServerActions:
             service_context = self._service.context()
             try:
                 await self._service.volumes.check_reimage(
-                    db, service_context, root["volume_id"], image_id
+                    db, service_context, servers.volume_id_of(root), image_id
                 )
             except Refused as error:
                 raise bad_request(error.message) from None
             return True
-        volume = await self._service.volumes.volume(db, call, root["volume_id"])
+        volume = await self._service.volumes.volume(db, call, servers.volume_id_of(root))
         if volume.image_properties.get("image_id") != image_id:
             raise bad_request(
                 "Unable to rebuild with a different image for a volume-backed server."
@@ -340,25 +402,12 @@ class ServerActions:
         return False
 
     async def _rebuild_columns(
-        self, db: Connection, call: ApiRequest, row: Row, fields: Row
-    ) -> Row:
+        self, db: Connection, call: ApiRequest, fields: RebuildFields
+    ) -> Partial[ServerRow]:
         """Return the columns that a rebuild changes, other than the image."""
-        columns: Row = {}
-        for key, column in (
-            ("name", "name"),
-            ("metadata", "metadata"),
-            ("accessIPv4", "access_ipv4"),
-            ("accessIPv6", "access_ipv6"),
-            ("description", "description"),
-            ("OS-DCF:diskConfig", "disk_config"),
-            ("user_data", "user_data"),
-            ("hostname", "hostname"),
-        ):
-            if key in fields:
-                columns[column] = fields[key]
-        for column in ("access_ipv4", "access_ipv6"):
-            if column in columns:
-                columns[column] = create_request.canonical_address(columns[column])
+        columns = updated_columns(fields)
+        if "metadata" in fields:
+            columns["metadata"] = fields["metadata"]
         if "key_name" in fields:
             pair = await transaction.get_keypair(db, call, fields["key_name"])
             columns["key_name"] = pair["name"] if pair else None
@@ -367,7 +416,6 @@ class ServerActions:
             columns["files"] = {
                 file["path"]: file.get("contents", "") for file in fields["personality"]
             }
-        del row
         return columns
 
     async def force_delete(self, call: ApiRequest) -> None:
@@ -389,7 +437,7 @@ class ServerActions:
         Jobs that attach or detach a device continue. If the server was still building, the build is
         abandoned and the server's resources are released.
         """
-        state = call.body["os-resetState"]["state"]
+        state = call.body_as(StateArguments)["state"]
         async with self._database.write() as db:
             row = await self._get_server(db, call, allow_locked=True)
             columns = await rescue_rebuild.image_columns_to_restore(db, row)
@@ -407,7 +455,9 @@ class ServerActions:
             await servers.update(db, self._service, row["id"], **columns)
         self._service.wake()
 
-    async def _clean_up_cancelled_jobs(self, db: Connection, call: ApiRequest, row: Row) -> None:
+    async def _clean_up_cancelled_jobs(
+        self, db: Connection, call: ApiRequest, row: ServerRow
+    ) -> None:
         """Release the resources that a server's cancelled jobs left behind.
 
         Mark open migrations as failed, and queue the deletion of unused rebuild and rescue disks.
@@ -418,8 +468,9 @@ class ServerActions:
             await self._service.images.delete(db, row["hints"]["shelved_image"])
         for disk in await servers.get_disks(db, row["id"]):
             if rescue_rebuild.is_leftover_disk(disk, row):
-                job_params = {"disk_id": disk["id"]}
-                await servers.add_job(db, self._service, call, "disk.drop", row["id"], **job_params)
+                await servers.add_job(
+                    db, self._service, call, "disk.drop", row["id"], disk_id=disk["id"]
+                )
 
     async def reset_network(self, call: ApiRequest) -> None:
         """Do nothing, because guest networks never need a reset."""
@@ -435,14 +486,14 @@ class ServerActions:
         """
         async with self._database.read() as db:
             row = await self._get_server(db, call)
-        servers.check_on_host(row)
+        host = servers.check_on_host(row)
         servers.check_state(row, "changePassword")
         if not image_properties.has_agent(row):
             raise conflict("QEMU guest agent is not enabled")
-        password = call.body["changePassword"]["adminPass"]
+        password = call.body_as(PasswordArguments)["adminPass"]
         try:
             user = image_properties.admin_user(row)
-            await self._service.agents.set_password(row["host"], row["id"], user, password)
+            await self._service.agents.set_password(host, row["id"], user, password)
         except RingstackError as error:
             raise conflict(
                 f"Failed to set admin password on {row['id']} because {error.message}"
@@ -456,30 +507,29 @@ class ServerActions:
             servers.check_state(await self._get_server(db, call), "trigger_crash_dump")
         raise not_implemented("trigger_crash_dump")
 
-    async def console_output(self, call: ApiRequest) -> dict[str, Any]:
+    async def console_output(self, call: ApiRequest) -> JsonObject:
         """Return the last lines of the server's serial console output."""
-        fields = call.body["os-getConsoleOutput"] or {}
-        length = fields.get("length")
+        line_count = call.body_as(OutputArguments).get("length")
         async with self._database.read() as db:
             row = await self._get_server(db, call, allow_locked=True)
         console_log = await consoles.get_output(self._service, row)
         lines = console_log.split("\n")
-        if length is not None and int(length) >= 0:
-            lines = lines[-int(length) :] if int(length) else []
+        if line_count is not None and line_count >= 0:
+            lines = lines[-line_count:] if line_count else []
         return {"output": "\n".join(lines)}
 
-    async def console(self, call: ApiRequest) -> dict[str, Any]:
+    async def console(self, call: ApiRequest) -> JsonObject:
         """Create a remote console through the legacy actions (up to 2.5)."""
         key = next(iter(call.body))
         if call.microversion >= (2, 6):
             raise Fault(404, "The action is not available in this API microversion.")
-        kind = str(call.body[key].get("type") or "")
+        kind = str(call.body_as(ConsoleArguments).get("type") or "")
         protocol = CONSOLE_TYPES[key]
         url = await consoles.open_console(self._service, call, protocol, kind)
         return {"console": {"type": kind, "url": url}}
 
 
-def render_rebuild_response(version: Version, row: Row, body: dict[str, Any]) -> dict[str, Any]:
+def render_rebuild_response(version: Version, row: ServerRow, body: JsonObject) -> JsonObject:
     """Reduce a server representation to the fields of a rebuild response. This function is pure."""
     if version < (2, 75):
         body = {k: v for k, v in body.items() if not k.startswith("OS-") or "DCF" in k}

@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, TypedDict
 
 from computed.access import get_authorized_server
 from computed.api.paths import with_project_variants
 from computed.db import quotas, servers
-from computed.schemas import TAG_CHARS, metadata, single_key_body, tag
+from computed.schemas import TAG_CHARS, TAG_COUNT_MAX, MetaBody, MetadataBody, Tag
 from computed.service import Service
+from computed.tables.server import ServerRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import array
+from core.api.validation import closed, length, validate
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 API = "os_compute_api:"
-METADATA_BODY, META_BODY = single_key_body("metadata", metadata), single_key_body("meta", metadata)
-TAGS = single_key_body("tags", array(tag, maximum=50))
-TAG_COUNT_MAX = 50
+
+
+@closed
+class TagsBody(TypedDict):
+    """The body that replaces a server's tags."""
+
+    tags: Annotated[list[Tag], length(0, TAG_COUNT_MAX)]
 
 
 class Metadata:
@@ -35,43 +40,44 @@ class Metadata:
         return with_project_variants(
             [
                 Route("GET", base_path, f"{rule}:index", self.list),
-                Route("POST", base_path, f"{rule}:create", self.add, 200, METADATA_BODY),
-                Route("PUT", base_path, f"{rule}:update_all", self.replace, 200, METADATA_BODY),
+                Route("POST", base_path, f"{rule}:create", self.add, 200, MetadataBody),
+                Route("PUT", base_path, f"{rule}:update_all", self.replace, 200, MetadataBody),
                 Route("GET", item_path, f"{rule}:show", self.show),
-                Route("PUT", item_path, f"{rule}:update", self.set, 200, META_BODY),
+                Route("PUT", item_path, f"{rule}:update", self.set, 200, MetaBody),
                 Route("DELETE", item_path, f"{rule}:delete", self.remove, 204),
             ]
         )
 
     async def _write(
-        self, db: Connection, row: Row, new: dict[str, str], *, action: str = "update"
+        self, db: Connection, row: ServerRow, new: dict[str, str], *, action: str = "update"
     ) -> None:
         servers.check_state(row, f"{action}_server_metadata")
         await quotas.check_per_server_limit(db, row["project_id"], "metadata_items", len(new))
         await servers.update(db, self._service, row["id"], metadata=new)
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         async with self._database.read() as db:
             return {"metadata": (await get_authorized_server(db, call))["metadata"]}
 
-    async def add(self, call: ApiRequest) -> dict[str, Any]:
+    async def add(self, call: ApiRequest) -> JsonObject:
         """Merge items into the server's metadata."""
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
-            new = {**row["metadata"], **call.part("metadata")}
+            new = {**row["metadata"], **call.body_as(MetadataBody)["metadata"]}
             await self._write(db, row, new)
         return {"metadata": new}
 
-    async def replace(self, call: ApiRequest) -> dict[str, Any]:
+    async def replace(self, call: ApiRequest) -> JsonObject:
         """Replace all of the server's metadata."""
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
-            await self._write(db, row, call.part("metadata"))
-        return {"metadata": call.part("metadata")}
+            new = call.body_as(MetadataBody)["metadata"]
+            await self._write(db, row, new)
+        return {"metadata": new}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         key = call.variables["key"]
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
@@ -79,8 +85,8 @@ class Metadata:
             raise Fault(404, "Metadata item was not found")
         return {"meta": {key: row["metadata"][key]}}
 
-    async def set(self, call: ApiRequest) -> dict[str, Any]:
-        meta, key = call.part("meta"), call.variables["key"]
+    async def set(self, call: ApiRequest) -> JsonObject:
+        meta, key = call.body_as(MetaBody)["meta"], call.variables["key"]
         if list(meta) != [key]:
             raise bad_request("Request body and URI mismatch")
         async with self._database.write() as db:
@@ -113,7 +119,9 @@ class Tags:
         return with_project_variants(
             [
                 Route("GET", base_path, f"{rule}:index", self.list, since=since),
-                Route("PUT", base_path, f"{rule}:update_all", self.replace, 200, TAGS, since=since),
+                Route(
+                    "PUT", base_path, f"{rule}:update_all", self.replace, 200, TagsBody, since=since
+                ),
                 Route("DELETE", base_path, f"{rule}:delete_all", self.clear, 204, since=since),
                 Route("GET", item_path, f"{rule}:show", self.show, 204, since=since),
                 Route("PUT", item_path, f"{rule}:update", self.add, 204, since=since),
@@ -121,7 +129,7 @@ class Tags:
             ]
         )
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         async with self._database.read() as db:
             return {"tags": (await get_authorized_server(db, call))["tags"]}
 
@@ -130,12 +138,13 @@ class Tags:
             raise bad_request(f"The number of tags exceeded the per-server limit {TAG_COUNT_MAX}")
         await servers.update(db, self._service, call.variables["server_id"], tags=sorted(tags))
 
-    async def replace(self, call: ApiRequest) -> dict[str, Any]:
+    async def replace(self, call: ApiRequest) -> JsonObject:
         """Replace all tags."""
+        tags = set(call.body_as(TagsBody)["tags"])
         async with self._database.write() as db:
             await get_authorized_server(db, call)
-            await self._write(db, call, set(call.body["tags"]))
-        return {"tags": sorted(set(call.body["tags"]))}
+            await self._write(db, call, tags)
+        return {"tags": sorted(tags)}
 
     async def clear(self, call: ApiRequest) -> None:
         """Remove all tags."""
@@ -149,7 +158,7 @@ class Tags:
             row = await get_authorized_server(db, call)
         self._require_tag(call, row)
 
-    def _require_tag(self, call: ApiRequest, row: Row) -> str:
+    def _require_tag(self, call: ApiRequest, row: ServerRow) -> str:
         tag_name = call.variables["tag"]
         if tag_name not in row["tags"]:
             raise Fault(404, f"Server {row['id']} has no tag '{tag_name[:TAG_CHARS]}'")
@@ -158,7 +167,7 @@ class Tags:
     async def add(self, call: ApiRequest) -> ApiResponse:
         """Add a tag."""
         tag_name = call.variables["tag"]
-        tag(tag_name, "tag")
+        validate(tag_name, Tag, "tag")
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             if tag_name in row["tags"]:
@@ -191,7 +200,7 @@ class Password:
             ]
         )
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Return the password as encrypted by the guest."""
         async with self._database.read() as db:
             return {"password": (await get_authorized_server(db, call))["password"] or ""}

@@ -5,28 +5,76 @@ from __future__ import annotations
 import hashlib
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypedDict
 
 from computed import states
 from computed.api.paths import bookmark, links
 from computed.db import hosts, servers
 from computed.service import Service
+from computed.tables.server import DiskRow, NicRow
+from computed.tables.server_json import EmbeddedFlavor, EmbeddedImage, ServerFault
 from computed.times import format_precise_time, format_time
 from core.api.call import ApiRequest
-from core.sql import rows
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 IN_PROGRESS = frozenset({"ACTIVE", "BUILD", "REBUILD", "RESIZE", "VERIFY_RESIZE", "REVERT_RESIZE"})
 ADMIN_PREFIX = "OS-EXT-SRV-ATTR:"
+
+
+class ServerSummary(TypedDict):
+    """The server columns that a list without details displays."""
+
+    id: str
+    name: str
+
+
+class ServerDetail(ServerSummary):
+    """The displayed server columns. A list reads only these, since it may hold 1,000 servers."""
+
+    number: int
+    project_id: str
+    user_id: str
+    hostname: str
+    description: str | None
+    vm_state: str
+    task_state: str | None
+    observed_power: str
+    image_id: str
+    image: EmbeddedImage
+    flavor: EmbeddedFlavor
+    key_name: str | None
+    user_data: str | None
+    config_drive: bool
+    availability_zone: str
+    pinned_zone: str | None
+    host: str | None
+    metadata: dict[str, str]
+    tags: list[str]
+    security_groups: list[str]
+    locked: bool
+    locked_reason: str | None
+    access_ipv4: str | None
+    access_ipv6: str | None
+    disk_config: str
+    reservation_id: str
+    launch_index: int
+    root_device: str
+    group_id: str | None
+    fault: ServerFault | None
+    progress: int
+    created_us: int
+    updated_us: int
+    launched_us: int | None
+    terminated_us: int | None
 
 
 class ViewContext(NamedTuple):
     """Data needed to render a set of servers, in addition to their rows."""
 
     service: Service
-    disks: dict[str, list[Row]]
-    nics: dict[str, list[Row]]
+    disks: dict[str, list[DiskRow]]
+    nics: dict[str, list[NicRow]]
     host_status: dict[str, str]
     groups: dict[str, set[str]]  # Security group names by port ID.
     admin: bool
@@ -34,17 +82,17 @@ class ViewContext(NamedTuple):
 
 
 async def load_context(
-    db: Connection, service: Service, call: ApiRequest, server_rows: Sequence[Row]
+    db: Connection, service: Service, call: ApiRequest, server_rows: Sequence[ServerDetail]
 ) -> ViewContext:
     """Load the data needed to render the given servers."""
-    disks: dict[str, list[Row]] = defaultdict(list)
-    nics: dict[str, list[Row]] = defaultdict(list)
+    disks: dict[str, list[DiskRow]] = defaultdict(list)
+    nics: dict[str, list[NicRow]] = defaultdict(list)
     ids = [row["id"] for row in server_rows]
     if ids:
-        for row in await servers.get_disks(db, *ids):
-            disks[row["server_id"]].append(row)
-        for row in await servers.get_interfaces(db, service, *ids):
-            nics[row["server_id"]].append(row)
+        for disk in await servers.get_disks(db, *ids):
+            disks[disk["server_id"]].append(disk)
+        for nic in await servers.get_interfaces(db, service, *ids):
+            nics[nic["server_id"]].append(nic)
     port_ids = {
         nic["port_id"] for server_nics in nics.values() for nic in server_nics if nic["port_id"]
     }
@@ -70,24 +118,22 @@ async def load_context(
     )
 
 
-def render_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_summary(call: ApiRequest, row: ServerSummary) -> JsonObject:
     """Return the summary representation of a server, used in lists without details."""
     return {"id": row["id"], "name": row["name"], "links": links(call, "servers", row["id"])}
 
 
-def host_id(row: Row) -> str:
+def host_id(project_id: str, host: str | None) -> str:
     """Return a server's `hostId`: a hash of its project ID and host name, or "" without a host.
 
     It shows a project which of its servers share a host, without revealing the host's name.
     """
-    if not row["host"]:
-        return ""
-    return hashlib.sha224((row["project_id"] + row["host"]).encode()).hexdigest()
+    return hashlib.sha224((project_id + host).encode()).hexdigest() if host else ""
 
 
-def render_addresses(nics: Sequence[Row]) -> dict[str, list[dict[str, Any]]]:
+def render_addresses(nics: Sequence[NicRow]) -> dict[str, list[JsonObject]]:
     """Return the addresses of the given interfaces, grouped by network name."""
-    by_network: dict[str, list[dict[str, Any]]] = {}
+    by_network: dict[str, list[JsonObject]] = {}
     for nic in nics:
         for address in nic["addresses"]:
             by_network.setdefault(nic["network_name"], []).append(
@@ -101,11 +147,11 @@ def render_addresses(nics: Sequence[Row]) -> dict[str, list[dict[str, Any]]]:
     return by_network
 
 
-def render_embedded_flavor(call: ApiRequest, flavor: Row, *, specs: bool) -> dict[str, Any]:
+def render_embedded_flavor(call: ApiRequest, flavor: EmbeddedFlavor, *, specs: bool) -> JsonObject:
     """Return the `flavor` field of a server representation."""
     if call.microversion < (2, 47):
         return {"id": flavor["id"], "links": bookmark(call, "flavors", flavor["id"])}
-    body: dict[str, Any] = {
+    body: JsonObject = {
         "vcpus": flavor["vcpus"],
         "ram": flavor["ram_mb"],
         "disk": flavor["disk_gb"],
@@ -118,11 +164,11 @@ def render_embedded_flavor(call: ApiRequest, flavor: Row, *, specs: bool) -> dic
     return body
 
 
-def render_embedded_image(call: ApiRequest, row: Row) -> Any:
+def render_embedded_image(call: ApiRequest, row: ServerDetail) -> Any:
     """Return a server's `image` field, or an empty string if it is volume-backed."""
     if not row["image_id"]:
         return ""
-    body: dict[str, Any] = {
+    body: JsonObject = {
         "id": row["image_id"],
         "links": bookmark(call, "images", row["image_id"]),
     }
@@ -131,13 +177,13 @@ def render_embedded_image(call: ApiRequest, row: Row) -> Any:
     return body
 
 
-def render_attached_volumes(call: ApiRequest, disks: Sequence[Row]) -> list[dict[str, Any]]:
+def render_attached_volumes(call: ApiRequest, disks: Sequence[DiskRow]) -> list[JsonObject]:
     """Return the attached volumes, excluding the server's local and rescue disks."""
-    attached: list[dict[str, Any]] = []
+    attached: list[JsonObject] = []
     for disk in disks:
         if disk["hidden"] or not disk["volume_id"] or disk["source"] == "rescue":
             continue
-        entry: dict[str, Any] = {"id": disk["volume_id"]}
+        entry: JsonObject = {"id": disk["volume_id"]}
         if call.microversion >= (2, 3):
             entry["delete_on_termination"] = disk["delete_with_server"]
         attached.append(entry)
@@ -145,8 +191,8 @@ def render_attached_volumes(call: ApiRequest, disks: Sequence[Row]) -> list[dict
 
 
 def render_detail(
-    call: ApiRequest, row: Row, context: ViewContext, *, single: bool = True
-) -> dict[str, Any]:
+    call: ApiRequest, row: ServerDetail, context: ViewContext, *, single: bool = True
+) -> JsonObject:
     """Return the detailed representation of a server.
 
     Pass `single=False` for list entries, which omit `server_groups`.
@@ -154,14 +200,14 @@ def render_detail(
     version = call.microversion
     status = states.status_of(row["vm_state"], row["task_state"])
     disks, nics = context.disks.get(row["id"], []), context.nics.get(row["id"], [])
-    body: dict[str, Any] = {
+    body: JsonObject = {
         "id": row["id"],
         "name": row["name"],
         "status": status,
         "tenant_id": row["project_id"],
         "user_id": row["user_id"],
         "metadata": row["metadata"],
-        "hostId": host_id(row),
+        "hostId": host_id(row["project_id"], row["host"]),
         "image": render_embedded_image(call, row),
         "flavor": render_embedded_flavor(
             call, row["flavor"], specs=context.show_extra_specs and version >= (2, 47)
@@ -198,7 +244,7 @@ def render_detail(
     return body
 
 
-def group_names(row: Row, nics: Sequence[Row], context: ViewContext) -> list[str]:
+def group_names(row: ServerDetail, nics: Sequence[NicRow], context: ViewContext) -> list[str]:
     """Return the security group names of a server's ports.
 
     While the server has no ports, return the groups requested at creation.
@@ -209,7 +255,7 @@ def group_names(row: Row, nics: Sequence[Row], context: ViewContext) -> list[str
     return sorted(set[str]().union(*(context.groups[port_id] for port_id in ports)))
 
 
-def render_fault(fault: Row) -> dict[str, Any]:
+def render_fault(fault: ServerFault) -> JsonObject:
     """Return the `fault` field, which explains why a server is in error."""
     return {
         "code": fault["code"],
@@ -218,9 +264,9 @@ def render_fault(fault: Row) -> dict[str, Any]:
     }
 
 
-def admin_fields(call: ApiRequest, row: Row) -> dict[str, Any]:
+def admin_fields(call: ApiRequest, row: ServerDetail) -> JsonObject:
     """Return the admin-only attributes, such as the host and the instance name."""
-    attributes: dict[str, Any] = {
+    attributes: JsonObject = {
         f"{ADMIN_PREFIX}host": row["host"],
         f"{ADMIN_PREFIX}hypervisor_hostname": row["host"],
         f"{ADMIN_PREFIX}instance_name": f"instance-{row['number']:08x}",
@@ -238,10 +284,10 @@ def admin_fields(call: ApiRequest, row: Row) -> dict[str, Any]:
     return attributes
 
 
-def microversion_fields(call: ApiRequest, row: Row, context: ViewContext) -> dict[str, Any]:
+def microversion_fields(call: ApiRequest, row: ServerDetail, context: ViewContext) -> JsonObject:
     """Return the fields that were added in later microversions."""
     version = call.microversion
-    body: dict[str, Any] = {}
+    body: JsonObject = {}
     if version >= (2, 9):
         body["locked"] = row["locked"]
     if version >= (2, 16) and context.host_status:
@@ -262,14 +308,7 @@ def microversion_fields(call: ApiRequest, row: Row, context: ViewContext) -> dic
 
 
 async def render_server(
-    db: Connection, service: Service, call: ApiRequest, row: Row
-) -> dict[str, Any]:
+    db: Connection, service: Service, call: ApiRequest, row: ServerDetail
+) -> JsonObject:
     """Load the related data of one server and return its detailed representation."""
     return render_detail(call, row, await load_context(db, service, call, [row]))
-
-
-async def reread(db: Connection, row: Row) -> Row:
-    """Return the server's current row from the database."""
-    current = await rows.by_id(db, servers.TABLE, row["id"])
-    assert current is not None
-    return current

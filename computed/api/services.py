@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any, Literal, TypedDict
 
 import sqlalchemy as sa
 
@@ -10,34 +10,52 @@ from computed.api.paths import with_project_variants
 from computed.db import hosts, servers
 from computed.fault import not_implemented
 from computed.scheduler import filters
-from computed.schemas import as_bool, flag
+from computed.schemas import NonEmptyText
 from computed.service import DEFAULT_ZONE, Service
+from computed.tables.host import HostLiveness, HostRow
 from computed.times import format_precise_time
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
+from core.api.fields import Flag
 from core.api.route import Route
-from core.api.schema import ObjectSchema, choice, text
+from core.api.validation import matches
 from core.errors import NotFound
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 API = "os_compute_api:"
 BINARY = "nova-compute"
 CONTROL_BINARIES = ("nova-scheduler", "nova-conductor")
-REASON = text(1, 255, pattern=r"\S([\s\S]*\S)?")
-UPDATE = ObjectSchema(
-    {
-        "host": text(1, 255),
-        "binary": text(1, 255),
-        "disabled_reason": REASON,
-        "forced_down": flag,
-        "status": choice("enabled", "disabled"),
-    }
-)
 
 
-async def get_host_or_404(db: Connection, name: str) -> Row:
+class UpdateServiceBody(TypedDict, total=False):
+    """The attributes of a service update. The handlers check which are required and allowed."""
+
+    host: NonEmptyText
+    binary: NonEmptyText
+    disabled_reason: Annotated[NonEmptyText, matches(r"\S([\s\S]*\S)?")]
+    forced_down: Flag
+    status: Literal["enabled", "disabled"]
+
+
+class UpdateHostBody(TypedDict, total=False):
+    """The settings of a legacy host update, which the handler validates."""
+
+    status: Any
+    maintenance_mode: Any
+
+
+class ServiceHost(HostLiveness):
+    """The host columns that a service entry displays."""
+
+    service_id: str
+    number: int
+    disabled_reason: str | None
+
+
+async def get_host_or_404(db: Connection, name: str) -> HostRow:
     """Return the host with the given name, or raise Fault 404."""
     try:
         return await hosts.get(db, name)
@@ -59,26 +77,41 @@ class Services:
             f"{API}os-services",
         )
         legacy_routes = [
-            Route("PUT", f"{base_path}/{verb}", f"{rule}:update", self.legacy_update, 200, UPDATE)
+            Route(
+                "PUT",
+                f"{base_path}/{verb}",
+                f"{rule}:update",
+                self.legacy_update,
+                200,
+                UpdateServiceBody,
+            )
             for verb in ("enable", "disable", "disable-log-reason", "force-down")
         ]
         return with_project_variants(
             [
                 Route("GET", base_path, f"{rule}:list", self.list),
-                Route("PUT", item_path, f"{rule}:update", self.update, 200, UPDATE, since=(2, 53)),
+                Route(
+                    "PUT",
+                    item_path,
+                    f"{rule}:update",
+                    self.update,
+                    200,
+                    UpdateServiceBody,
+                    since=(2, 53),
+                ),
                 Route("DELETE", item_path, f"{rule}:delete", self.delete, 204),
             ]
         ) + with_project_variants(legacy_routes, until=(2, 52))
 
-    def _render(self, call: ApiRequest, row: Row, zone: str) -> dict[str, Any]:
+    def _render(self, call: ApiRequest, row: ServiceHost, binary: str, zone: str) -> JsonObject:
         version = call.microversion
         uses_uuid = version >= (2, 53)
-        body: dict[str, Any] = {
-            "binary": row["binary"],
+        body: JsonObject = {
+            "binary": binary,
             "disabled_reason": row["disabled_reason"],
             "host": row["name"],
             "id": row["service_id"] if uses_uuid else row["number"],
-            "state": row["state"],
+            "state": "up" if hosts.is_alive(self._service, row) else "down",
             "status": "disabled" if row["disabled"] else "enabled",
             "updated_at": format_precise_time(row["heartbeat_us"]),
             "zone": zone,
@@ -87,52 +120,48 @@ class Services:
             body["forced_down"] = row["forced_down"]
         return body
 
-    def _control_services(self) -> list[Row]:
-        """Return the control services, which run in this process and so are always up."""
-        control_services = []
-        for number, binary in enumerate(CONTROL_BINARIES):
-            control_services.append(
-                {
-                    "binary": binary,
-                    "disabled_reason": None,
-                    "name": self._service.node,
-                    "service_id": f"00000000-0000-4000-8000-00000000000{number + 1}",
-                    "number": 1_000_000 + number,
-                    "state": "up",
-                    "disabled": False,
-                    "heartbeat_us": self._service.now_us(),
-                    "forced_down": False,
-                }
-            )
-        return control_services
+    def _control_host(self, number: int) -> ServiceHost:
+        """Return the host of a control service, which runs in this process and so is always up."""
+        return {
+            "disabled_reason": None,
+            "name": self._service.node,
+            "service_id": f"00000000-0000-4000-8000-00000000000{number + 1}",
+            "number": 1_000_000 + number,
+            "disabled": False,
+            "heartbeat_us": self._service.now_us(),
+            "forced_down": False,
+        }
 
-    def _compute_service(self, row: Row) -> Row:
-        state = "up" if hosts.is_alive(self._service, row) else "down"
-        return {**row, "binary": BINARY, "state": state}
-
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List services, optionally filtered by host or binary."""
         call.allow()
         async with self._database.read() as db:
             aggregates = await hosts.aggregates(db)
-            compute_services = [self._compute_service(row) for row in await hosts.list_all(db)]
-        entries = [(row, "internal") for row in self._control_services()]
-        entries += [(row, hosts.zone_of(aggregates, row["name"])) for row in compute_services]
-        for name, column in (("host", "name"), ("binary", "binary")):
-            filter_value = call.query.get(name)
-            if filter_value is not None:
-                entries = [entry for entry in entries if entry[0][column] == filter_value]
-        return {"services": [self._render(call, row, zone) for row, zone in entries]}
+            host_rows = await hosts.list_all(db)
+        entries = [
+            self._render(call, self._control_host(number), binary, "internal")
+            for number, binary in enumerate(CONTROL_BINARIES)
+        ]
+        entries += [
+            self._render(call, row, BINARY, hosts.zone_of(aggregates, row["name"]))
+            for row in host_rows
+        ]
+        for name in ("host", "binary"):
+            if name in call.query:
+                entries = [entry for entry in entries if entry[name] == call.query.get(name)]
+        return {"services": entries}
 
-    async def _update_host(self, db: Connection, row: Row, columns: Row) -> Row:
+    async def _update_host(
+        self, db: Connection, row: HostRow, columns: Partial[HostRow]
+    ) -> HostRow:
         columns["updated_us"] = self._service.now_us()
         await rows.update(db, hosts.TABLE, row["id"], columns)
         return {**row, **columns}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Enable or disable a host's compute service, or force it down."""
         call.allow()
-        fields, table = call.body, hosts.TABLE
+        fields, table = call.body_as(UpdateServiceBody), hosts.TABLE
         unknown = set(fields) - {"status", "disabled_reason", "forced_down"}
         if unknown:
             raise bad_request(
@@ -149,25 +178,25 @@ class Services:
             row = await rows.fetch_one(db, sa.select(table).where(condition))
             if row is None:
                 raise Fault(404, f"Service {call.variables['service_id'][:80]} could not be found.")
-            columns: Row = {}
+            columns: Partial[HostRow] = {}
             if "status" in fields:
                 columns["disabled"] = fields["status"] == "disabled"
                 columns["disabled_reason"] = fields.get("disabled_reason")
             if "forced_down" in fields:
-                columns["forced_down"] = as_bool(fields["forced_down"])
+                columns["forced_down"] = fields["forced_down"]
             row = await self._update_host(db, row, columns)
             zone = hosts.zone_of(await hosts.aggregates(db), row["name"])
-        return {"service": self._render(call, self._compute_service(row), zone)}
+        return {"service": self._render(call, row, BINARY, zone)}
 
-    async def legacy_update(self, call: ApiRequest) -> dict[str, Any]:
+    async def legacy_update(self, call: ApiRequest) -> JsonObject:
         """Update a service identified by host and binary name (up to 2.52)."""
         call.allow()
-        fields = call.body
+        fields = call.body_as(UpdateServiceBody)
         verb = call.request.path.rpartition("/")[2]
         for name in ("host", "binary"):
             if name not in fields:
                 raise bad_request(f"'{name}' is a required property")
-        columns: Row = {"disabled": verb != "enable", "disabled_reason": None}
+        columns: Partial[HostRow] = {"disabled": verb != "enable", "disabled_reason": None}
         if verb == "disable-log-reason":
             if "disabled_reason" not in fields:
                 raise bad_request("'disabled_reason' is a required property")
@@ -175,7 +204,7 @@ class Services:
         if verb == "force-down":
             if call.microversion < (2, 11) or "forced_down" not in fields:
                 raise Fault(404, "The resource could not be found.")
-            columns = {"forced_down": as_bool(fields["forced_down"])}
+            columns = {"forced_down": fields["forced_down"]}
         async with self._database.write() as db:
             if fields["binary"] != BINARY:
                 raise Fault(
@@ -184,7 +213,7 @@ class Services:
                     "found.",
                 )
             row = await self._update_host(db, await get_host_or_404(db, fields["host"]), columns)
-        body = {"host": row["name"], "binary": BINARY}
+        body: JsonObject = {"host": row["name"], "binary": BINARY}
         if verb == "force-down":
             return {"service": {**body, "forced_down": row["forced_down"]}}
         body["status"] = "disabled" if row["disabled"] else "enabled"
@@ -234,13 +263,13 @@ class LegacyHosts:
             [
                 Route("GET", base_path, f"{rule}:list", self.list),
                 Route("GET", item_path, f"{rule}:show", self.show),
-                Route("PUT", item_path, f"{rule}:update", self.update, 200, ObjectSchema({})),
+                Route("PUT", item_path, f"{rule}:update", self.update, 200, UpdateHostBody),
                 *power,
             ],
             until=(2, 42),
         )
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List hosts with their service and availability zone."""
         call.allow()
         zone = call.query.get("zone")
@@ -258,19 +287,18 @@ class LegacyHosts:
         ]
         return {"hosts": rendered}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a host's total and used resources."""
         call.allow()
         async with self._database.read() as db:
             row = await get_host_or_404(db, call.variables["host_name"])
             usage = await hosts.usage(db, row["id"])
         entries = []
-        for project, field in (
-            ("(total)", "total"),
-            ("(used_now)", "used"),
-            ("(used_max)", "used"),
-        ):
-            sizes = {name: int(amounts[field]) for name, amounts in usage.items()}
+        for project in ("(total)", "(used_now)", "(used_max)"):
+            sizes = {
+                name: inventory["total"] if project == "(total)" else inventory["used"]
+                for name, inventory in usage.items()
+            }
             entries.append(
                 {
                     "resource": {
@@ -284,18 +312,18 @@ class LegacyHosts:
             )
         return {"host": entries}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Enable or disable a host."""
         call.allow()
-        fields = call.body
+        fields = call.body_as(UpdateHostBody)
         if not fields or set(fields) - {"status", "maintenance_mode"}:
             raise bad_request("Invalid update setting")
         status = str(fields.get("status", "enable")).lower()
-        if status not in {"enable", "disable"} or fields.get("maintenance_mode") not in {
+        if status not in {"enable", "disable"} or fields.get("maintenance_mode") not in (
             None,
             "enable",
             "disable",
-        }:
+        ):
             raise bad_request("Invalid status")
         async with self._database.write() as db:
             row = await get_host_or_404(db, call.variables["host_name"])
@@ -329,10 +357,10 @@ class Zones:
             ]
         )
 
-    def _is_available(self, host_rows: list[Row]) -> bool:
+    def _is_available(self, host_rows: list[HostRow]) -> bool:
         return any(not row["disabled"] for row in host_rows)
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List availability zones and whether each is available."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
@@ -347,12 +375,12 @@ class Zones:
         ]
         return {"availabilityZoneInfo": rendered}
 
-    async def detail(self, call: ApiRequest) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> JsonObject:
         """List availability zones with their hosts."""
         call.allow()
         async with self._database.read() as db:
             hosts_by_zone = await hosts.zones(db)
-        rendered: list[dict[str, Any]] = [
+        rendered: list[JsonObject] = [
             {
                 "zoneName": "internal",
                 "zoneState": {"available": True},
@@ -379,5 +407,5 @@ class Zones:
             rendered.append({"zoneName": name, "zoneState": state, "hosts": services_by_host})
         return {"availabilityZoneInfo": rendered}
 
-    def _render_service(self, heartbeat_us: int, *, active: bool, up: bool) -> dict[str, Any]:
+    def _render_service(self, heartbeat_us: int, *, active: bool, up: bool) -> JsonObject:
         return {"active": active, "available": up, "updated_at": format_precise_time(heartbeat_us)}

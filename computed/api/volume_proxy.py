@@ -2,55 +2,65 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
+from typing import Any, Required, TypedDict
 from urllib.parse import quote, urlencode
 
 from computed.access import caller_project
 from computed.api import listing
 from computed.api.paths import with_project_variants
 from computed.fault import error_message
-from computed.schemas import integer, single_key_body
+from computed.schemas import NonEmptyText, PositiveInteger
 from computed.service import Service
 from core.api.call import ApiRequest
-from core.api.fault import Fault, bad_request
+from core.api.fault import Fault
+from core.api.fields import ShortText
 from core.api.route import Route
-from core.api.schema import ObjectSchema, any_object, any_value, nullable, text
+from core.api.validation import closed
+from core.json_types import JsonObject
 
 API = "os_compute_api:os-volumes"
 LAST_PROXY_VERSION = (2, 35)
-VOLUME = single_key_body(
-    "volume",
-    ObjectSchema(
-        {
-            "size": integer(1),
-            "display_name": nullable(text(0, 255)),
-            "display_description": nullable(text()),
-            "volume_type": nullable(text()),
-            "metadata": nullable(any_object),
-            "availability_zone": nullable(text()),
-            "snapshot_id": nullable(text()),
-        },
-        ["size"],
-        more=False,
-    ),
-)
-SNAPSHOT = single_key_body(
-    "snapshot",
-    ObjectSchema(
-        {
-            "volume_id": text(1, 255),
-            "display_name": nullable(text(0, 255)),
-            "display_description": nullable(text()),
-            "force": any_value,
-        },
-        ["volume_id"],
-        more=False,
-    ),
-)
 
 
-def render_volume(volume: Mapping[str, Any]) -> dict[str, Any]:
+@closed
+class NewVolume(TypedDict, total=False):
+    """The attributes of a new volume."""
+
+    size: Required[PositiveInteger]
+    display_name: ShortText | None
+    display_description: str | None
+    volume_type: str | None
+    metadata: JsonObject | None
+    availability_zone: str | None
+    snapshot_id: str | None
+
+
+@closed
+class NewSnapshot(TypedDict, total=False):
+    """The attributes of a new snapshot."""
+
+    volume_id: Required[NonEmptyText]
+    display_name: ShortText | None
+    display_description: str | None
+    force: bool | str
+
+
+@closed
+class CreateVolumeBody(TypedDict):
+    """The body that creates a volume."""
+
+    volume: NewVolume
+
+
+@closed
+class CreateSnapshotBody(TypedDict):
+    """The body that creates a snapshot."""
+
+    snapshot: NewSnapshot
+
+
+def render_volume(volume: JsonObject) -> JsonObject:
     """Convert a Block Storage volume to the Compute API format. This function is pure."""
     attached = [
         {
@@ -76,7 +86,7 @@ def render_volume(volume: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def render_snapshot(snapshot: Mapping[str, Any]) -> dict[str, Any]:
+def render_snapshot(snapshot: JsonObject) -> JsonObject:
     """Convert a Block Storage snapshot to the Compute API format. This function is pure."""
     return {
         "id": snapshot["id"],
@@ -102,7 +112,7 @@ class VolumeProxy:
             [
                 Route("GET", volumes_path, f"{API}:list", self.list_volumes),
                 Route("GET", f"{volumes_path}/detail", f"{API}:detail", self.list_volumes),
-                Route("POST", volumes_path, f"{API}:create", self.create, 200, VOLUME),
+                Route("POST", volumes_path, f"{API}:create", self.create, 200, CreateVolumeBody),
                 Route("GET", f"{volumes_path}/{{name}}", f"{API}:show", self.show_volume),
                 Route("DELETE", f"{volumes_path}/{{name}}", f"{API}:delete", self.delete, 202),
                 Route("GET", snapshots_path, f"{snapshot_rule}:list", self.list_snapshots),
@@ -118,7 +128,7 @@ class VolumeProxy:
                     f"{snapshot_rule}:create",
                     self.create_snapshot,
                     200,
-                    SNAPSHOT,
+                    CreateSnapshotBody,
                 ),
                 Route(
                     "GET", f"{snapshots_path}/{{name}}", f"{snapshot_rule}:show", self.show_snapshot
@@ -151,23 +161,23 @@ class VolumeProxy:
         start = listing.integer_param(call, "offset") or 0
         return list(items[start : start + listing.limit_of(call)])
 
-    async def list_volumes(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_volumes(self, call: ApiRequest) -> JsonObject:
         """List volumes."""
         limit, offset = listing.limit_of(call), listing.integer_param(call, "offset") or 0
         query = urlencode({"limit": limit, "offset": offset})
         response_body = await self._forward(call, "GET", f"/volumes/detail?{query}")
         return {"volumes": [render_volume(volume) for volume in response_body["volumes"]]}
 
-    async def show_volume(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_volume(self, call: ApiRequest) -> JsonObject:
         """Show a volume."""
         path = f"/volumes/{quote(call.variables['name'], safe='')}"
         return {"volume": render_volume((await self._forward(call, "GET", path))["volume"])}
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a volume."""
-        fields = call.part("volume")
-        body = {
-            "size": int(fields["size"]),
+        fields = call.body_as(CreateVolumeBody)["volume"]
+        body: JsonObject = {
+            "size": fields["size"],
             "name": fields.get("display_name"),
             "description": fields.get("display_description"),
             "metadata": fields.get("metadata") or {},
@@ -182,7 +192,7 @@ class VolumeProxy:
         """Delete a volume."""
         await self._forward(call, "DELETE", f"/volumes/{quote(call.variables['name'], safe='')}")
 
-    async def list_snapshots(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_snapshots(self, call: ApiRequest) -> JsonObject:
         """List snapshots."""
         response_body = await self._forward(call, "GET", "/snapshots/detail")
         return {
@@ -192,21 +202,18 @@ class VolumeProxy:
             ]
         }
 
-    async def show_snapshot(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_snapshot(self, call: ApiRequest) -> JsonObject:
         """Show a snapshot."""
         path = f"/snapshots/{quote(call.variables['name'], safe='')}"
         return {"snapshot": render_snapshot((await self._forward(call, "GET", path))["snapshot"])}
 
-    async def create_snapshot(self, call: ApiRequest) -> dict[str, Any]:
-        fields = call.part("snapshot")
-        force = fields.get("force", False)
-        if not isinstance(force, (bool, str)):
-            raise bad_request("Invalid input for field 'force'")
+    async def create_snapshot(self, call: ApiRequest) -> JsonObject:
+        fields = call.body_as(CreateSnapshotBody)["snapshot"]
         body = {
             "volume_id": fields["volume_id"],
             "name": fields.get("display_name"),
             "description": fields.get("display_description"),
-            "force": force,
+            "force": fields.get("force", False),
         }
         response_body = await self._forward(call, "POST", "/snapshots", {"snapshot": body})
         return {"snapshot": render_snapshot(response_body["snapshot"])}

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import re
-from typing import Any
 
 import msgspec
 
-from computed.server_schemas import MAPPING_V2
+from computed.server_schemas import BlockDeviceMapping, CreateFields
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
-from core.sql.rows import Row
+from core.api.validation import validate
 from imaged.image_api import Image
 
 
@@ -32,7 +31,7 @@ class ImageMapping(msgspec.Struct, frozen=True):
     no_device: bool | None = None
 
 
-def image_mappings(image: Image | None) -> list[Row]:
+def image_mappings(image: Image | None) -> list[BlockDeviceMapping]:
     """Return the block device mappings in an image's properties that refer to snapshots.
 
     An image of a volume-backed server has no disk data and consists only of these mappings. This
@@ -52,23 +51,27 @@ def image_mappings(image: Image | None) -> list[Row]:
         ) from None
     mappings = [
         {
-            **msgspec.structs.asdict(definition),
+            **{
+                name: value
+                for name, value in msgspec.structs.asdict(definition).items()
+                if value is not None
+            },
             "uuid": definition.snapshot_id,
             "source_type": "snapshot",
         }
         for definition in definitions
         if definition.snapshot_id and not definition.no_device
     ]
-    for mapping in mappings:  # Apply the same schema as to a request's mappings.
-        try:
-            MAPPING_V2({name: value for name, value in mapping.items() if value is not None}, "it")
-        except Fault as fault:
-            text = f"Block Device Mapping is Invalid: in the image's mapping: {fault.message}"
-            raise bad_request(text) from None
-    return mappings
+    try:  # Apply the same rules as to a request's mappings.
+        return [validate(mapping, BlockDeviceMapping, "mapping") for mapping in mappings]
+    except Fault as fault:
+        text = f"Block Device Mapping is Invalid: in the image's mapping: {fault.message}"
+        raise bad_request(text) from None
 
 
-def merged_mappings(call: ApiRequest, fields: Row, image: Image | None = None) -> list[Row]:
+def merged_mappings(
+    call: ApiRequest, fields: CreateFields, image: Image | None = None
+) -> list[BlockDeviceMapping]:
     """Return the request's and the image's block device mappings in the v2 format.
 
     The image's mappings come last. As in Nova, the request wins if both name the same device.
@@ -90,29 +93,24 @@ def merged_mappings(call: ApiRequest, fields: Row, image: Image | None = None) -
         raise bad_request(
             "Using different block_device_mapping syntaxes is not allowed in the same request."
         )
-    requested: list[Row] = []
+    requested: list[BlockDeviceMapping] = []
     for entry in legacy or ():
-        source = "snapshot" if entry.get("snapshot_id") else "volume"
         requested.append(
             {
-                "source_type": source,
+                "source_type": "snapshot" if entry.get("snapshot_id") else "volume",
                 "destination_type": "volume",
-                "uuid": entry.get("snapshot_id") or entry.get("volume_id"),
+                "uuid": entry.get("snapshot_id") or entry.get("volume_id", ""),
                 "volume_size": entry.get("volume_size"),
                 "delete_on_termination": entry.get("delete_on_termination", False),
                 "device_name": entry.get("device_name"),
                 "boot_index": 0 if not requested and not fields.get("imageRef") else -1,
             }
         )
-    for entry in v2 or ():
-        if call.microversion < (2, 42) and "tag" in entry and call.microversion != (2, 32):
+    for mapping in v2 or ():
+        if call.microversion < (2, 42) and "tag" in mapping and call.microversion != (2, 32):
             raise bad_request("Additional properties are not allowed ('tag' was unexpected)")
-        if call.microversion < (2, 67) and "volume_type" in entry:
-            raise bad_request(
-                "Additional properties are not allowed ('volume_type' was unexpected)"
-            )
-        if not entry.get("no_device"):
-            requested.append(entry)
+        if not mapping.get("no_device"):
+            requested.append(mapping)
     requested_devices = {parse_device_name(mapping.get("device_name")) for mapping in requested} - {
         ""
     }
@@ -123,9 +121,9 @@ def merged_mappings(call: ApiRequest, fields: Row, image: Image | None = None) -
     ]
 
 
-def parse_device_name(device_path: Any) -> str:
+def parse_device_name(device_path: str | None) -> str:
     """Return a device name without `/dev/`, or raise Fault 400 if it is invalid."""
-    name = str(device_path or "").removeprefix("/dev/")
+    name = (device_path or "").removeprefix("/dev/")
     if name and not re.fullmatch(r"[a-z]{1,8}[a-z0-9]{0,8}", name):
         raise bad_request(f"The supplied device path ({str(device_path)[:80]}) is invalid.")
     return name

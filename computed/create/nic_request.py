@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import NamedTuple, Unpack
 
 from computed.access import is_admin
-from computed.schemas import UUID
+from computed.server_schemas import RequestedNetwork, RequestedNetworks
 from computed.service import Service
+from computed.tables.server import NicRow
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
+from core.api.fields import UUID
 from core.errors import Conflict, NotFound
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from networkd.port_api import Network
 
 
@@ -21,14 +23,15 @@ class Nics(NamedTuple):
     `allocate` is True if a network must be auto-allocated for the project.
     """
 
-    rows: list[Row]
+    rows: list[NicRow]
     allocate: bool = False
 
 
-def nic_row(service: Service, network_id: str, **columns: Any) -> Row:
+def nic_row(service: Service, network_id: str, /, **columns: Unpack[Partial[NicRow]]) -> NicRow:
     """Return a new interface row in which `columns` override the defaults."""
     return {
         "id": service.new_id(),
+        "server_id": "",
         "port_id": None,
         "network_id": network_id,
         "network_name": "",
@@ -49,7 +52,7 @@ async def resolve_nics(
     db: Connection,
     service: Service,
     call: ApiRequest,
-    fields: Row,
+    requested: RequestedNetworks | None,
     group_names: list[str],
     *,
     project_id: str,
@@ -60,11 +63,8 @@ async def resolve_nics(
         Fault: 400 for invalid input, 403 for a forbidden network, or 409 for an ambiguous network
             or a port in use.
     """
-    requested = fields.get("networks")
     if requested == "none":
         return Nics([])
-    if isinstance(requested, str) and requested != "auto":
-        raise bad_request("Invalid input for field 'networks'")
     if not isinstance(requested, list) or not requested:
         if requested == [] and call.microversion >= (2, 37):
             return Nics([])
@@ -97,12 +97,16 @@ async def resolve_nics(
 
 
 async def _requested_nics(
-    db: Connection, service: Service, call: ApiRequest, requested: list[Row], project_id: str
-) -> list[Row]:
+    db: Connection,
+    service: Service,
+    call: ApiRequest,
+    requested: list[RequestedNetwork],
+    project_id: str,
+) -> list[NicRow]:
     networks = await _get_usable_networks(
         db, service, call, [str(entry["uuid"]) for entry in requested if entry.get("uuid")]
     )
-    nic_rows: list[Row] = []
+    nic_rows: list[NicRow] = []
     for entry in requested:
         if (
             entry.get("tag") is not None
@@ -118,13 +122,12 @@ async def _requested_nics(
         if not entry.get("uuid"):
             raise bad_request("Bad network format: missing 'uuid'")
         network = networks[str(entry["uuid"])]
-        port_request = {"address": entry["fixed_ip"]} if entry.get("fixed_ip") else {}
-        network_columns = {"network_name": network.name, "mtu": network.mtu}
-        nic_rows.append(
-            nic_row(
-                service, network.id, **network_columns, requested=port_request, tag=entry.get("tag")
-            )
+        row = nic_row(
+            service, network.id, network_name=network.name, mtu=network.mtu, tag=entry.get("tag")
         )
+        if "fixed_ip" in entry:
+            row["requested"] = {"address": entry["fixed_ip"]}
+        nic_rows.append(row)
     ports = [row["port_id"] for row in nic_rows if row["port_id"]]
     if len(set(ports)) != len(ports):
         raise bad_request("A port is specified more than once.")
@@ -165,7 +168,7 @@ async def port_row(
     project_id: str,
     *,
     tag: str | None = None,
-) -> Row:
+) -> NicRow:
     """Return a new interface row that uses an existing port.
 
     The port must belong to the server's project, `project_id`. It is not enough that the caller can
@@ -184,13 +187,8 @@ async def port_row(
     if not port.addresses:
         raise bad_request(f"Port {port_id} requires a FixedIP in order to be used.")
     network = await service.networks.network(db, port.network_id)
-    columns = {
-        "network_name": network.name,
-        "mtu": network.mtu,
-        "port_id": port.id,
-        "mac": port.mac,
-    }
-    return nic_row(service, port.network_id, **columns, owns_port=False, tag=tag)
+    row = nic_row(service, port.network_id, network_name=network.name, mtu=network.mtu, tag=tag)
+    return {**row, "port_id": port.id, "mac": port.mac, "owns_port": False}
 
 
 def _check_port_unused(port_id: str, device_id: str) -> None:

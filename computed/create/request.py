@@ -8,22 +8,24 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Iterable, Mapping
-from typing import Any
-
-import msgspec
+from typing import Unpack
 
 from computed.create import local_disks
 from computed.create.block_device_mappings import image_mappings, merged_mappings, parse_device_name
 from computed.db import flavors
 from computed.guest import image_properties
-from computed.schemas import UUID, as_bool
+from computed.server_schemas import BlockDeviceMapping, CreateFields
 from computed.service import Service
+from computed.tables.flavor import FlavorRow
+from computed.tables.server import DiskRow, ServerRow
+from computed.tables.server_json import EmbeddedFlavor, EmbeddedImage
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
+from core.api.fields import UUID
 from core.errors import NotFound, Refused
 from core.image_attributes import new_image, properties_of
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from imaged.image_api import Image
 
 GIB = 1 << 30
@@ -46,7 +48,7 @@ DISK_MAPPING_PROPERTIES = frozenset({"block_device_mapping", "bdm_v2", "root_dev
 VOLUME_SOURCE_PROPERTIES = frozenset({"image_id", "image_name"})
 
 
-async def get_flavor(db: Connection, call: ApiRequest, reference: Any) -> Row:
+async def get_flavor(db: Connection, call: ApiRequest, reference: str | int) -> FlavorRow:
     """Return the flavor referenced by ID or URL, or raise Fault 400."""
     flavor_id = str(reference).rstrip("/").rpartition("/")[2]
     try:
@@ -72,13 +74,13 @@ async def get_image(db: Connection, service: Service, call: ApiRequest, referenc
     return image
 
 
-def check_hardware(properties: Mapping[str, Any], label: str) -> None:
+def check_hardware(properties: Mapping[str, str], label: str) -> None:
     """Raise Fault 400 if the image properties require unsupported hardware."""
     if unknown := image_properties.unsupported_hardware(properties):
         raise bad_request(f"{label} requires unsupported hardware: {unknown[:80]}.")
 
 
-def check_buses(properties: Mapping[str, Any], disks: Iterable[Row]) -> None:
+def check_buses(properties: Mapping[str, str], disks: Iterable[DiskRow]) -> None:
     """Raise Fault 400 if the disks exceed the machine type's IDE slots."""
     if image_properties.too_many_ide(properties, [row["bus"] for row in disks]):
         raise bad_request(
@@ -87,7 +89,7 @@ def check_buses(properties: Mapping[str, Any], disks: Iterable[Row]) -> None:
         )
 
 
-def embedded_image(image: Image) -> Row:
+def embedded_image(image: Image) -> EmbeddedImage:
     """Return the image attributes that a server stores a copy of.
 
     Raises:
@@ -109,8 +111,8 @@ def embedded_image(image: Image) -> Row:
 
 
 async def boot_image_metadata(
-    db: Connection, service: Service, call: ApiRequest, fields: Row, image: Image | None
-) -> Row:
+    db: Connection, service: Service, call: ApiRequest, fields: CreateFields, image: Image | None
+) -> EmbeddedImage:
     """Return the image attributes to store for a new server.
 
     If the server boots from a volume or snapshot, return the properties of the image from which
@@ -122,13 +124,9 @@ async def boot_image_metadata(
     """
     if image is not None:
         return embedded_image(image)
-    roots = (
-        mapping
-        for mapping in merged_mappings(call, fields)
-        if str(mapping.get("boot_index")) == "0"
-    )
-    root = next(roots, Row())
-    source, uuid = root.get("source_type") or "volume", str(root.get("uuid") or "")
+    roots = (mapping for mapping in merged_mappings(call, fields) if mapping.get("boot_index") == 0)
+    root = next(roots, BlockDeviceMapping())
+    source, uuid = root.get("source_type") or "volume", root.get("uuid", "")
     if source == "blank" or not UUID.fullmatch(uuid):
         return {}
     if source == "image":
@@ -163,7 +161,7 @@ async def get_disk_image(
     return image
 
 
-def check_size(image: Image, flavor: Row, *, local: bool) -> None:
+def check_size(image: Image, flavor: EmbeddedFlavor, *, local: bool) -> None:
     """Raise Fault 400 if an image is too large for a flavor.
 
     The disk size is checked only if `local` is set, meaning that the flavor provides the root disk.
@@ -187,10 +185,13 @@ def check_size(image: Image, flavor: Row, *, local: bool) -> None:
         )
 
 
-def disk_row(service: Service, source: str, source_id: str, **columns: Any) -> Row:
+def disk_row(
+    service: Service, source: str, source_id: str, /, **columns: Unpack[Partial[DiskRow]]
+) -> DiskRow:
     """Return a new disk row in which `columns` override the defaults."""
     return {
         "id": service.new_id(),
+        "server_id": "",
         "volume_id": None,
         "attachment_id": None,
         "source": source,
@@ -214,10 +215,10 @@ def disk_row(service: Service, source: str, source_id: str, **columns: Any) -> R
     }
 
 
-def root_disk_row(service: Service, image: Image, flavor: Row, max_size_gb: int = 0) -> Row:
+def root_disk_row(service: Service, image: Image, disk_gb: int, max_size_gb: int = 0) -> DiskRow:
     """Return the row of a server's flavor-provided root disk, which is cloned from `image`.
 
-    The disk has the flavor's disk size. If the flavor's disk size is 0, the disk has the larger of
+    The disk has the flavor's disk size, `disk_gb`. If that is 0, the disk has the larger of
     the image's size and the image's `min_disk`. No quota covers such disks, so an image may not
     demand an arbitrarily large `min_disk`.
 
@@ -226,12 +227,12 @@ def root_disk_row(service: Service, image: Image, flavor: Row, max_size_gb: int 
             `max_size_gb`.
     """
     image_gb = -(-max(image.virtual_size, image.size, 1) // GIB)
-    if image.min_disk > max(flavor["disk_gb"], image_gb, max_size_gb):
+    if image.min_disk > max(disk_gb, image_gb, max_size_gb):
         raise bad_request(
             "Flavor's disk is smaller than the minimum size specified in image metadata, "
             f"{image.min_disk} GiB."
         )
-    size_gb = flavor["disk_gb"] or max(image_gb, image.min_disk)
+    size_gb = disk_gb or max(image_gb, image.min_disk)
     return disk_row(
         service,
         "image",
@@ -244,25 +245,27 @@ def root_disk_row(service: Service, image: Image, flavor: Row, max_size_gb: int 
     )
 
 
-def flavor_disks(service: Service, flavor: Row, bus: str) -> list[Row]:
+def flavor_disks(service: Service, flavor: EmbeddedFlavor, bus: str) -> list[DiskRow]:
     """Return new disk rows for the ephemeral and swap disks that a flavor defines.
 
     Each row's `source_id` is `ephemeral` or `swap`. A disk of size 0 is omitted.
     """
-    common: Row = {"bus": bus, "delete_with_server": True, "hidden": True}
     sizes = {"ephemeral": flavor["ephemeral_gb"], "swap": -(-flavor["swap_mb"] // 1024)}
     formats = {
         "ephemeral": local_disks.filesystem(""),
         "swap": local_disks.filesystem(local_disks.SWAP, flavor["swap_mb"]),
     }
     return [
-        disk_row(service, "blank", name, size_gb=size, filesystem=formats[name], **common)
+        disk_row(service, "blank", name, size_gb=size, filesystem=formats[name], bus=bus)
+        | {"delete_with_server": True, "hidden": True}
         for name, size in sizes.items()
         if size
     ]
 
 
-def default_blank_disks(requested: list[tuple[Row, str]], flavor_rows: list[Row]) -> list[Row]:
+def default_blank_disks(
+    requested: list[tuple[DiskRow, str]], flavor_rows: list[DiskRow]
+) -> list[DiskRow]:
     """Return the flavor's ephemeral and swap disks that the request does not override.
 
     This function is pure.
@@ -282,20 +285,21 @@ def default_blank_disks(requested: list[tuple[Row, str]], flavor_rows: list[Row]
     return list(remaining.values())
 
 
-def _usable_mb(disk: Row) -> int:
-    return int(disk["filesystem"]["size_mb"] or disk["size_gb"] * 1024)
+def _usable_mb(disk: DiskRow) -> int:
+    size_mb = disk["filesystem"]["size_mb"] if disk["filesystem"] else 0
+    return size_mb or disk["size_gb"] * 1024
 
 
 async def build_disk_rows(
     db: Connection,
     service: Service,
     call: ApiRequest,
-    fields: Row,
+    fields: CreateFields,
     *,
     image: Image | None,
-    boot_image: Row,
-    flavor: Row,
-) -> list[Row]:
+    boot_image: EmbeddedImage,
+    flavor: EmbeddedFlavor,
+) -> list[DiskRow]:
     """Return all disk rows of a new server, with the boot disk first.
 
     `boot_image` is the result of `boot_image_metadata`.
@@ -319,7 +323,7 @@ async def build_disk_rows(
     ]
     boot_indexes = sorted(row["boot_index"] for row in disks if row["boot_index"] >= 0)
     if image is not None and 0 not in boot_indexes:
-        disks.insert(0, root_disk_row(service, image, flavor))
+        disks.insert(0, root_disk_row(service, image, flavor["disk_gb"]))
         boot_indexes = sorted([0, *boot_indexes])
     if not boot_indexes:
         raise bad_request(
@@ -339,7 +343,7 @@ async def build_disk_rows(
     return assign_device_names(disks)
 
 
-def assign_device_names(disks: list[Row]) -> list[Row]:
+def assign_device_names(disks: list[DiskRow]) -> list[DiskRow]:
     """Assign a position and a device name to each disk.
 
     Each disk gets the next free name on its bus. As in Nova's libvirt driver, names in the request
@@ -376,12 +380,12 @@ async def _mapping_disk_row(
     db: Connection,
     service: Service,
     call: ApiRequest,
-    mapping: Row,
+    mapping: BlockDeviceMapping,
     *,
     image: Image | None,
-    flavor: Row,
-    properties: Mapping[str, Any],
-) -> Row:
+    flavor: EmbeddedFlavor,
+    properties: Mapping[str, str],
+) -> DiskRow:
     """Return the disk for a block device mapping. `properties` are those of the boot image."""
     source = mapping.get("source_type") or "volume"
     target = mapping.get("destination_type") or (
@@ -393,13 +397,13 @@ async def _mapping_disk_row(
             "not supported."
         )
     uuid = mapping.get("uuid") or ""
-    if source != "blank" and not UUID.fullmatch(str(uuid)):
+    if source != "blank" and not UUID.fullmatch(uuid):
         raise bad_request("Block Device Mapping is Invalid: failed to get volume or image.")
     index = mapping.get("boot_index")
-    size = int(mapping.get("volume_size") or 0)
-    columns: Row = {
-        "boot_index": -1 if index is None or int(index) < 0 else int(index),
-        "delete_with_server": as_bool(mapping.get("delete_on_termination", False)),
+    size = mapping.get("volume_size") or 0
+    columns: Partial[DiskRow] = {
+        "boot_index": -1 if index is None else index,
+        "delete_with_server": mapping.get("delete_on_termination", False),
         "device": parse_device_name(mapping.get("device_name")),
         "tag": mapping.get("tag"),
         "volume_type": mapping.get("volume_type"),
@@ -413,31 +417,31 @@ async def _mapping_disk_row(
             )
         if source == "blank":
             columns |= _blank_disk_columns(mapping.get("guest_format") or "", size, flavor)
-        return _local_disk_row(service, source, str(uuid), columns, image=image, flavor=flavor)
+        return _local_disk_row(service, source, uuid, columns, image=image, flavor=flavor)
     if source in {"image", "blank"} and not size:
         raise bad_request(
             "Block Device Mapping is Invalid: Images with destination_type 'volume' need to "
             "have a non-zero size specified"
         )
     if source == "volume":
-        return await _volume_disk_row(
-            db, service, call, str(uuid), columns, has_image=image is not None
-        )
+        return await _volume_disk_row(db, service, call, uuid, columns, has_image=image is not None)
     if source == "snapshot":
         try:
-            snapshot = await service.volumes.snapshot(db, call, str(uuid))
+            snapshot = await service.volumes.snapshot(db, call, uuid)
         except Refused:
             raise bad_request(
                 f"Block Device Mapping is Invalid: failed to get snapshot {uuid}."
             ) from None
         columns["size_gb"] = max(size, snapshot.size_gb)
     if source == "image":
-        await get_image(db, service, call, str(uuid))
-    return disk_row(service, source, str(uuid), **columns)
+        await get_image(db, service, call, uuid)
+    return disk_row(service, source, uuid, **columns)
 
 
-def _kind_and_bus(mapping: Row, properties: Mapping[str, Any], *, local: bool) -> Row:
-    kind, bus = mapping.get("device_type") or "disk", mapping.get("disk_bus")
+def _kind_and_bus(
+    mapping: BlockDeviceMapping, properties: Mapping[str, str], *, local: bool
+) -> Partial[DiskRow]:
+    kind, bus = mapping.get("device_type") or "disk", mapping.get("disk_bus", "")
     if kind == "cdrom" and not local:
         supported = bus in image_properties.CDROM_BUSES
         return {"kind": kind, "bus": bus if supported else image_properties.cdrom_bus(properties)}
@@ -453,7 +457,7 @@ def _kind_and_bus(mapping: Row, properties: Mapping[str, Any], *, local: bool) -
     }
 
 
-def _blank_disk_columns(guest_format: str, size: int, flavor: Row) -> Row:
+def _blank_disk_columns(guest_format: str, size: int, flavor: EmbeddedFlavor) -> Partial[DiskRow]:
     """Return the size and file system columns of a blank local disk.
 
     `size` is in MiB for swap and in GiB otherwise. A size of 0 selects the flavor's size.
@@ -467,14 +471,20 @@ def _blank_disk_columns(guest_format: str, size: int, flavor: Row) -> Row:
 
 
 def _local_disk_row(
-    service: Service, source: str, uuid: str, columns: Row, *, image: Image | None, flavor: Row
-) -> Row:
+    service: Service,
+    source: str,
+    uuid: str,
+    columns: Partial[DiskRow],
+    *,
+    image: Image | None,
+    flavor: EmbeddedFlavor,
+) -> DiskRow:
     if source == "image":
         if image is None or image.id != uuid or columns["boot_index"] != 0:
             raise bad_request(
                 "Block Device Mapping is Invalid: Mapping image to local is not supported."
             )
-        return root_disk_row(service, image, flavor) | {"tag": columns["tag"]}
+        return root_disk_row(service, image, flavor["disk_gb"]) | {"tag": columns["tag"]}
     columns |= {"delete_with_server": True, "hidden": True, "size_gb": max(1, columns["size_gb"])}
     return disk_row(service, "blank", "", **columns)
 
@@ -484,10 +494,10 @@ async def _volume_disk_row(
     service: Service,
     call: ApiRequest,
     volume_id: str,
-    columns: Row,
+    columns: Partial[DiskRow],
     *,
     has_image: bool,
-) -> Row:
+) -> DiskRow:
     """Return the disk row for one of the caller's volumes.
 
     If `has_image` is set, the request names an image, so the volume need not be bootable.
@@ -506,8 +516,8 @@ async def _volume_disk_row(
         )
     if columns["boot_index"] == 0 and not (volume.bootable or has_image):
         raise bad_request(f"Block Device {volume_id} is not bootable.")
-    columns["size_gb"] = volume.size_gb
-    return disk_row(service, "volume", volume_id, volume_id=volume_id, **columns)
+    columns |= {"size_gb": volume.size_gb, "volume_id": volume_id}
+    return disk_row(service, "volume", volume_id, **columns)
 
 
 def canonical_address(address: str | None) -> str | None:
@@ -519,11 +529,6 @@ def hostname_of(name: str, server_id: str) -> str:
     """Derive a valid hostname from a server's name. This function is pure."""
     clean = re.sub(r"[^a-z0-9-]+", "-", name.lower().replace("_", "-").replace(" ", "-"))
     return clean.strip("-.")[:63].strip("-") or f"server-{server_id}"
-
-
-def deep_copy(value: Any) -> Any:
-    """Return a deep copy through JSON, so that rows never share an object."""
-    return msgspec.json.decode(msgspec.json.encode(value))
 
 
 ALPHABET = "abcdefghjkmnpqrstuvwxyzABCDEFGHJKLMNPQRSTUVWXYZ23456789"
@@ -540,7 +545,7 @@ async def create_queued_image(
     db: Connection,
     service: Service,
     call: ApiRequest,
-    server: Row,
+    server: ServerRow,
     name: str,
     metadata: dict[str, str],
     *,

@@ -19,16 +19,20 @@ from computed.db import claims, flavors, hosts, quotas, servers
 from computed.jobs import devices
 from computed.jobs.server_job import fault_of
 from computed.scheduler import select_host
-from computed.schemas import as_bool
+from computed.server_schemas import CreateFields, GuestFields
 from computed.service import Service
 from computed.tables import flavor as flavor_tables
 from computed.tables import host as host_tables
+from computed.tables.flavor import FlavorRow, KeypairRow
+from computed.tables.host import ServerGroupRow
+from computed.tables.server import DiskRow, ServerRow
+from computed.tables.server_json import EmbeddedImage, SchedulerHints
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
 from core.errors import Conflict, NotFound, Refused
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from imaged.image_api import Image
 
 BUILD_DEADLINE_S = 900  # Allows time to convert the image first.
@@ -42,24 +46,24 @@ ZERO_DISK_RULE = (
 class CreateRequest(NamedTuple):
     """A validated server-create request with its references resolved."""
 
-    fields: Row
-    flavor: Row
+    fields: CreateFields
+    flavor: FlavorRow
     image: Image | None
-    boot_image: Row
-    disks: list[Row]
+    boot_image: EmbeddedImage
+    disks: list[DiskRow]
     nics: Nics
     groups: list[str]
     zone: str
     host: str
-    hints: Row
+    hints: SchedulerHints
     min_count: int
     max_count: int
 
 
-def parse_counts(fields: Row) -> tuple[int, int]:
+def parse_counts(fields: CreateFields) -> tuple[int, int]:
     """Return the requested `min_count` and `max_count`, or raise Fault 400."""
-    min_count = int(fields.get("min_count") or 1)
-    max_count = int(fields.get("max_count") or min_count)
+    min_count = fields.get("min_count", 1)
+    max_count = fields.get("max_count", min_count)
     if min_count > max_count:
         raise bad_request("min_count must be <= max_count")
     if max_count > SERVER_COUNT_MAX:
@@ -67,7 +71,9 @@ def parse_counts(fields: Row) -> tuple[int, int]:
     return min_count, max_count
 
 
-async def resolve_zone_and_host(db: Connection, call: ApiRequest, fields: Row) -> tuple[str, str]:
+async def resolve_zone_and_host(
+    db: Connection, call: ApiRequest, fields: CreateFields
+) -> tuple[str, str]:
     """Return the requested availability zone and host.
 
     Administrators may force a host with the syntax `zone:host`.
@@ -75,7 +81,7 @@ async def resolve_zone_and_host(db: Connection, call: ApiRequest, fields: Row) -
     Raises:
         Fault: 400 for an unknown zone or host, or 403 if the caller may not choose a host.
     """
-    zone, _, rest = str(fields.get("availability_zone") or "").partition(":")
+    zone, _, rest = fields.get("availability_zone", "").partition(":")
     host = rest.partition(":")[0] or rest.partition(":")[2]
     target = {"project_id": call.identity.project_id, "user_id": call.identity.user_id}
     if host:
@@ -85,7 +91,7 @@ async def resolve_zone_and_host(db: Connection, call: ApiRequest, fields: Row) -
         call.allow("os_compute_api:servers:create:requested_destination", of=target)
         if host:
             raise bad_request("The host is specified more than once.")
-        host = str(requested_host)
+        host = requested_host
         if await hosts.get_by_name(db, host) is None:
             raise bad_request(f"Compute host {host[:80]} could not be found.")
     if zone and zone not in await hosts.zones(db):
@@ -93,7 +99,7 @@ async def resolve_zone_and_host(db: Connection, call: ApiRequest, fields: Row) -
     return zone, host
 
 
-async def get_keypair(db: Connection, call: ApiRequest, name: str | None) -> Row | None:
+async def get_keypair(db: Connection, call: ApiRequest, name: str | None) -> KeypairRow | None:
     """Return the caller's key pair, or None if `name` is None.
 
     Raises:
@@ -110,8 +116,8 @@ async def get_keypair(db: Connection, call: ApiRequest, name: str | None) -> Row
 
 
 async def get_server_group(
-    db: Connection, call: ApiRequest, hints: Row, new_members: int
-) -> Row | None:
+    db: Connection, call: ApiRequest, hints: SchedulerHints, new_members: int
+) -> ServerGroupRow | None:
     """Return the server group in the `group` hint, or None if there is no such hint.
 
     Raises:
@@ -132,7 +138,7 @@ async def get_server_group(
 
 
 async def resolve_request(
-    service: Service, call: ApiRequest, fields: Row, hints: Row
+    service: Service, call: ApiRequest, fields: CreateFields, hints: SchedulerHints
 ) -> CreateRequest:
     """Resolve and validate every resource that a create request references.
 
@@ -148,7 +154,7 @@ async def resolve_request(
 
 
 async def _resolve_references(
-    db: Connection, service: Service, call: ApiRequest, fields: Row, hints: Row
+    db: Connection, service: Service, call: ApiRequest, fields: CreateFields, hints: SchedulerHints
 ) -> CreateRequest:
     image = None
     min_count, max_count = parse_counts(fields)
@@ -171,7 +177,9 @@ async def _resolve_references(
     if disks[0]["hidden"] and not flavor["disk_gb"] and not call.is_allowed(ZERO_DISK_RULE):
         raise Fault(403, "Only volume-backed servers are allowed for flavors with zero disk.")
     project_id = call.identity.project_id
-    nics = await nic_request.resolve_nics(db, service, call, fields, groups, project_id=project_id)
+    nics = await nic_request.resolve_nics(
+        db, service, call, fields.get("networks"), groups, project_id=project_id
+    )
     if max_count > 1 and any(row["source"] == "volume" for row in disks):
         raise bad_request("Cannot attach one or more volumes to multiple instances")
     if max_count > 1 and any(
@@ -196,7 +204,7 @@ async def _resolve_references(
 
 async def create(
     db: Connection, service: Service, call: ApiRequest, resolved: CreateRequest
-) -> list[Row]:
+) -> list[ServerRow]:
     """Insert the requested servers and return their rows.
 
     As in Nova, the count is the largest from `min_count` to `max_count` that the quotas allow.
@@ -235,7 +243,7 @@ async def create(
     return created
 
 
-async def check_per_server_quotas(db: Connection, project_id: str, fields: Row) -> None:
+async def check_per_server_quotas(db: Connection, project_id: str, fields: GuestFields) -> None:
     """Raise Fault 403 if the metadata or injected files exceed per-server quotas."""
     files = fields.get("personality") or []
     counts = {
@@ -260,14 +268,19 @@ def root_image_id(resolved: CreateRequest) -> str:
 
 
 def server_row(
-    service: Service, call: ApiRequest, resolved: CreateRequest, *, name: str, keypair: Row | None
-) -> Row:
+    service: Service,
+    call: ApiRequest,
+    resolved: CreateRequest,
+    *,
+    name: str,
+    keypair: KeypairRow | None,
+) -> ServerRow:
     """Return the initial row of a server that is about to be built."""
     fields, identity, now_us = resolved.fields, call.identity, service.now_us()
     server_id = service.new_id()
-    hints = dict(resolved.hints)
     return {
         "id": server_id,
+        "number": 0,
         "project_id": identity.project_id,
         "user_id": identity.user_id,
         "name": name,
@@ -293,7 +306,8 @@ def server_row(
         "key_name": keypair["name"] if keypair else None,
         "key_data": keypair["public_key"] if keypair else None,
         "user_data": fields.get("user_data") or None,
-        "config_drive": as_bool(fields.get("config_drive", False)),
+        "config_drive": fields.get("config_drive", False),
+        "drive_secrets": None,
         "files": {
             file["path"]: file.get("contents", "") for file in fields.get("personality") or ()
         },
@@ -303,7 +317,7 @@ def server_row(
         "metadata": fields.get("metadata") or {},
         "tags": sorted(fields.get("tags") or []),
         "security_groups": resolved.groups,
-        "hints": hints,
+        "hints": resolved.hints.copy(),
         "rescue": None,
         "locked": False,
         "locked_reason": None,
@@ -311,7 +325,10 @@ def server_row(
         "access_ipv4": create_request.canonical_address(fields.get("accessIPv4")),
         "access_ipv6": create_request.canonical_address(fields.get("accessIPv6")),
         "disk_config": fields.get("OS-DCF:diskConfig") or "MANUAL",
+        "reservation_id": "",
+        "launch_index": 0,
         "root_device": resolved.disks[0]["device"],
+        "group_id": None,
         "fault": None,
         "password": None,
         "progress": 0,
@@ -324,26 +341,24 @@ def server_row(
 
 
 async def _insert_server(
-    db: Connection, service: Service, call: ApiRequest, row: Row, resolved: CreateRequest
-) -> Row:
+    db: Connection, service: Service, call: ApiRequest, row: ServerRow, resolved: CreateRequest
+) -> ServerRow:
     """Insert one server with its disks and interfaces, and schedule it.
 
     If scheduling fails, put the server in ERROR and record the reason.
     """
     await rows.insert(db, servers.TABLE, row)
-    for table, templates in ((servers.DISKS, resolved.disks), (servers.NICS, resolved.nics.rows)):
-        owner_column = {"server_id": row["id"]}
-        device_rows = [
-            {**create_request.deep_copy(template), "id": service.new_id(), **owner_column}
-            for template in templates
-        ]
-        await rows.insert_all(db, table, device_rows)
+    disks = [disk | {"id": service.new_id(), "server_id": row["id"]} for disk in resolved.disks]
+    await rows.insert_all(db, servers.DISKS, disks)
+    nics = [nic | {"id": service.new_id(), "server_id": row["id"]} for nic in resolved.nics.rows]
+    await rows.insert_all(db, servers.NICS, nics)
     action_id = await servers.record_action_start(
         db, service, call, row["id"], "create", event="compute__do_build_and_run_instance"
     )
     request_spec = await select_host.build_request_spec(db, row, host=resolved.host)
     selection = await select_host.select_and_claim(db, service, row, request_spec)
-    failure, changes = "", Row()
+    failure = ""
+    changes: Partial[ServerRow] = {}
     if selection.host is None:
         failure = selection.summary()
     else:
@@ -376,7 +391,7 @@ async def _insert_server(
     return {**row, **changes}
 
 
-async def _claim_devices(db: Connection, service: Service, row: Row) -> str:
+async def _claim_devices(db: Connection, service: Service, row: ServerRow) -> str:
     """Claim a new server's volumes, attachments and ports atomically.
 
     As in Nova, a server that cannot get any address is still created, in ERROR.

@@ -8,16 +8,25 @@ Each inventory row stores the sum of its allocations. Only this module changes e
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import NotRequired, TypedDict
 
 import sqlalchemy as sa
 
 from computed.service import Service
 from computed.tables import provider as tables
+from computed.tables.provider import AllocationRow, ConsumerRow
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 Amounts = Mapping[str, Mapping[str, int]]  # Maps provider ID to resource class to amount.
+
+
+class Owner(TypedDict):
+    """The project and user of a consumer. Without `kind`, a consumer keeps its current kind."""
+
+    project_id: str
+    user_id: str
+    kind: NotRequired[str]
 
 
 async def get_allocations(db: Connection, consumer_id: str) -> dict[str, dict[str, int]]:
@@ -30,18 +39,16 @@ async def get_allocations(db: Connection, consumer_id: str) -> dict[str, dict[st
 
 
 async def set_allocations(
-    db: Connection, service: Service, consumer_id: str, desired: Amounts, *, owner: Row
+    db: Connection, service: Service, consumer_id: str, desired: Amounts, *, owner: Owner
 ) -> None:
     """Replace all allocations of a consumer.
-
-    `owner` holds `project_id`, `user_id` and optionally `kind`.
 
     The caller must have checked capacity in the same transaction. A consumer with no allocations
     left is deleted.
     """
     now_us = service.now_us()
     current = await get_allocations(db, consumer_id)
-    changes: list[Row] = []
+    changes: list[rows.Parameters] = []
     for provider_id in current.keys() | desired.keys():
         before, after = current.get(provider_id, {}), desired.get(provider_id, {})
         for name in before.keys() | after.keys():
@@ -53,7 +60,7 @@ async def set_allocations(
     table = tables.allocation
     if current:
         await rows.delete(db, table, table.c.consumer_id == consumer_id)
-    allocation_rows = [
+    allocation_rows: list[AllocationRow] = [
         {
             "id": service.new_id(),
             "consumer_id": consumer_id,
@@ -66,8 +73,7 @@ async def set_allocations(
         for name, used in amounts.items()
         if used
     ]
-    if allocation_rows:
-        await db.execute(sa.insert(table), allocation_rows)
+    await rows.insert_all(db, table, allocation_rows)
     await _update_consumer(db, consumer_id, owner, now_us, keep=bool(allocation_rows))
 
 
@@ -80,24 +86,25 @@ ADD_USED = (
 
 
 async def _update_consumer(
-    db: Connection, consumer_id: str, owner: Row, now_us: int, *, keep: bool
+    db: Connection, consumer_id: str, owner: Owner, now_us: int, *, keep: bool
 ) -> None:
     table = tables.consumer
     row = await rows.by_id(db, table, consumer_id)
     if not keep:
         await rows.delete(db, table, table.c.id == consumer_id)
         return
-    columns = {
+    consumer: ConsumerRow = {
+        "id": consumer_id,
         "project_id": owner["project_id"],
         "user_id": owner["user_id"],
-        "kind": owner.get("kind") or (row or {}).get("kind"),
+        "kind": owner.get("kind") or (row["kind"] if row else None),
+        "generation": row["generation"] + 1 if row else 1,
         "updated_us": now_us,
     }
     if row is None:
-        await rows.insert(db, table, {"id": consumer_id, **columns, "generation": 1})
+        await rows.insert(db, table, consumer)
     else:
-        columns["generation"] = row["generation"] + 1
-        await rows.update(db, table, consumer_id, columns)
+        await rows.update(db, table, consumer_id, consumer)
 
 
 async def release(db: Connection, service: Service, consumer_id: str) -> None:
@@ -105,7 +112,7 @@ async def release(db: Connection, service: Service, consumer_id: str) -> None:
     await set_allocations(db, service, consumer_id, {}, owner={"project_id": "", "user_id": ""})
 
 
-async def move(db: Connection, service: Service, source: str, target: str, *, owner: Row) -> None:
+async def move(db: Connection, service: Service, source: str, target: str, *, owner: Owner) -> None:
     """Transfer all Placement allocations from consumer `source` to consumer `target`.
 
     A resize transfers the server's allocations to the migration. The old resources thus stay

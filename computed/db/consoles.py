@@ -13,11 +13,11 @@ from computed.contract import SERIAL, VNC
 from computed.db import servers
 from computed.service import Service
 from computed.tables import server as tables
+from computed.tables.server import ConsoleRow, ServerRow
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
 from core.errors import NotFound, Unavailable
 from core.sql import rows
-from core.sql.rows import Row
 
 PATH = "/screen"  # Where `computed.console_proxy` is served, next to the APIs.
 PREFIX = "rsc1."  # Lets log redaction recognize tokens (core/observability/redaction.py).
@@ -33,15 +33,15 @@ UNSUPPORTED_TYPES = {
 UNSUPPORTED_TYPES |= {("spice", "spice-direct")}
 
 
-async def get_output(service: Service, row: Row) -> str:
+async def get_output(service: Service, row: ServerRow) -> str:
     """Return a server's serial console output.
 
     Raises:
         Fault: 404 if the host is unreachable, or 409 if the server is not ready.
     """
-    servers.check_on_host(row)
+    host = servers.check_on_host(row)
     try:
-        log_bytes = await service.agents.log(row["host"], row["id"])
+        log_bytes = await service.agents.log(host, row["id"])
     except NotFound:
         return ""
     except Unavailable as error:
@@ -74,7 +74,7 @@ async def open_console(service: Service, call: ApiRequest, protocol: str, consol
         if row["vm_state"] != "active" or not row["host"]:
             raise conflict("Instance not yet ready")
     token = PREFIX + base64.urlsafe_b64encode(service.env.random_bytes(TOKEN_BYTES)).decode()
-    entry = {
+    entry: ConsoleRow = {
         "id": hashlib.sha256(token.encode()).hexdigest(),
         "server_id": row["id"],
         "kind": kind,
@@ -91,7 +91,7 @@ async def open_console(service: Service, call: ApiRequest, protocol: str, consol
     return f"{base_url}/vnc_lite.html?path={quote(f'{PATH}/{VNC}?token={token}', safe='')}"
 
 
-async def get_by_token(service: Service, token: str) -> Row | None:
+async def get_by_token(service: Service, token: str) -> ConsoleRow | None:
     """Return a token's console entry with the server's current host.
 
     Return None if the token is unknown or expired, has no identity (from an earlier release), or

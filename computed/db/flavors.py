@@ -2,24 +2,33 @@
 
 from __future__ import annotations
 
+from typing import Unpack
+
 import sqlalchemy as sa
 
 from computed.service import Service
 from computed.tables import flavor as tables
+from computed.tables.flavor import FlavorRow
+from computed.tables.server_json import EmbeddedFlavor
 from core.api.fault import Fault
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = tables.flavor
 ACCESS = tables.flavor_access
 
 
-def new_row(service: Service, flavor_id: str, name: str, **columns: object) -> Row:
+def new_row(
+    service: Service, flavor_id: str, name: str, /, **columns: Unpack[Partial[FlavorRow]]
+) -> FlavorRow:
     """Return a new flavor row in which `columns` override the defaults."""
     return {
         "id": flavor_id,
         "name": name,
+        "ram_mb": 0,
+        "vcpus": 0,
+        "disk_gb": 0,
         "ephemeral_gb": 0,
         "swap_mb": 0,
         "rxtx_factor": 1.0,
@@ -32,7 +41,7 @@ def new_row(service: Service, flavor_id: str, name: str, **columns: object) -> R
     }
 
 
-async def get(db: Connection, flavor_id: str) -> Row:
+async def get(db: Connection, flavor_id: str) -> FlavorRow:
     """Return a flavor row, or raise Fault 404."""
     row = await rows.by_id(db, TABLE, flavor_id)
     if row is None:
@@ -40,7 +49,7 @@ async def get(db: Connection, flavor_id: str) -> Row:
     return row
 
 
-async def may_use(db: Connection, row: Row, project_id: str) -> bool:
+async def may_use(db: Connection, row: FlavorRow, project_id: str) -> bool:
     """Return True if a project may create servers with a flavor."""
     if row["public"]:
         return True
@@ -54,10 +63,19 @@ def visible_to(project_id: str) -> sa.ColumnElement[bool]:
     return sa.or_(TABLE.c.public, TABLE.c.id.in_(granted_ids))
 
 
-def embedded_flavor(row: Row) -> Row:
+def embedded_flavor(row: FlavorRow) -> EmbeddedFlavor:
     """Return the copy of a flavor that a server stores, unaffected by later changes.
 
     This function is pure.
     """
-    names = ("id", "name", "ram_mb", "vcpus", "disk_gb", "ephemeral_gb", "swap_mb", "extra_specs")
-    return {name: row[name] for name in names} | {"rxtx_factor": row["rxtx_factor"]}
+    return {
+        "id": row["id"],
+        "name": row["name"],
+        "ram_mb": row["ram_mb"],
+        "vcpus": row["vcpus"],
+        "disk_gb": row["disk_gb"],
+        "ephemeral_gb": row["ephemeral_gb"],
+        "swap_mb": row["swap_mb"],
+        "extra_specs": row["extra_specs"],
+        "rxtx_factor": row["rxtx_factor"],
+    }

@@ -17,10 +17,12 @@ from computed.scheduler.filters import HostView, Inventory, RequestSpec
 from computed.service import DEFAULT_ZONE, DOWN_AFTER_US, Service
 from computed.tables import host as tables
 from computed.tables import provider as providers
+from computed.tables.host import AggregateRow, HostCapacity, HostLiveness, HostRow
+from computed.tables.provider import InventoryRow, ProviderRow
 from core.errors import NotFound
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial, R, Table
 
 TABLE = tables.host
 AGGREGATES = tables.aggregate
@@ -30,7 +32,7 @@ RAM_RATIO = 1.0
 RESERVED_MB = 512
 
 
-def is_alive(service: Service, row: Row) -> bool:
+def is_alive(service: Service, row: HostLiveness) -> bool:
     """Return True if a host has a recent heartbeat and no operator has forced it down."""
     return not row["forced_down"] and heartbeat_age_us(service, row["heartbeat_us"]) < DOWN_AFTER_US
 
@@ -44,12 +46,12 @@ def heartbeat_age_us(service: Service, heartbeat_us: int) -> int:
     return service.database.outages.heartbeat_age_us(heartbeat_us, service.now_us())
 
 
-async def get_by_name(db: Connection, name: str) -> Row | None:
+async def get_by_name(db: Connection, name: str) -> HostRow | None:
     """Return the host with the given name, or None."""
     return await rows.fetch_one(db, sa.select(TABLE).where(TABLE.c.name == name))
 
 
-async def get(db: Connection, name: str) -> Row:
+async def get(db: Connection, name: str) -> HostRow:
     """Return the host with the given name, or raise NotFound."""
     row = await get_by_name(db, name)
     if row is None:
@@ -57,18 +59,18 @@ async def get(db: Connection, name: str) -> Row:
     return row
 
 
-async def list_all(db: Connection) -> list[Row]:
+async def list_all(db: Connection) -> list[HostRow]:
     """Return all hosts in registration order."""
     return await rows.fetch_all(db, sa.select(TABLE).order_by(TABLE.c.number))
 
 
-async def list_liveness(db: Connection) -> list[Row]:
+async def list_liveness(db: Connection) -> list[HostLiveness]:
     """Return only the liveness columns of all hosts, skipping the large `capacity`."""
     columns = TABLE.c.name, TABLE.c.forced_down, TABLE.c.heartbeat_us, TABLE.c.disabled
-    return await rows.fetch_all(db, sa.select(*columns))
+    return await rows.fetch_as(db, HostLiveness, sa.select(*columns))
 
 
-async def next_number(db: Connection, table: sa.Table) -> int:
+async def next_number(db: Connection, table: Table[R]) -> int:
     """Return one more than the highest `number` in a table.
 
     Numbers are not reused as long as the table retains its highest row.
@@ -89,16 +91,18 @@ def inventory_of(capacity: Capacity) -> dict[str, Inventory]:
     }
 
 
-async def record_heartbeat(db: Connection, service: Service, name: str, capacity: Capacity) -> Row:
+async def record_heartbeat(
+    db: Connection, service: Service, name: str, capacity: Capacity
+) -> HostRow:
     """Record a host's heartbeat and capacity, and return its row.
 
     An unknown name registers a new host and a resource provider with the same ID.
     """
     now_us = service.now_us()
     row = await get_by_name(db, name)
-    reported = msgspec.to_builtins(capacity)
-    reported["traits"] = list(reported["traits"])
-    changes = {"heartbeat_us": now_us, "capacity": reported}
+    reported: HostCapacity = msgspec.to_builtins(capacity)
+    reported["traits"] = list(capacity.traits)
+    changes: Partial[HostRow] = {"heartbeat_us": now_us, "capacity": reported}
     if row is None:
         row = {
             "id": service.new_id(),
@@ -112,7 +116,8 @@ async def record_heartbeat(db: Connection, service: Service, name: str, capacity
             "updated_us": now_us,
             "version": "",
             "unknown_guests": [],
-            **changes,
+            "heartbeat_us": now_us,
+            "capacity": reported,
         }
         await rows.insert(db, TABLE, row)
         await _upsert_provider(db, service, row, capacity)
@@ -123,7 +128,9 @@ async def record_heartbeat(db: Connection, service: Service, name: str, capacity
     return {**row, **changes}
 
 
-async def _upsert_provider(db: Connection, service: Service, row: Row, capacity: Capacity) -> None:
+async def _upsert_provider(
+    db: Connection, service: Service, row: HostRow, capacity: Capacity
+) -> None:
     """Create or update a host's resource provider and inventories.
 
     Allocation ratios and reserved amounts set by an operator are preserved.
@@ -132,7 +139,7 @@ async def _upsert_provider(db: Connection, service: Service, row: Row, capacity:
     table = providers.provider
     provider_row = await rows.by_id(db, table, row["id"])
     if provider_row is None:
-        new_provider = {
+        new_provider: ProviderRow = {
             "id": row["id"],
             "name": row["name"],
             "generation": 1,
@@ -143,7 +150,10 @@ async def _upsert_provider(db: Connection, service: Service, row: Row, capacity:
         }
         await rows.insert(db, table, new_provider)
     else:
-        changes = {"generation": provider_row["generation"] + 1, "updated_us": now_us}
+        changes: Partial[ProviderRow] = {
+            "generation": provider_row["generation"] + 1,
+            "updated_us": now_us,
+        }
         await rows.update(db, table, row["id"], changes)
     inventories = {
         inventory_row["resource_class"]: inventory_row
@@ -152,11 +162,15 @@ async def _upsert_provider(db: Connection, service: Service, row: Row, capacity:
     for name, inventory in inventory_of(capacity).items():
         if inventory.total <= 0:
             continue
-        sizes = {"total": inventory.total, "max_unit": inventory.max_unit, "updated_us": now_us}
+        sizes: Partial[InventoryRow] = {
+            "total": inventory.total,
+            "max_unit": inventory.max_unit,
+            "updated_us": now_us,
+        }
         if name in inventories:
             await rows.update(db, providers.inventory, inventories[name]["id"], sizes)
             continue
-        new_inventory = {
+        new_inventory: InventoryRow = {
             "id": service.new_id(),
             "provider_id": row["id"],
             "resource_class": name,
@@ -165,36 +179,35 @@ async def _upsert_provider(db: Connection, service: Service, row: Row, capacity:
             "step_size": 1,
             "allocation_ratio": inventory.ratio,
             "used": 0,
-            **sizes,
+            "total": inventory.total,
+            "max_unit": inventory.max_unit,
+            "updated_us": now_us,
         }
         await rows.insert(db, providers.inventory, new_inventory)
     traits = providers.provider_trait
-    existing_traits = {
-        trait_row["trait"]
-        for trait_row in await rows.fetch_all(
-            db, sa.select(traits).where(traits.c.provider_id == row["id"])
-        )
-    }
-    for trait in sorted(set(capacity.traits) - existing_traits):
+    existing_traits = await rows.fetch_values(
+        db, sa.select(traits.c.trait).where(traits.c.provider_id == row["id"])
+    )
+    for trait in sorted(set(capacity.traits) - set(existing_traits)):
         await rows.insert(db, traits, {"provider_id": row["id"], "trait": trait})
 
 
-async def aggregates(db: Connection) -> list[Row]:
+async def aggregates(db: Connection) -> list[AggregateRow]:
     """Return all host aggregates."""
     return await rows.fetch_all(db, sa.select(AGGREGATES).order_by(AGGREGATES.c.number))
 
 
-def zone_of(aggregate_rows: list[Row], name: str) -> str:
+def zone_of(aggregate_rows: list[AggregateRow], name: str) -> str:
     """Return a host's availability zone according to its aggregates."""
     for aggregate in aggregate_rows:
         if name in aggregate["hosts"] and aggregate["metadata"].get(ZONE_KEY):
-            return str(aggregate["metadata"][ZONE_KEY])
+            return aggregate["metadata"][ZONE_KEY]
     return DEFAULT_ZONE
 
 
-async def zones(db: Connection) -> dict[str, list[Row]]:
+async def zones(db: Connection) -> dict[str, list[HostRow]]:
     """Return the hosts grouped by availability zone."""
-    by_zone: dict[str, list[Row]] = {}
+    by_zone: dict[str, list[HostRow]] = {}
     aggregate_rows = await aggregates(db)
     for row in await list_all(db):
         by_zone.setdefault(zone_of(aggregate_rows, row["name"]), []).append(row)
@@ -215,14 +228,13 @@ async def load_host_views(
             by_host.setdefault(name, []).append(aggregate["metadata"])
     traits: dict[str, set[str]] = {}
     if request_spec.required or request_spec.forbidden:
-        for provider_id, trait in (await db.execute(sa.select(providers.provider_trait))).all():
-            traits.setdefault(provider_id, set()).add(trait)
+        for row in await rows.fetch_all(db, sa.select(providers.provider_trait)):
+            traits.setdefault(row["provider_id"], set()).add(row["trait"])
     hypervisor_types: dict[str, str] = {}
     if filters.required_hypervisor(request_spec):
-        result = await db.execute(sa.select(TABLE.c.id, TABLE.c.capacity))
+        capacities = await rows.fetch_tuples(db, sa.select(TABLE.c.id, TABLE.c.capacity))
         hypervisor_types = {
-            name: str(host_capacity.get("hypervisor_type", ""))
-            for name, host_capacity in result.all()
+            host_id: capacity["hypervisor_type"] for host_id, capacity in capacities
         }
     now_us, outages = service.now_us(), service.database.outages
     no_traits: frozenset[str] = frozenset()
@@ -279,7 +291,7 @@ def _host_view_query() -> sa.Select[Any]:
 HOST_VIEW_QUERY = _host_view_query()
 
 
-async def usage(db: Connection, host_id: str) -> dict[str, Any]:
+async def usage(db: Connection, host_id: str) -> dict[str, InventoryRow]:
     """Return a host's inventory rows by resource class."""
     table = providers.inventory
     inventory_rows = await rows.fetch_all(
@@ -288,7 +300,7 @@ async def usage(db: Connection, host_id: str) -> dict[str, Any]:
     return {row["resource_class"]: row for row in inventory_rows}
 
 
-async def delete_provider(db: Connection, row: Row) -> None:
+async def delete_provider(db: Connection, row: HostRow) -> None:
     """Delete a host's resource provider and remove the host from all aggregates."""
     table = providers.provider
     await rows.delete(db, table, table.c.id == row["id"])

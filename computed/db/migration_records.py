@@ -7,27 +7,38 @@ import sqlalchemy as sa
 from computed.db import hosts
 from computed.service import Service
 from computed.tables import host as tables
+from computed.tables.host import MigrationRow
+from computed.tables.server import ServerRow
 from core.api.call import ApiRequest
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = tables.migration
 
 
 async def add(
-    db: Connection, service: Service, call: ApiRequest, server: Row, name: str, columns: Row
+    db: Connection,
+    service: Service,
+    call: ApiRequest,
+    server: ServerRow,
+    name: str,
+    columns: Partial[MigrationRow],
 ) -> None:
-    """Record the start of a migration; `columns` set its kind, target and flavors."""
+    """Record the start of a migration; `columns` override the defaults."""
     now_us = service.now_us()
-    row = {
+    row: MigrationRow = {
         "id": name,
         "number": await hosts.next_number(db, TABLE),
         "server_id": server["id"],
         "project_id": call.identity.project_id,
         "user_id": call.identity.user_id,
+        "kind": "migration",
         "status": "pre-migrating",
         "source": server["host"],
+        "target": None,
+        "old_flavor_id": server["flavor_id"],
+        "new_flavor_id": server["flavor_id"],
         "created_us": now_us,
         "updated_us": now_us,
         **columns,
@@ -40,7 +51,7 @@ async def set_status(db: Connection, service: Service, migration_id: str, status
     await rows.update(db, TABLE, migration_id, {"status": status, "updated_us": service.now_us()})
 
 
-async def get_unconfirmed(db: Connection, server_id: str) -> Row | None:
+async def get_unconfirmed(db: Connection, server_id: str) -> MigrationRow | None:
     """Return a server's migration that awaits confirmation or revert, if any."""
     conditions = (TABLE.c.server_id == server_id, TABLE.c.status == "finished")
     return await rows.fetch_one(

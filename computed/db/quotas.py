@@ -10,10 +10,10 @@ import sqlalchemy as sa
 from computed.db import servers
 from computed.tables import flavor as flavors
 from computed.tables import host as tables
+from computed.tables.server_json import EmbeddedFlavor
 from core.api.fault import Fault
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 DEFAULTS = {
     "instances": 10,
@@ -65,26 +65,21 @@ async def get_usage(db: Connection, project_id: str, user_id: str = "") -> dict[
         where.append(table.c.user_id == user_id)
     resize = (jobs.c.subject_id == table.c.id) & (jobs.c.kind == "server.resize")
     sizes = sa.select(table.c.flavor, table.c.old_flavor, jobs.c.parameters)
-    server_rows = await rows.fetch_all(
+    server_rows = await rows.fetch_tuples(
         db, sizes.select_from(table.outerjoin(jobs, resize)).where(*where)
     )
+    # Each server has its current flavor, and possibly an old or a pending one.
+    server_flavors: list[list[EmbeddedFlavor]] = [
+        [flavor for flavor in (current, old, (job or {}).get("flavor")) if flavor]
+        for current, old, job in server_rows
+    ]
     groups = tables.server_group
     return {
         "instances": len(server_rows),
-        "cores": sum(_largest(row, "vcpus") for row in server_rows),
-        "ram": sum(_largest(row, "ram_mb") for row in server_rows),
+        "cores": sum(max(flavor["vcpus"] for flavor in held) for held in server_flavors),
+        "ram": sum(max(flavor["ram_mb"] for flavor in held) for held in server_flavors),
         "server_groups": await rows.count(db, groups, groups.c.project_id == project_id),
     }
-
-
-def _largest(row: Row, name: str) -> int:
-    """Return the largest value among a server's current, old and pending flavors.
-
-    This function is pure.
-    """
-    pending_flavor = (row["parameters"] or {}).get("flavor")
-    sizes = (row["flavor"], row["old_flavor"], pending_flavor)
-    return max(int(flavor[name]) for flavor in sizes if flavor)
 
 
 async def count_keypairs(db: Connection, user_id: str) -> int:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Unpack
 
 import sqlalchemy as sa
 
@@ -14,13 +13,16 @@ from computed.service import Service
 from computed.states import action_conflict
 from computed.tables import job as job_tables
 from computed.tables import server as tables
+from computed.tables.server import ActionRow, DiskRow, NicRow, ServerRow
+from computed.tables.server_json import ActionEvent
 from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.fault import conflict
-from core.jobs.queue import Job, JobQueue, Requester
+from core.errors import NotFound, Refused
+from core.jobs.queue import Job, JobQueue, JobRow, Requester
 from core.sql import rows
 from core.sql.database import Connection, after_commit, changed, record_event
-from core.sql.rows import Row
+from core.sql.table import Partial, R
 
 TABLE = tables.server
 DISKS = tables.disk
@@ -36,7 +38,7 @@ EVENTS_MAX = 50
 USAGE_COLUMNS = frozenset({"deleted_us", "flavor", "launched_us", "vm_state"})
 
 
-async def get(db: Connection, server_id: str) -> Row:
+async def get(db: Connection, server_id: str) -> ServerRow:
     """Return an undeleted server without any access check, or raise Fault 404."""
     row = await rows.by_id(db, TABLE, server_id)
     if row is None or row["deleted_us"]:
@@ -44,9 +46,30 @@ async def get(db: Connection, server_id: str) -> Row:
     return row
 
 
-async def get_disks(db: Connection, *server_ids: str) -> list[Row]:
+async def get_disks(db: Connection, *server_ids: str) -> list[DiskRow]:
     """Return the disks of the given servers in order of position."""
     return await rows.filter_in(db, DISKS, "server_id", server_ids, "position", "created_us")
+
+
+def volume_id_of(disk: DiskRow) -> str:
+    """Return the ID of a disk's volume, or raise NotFound if the disk is not claimed yet."""
+    if disk["volume_id"] is None:
+        raise NotFound("NoVolume", f"disk {disk['id']} has no volume")
+    return disk["volume_id"]
+
+
+def attachment_id_of(disk: DiskRow) -> str:
+    """Return the ID of a disk's attachment, or raise NotFound if the disk is not claimed yet."""
+    if disk["attachment_id"] is None:
+        raise NotFound("NoAttachment", f"disk {disk['id']} has no attachment")
+    return disk["attachment_id"]
+
+
+def host_of(server: ServerRow) -> str:
+    """Return the name of a server's host, or raise Refused if the server has none."""
+    if server["host"] is None:
+        raise Refused("NoHost", f"server {server['id']} has no host")
+    return server["host"]
 
 
 async def detaching_disk_ids(db: Connection, server_id: str) -> set[str]:
@@ -54,16 +77,16 @@ async def detaching_disk_ids(db: Connection, server_id: str) -> set[str]:
     table = JOBS.table
     kinds = table.c.kind.in_(("disk.detach", "disk.drop"))
     query = sa.select(table.c.parameters).where(table.c.subject_id == server_id, kinds)
-    job_params = [row["parameters"] for row in await rows.fetch_all(db, query)]
+    job_params = await rows.fetch_values(db, query)
     return {str(params.get("part_id") or params.get("disk_id")) for params in job_params}
 
 
-async def get_nics(db: Connection, *server_ids: str) -> list[Row]:
+async def get_nics(db: Connection, *server_ids: str) -> list[NicRow]:
     """Return the interfaces of the given servers in order of position."""
     return await rows.filter_in(db, NICS, "server_id", server_ids, "position", "created_us")
 
 
-async def get_interfaces(db: Connection, service: Service, *server_ids: str) -> list[Row]:
+async def get_interfaces(db: Connection, service: Service, *server_ids: str) -> list[NicRow]:
     """Return the servers' interfaces for display, with their current network names."""
     nic_rows = await get_nics(db, *server_ids)
     names = await service.networks.network_names(db, {row["network_id"] for row in nic_rows})
@@ -77,7 +100,9 @@ def notify_host(db: Connection, service: Service, host: str | None) -> None:
     after_commit(db, f"host {host}", partial(service.desired_state_changed.wake, host))
 
 
-async def update(db: Connection, service: Service, server_id: str, **columns: Any) -> None:
+async def update(
+    db: Connection, service: Service, server_id: str, **columns: Unpack[Partial[ServerRow]]
+) -> None:
     """Update a server's columns and `updated_us`, and notify its host.
 
     If the update changes the server's host, only the new host is notified.
@@ -90,13 +115,14 @@ async def update(db: Connection, service: Service, server_id: str, **columns: An
     notify_host(db, service, host)
 
 
-def power_request_columns(row: Row, power: str, command: str = "", argument: str = "") -> Row:
+def power_request_columns(
+    row: ServerRow, power: str, command: str = "", argument: str = ""
+) -> Partial[ServerRow]:
     """Return the server columns that set the desired power state to `power`.
 
     `command` queues a one-time action, such as a reboot, which the host runs even if the guest is
     already in that power state. This function is pure.
     """
-    columns: Row = {"power": power}
     # The host remembers completed commands even if this database was restored from an older backup.
     number = max(row["command_number"], row["observed_command"])
     pending = [entry for entry in row["commands"] if entry["id"] > row["observed_command"]]
@@ -105,17 +131,17 @@ def power_request_columns(row: Row, power: str, command: str = "", argument: str
     if command:
         number += 1
         pending.append({"id": number, "kind": command, "argument": argument})
-    return {**columns, "commands": pending, "command_number": number}
+    return {"power": power, "commands": pending, "command_number": number}
 
 
-def check_state(row: Row, action: str) -> None:
+def check_state(row: ServerRow, action: str) -> None:
     """Raise Fault 409 if the server's state does not allow the action."""
     fault = action_conflict(action, row["vm_state"], row["task_state"], row["id"])
     if fault is not None:
         raise fault
 
 
-def check_unlocked(call: ApiRequest, row: Row) -> None:
+def check_unlocked(call: ApiRequest, row: ServerRow) -> None:
     """Raise Fault 409 if the server is locked and the caller may not override it."""
     if row["locked"] and not call.is_allowed(
         "os_compute_api:os-lock-server:unlock:unlock_override"
@@ -123,7 +149,7 @@ def check_unlocked(call: ApiRequest, row: Row) -> None:
         raise conflict(f"Instance {row['id']} is locked")
 
 
-def is_built(row: Row) -> bool:
+def is_built(row: ServerRow) -> bool:
     """Return True if a server has ever launched, or its host is meant to have its guest defined.
 
     The resources of a failed server are released only if this returns False. This function is pure.
@@ -131,10 +157,11 @@ def is_built(row: Row) -> bool:
     return bool(row["launched_us"] or row["present"])
 
 
-def check_on_host(row: Row) -> None:
-    """Raise Fault 409 if the server has no host or was never built."""
+def check_on_host(row: ServerRow) -> str:
+    """Return the server's host, or raise Fault 409 if it has none or was never built."""
     if not (row["host"] and is_built(row)):
         raise conflict(f"Instance {row['id']} is not ready")
+    return row["host"]
 
 
 async def record_action_start(
@@ -154,7 +181,7 @@ async def record_action_start(
     now_us = service.now_us()
     action_id = service.new_id()
     events = [] if not event else [started_event(event, now_us)]
-    row = {
+    row: ActionRow = {
         "id": action_id,
         "server_id": server_id,
         "request_id": call.request_id or f"req-{service.new_id()}",
@@ -170,7 +197,7 @@ async def record_action_start(
     return action_id
 
 
-def started_event(event: str, now_us: int) -> Row:
+def started_event(event: str, now_us: int) -> ActionEvent:
     """Return the record of an event that has started but not finished."""
     return {
         "event": event,
@@ -194,7 +221,7 @@ async def record_action_finish(
         event_name = f"{row['action']} failed" if error else row["action"]
         record_event(db, "server", event_name, {"id": row["server_id"]})
     now_us = service.now_us()
-    events = [
+    events: list[ActionEvent] = [
         event
         if event["finish_us"]
         else {
@@ -206,7 +233,7 @@ async def record_action_finish(
         }
         for event in row["events"]
     ]
-    changes: Row = {"events": events[-EVENTS_MAX:], "updated_us": now_us}
+    changes: Partial[ActionRow] = {"events": events[-EVENTS_MAX:], "updated_us": now_us}
     if error:
         changes["message"] = "Error"
     await rows.update(db, ACTIONS, action_id, changes)
@@ -241,7 +268,7 @@ async def add_job(
 
 
 async def add_followup_job(
-    db: Connection, service: Service, parent_job: Row, kind: str, **parameters: Any
+    db: Connection, service: Service, parent_job: JobRow, kind: str, **parameters: Any
 ) -> None:
     """Add a job with the same server and requester as the job row `parent_job`."""
     requester = Requester(parent_job["project_id"], parent_job["user_id"], parent_job["request_id"])
@@ -265,9 +292,9 @@ async def start_action(
     db: Connection,
     service: Service,
     call: RequestContext,
-    row: Row,
+    row: ServerRow,
     action: ActionStart,
-    columns: Row | None = None,
+    columns: Partial[ServerRow] | None = None,
     **parameters: Any,
 ) -> None:
     """Start an action by recording it, setting the task state and adding its job.
@@ -279,7 +306,8 @@ async def start_action(
     """
     event = f"compute_{action.action.replace('-', '_')}"
     action_id = await record_action_start(db, service, call, row["id"], action.action, event=event)
-    await update(db, service, row["id"], task_state=action.task_state, **(columns or {}))
+    changes: Partial[ServerRow] = {"task_state": action.task_state}
+    await update(db, service, row["id"], **(changes | (columns or {})))
     parameters |= {"action_id": action_id, "task": action.task_state, "was": row["vm_state"]}
     deadline_s = action.deadline_s + max(
         0, image_properties.shutdown_timeout_s(row) - image_properties.SHUTDOWN_TIMEOUT_S
@@ -289,15 +317,12 @@ async def start_action(
     )
 
 
-async def list_on_host(db: Connection, host: str) -> list[Row]:
+async def list_on_host(db: Connection, host: str) -> list[ServerRow]:
     """Return the undeleted servers on a host."""
     query = sa.select(TABLE).where(TABLE.c.host == host, TABLE.c.deleted_us == 0)
     return await rows.fetch_all(db, query.order_by(TABLE.c.number))
 
 
-async def get_project_ids(db: Connection, ids: Sequence[str]) -> dict[str, str]:
-    """Return a mapping from server ID to project ID."""
-    server_rows = await rows.fetch_all(
-        db, sa.select(TABLE.c.id, TABLE.c.project_id).where(TABLE.c.id.in_(ids))
-    )
-    return {row["id"]: row["project_id"] for row in server_rows}
+def select_columns(row_type: type[R]) -> sa.Select[*tuple[Any, ...]]:
+    """Return a query for the server columns that are the keys of `row_type`."""
+    return sa.select(*(TABLE.c[name] for name in row_type.__annotations__))

@@ -11,14 +11,14 @@ import logging
 
 from computed.db import servers
 from computed.service import Service
+from computed.tables.server import ServerRow
 from core.errors import Corrupt
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.compute")
 
 
-async def store(db: Connection, service: Service, server: Row, **passwords: str) -> None:
+async def store(db: Connection, service: Service, server: ServerRow, **passwords: str) -> None:
     """Encrypt and store passwords and a new random seed for a server's config drive.
 
     `passwords` holds `admin_pass` or `rescue_pass`. Nothing is stored for a server without a config
@@ -26,14 +26,14 @@ async def store(db: Connection, service: Service, server: Row, **passwords: str)
     """
     if not server["config_drive"]:
         return
-    stored = dict(server.get("drive_secrets") or {})
+    stored = dict(server["drive_secrets"] or {})
     for name, value in {**passwords, "seed": service.env.random_bytes(32).hex()}.items():
         ciphertext = service.vault.encrypt(_vault_name(server, name), value)
         stored[name] = base64.b64encode(ciphertext).decode()
     await servers.update(db, service, server["id"], drive_secrets=stored)
 
 
-def decrypt(service: Service, server: Row) -> dict[str, str]:
+def decrypt(service: Service, server: ServerRow) -> dict[str, str]:
     """Return a server's decrypted secrets by name.
 
     A secret that cannot be decrypted is logged and omitted, so that the server can still start.
@@ -47,5 +47,5 @@ def decrypt(service: Service, server: Row) -> dict[str, str]:
     return secrets
 
 
-def _vault_name(server: Row, name: str) -> str:
+def _vault_name(server: ServerRow, name: str) -> str:
     return f"server/{server['id']}/{name}"

@@ -11,9 +11,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import Any
 
-from core.sql.rows import Row
+from computed.tables.server import ServerRow
 
 TRUE_VALUES = frozenset({"yes", "y", "true", "t", "1", "on"})
 SHUTDOWN_TIMEOUT_S = 60
@@ -43,7 +42,7 @@ PC, Q35 = "pc", "q35"
 IDE_MAX = 4  # IDE disks on a `pc` machine; `q35` has none.
 
 
-def unsupported_hardware(properties: Mapping[str, Any]) -> str:
+def unsupported_hardware(properties: Mapping[str, str]) -> str:
     """Return the first unsupported property as `name=value`, or an empty string."""
     machine_type = properties.get("hw_machine_type")
     if machine_type and not MACHINE_TYPE_PATTERN.fullmatch(str(machine_type)):
@@ -62,7 +61,7 @@ def unsupported_hardware(properties: Mapping[str, Any]) -> str:
     )
 
 
-def _hardware(properties: Mapping[str, Any], name: str) -> str:
+def _hardware(properties: Mapping[str, str], name: str) -> str:
     """Return a hardware property's value if it is supported, otherwise the default.
 
     Servers created before validation existed may have unsupported values.
@@ -71,12 +70,12 @@ def _hardware(properties: Mapping[str, Any], name: str) -> str:
     return value if value in supported else supported[0]
 
 
-def disk_bus(properties: Mapping[str, Any]) -> str:
+def disk_bus(properties: Mapping[str, str]) -> str:
     """Return the default bus for a guest's disks."""
     return _hardware(properties, "hw_disk_bus")
 
 
-def cdrom_bus(properties: Mapping[str, Any]) -> str:
+def cdrom_bus(properties: Mapping[str, str]) -> str:
     """Return the bus for the config drive and other CD-ROMs.
 
     Nova's defaults are IDE on `pc` and SATA on `q35`. Debian's cloud kernel has no SATA driver, so
@@ -91,52 +90,52 @@ def cdrom_bus(properties: Mapping[str, Any]) -> str:
     return "scsi" if has_virtio else "sata"
 
 
-def is_windows(properties: Mapping[str, Any]) -> bool:
+def is_windows(properties: Mapping[str, str]) -> bool:
     """Return True if the image property `os_type` is `windows`."""
     return str(properties.get("os_type", "")).lower() == "windows"
 
 
-def interface_model(properties: Mapping[str, Any]) -> str:
+def interface_model(properties: Mapping[str, str]) -> str:
     """Return the guest's network card model."""
     return _hardware(properties, "hw_vif_model")
 
 
-def has_uefi(properties: Mapping[str, Any]) -> bool:
+def has_uefi(properties: Mapping[str, str]) -> bool:
     """Return True if the guest boots with UEFI."""
     return _hardware(properties, "hw_firmware_type") == "uefi"
 
 
-def machine(properties: Mapping[str, Any]) -> str:
+def machine(properties: Mapping[str, str]) -> str:
     """Return the guest's chipset, `pc` or `q35`."""
     match = MACHINE_TYPE_PATTERN.fullmatch(str(properties.get("hw_machine_type") or PC))
     return Q35 if match and match[1] == Q35 else PC
 
 
-def too_many_ide(properties: Mapping[str, Any], buses: Iterable[str]) -> bool:
+def too_many_ide(properties: Mapping[str, str], buses: Iterable[str]) -> bool:
     """Return True if `buses` has more IDE disks than the machine type supports."""
     limit = 0 if machine(properties) == Q35 else IDE_MAX
     return sum(bus == "ide" for bus in buses) > limit
 
 
-def has_agent(server: Row) -> bool:
+def has_agent(server: ServerRow) -> bool:
     """Return True if the server's image declares a QEMU guest agent."""
     value = str(server["image"].get("properties", {}).get("hw_qemu_guest_agent", ""))
     return value.lower() in TRUE_VALUES
 
 
-def requires_quiesce(server: Row) -> bool:
+def requires_quiesce(server: ServerRow) -> bool:
     """Return True if the image property `os_require_quiesce` is set."""
     value = server["image"].get("properties", {}).get("os_require_quiesce", "")
     return str(value).lower() in TRUE_VALUES
 
 
-def shutdown_timeout_s(server: Row) -> int:
+def shutdown_timeout_s(server: ServerRow) -> int:
     """Return the number of seconds that a guest may take to shut down."""
     value = str(server["image"].get("properties", {}).get("os_shutdown_timeout", ""))
     return int(value) if value.isdecimal() and len(value) < 5 else SHUTDOWN_TIMEOUT_S
 
 
-def admin_user(server: Row) -> str:
+def admin_user(server: ServerRow) -> str:
     """Return the name of the guest account whose password `changePassword` sets."""
     properties = server["image"].get("properties", {})
     default = "Administrator" if properties.get("os_type") == "windows" else "root"

@@ -16,7 +16,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from computed.create import local_disks
-from core.sql.rows import Row
+from computed.tables.server import DiskRow, NicRow, ServerRow
+from core.json_types import JsonObject
 from networkd.contract import Subnet
 
 OPENSTACK_VERSIONS = (
@@ -76,29 +77,31 @@ class MetadataInputs(NamedTuple):
     subnets.
     """
 
-    server: Row
-    disks: list[Row]
-    nics: list[Row]
+    server: ServerRow
+    disks: list[DiskRow]
+    nics: list[NicRow]
     addresses: Mapping[str, Sequence[tuple[str, Subnet]]]
 
 
-def user_data_of(server: Row) -> bytes | None:
+def user_data_of(server: ServerRow) -> bytes | None:
     """Return the server's decoded user data, or None if it has none."""
     encoded = server["user_data"]
     return base64.b64decode(encoded) if encoded else None
 
 
-def _filter_by_version(entries: Mapping[str, Any], version: str, since: Mapping[str, str]) -> Row:
+def _filter_by_version(
+    entries: Mapping[str, Any], version: str, since: Mapping[str, str]
+) -> JsonObject:
     return {name: value for name, value in entries.items() if since.get(name, "") <= version}
 
 
-def meta_data(inputs: MetadataInputs, version: str, seed: bytes) -> dict[str, Any]:
+def meta_data(inputs: MetadataInputs, version: str, seed: bytes) -> JsonObject:
     """Return the contents of `meta_data.json` for an OpenStack metadata version, such as `latest`.
 
     `seed` is SEED_BYTES random bytes, which the guest receives as `random_seed`.
     """
     server = inputs.server
-    body: dict[str, Any] = {
+    body: JsonObject = {
         "uuid": server["id"],
         "name": server["name"],
         "hostname": server["hostname"],
@@ -127,9 +130,9 @@ def meta_data(inputs: MetadataInputs, version: str, seed: bytes) -> dict[str, An
     return _filter_by_version(body, version, OPENSTACK_SINCE)
 
 
-def tagged_devices(disks: list[Row], nics: list[Row]) -> list[dict[str, Any]]:
+def tagged_devices(disks: list[DiskRow], nics: list[NicRow]) -> list[JsonObject]:
     """Return the metadata entries of the disks and interfaces that have a tag."""
-    disk_entries: list[dict[str, Any]] = [
+    disk_entries: list[JsonObject] = [
         {
             "type": "disk",
             "bus": "none",
@@ -155,12 +158,12 @@ def tagged_devices(disks: list[Row], nics: list[Row]) -> list[dict[str, Any]]:
     ]
 
 
-def network_data(inputs: MetadataInputs) -> dict[str, Any]:
+def network_data(inputs: MetadataInputs) -> JsonObject:
     """Return `network_data.json`: the links, and how each address is configured.
 
     An address is either obtained automatically or set statically.
     """
-    links, networks = list[Row](), list[Row]()
+    links, networks = list[JsonObject](), list[JsonObject]()
     services: dict[str, None] = {}
     for row in inputs.nics:
         if not row["port_id"] or not row["mac"]:  # An interface loses its MAC when it detaches.
@@ -188,12 +191,12 @@ def network_data(inputs: MetadataInputs) -> dict[str, Any]:
     return {"links": links, "networks": networks, "services": nameservers(services)}
 
 
-def nameservers(addresses: Iterable[str]) -> list[Row]:
+def nameservers(addresses: Iterable[str]) -> list[JsonObject]:
     """Convert DNS server addresses to entries of a `services` list in `network_data.json`."""
     return [{"type": "dns", "address": address} for address in addresses]
 
 
-def address_config(address: str, subnet: Subnet) -> Row:
+def address_config(address: str, subnet: Subnet) -> JsonObject:
     """Return how a guest configures an address, in Nova's `network_data.json` format."""
     kind, mode = f"ipv{subnet.ip_version}", subnet.ipv6_address_mode or subnet.ipv6_ra_mode
     if mode:
@@ -213,7 +216,7 @@ def address_config(address: str, subnet: Subnet) -> Row:
     }
 
 
-def route(destination: str, gateway: str) -> Row:
+def route(destination: str, gateway: str) -> JsonObject:
     """Return a route in the `network_data.json` format."""
     network = ipaddress.ip_network(destination)
     return {
@@ -238,7 +241,7 @@ def openstack_files(
     return _filter_by_version(files, version, OPENSTACK_SINCE)
 
 
-def block_device_mapping(server: Row, disks: list[Row]) -> dict[str, str]:
+def block_device_mapping(server: ServerRow, disks: list[DiskRow]) -> dict[str, str]:
     """Return EC2's device names. cloud-init finds the ephemeral and swap disks through them."""
     root = server["root_device"]
     by_name = local_disks.ephemeral_disks(disks)
@@ -250,7 +253,7 @@ def block_device_mapping(server: Row, disks: list[Row]) -> dict[str, str]:
     return {"ami": root, "root": f"/dev/{root}", **paths}
 
 
-def ec2_tree(inputs: MetadataInputs, version: str) -> dict[str, Any]:
+def ec2_tree(inputs: MetadataInputs, version: str) -> JsonObject:
     """Return the EC2 `meta-data/` tree for an EC2 metadata version, as nested dictionaries."""
     server, nics = inputs.server, inputs.nics
     local, public = "", ""
@@ -259,7 +262,7 @@ def ec2_tree(inputs: MetadataInputs, version: str) -> dict[str, Any]:
             if ipaddress.ip_address(address["addr"]).version == 4:
                 local = local or (address["addr"] if address["type"] == "fixed" else "")
                 public = public or (address["addr"] if address["type"] == "floating" else "")
-    tree: dict[str, Any] = {
+    tree: JsonObject = {
         "ami-id": f"ami-{server['image_id'][:8]:0>8}",
         "ami-launch-index": server["launch_index"],
         "ami-manifest-path": "FIXME",
@@ -281,7 +284,7 @@ def ec2_tree(inputs: MetadataInputs, version: str) -> dict[str, Any]:
     return _filter_by_version(tree, version, EC2_SINCE)
 
 
-def listing(tree: dict[str, Any]) -> str:
+def listing(tree: JsonObject) -> str:
     """Return an EC2-style directory listing.
 
     Keys are listed as `0=name`, and directories end with a slash.
@@ -295,7 +298,7 @@ def listing(tree: dict[str, Any]) -> str:
     return "\n".join(lines)
 
 
-def ec2_entry(tree: dict[str, Any], segments: list[str]) -> bytes | None:
+def ec2_entry(tree: JsonObject, segments: list[str]) -> bytes | None:
     """Return the content at a path below `meta-data`, or None if it does not exist."""
     node: Any = tree
     for segment in segments:

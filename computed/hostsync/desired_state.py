@@ -29,8 +29,8 @@ from computed.guest.metadata import MetadataInputs
 from computed.hostsync import sent_state
 from computed.jobs import devices
 from computed.service import Service
+from computed.tables.server import DiskRow, NicRow, ServerRow
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.compute")
 
@@ -38,17 +38,17 @@ SECOND_US = 1_000_000
 GIB = 1 << 30
 
 
-def disk_of(row: Row, boot_index: int) -> Disk:
+def disk_of(row: DiskRow, boot_index: int) -> Disk:
     """Convert a disk row that has connection details to a `Disk`."""
-    data = row["connection"]
+    data = row["connection"] or {}
     return Disk(
-        volume_id=row["volume_id"],
-        attachment_id=row["attachment_id"],
+        volume_id=servers.volume_id_of(row),
+        attachment_id=servers.attachment_id_of(row),
         device=row["device"].removeprefix("/dev/"),
-        export=str(data.get("export", "")),
-        unix_socket=str(data.get("unix_socket") or ""),
-        host=str(data.get("host") or ""),
-        port=int(data.get("port") or 0),
+        export=data.get("export", ""),
+        unix_socket=data.get("unix_socket") or "",
+        host=data.get("host") or "",
+        port=data.get("port") or 0,
         size_bytes=row["size_gb"] * GIB,
         read_only=bool(data.get("read_only")),
         boot_index=boot_index,
@@ -59,9 +59,9 @@ def disk_of(row: Row, boot_index: int) -> Disk:
     )
 
 
-def disks_of(server: Row, disks: list[Row]) -> tuple[Disk, ...]:
+def disks_of(server: ServerRow, disks: list[DiskRow]) -> tuple[Disk, ...]:
     """Return a guest's connected disks; during a rescue, the rescue disk boots."""
-    rescue_id = (server["rescue"] or {}).get("disk_id")
+    rescue_id = server["rescue"]["disk_id"] if server["rescue"] else None
     usable = [row for row in disks if row["connection"] and row["attachment_id"]]
     if rescue_id is None:
         usable = [row for row in usable if row["source"] != "rescue"]
@@ -71,10 +71,11 @@ def disks_of(server: Row, disks: list[Row]) -> tuple[Disk, ...]:
     return (*(disk_of(row, 0) for row in rescue_disks), *(disk_of(row, -1) for row in others))
 
 
-def interface_of(row: Row, model: str) -> Interface:
+def interface_of(row: NicRow, model: str) -> Interface:
     """Convert an interface row that has a port to an `Interface`."""
-    tap = "tap" + row["port_id"][:11]
-    return Interface(row["port_id"], row["mac"], tap, row["mtu"], model, row["tag"] or "")
+    port_id = row["port_id"]
+    assert port_id is not None
+    return Interface(port_id, row["mac"], "tap" + port_id[:11], row["mtu"], model, row["tag"] or "")
 
 
 def domain_of(inputs: MetadataInputs) -> Domain:
@@ -164,13 +165,13 @@ async def load_for_host(db: Connection, service: Service, host: str) -> DesiredH
     """
     server_rows = await servers.list_on_host(db, host)
     ids = [row["id"] for row in server_rows]
-    disks: dict[str, list[Row]] = {}
-    nics: dict[str, list[Row]] = {}
+    disks: dict[str, list[DiskRow]] = {}
+    nics: dict[str, list[NicRow]] = {}
     if ids:
-        for row in await servers.get_disks(db, *ids):
-            disks.setdefault(row["server_id"], []).append(row)
-        for row in await servers.get_nics(db, *ids):
-            nics.setdefault(row["server_id"], []).append(row)
+        for disk in await servers.get_disks(db, *ids):
+            disks.setdefault(disk["server_id"], []).append(disk)
+        for nic in await servers.get_nics(db, *ids):
+            nics.setdefault(nic["server_id"], []).append(nic)
     # Only config drives need subnets here; other guests query the metadata service.
     config_drive_nics = [
         nic for row in server_rows if row["config_drive"] for nic in nics.get(row["id"], ())

@@ -11,9 +11,11 @@ from computed.db import hosts, servers
 from computed.hostsync import desired_state, sent_state
 from computed.jobs import devices
 from computed.service import Service
+from computed.tables.host import HostRow
+from computed.tables.server import ServerRow
 from core.sql import rows
 from core.sql.database import Connection, after_commit
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 log = logging.getLogger("ringstack.compute")
 
@@ -21,7 +23,7 @@ HEARTBEAT_EVERY_US = 4_000_000
 FAULT_CHARS = 1000
 
 
-def observed_columns(observed: Observed) -> Row:
+def observed_columns(observed: Observed) -> Partial[ServerRow]:
     """Return the server columns that store the guest state reported by the server's host."""
     return {
         "observed_power": observed.power,
@@ -32,7 +34,7 @@ def observed_columns(observed: Observed) -> Row:
     }
 
 
-def guest_shutdown_columns(row: Row) -> Row:
+def guest_shutdown_columns(row: ServerRow) -> Partial[ServerRow]:
     """Return the column updates that mark a server as stopped after its guest shut itself down.
 
     Return an empty dict if the server is not active, a task or command is pending, or the guest did
@@ -57,7 +59,7 @@ async def apply_report(db: Connection, service: Service, host: str, report: Host
         )
         columns = observed_columns(observed)
         columns["observed_command"] = max(columns["observed_command"], row["observed_command"])
-        if any(row[name] != value for name, value in columns.items()):
+        if row | columns != row:
             await rows.update(db, servers.TABLE, row["id"], columns)
             after_commit(
                 db, f"server {row['id']}", partial(service.observed_state_changed.wake, row["id"])
@@ -72,7 +74,7 @@ async def apply_report(db: Connection, service: Service, host: str, report: Host
 
 
 async def _reconcile_sent_state(
-    db: Connection, service: Service, host: Row, report: HostReport, server_ids: set[str]
+    db: Connection, service: Service, host: HostRow, report: HostReport, server_ids: set[str]
 ) -> None:
     """Update the record of the servers and devices sent to a host, using its report.
 
@@ -93,7 +95,7 @@ async def _reconcile_sent_state(
         await rows.update(db, hosts.TABLE, host["id"], {"unknown_guests": unknown_guests})
 
 
-def _is_first_idle_report(host: Row, report: HostReport) -> bool:
+def _is_first_idle_report(host: HostRow, report: HostReport) -> bool:
     """Return True if this is the host's first idle report for a version of its desired state.
 
     A report is idle if the host agent has no work in progress. It is the first if its version
@@ -114,6 +116,6 @@ async def needs_write(db: Connection, service: Service, host: str, report: HostR
         observed = observed_by_id.get(server_row["id"]) or Observed(
             server_row["id"], ABSENT, command_done=server_row["observed_command"]
         )
-        if any(server_row[name] != value for name, value in observed_columns(observed).items()):
+        if server_row | observed_columns(observed) != server_row:
             return True
     return False

@@ -14,6 +14,7 @@ import msgspec
 from computed.contract import ABSENT, DesiredHostState, DesiredServer, HostReport
 from computed.service import Service
 from computed.tables import host as tables
+from computed.tables.host import SentStateRow
 from core.sql import rows
 from core.sql.database import Connection
 
@@ -72,12 +73,17 @@ async def record_sent(db: Connection, service: Service, desired: DesiredHostStat
     sent = await load_for_host(db, desired.host)
     for server in _unrecorded_servers(desired, sent):
         devices = sorted(server.device_ids | sent.get(server.server_id, set()))
-        key = {"host": desired.host, "server_id": server.server_id}
         if server.server_id in sent:
             conditions = (TABLE.c.host == desired.host, TABLE.c.server_id == server.server_id)
             await rows.update_where(db, TABLE, {"devices": devices}, *conditions)
         else:
-            await rows.insert(db, TABLE, {"id": service.new_id(), **key, "devices": devices})
+            row: SentStateRow = {
+                "id": service.new_id(),
+                "host": desired.host,
+                "server_id": server.server_id,
+                "devices": devices,
+            }
+            await rows.insert(db, TABLE, row)
     # Clear the version of the host's last idle report, so that the next one is processed.
     await rows.update_where(db, tables.host, {"version": ""}, tables.host.c.name == desired.host)
 

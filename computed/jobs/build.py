@@ -13,12 +13,14 @@ from computed.jobs import devices
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action, is_on
 from computed.service import Service
 from computed.tables import host as tables
+from computed.tables.server import ServerRow
+from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 
-async def build(service: Service, job_row: Row) -> Finish:
+async def build(service: Service, job_row: JobRow) -> Finish:
     """Build a scheduled server and wait until its guest is running."""
     job = ServerJob(service, job_row)
     row = await job.server()
@@ -30,9 +32,8 @@ async def build(service: Service, job_row: Row) -> Finish:
             power_columns = servers.power_request_columns(
                 await servers.get(db, row["id"]), RUNNING, "start"
             )
-            await servers.update(
-                db, service, row["id"], present=True, task_state="spawning", **power_columns
-            )
+            power_columns |= {"present": True, "task_state": "spawning"}
+            await servers.update(db, service, row["id"], **power_columns)
 
         await devices.connect_disks(job, row["host"], start)
         row = await job.server()
@@ -41,7 +42,11 @@ async def build(service: Service, job_row: Row) -> Finish:
 
     async def finish(db: Connection) -> None:
         now_us = service.now_us()
-        columns: Row = {"launched_us": now_us, "terminated_us": None, "progress": 100}
+        columns: Partial[ServerRow] = {
+            "launched_us": now_us,
+            "terminated_us": None,
+            "progress": 100,
+        }
         if await finish_action(job, db, states.ACTIVE, **columns):
             await devices.complete_attachments(db, service, job.server_id)
 
@@ -60,7 +65,7 @@ async def claim_deferred_devices(job: ServerJob) -> None:
             await devices.claim(db, job.service, await servers.get(db, job.server_id))
 
 
-async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Put the server in ERROR and add a job that releases its host and resources."""
     job = ServerJob(service, job_row)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
@@ -80,7 +85,7 @@ async def on_failure(service: Service, db: Connection, job_row: Row, reason: str
     await servers.add_followup_job(db, service, job_row, "server.scrub")
 
 
-async def clean_up_failed_build(service: Service, job_row: Row) -> Finish:
+async def clean_up_failed_build(service: Service, job_row: JobRow) -> Finish:
     """Release the volumes, ports and host claims of a server whose build failed."""
     job = ServerJob(service, job_row)
     row = await job.server()
@@ -98,7 +103,7 @@ async def clean_up_failed_build(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def delete(service: Service, job_row: Row) -> Finish:
+async def delete(service: Service, job_row: JobRow) -> Finish:
     """Remove a server from its host and release all its resources."""
     job = ServerJob(service, job_row)
     row = await job.wait_until_absent()
@@ -110,7 +115,7 @@ async def delete(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def finish_delete(db: Connection, service: Service, row: Row, action_id: str) -> None:
+async def finish_delete(db: Connection, service: Service, row: ServerRow, action_id: str) -> None:
     """Mark a server that has left its host as deleted, and release its resources."""
     now_us = service.now_us()
     await devices.release_all(db, service, row, deleting=True)
@@ -139,7 +144,7 @@ async def finish_delete(db: Connection, service: Service, row: Row, action_id: s
     )
 
 
-async def on_delete_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_delete_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Put the server in ERROR, from which the delete can be retried."""
     job = ServerJob(service, job_row)
     await servers.record_action_finish(

@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
+from typing import cast
 
 import sqlalchemy as sa
 
@@ -23,11 +24,14 @@ from computed.guest import image_properties
 from computed.jobs.server_job import ServerJob, retry_error
 from computed.server_schemas import DNS_LABEL
 from computed.service import Service
+from computed.tables.server import DiskRow, NicRow, ServerRow
+from computed.tables.server_json import DiskConnection, EmbeddedFlavor, EmbeddedImage, NicAddress
 from core.api.context import RequestContext
 from core.errors import Conflict, NotFound, Refused
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from networkd.contract import Subnet
 from networkd.port_api import Binding, Port
 
@@ -36,11 +40,10 @@ LOCAL_VOLUME_PREFIX = "server-disk-"
 TEMPORARY_SOURCES = frozenset({"rescue", "replaced"})
 NO_HOST = ""  # Connection host of a shelved server's disks.
 SHELVED = "shelved"  # Host name on a shelved server's attachments.
-LOST = "lost"  # Marks a connection whose node has died and that will be replaced.
 TransactionCallback = Callable[[Connection], Awaitable[None]]
 
 
-def owner_context(service: Service, server: Row, disk: Row) -> RequestContext:
+def owner_context(service: Service, server: ServerRow, disk: DiskRow) -> RequestContext:
     """Return a request context for the owner of a disk's volume.
 
     The volumes of local disks belong to the compute service. All other volumes belong to the
@@ -51,7 +54,7 @@ def owner_context(service: Service, server: Row, disk: Row) -> RequestContext:
     return service.context(server["project_id"], server["user_id"])
 
 
-def volume_request_of(disk: Row) -> VolumeRequest:
+def volume_request_of(disk: DiskRow) -> VolumeRequest:
     """Return the request that creates a disk's volume."""
     source = disk["source"]
     return VolumeRequest(
@@ -64,7 +67,7 @@ def volume_request_of(disk: Row) -> VolumeRequest:
     )
 
 
-async def claim(db: Connection, service: Service, server: Row) -> None:
+async def claim(db: Connection, service: Service, server: ServerRow) -> None:
     """Claim all ports and volumes that a server needs on its host.
 
     Raises:
@@ -76,7 +79,7 @@ async def claim(db: Connection, service: Service, server: Row) -> None:
         await claim_disk(db, service, server, disk)
 
 
-async def claim_disk(db: Connection, service: Service, server: Row, disk: Row) -> Row:
+async def claim_disk(db: Connection, service: Service, server: ServerRow, disk: DiskRow) -> DiskRow:
     """Create a disk's volume if needed and its attachment; return the updated row.
 
     Raises:
@@ -85,11 +88,13 @@ async def claim_disk(db: Connection, service: Service, server: Row, disk: Row) -
     """
     if disk["attachment_id"] is not None or disk["source"] == "replaced":
         return disk
-    context, changes = owner_context(service, server, disk), Row(connection=None, plugged=False)
-    if disk["volume_id"] is None:
+    context = owner_context(service, server, disk)
+    changes: Partial[DiskRow] = {"connection": None, "plugged": False}
+    volume_id = disk["volume_id"]
+    if volume_id is None:
         volume = await service.volumes.create(db, context, volume_request_of(disk))
-        changes |= {"volume_id": volume.id, "size_gb": volume.size_gb}
-    volume_id = str(changes.get("volume_id", disk["volume_id"]))
+        volume_id = volume.id
+        changes |= {"volume_id": volume_id, "size_gb": volume.size_gb}
     try:
         changes["attachment_id"] = await service.volumes.attachment_create(
             db, context, volume_id, server["id"]
@@ -102,20 +107,21 @@ async def claim_disk(db: Connection, service: Service, server: Row, disk: Row) -
     return {**disk, **changes}
 
 
-async def ensure_volume(job: ServerJob, disk: Row) -> Row:
+async def ensure_volume(job: ServerJob, disk: DiskRow) -> DiskRow:
     """Claim a disk if needed, wait for its volume's data and return the disk row."""
     if disk["attachment_id"] is None:
         async with job.transaction() as db:
             disk = await claim_disk(db, job.service, await servers.get(db, job.server_id), disk)
-    return {**disk, "size_gb": (await wait_for_volume(job, disk["volume_id"])).size_gb}
+    return {**disk, "size_gb": (await wait_for_volume(job, disk)).size_gb}
 
 
-async def wait_for_volume(job: ServerJob, volume_id: str) -> Volume:
-    """Wait until a volume has its contents and size, and return it.
+async def wait_for_volume(job: ServerJob, disk: DiskRow) -> Volume:
+    """Wait until a disk's volume has its contents and size, and return it.
 
     Raises:
         Refused: The volume is in an error state.
     """
+    volume_id = servers.volume_id_of(disk)
     for attempt in range(10_000):
         await job.server()
         async with job.service.database.read() as db:
@@ -133,7 +139,7 @@ async def wait_for_volume(job: ServerJob, volume_id: str) -> Volume:
 
 
 async def sync_with_root_volume(
-    db: Connection, service: Service, server_id: str, job_params: Row
+    db: Connection, service: Service, server_id: str, job_params: JsonObject
 ) -> None:
     """Cancel a root volume's reimage, and make the server's row match the volume's contents.
 
@@ -147,13 +153,14 @@ async def sync_with_root_volume(
         return
     await service.volumes.cancel_reimage(db, service_context, job_params["contents_id"])
     try:
-        volume = await service.volumes.volume(db, service_context, root["volume_id"])
+        volume = await service.volumes.volume(db, service_context, servers.volume_id_of(root))
     except NotFound:  # The volume was force-deleted.
         return
     if volume.contents_id != job_params["contents_id"]:
         return
-    image: Row = job_params.get("image") or (await servers.get(db, server_id))["image"]
-    bus, changes = image_properties.disk_bus(image.get("properties", {})), Row(image=image)
+    image: EmbeddedImage = job_params.get("image") or (await servers.get(db, server_id))["image"]
+    bus = image_properties.disk_bus(image.get("properties", {}))
+    changes: Partial[ServerRow] = {"image": image}
     if root["bus"] != bus:  # The new guest may have drivers for a different bus.
         device = create_request.next_device_name(
             {disk["device"] for disk in disks if disk is not root}, bus
@@ -163,7 +170,7 @@ async def sync_with_root_volume(
     await servers.update(db, service, server_id, **changes)
 
 
-async def resize_local_disks(job: ServerJob, flavor: Row) -> None:
+async def resize_local_disks(job: ServerJob, flavor: EmbeddedFlavor) -> None:
     """Grow or add local disks to match a new flavor, while the guest is off.
 
     Disks are never shrunk or removed.
@@ -185,9 +192,9 @@ async def resize_local_disks(job: ServerJob, flavor: Row) -> None:
                 flavor_disks_by_name.clear()
         if disk["size_gb"] < size_gb:
             async with job.transaction() as db:
-                service_context = job.service.context()
-                await job.service.volumes.extend(db, service_context, disk["volume_id"], size_gb)
-            if (await wait_for_volume(job, disk["volume_id"])).size_gb < size_gb:
+                volume_id = servers.volume_id_of(disk)
+                await job.service.volumes.extend(db, job.service.context(), volume_id, size_gb)
+            if (await wait_for_volume(job, disk)).size_gb < size_gb:
                 raise Refused("NotExtended", f"volume {disk['volume_id']} could not be enlarged")
     used_devices = {disk["device"] for disk in disks}
     local_disks.assign_labels([*disks, *flavor_disks_by_name.values()], properties)
@@ -202,18 +209,22 @@ async def resize_local_disks(job: ServerJob, flavor: Row) -> None:
             await rows.insert(db, servers.DISKS, disk)
 
 
-async def _replace_small_swap(job: ServerJob, flavor: Row) -> None:
+async def _replace_small_swap(job: ServerJob, flavor: EmbeddedFlavor) -> None:
     """Replace the swap disk with a new one if the new flavor has more swap.
 
     Growing the disk is not enough, because the swap header records the original size.
     """
     for disk in await job.disks():
-        formatted = disk["source_id"] == "swap" and disk["filesystem"]
-        if not formatted or disk["filesystem"]["size_mb"] >= flavor["swap_mb"]:
+        swap = disk["filesystem"] if disk["source_id"] == "swap" else None
+        if not swap or swap["size_mb"] >= flavor["swap_mb"]:
             continue
         flavor_disks = create_request.flavor_disks(job.service, flavor, disk["bus"])
         larger = next(filter(local_disks.is_swap, flavor_disks))
-        larger |= {name: disk[name] for name in ("server_id", "device", "position")}
+        larger |= {
+            "server_id": job.server_id,
+            "device": disk["device"],
+            "position": disk["position"],
+        }
         if disk["attachment_id"]:
             await job.service.volumes.close_export(disk["attachment_id"])
         async with job.transaction() as db:
@@ -233,9 +244,7 @@ async def connect_disks(
     for disk in await job.remaining_disks():
         if disk["source"] != "replaced" and needs_export(disk):
             ready_disk = await ensure_volume(job, disk)
-            name = device_name(ready_disk)
-            export = await job.service.volumes.open_export(ready_disk["attachment_id"], host, name)
-            exports.append((ready_disk, export))
+            exports.append((ready_disk, await _open_export(job, ready_disk, host)))
     async with job.transaction() as db:
         for disk, export in exports:
             await _store_connection(db, job, disk, host, export)
@@ -243,29 +252,35 @@ async def connect_disks(
             await callback(db)
 
 
-def needs_export(disk: Row) -> bool:
+def needs_export(disk: DiskRow) -> bool:
     """Return True if a disk has no connection or its connection was lost."""
-    return disk["connection"] is None or LOST in disk["connection"]
+    return disk["connection"] is None or "lost" in disk["connection"]
 
 
-def device_name(disk: Row) -> str:
+def device_name(disk: DiskRow) -> str:
     """Return a disk's device name without `/dev/`, such as `vdb`."""
-    return str(disk["device"]).removeprefix("/dev/")
+    return disk["device"].removeprefix("/dev/")
+
+
+async def _open_export(job: ServerJob, disk: DiskRow, host: str) -> JsonObject:
+    attachment_id = servers.attachment_id_of(disk)
+    return await job.service.volumes.open_export(attachment_id, host, device_name(disk))
 
 
 async def _store_connection(
-    db: Connection, job: ServerJob, disk: Row, host: str, export: Row
+    db: Connection, job: ServerJob, disk: DiskRow, host: str, export: JsonObject
 ) -> None:
     """Store the connection details that a host needs to reach a disk's volume."""
     info = await job.service.volumes.attachment_connected(
-        db, disk["attachment_id"], host or SHELVED, device_name(disk), export
+        db, servers.attachment_id_of(disk), host or SHELVED, device_name(disk), export
     )
-    columns = {"connection": {**info, "at": host}, "size_gb": disk["size_gb"]}
+    connection = cast("DiskConnection", {**info, "at": host})
+    columns: Partial[DiskRow] = {"connection": connection, "size_gb": disk["size_gb"]}
     await rows.update(db, servers.DISKS, disk["id"], columns)
 
 
 async def connect_disk(
-    job: ServerJob, disk: Row, host: str, callback: TransactionCallback | None = None
+    job: ServerJob, disk: DiskRow, host: str, callback: TransactionCallback | None = None
 ) -> None:
     """Connect one disk to a host.
 
@@ -273,9 +288,7 @@ async def connect_disk(
     """
     ready_disk = await ensure_volume(job, disk)
     if needs_export(disk):
-        export = await job.service.volumes.open_export(
-            ready_disk["attachment_id"], host, device_name(ready_disk)
-        )
+        export = await _open_export(job, ready_disk, host)
         async with job.transaction() as db:
             await _store_connection(db, job, ready_disk, host, export)
             if callback is not None:
@@ -306,7 +319,7 @@ async def record_attached(
         disks.c.server_id.in_(server_ids_query), disks.c.plugged.is_(False)
     )
     for disk in await rows.fetch_all(db, waiting):
-        if disk["attachment_id"] in attachment_ids:
+        if disk["attachment_id"] and disk["attachment_id"] in attachment_ids:
             # A host's report must be accepted regardless of its content.
             with suppress(NotFound):
                 await service.volumes.attachment_complete(db, disk["attachment_id"])
@@ -319,7 +332,7 @@ async def complete_disks(job: ServerJob) -> None:
         await complete_attachments(db, job.service, job.server_id)
 
 
-async def disconnect_disk(job: ServerJob, disk: Row) -> Row:
+async def disconnect_disk(job: ServerJob, disk: DiskRow) -> DiskRow:
     """Cut off the host's access to a disk and return the updated row.
 
     The volume stays reserved for the server.
@@ -329,12 +342,16 @@ async def disconnect_disk(job: ServerJob, disk: Row) -> Row:
     await job.service.volumes.close_export(disk["attachment_id"])
     async with job.transaction() as db:
         new_attachment_id = await job.service.volumes.attachment_replace(db, disk["attachment_id"])
-        columns = {"attachment_id": new_attachment_id, "connection": None, "plugged": False}
+        columns: Partial[DiskRow] = {
+            "attachment_id": new_attachment_id,
+            "connection": None,
+            "plugged": False,
+        }
         await rows.update(db, servers.DISKS, disk["id"], columns)
     return {**disk, **columns}
 
 
-async def reserve_disk(job: ServerJob, disk: Row) -> None:
+async def reserve_disk(job: ServerJob, disk: DiskRow) -> None:
     """Attach a disk's volume to a shelved server, so that no other server can take it.
 
     A shelved server has no host, so the attachment uses the placeholder host name `SHELVED`.
@@ -345,16 +362,14 @@ async def reserve_disk(job: ServerJob, disk: Row) -> None:
     if disk["connection"] is not None and not is_shelved:
         disk = await disconnect_disk(job, disk)
     ready_disk = await ensure_volume(job, disk)
-    export = await job.service.volumes.open_export(
-        ready_disk["attachment_id"], SHELVED, device_name(ready_disk)
-    )
+    export = await _open_export(job, ready_disk, SHELVED)
     async with job.transaction() as db:
         await _store_connection(db, job, ready_disk, NO_HOST, export)
-        await job.service.volumes.attachment_complete(db, ready_disk["attachment_id"])
+        await job.service.volumes.attachment_complete(db, servers.attachment_id_of(ready_disk))
         await rows.update(db, servers.DISKS, disk["id"], {"plugged": True})
 
 
-async def drop_disk(job: ServerJob, disk: Row, *, with_volume: bool) -> None:
+async def drop_disk(job: ServerJob, disk: DiskRow, *, with_volume: bool) -> None:
     """Close a disk's export and release the disk.
 
     Set `with_volume` to also delete a volume that was created only for this server.
@@ -366,16 +381,16 @@ async def drop_disk(job: ServerJob, disk: Row, *, with_volume: bool) -> None:
         await release_disk(db, job.service, server, disk, with_volume=with_volume)
 
 
-def was_created_for_server(disk: Row) -> bool:
+def was_created_for_server(disk: DiskRow) -> bool:
     """Return True if a disk's volume was created for the server.
 
     Such a volume is deleted if the operation that created it fails.
     """
-    return bool(disk["source"] != "volume")
+    return disk["source"] != "volume"
 
 
 async def release_disk(
-    db: Connection, service: Service, server: Row, disk: Row, *, with_volume: bool
+    db: Connection, service: Service, server: ServerRow, disk: DiskRow, *, with_volume: bool
 ) -> None:
     """Delete a disk's attachment and row, and also its volume if `with_volume` is set.
 
@@ -383,7 +398,7 @@ async def release_disk(
     is not deleted if the disk never got an attachment.
     """
     was_attached = disk["attachment_id"] is not None
-    if was_attached:
+    if disk["attachment_id"] is not None:
         await service.volumes.attachment_delete(db, disk["attachment_id"])
     if (
         with_volume
@@ -394,7 +409,7 @@ async def release_disk(
     await rows.delete(db, servers.DISKS, servers.DISKS.c.id == disk["id"])
 
 
-def binding_of(server: Row) -> Binding:
+def binding_of(server: ServerRow) -> Binding:
     """Return the device ID, device owner, host and DNS name to set on a server's ports."""
     owner = f"compute:{server['availability_zone']}"
     hostname = server["hostname"].lower()
@@ -403,7 +418,9 @@ def binding_of(server: Row) -> Binding:
     return Binding(server["id"], owner, server["host"] or "", hostname if valid else "")
 
 
-async def rename_ports(db: Connection, service: Service, server: Row, hostname: str | None) -> None:
+async def rename_ports(
+    db: Connection, service: Service, server: ServerRow, hostname: str | None
+) -> None:
     """Publish a server's new host name in DNS. `server` is the row from before the change."""
     if hostname is None:
         return
@@ -414,13 +431,13 @@ async def rename_ports(db: Connection, service: Service, server: Row, hostname: 
             )
 
 
-def address_entries(port: Port) -> list[Row]:
+def address_entries(port: Port) -> list[NicAddress]:
     """Return a port's fixed and floating addresses in the format that servers store."""
-    fixed = [{"addr": address, "type": "fixed"} for _, address in port.addresses]
+    fixed: list[NicAddress] = [{"addr": address, "type": "fixed"} for _, address in port.addresses]
     return fixed + [{"addr": address, "type": "floating"} for address in port.floating]
 
 
-async def get_ports(db: Connection, service: Service, nics: Sequence[Row]) -> dict[str, Port]:
+async def get_ports(db: Connection, service: Service, nics: Sequence[NicRow]) -> dict[str, Port]:
     """Return the interfaces' ports by ID, omitting ports no longer bound to their server."""
     owners = {nic["port_id"]: nic["server_id"] for nic in nics if nic["port_id"]}
     port_list = await service.networks.ports(db, list(owners)) if owners else []
@@ -428,7 +445,7 @@ async def get_ports(db: Connection, service: Service, nics: Sequence[Row]) -> di
 
 
 async def get_addresses(
-    db: Connection, service: Service, nics: Sequence[Row]
+    db: Connection, service: Service, nics: Sequence[NicRow]
 ) -> dict[str, list[tuple[str, Subnet]]]:
     """Return the interfaces' fixed addresses with their subnets, by port ID."""
     ports = await get_ports(db, service, nics)
@@ -444,7 +461,7 @@ async def get_addresses(
     }
 
 
-async def claim_nic(db: Connection, service: Service, server: Row, nic: Row) -> Port:
+async def claim_nic(db: Connection, service: Service, server: ServerRow, nic: NicRow) -> Port:
     """Create or claim an interface's port and bind it to the server's host.
 
     Raises:
@@ -456,9 +473,8 @@ async def claim_nic(db: Connection, service: Service, server: Row, nic: Row) -> 
         context = service.context()
         port = await service.networks.bind_port(db, context, nic["port_id"], binding)
     else:
-        creator_id = str(
-            port_request.get("user_id", "")
-        )  # An administrator may create a port that the server's user may not.
+        # An administrator may create a port that the server's user may not.
+        creator_id = port_request.get("user_id", "")
         port = await service.networks.create_port(
             db,
             service.context(server["project_id"], creator_id) if creator_id else service.context(),
@@ -466,13 +482,13 @@ async def claim_nic(db: Connection, service: Service, server: Row, nic: Row) -> 
             binding,
             project_id=server["project_id"],
             group_ids=tuple(port_request.get("group_ids", ())),
-            address=str(port_request.get("address", "")),
+            address=port_request.get("address", ""),
         )
-    network_columns = {}
+    network_columns: Partial[NicRow] = {}
     if not nic["mtu"] or "bound" in port_request:  # Otherwise the network was just looked up.
         network = await service.networks.network(db, port.network_id)
         network_columns = {"network_name": network.name, "mtu": network.mtu}
-    columns = {
+    columns: Partial[NicRow] = {
         **network_columns,
         "port_id": port.id,
         "network_id": port.network_id,
@@ -484,14 +500,14 @@ async def claim_nic(db: Connection, service: Service, server: Row, nic: Row) -> 
     return port
 
 
-async def bind_nics(db: Connection, service: Service, server: Row) -> None:
+async def bind_nics(db: Connection, service: Service, server: ServerRow) -> None:
     """Bind all of a server's ports to its host."""
     for nic in await servers.get_nics(db, server["id"]):
         if nic["port_id"] is None or nic["requested"].get("bound") != server["host"]:
             await claim_nic(db, service, server, nic)
 
 
-async def release_nic(db: Connection, service: Service, server: Row, nic: Row) -> None:
+async def release_nic(db: Connection, service: Service, server: ServerRow, nic: NicRow) -> None:
     """Delete a port that the service created, or unbind one that the user supplied.
 
     A port that now belongs to another server is left alone.
@@ -522,7 +538,9 @@ async def close_disks(job: ServerJob) -> None:
             await job.service.volumes.close_export(disk["attachment_id"], host)
 
 
-async def release_all(db: Connection, service: Service, server: Row, *, deleting: bool) -> None:
+async def release_all(
+    db: Connection, service: Service, server: ServerRow, *, deleting: bool
+) -> None:
     """Release all of a server's disks and ports.
 
     If `deleting` is set, volumes marked `delete_on_termination` are deleted. Otherwise only volumes

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
+from typing import TypeVar
 
 import sqlalchemy as sa
 
@@ -12,25 +14,24 @@ from computed.jobs import devices
 from computed.jobs.rescue_rebuild import lacks_disk
 from computed.jobs.server_job import Finish, JobHandler, ServerJob
 from computed.service import Service
+from computed.tables.server import DiskRow, NicRow, ServerRow
+from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 SHELVED = frozenset({states.SHELVED, states.OFFLOADED})
+Device = TypeVar("Device", DiskRow, NicRow)
 
 
-async def _find_device(job: ServerJob, kind: str) -> Row | None:
-    device_rows = await (job.disks() if kind == "disk" else job.nics())
-    return next(
-        (device for device in device_rows if device["id"] == job.parameters["part_id"]), None
-    )
+def _find_device(job: ServerJob, device_rows: Sequence[Device]) -> Device | None:
+    return next((row for row in device_rows if row["id"] == job.parameters["part_id"]), None)
 
 
 async def _no_op(db: Connection) -> None:
     del db
 
 
-def success_callback(job: ServerJob, row: Row) -> Finish:
+def success_callback(job: ServerJob, row: ServerRow) -> Finish:
     """Return a callback that records the job's instance action as successful when the job ends."""
 
     async def finish(db: Connection) -> None:
@@ -58,11 +59,11 @@ async def cancel_pending_attach(
             await servers.JOBS.end(db, job_row["id"])
 
 
-async def attach_disk(service: Service, job_row: Row) -> Finish:
+async def attach_disk(service: Service, job_row: JobRow) -> Finish:
     """Connect the volume to the server's host and wait until the guest has it."""
     job = ServerJob(service, job_row)
     row = await job.server()
-    disk = await _find_device(job, "disk")
+    disk = _find_device(job, await job.disks())
     if disk is None:
         return _no_op
     # Reserve the volume until the server has a host again.
@@ -82,7 +83,7 @@ async def attach_disk(service: Service, job_row: Row) -> Finish:
 
 
 async def on_attach_disk_failure(
-    service: Service, db: Connection, job_row: Row, reason: str
+    service: Service, db: Connection, job_row: JobRow, reason: str
 ) -> None:
     """Record the failure and add a job that releases the volume."""
     job = ServerJob(service, job_row)
@@ -94,11 +95,11 @@ async def on_attach_disk_failure(
     )
 
 
-async def detach_disk(service: Service, job_row: Row) -> Finish:
+async def detach_disk(service: Service, job_row: JobRow) -> Finish:
     """Unplug the disk from the guest, then delete the attachment."""
     job = ServerJob(service, job_row)
     row = await job.server()
-    disk = await _find_device(job, "disk")
+    disk = _find_device(job, await job.disks())
     if disk is not None:
         if disk["connection"] is not None:
             await job.update_disk(disk["id"], connection=None)
@@ -110,7 +111,7 @@ async def detach_disk(service: Service, job_row: Row) -> Finish:
     return success_callback(job, row)
 
 
-async def on_detach_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_detach_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Record why the detach failed; the user may request it again."""
     job = ServerJob(service, job_row)
     await servers.record_action_finish(
@@ -118,11 +119,11 @@ async def on_detach_failure(service: Service, db: Connection, job_row: Row, reas
     )
 
 
-async def attach_nic(service: Service, job_row: Row) -> Finish:
+async def attach_nic(service: Service, job_row: JobRow) -> Finish:
     """Wait until the guest has the interface."""
     job = ServerJob(service, job_row)
     row = await job.server()
-    nic = await _find_device(job, "nic")
+    nic = _find_device(job, await job.nics())
     if nic is None:
         return _no_op
     if row["host"] and row["present"]:
@@ -133,22 +134,24 @@ async def attach_nic(service: Service, job_row: Row) -> Finish:
 
 
 async def on_attach_nic_failure(
-    service: Service, db: Connection, job_row: Row, reason: str
+    service: Service, db: Connection, job_row: JobRow, reason: str
 ) -> None:
     """Record the failure and add a job that releases the port."""
     job = ServerJob(service, job_row)
     await servers.record_action_finish(
         db, service, job.parameters["action_id"], host=None, error=reason
     )
-    params = {"part_id": job.parameters["part_id"], "action_id": ""}
-    await servers.add_followup_job(db, service, job_row, "nic.detach", **params)
+    part_id = job.parameters["part_id"]
+    await servers.add_followup_job(
+        db, service, job_row, "nic.detach", part_id=part_id, action_id=""
+    )
 
 
-async def detach_nic(service: Service, job_row: Row) -> Finish:
+async def detach_nic(service: Service, job_row: JobRow) -> Finish:
     """Unplug the interface from the guest, then release the port."""
     job = ServerJob(service, job_row)
     row = await job.server()
-    nic = await _find_device(job, "nic")
+    nic = _find_device(job, await job.nics())
     if nic is not None:
         port_id = nic["port_id"]
         # Clearing the MAC address removes the interface from the guest's definition.
@@ -163,7 +166,7 @@ async def detach_nic(service: Service, job_row: Row) -> Finish:
     return success_callback(job, row)
 
 
-async def grow_disk(service: Service, job_row: Row) -> Finish:
+async def grow_disk(service: Service, job_row: JobRow) -> Finish:
     """Wait until the guest has been notified that a volume has grown."""
     job = ServerJob(service, job_row)
     row = await job.server()

@@ -6,7 +6,6 @@ The image starts as a clone of a disk snapshot, so no data is copied.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 import msgspec
 import sqlalchemy as sa
@@ -15,11 +14,13 @@ from computed.db import servers
 from computed.jobs import devices, quiesce
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, finish_action
 from computed.service import Service
+from computed.tables.server import DiskRow, ServerRow
 from core.api.context import RequestContext
 from core.errors import NotFound, Refused
+from core.jobs.queue import JobRow
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 SNAPSHOT_PREFIX = "server-image-"
 
@@ -40,7 +41,7 @@ async def fill_image(job: ServerJob, image_id: str) -> None:
         if "snapshot_id" not in job.parameters:
             async with job.transaction() as db:
                 snapshot = await service.volumes.snapshot_create(
-                    db, owner, root["volume_id"], SNAPSHOT_PREFIX + image_id
+                    db, owner, servers.volume_id_of(root), SNAPSHOT_PREFIX + image_id
                 )
                 await job.save_progress(db, snapshot_id=snapshot.id)
         await wait_for_snapshots(job, owner, [job.parameters["snapshot_id"]])
@@ -88,7 +89,7 @@ async def _wait_until_active(job: ServerJob, image_id: str) -> None:
         await job.back_off(attempt)
 
 
-async def create(service: Service, job_row: Row) -> Finish:
+async def create(service: Service, job_row: JobRow) -> Finish:
     """Create an image of a server without stopping it."""
     job = ServerJob(service, job_row)
     await job.update(task_state="image_pending_upload")
@@ -100,10 +101,15 @@ async def create(service: Service, job_row: Row) -> Finish:
             await rotate_backups(
                 db, service, job.server_id, retention["backup_type"], retention["rotation"]
             )
-        row = await rows.by_id(db, servers.TABLE, job.server_id)
-        await finish_action(job, db, (row or {})["vm_state"])
+        await _finish_in_same_state(job, db)
 
     return finish
+
+
+async def _finish_in_same_state(job: ServerJob, db: Connection, error: str = "") -> None:
+    row = await rows.by_id(db, servers.TABLE, job.server_id)
+    if row is not None:
+        await finish_action(job, db, row["vm_state"], error=error)
 
 
 async def rotate_backups(
@@ -135,7 +141,7 @@ async def rotate_backups(
 
 
 async def start_volume_snapshots(
-    db: Connection, service: Service, context: RequestContext, row: Row, name: str
+    db: Connection, service: Service, context: RequestContext, row: ServerRow, name: str
 ) -> tuple[dict[str, str], list[str]]:
     """Start the volume snapshots for an image of a volume-backed server.
 
@@ -171,7 +177,7 @@ async def start_volume_snapshots(
     return properties, snapshot_ids
 
 
-async def create_volume_backed_image(service: Service, job_row: Row) -> Finish:
+async def create_volume_backed_image(service: Service, job_row: JobRow) -> Finish:
     """Wait for the snapshots of a volume-backed image, then activate the image."""
     job = ServerJob(service, job_row)
     await job.update(task_state="image_pending_upload")
@@ -188,20 +194,17 @@ async def create_volume_backed_image(service: Service, job_row: Row) -> Finish:
     )
 
     async def finish(db: Connection) -> None:
-        row = await rows.by_id(db, servers.TABLE, job.server_id)
         try:
             await service.images.fill_empty(db, job.parameters["image_id"])
         except NotFound:  # The image was deleted meanwhile; the user keeps its snapshots.
-            await finish_action(
-                job, db, (row or {})["vm_state"], error="the image no longer exists"
-            )
+            await _finish_in_same_state(job, db, "the image no longer exists")
         else:
-            await finish_action(job, db, (row or {})["vm_state"])
+            await _finish_in_same_state(job, db)
 
     return finish
 
 
-def mapping_of(disk: Row, snapshot_id: str) -> dict[str, Any]:
+def mapping_of(disk: DiskRow, snapshot_id: str) -> JsonObject:
     """Return the block device mapping that recreates a disk from a snapshot."""
     return {
         "source_type": "snapshot",
@@ -222,12 +225,10 @@ def mapping_of(disk: Row, snapshot_id: str) -> dict[str, Any]:
     }
 
 
-async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Return the server to its previous state and delete the image and its snapshots."""
     job = ServerJob(service, job_row)
-    row = await rows.by_id(db, servers.TABLE, job.server_id)
-    if row is not None:
-        await finish_action(job, db, row["vm_state"], error=reason)
+    await _finish_in_same_state(job, db, reason)
     await delete_unfinished_image(db, service, job.parameters)
 
 
@@ -253,7 +254,7 @@ async def cancel_jobs(
 
 
 async def delete_unfinished_image(
-    db: Connection, service: Service, job_params: Row, *, even_if_complete: bool = False
+    db: Connection, service: Service, job_params: JsonObject, *, even_if_complete: bool = False
 ) -> None:
     """Delete the image and the snapshots of a failed or cancelled image job.
 

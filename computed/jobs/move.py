@@ -13,9 +13,13 @@ from computed.jobs.images import delete_unfinished_image, fill_image
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action
 from computed.service import Service
 from computed.tables import host as tables
+from computed.tables.host import MigrationRow
+from computed.tables.server import ServerRow
+from computed.tables.server_json import EmbeddedFlavor, SchedulerHints
+from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 MIGRATIONS = tables.migration
 FINAL_STATUSES = frozenset({"confirmed", "reverted", "done", "error"})
@@ -45,7 +49,7 @@ async def bring_up_on_host(job: ServerJob, host: str, *, power_on: bool) -> None
     await devices.complete_disks(job)
 
 
-async def resize(service: Service, job_row: Row) -> Finish:
+async def resize(service: Service, job_row: JobRow) -> Finish:
     """Stop the server, move it to its new flavor and host, and restore its power state.
 
     The resource claims for both the old and the new flavor are kept until the resize is confirmed
@@ -75,10 +79,10 @@ async def resize(service: Service, job_row: Row) -> Finish:
 
 
 async def _apply_flavor(
-    job: ServerJob, row: Row, flavor: Row, host: str, migration_id: str
+    job: ServerJob, row: ServerRow, flavor: EmbeddedFlavor, host: str, migration_id: str
 ) -> None:
     async with job.service.database.write() as db:
-        columns = {
+        columns: Partial[ServerRow] = {
             "flavor": flavor,
             "flavor_id": flavor["id"],
             "old_flavor": row["flavor"],
@@ -94,11 +98,11 @@ async def _apply_flavor(
 async def _set_migration_status(
     db: Connection, service: Service, migration_id: str, status: str
 ) -> None:
-    changes = {"status": status, "updated_us": service.now_us()}
+    changes: Partial[MigrationRow] = {"status": status, "updated_us": service.now_us()}
     await rows.update(db, MIGRATIONS, migration_id, changes)
 
 
-async def on_resize_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_resize_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Put the server in ERROR after a failed resize, and mark the migration as failed.
 
     The server keeps the resource claim for its current host and flavor. The other is released.
@@ -123,21 +127,21 @@ async def on_resize_failure(service: Service, db: Connection, job_row: Row, reas
 
 
 async def _fail_migration(
-    db: Connection, service: Service, row: Row, migration_id: str, *, moved: bool
+    db: Connection, service: Service, row: ServerRow, migration_id: str, *, moved: bool
 ) -> None:
     """Mark a migration as failed, and release one of its two resource claims.
 
     If the server has `moved`, it keeps the new claim. Otherwise it gets its old claim back.
     """
     if not moved:
-        owner = {"project_id": row["project_id"], "user_id": row["user_id"]}
+        owner: claims.Owner = {"project_id": row["project_id"], "user_id": row["user_id"]}
         await claims.release(db, service, row["id"])
         await claims.move(db, service, migration_id, row["id"], owner=owner)
     await claims.release(db, service, migration_id)
     await _set_migration_status(db, service, migration_id, "error")
 
 
-async def fail_open_migrations(db: Connection, service: Service, row: Row) -> None:
+async def fail_open_migrations(db: Connection, service: Service, row: ServerRow) -> None:
     """Fail a server's open migrations, so that none can continue, confirm or revert."""
     for migration in await rows.filter_by(db, MIGRATIONS, server_id=row["id"]):
         if migration["status"] not in FINAL_STATUSES:
@@ -146,7 +150,7 @@ async def fail_open_migrations(db: Connection, service: Service, row: Row) -> No
             )
 
 
-async def revert(service: Service, job_row: Row) -> Finish:
+async def revert(service: Service, job_row: JobRow) -> Finish:
     """Restore the previous flavor and host; disks that have grown keep their size."""
     job = ServerJob(service, job_row)
     row = await job.server()
@@ -157,7 +161,7 @@ async def revert(service: Service, job_row: Row) -> Finish:
             await job.update(present=False)
             await job.wait_until_absent()
         async with service.database.write() as db:
-            owner = {"project_id": row["project_id"], "user_id": row["user_id"]}
+            owner: claims.Owner = {"project_id": row["project_id"], "user_id": row["user_id"]}
             await claims.release(db, service, job.server_id)
             await claims.move(db, service, params["migration_id"], job.server_id, owner=owner)
             await servers.update(
@@ -182,7 +186,7 @@ async def revert(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def on_revert_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_revert_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Put the server in ERROR after a failed revert of a resize.
 
     If the server has not moved back, release the resource claim for its old host and flavor.
@@ -194,17 +198,17 @@ async def on_revert_failure(service: Service, db: Connection, job_row: Row, reas
     await on_failure(service, db, job_row, reason)
 
 
-async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Put the server in ERROR on its current host."""
     job = ServerJob(service, job_row)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
-    failure = (row or {}).get("observed_fault") or reason
+    failure = (row["observed_fault"] if row else "") or reason
     await finish_action(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
     if job.parameters.get("migration_id"):
         await _set_migration_status(db, service, job.parameters["migration_id"], "error")
 
 
-async def evacuate(service: Service, job_row: Row) -> Finish:
+async def evacuate(service: Service, job_row: JobRow) -> Finish:
     """Move a server off a host that is down.
 
     The old attachments are deleted first, so that the host's block daemon cannot write if it comes
@@ -222,7 +226,7 @@ async def evacuate(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def shelve(service: Service, job_row: Row) -> Finish:
+async def shelve(service: Service, job_row: JobRow) -> Finish:
     """Stop the server, create an image of its disk and release its host resources.
 
     The image is a clone, so no data is copied.
@@ -239,7 +243,7 @@ async def shelve(service: Service, job_row: Row) -> Finish:
     for disk in await job.disks():
         await devices.reserve_disk(job, disk)
     async with job.transaction() as db:
-        hostless_server = {**await servers.get(db, job.server_id), "host": None}
+        hostless_server = await servers.get(db, job.server_id) | {"host": None}
         for nic in await servers.get_nics(db, job.server_id):
             if nic["port_id"]:
                 await devices.claim_nic(db, service, hostless_server, nic)
@@ -251,7 +255,7 @@ async def shelve(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def on_shelve_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_shelve_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Put the server in ERROR and delete the image, since the disk is still intact."""
     row = await rows.by_id(db, servers.TABLE, job_row["subject_id"])
     if row is not None and job_row["parameters"].get("image_id"):
@@ -260,30 +264,34 @@ async def on_shelve_failure(service: Service, db: Connection, job_row: Row, reas
     await on_failure(service, db, job_row, reason)
 
 
-def hints_without_shelved_image(row: Row) -> Row:
+def hints_without_shelved_image(row: ServerRow) -> SchedulerHints:
     """Return a server's `hints` column without the ID of the image that shelving created."""
-    return {name: value for name, value in row["hints"].items() if name != "shelved_image"}
+    hints = row["hints"].copy()
+    hints.pop("shelved_image", None)
+    return hints
 
 
-async def unshelve(service: Service, job_row: Row) -> Finish:
+async def unshelve(service: Service, job_row: JobRow) -> Finish:
     """Start a shelved server on its new host and delete the shelved image."""
     job = ServerJob(service, job_row)
     row = await job.server()
-    await bring_up_on_host(job, row["host"], power_on=True)
+    await bring_up_on_host(job, servers.host_of(row), power_on=True)
 
     async def finish(db: Connection) -> None:
         if job.parameters.get("image_id"):
             await service.images.delete(db, job.parameters["image_id"])
-        columns: Row = {"hints": hints_without_shelved_image(row), "power": RUNNING}
-        await finish_action(job, db, states.ACTIVE, launched_us=service.now_us(), **columns)
+        hints, now_us = hints_without_shelved_image(row), service.now_us()
+        await finish_action(job, db, states.ACTIVE, launched_us=now_us, hints=hints, power=RUNNING)
 
     return finish
 
 
-async def on_unshelve_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_unshelve_failure(
+    service: Service, db: Connection, job_row: JobRow, reason: str
+) -> None:
     """Shelve the server again with the same image, releasing any host resources."""
     job = ServerJob(service, job_row)
-    columns = {
+    columns: Partial[ServerRow] = {
         "present": False,
         "power": STOPPED,
         "commands": [],

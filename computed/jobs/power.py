@@ -5,7 +5,6 @@ from __future__ import annotations
 from computed import states
 from computed.contract import PAUSED, RUNNING, STOPPED, SUSPENDED
 from computed.db import servers
-from computed.jobs import devices
 from computed.jobs.move import bring_up_on_host
 from computed.jobs.server_job import (
     Finish,
@@ -17,22 +16,23 @@ from computed.jobs.server_job import (
     is_on,
 )
 from computed.service import Service
+from computed.tables.server import ServerRow
+from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 VM_STATE_BY_POWER = {RUNNING: states.ACTIVE, PAUSED: states.PAUSED, SUSPENDED: states.SUSPENDED}
 
 
-async def wait_for_power_state(service: Service, job_row: Row) -> Finish:
+async def wait_for_power_state(service: Service, job_row: JobRow) -> Finish:
     """Wait until the host reports the requested power state."""
     job = ServerJob(service, job_row)
     goal, number = job.parameters["power"], job.parameters["number"]
     row = await job.server()
     if goal == RUNNING and not await has_all_devices(job, row):
-        await bring_up_on_host(job, row["host"], power_on=True)
+        await bring_up_on_host(job, servers.host_of(row), power_on=True)
 
-    def reached(row: Row) -> bool:
+    def reached(row: ServerRow) -> bool:
         if goal == STOPPED:
             return is_off(row)
         if number:
@@ -50,8 +50,8 @@ async def wait_for_power_state(service: Service, job_row: Row) -> Finish:
 
 async def cancel_pending_power_change(db: Connection, service: Service, server_id: str) -> None:
     """Cancel a superseded power job without reverting the desired state."""
-    filters = {"subject_id": server_id, "kind": "server.power"}
-    for job_row in await rows.filter_by(db, servers.JOBS.table, **filters):
+    table = servers.JOBS.table
+    for job_row in await rows.filter_by(db, table, subject_id=server_id, kind="server.power"):
         action_id = job_row["parameters"]["action_id"]
         await servers.record_action_finish(
             db, service, action_id, host=None, error="superseded by another request"
@@ -59,23 +59,23 @@ async def cancel_pending_power_change(db: Connection, service: Service, server_i
     await servers.JOBS.end_for(db, server_id, "server.power")
 
 
-async def has_all_devices(job: ServerJob, row: Row) -> bool:
+async def has_all_devices(job: ServerJob, row: ServerRow) -> bool:
     """Return True if the server's host has everything needed to run the guest.
 
     An action that failed partway may have left disks unconnected.
     """
     disks = [disk for disk in await job.remaining_disks() if disk["source"] != "replaced"]
-    connected_ids = [disk["attachment_id"] for disk in disks if disk["connection"]]
+    connected_ids = [disk["attachment_id"] or "" for disk in disks if disk["connection"]]
     async with job.service.database.read() as db:
         lost = await job.service.volumes.attachments_without_export(db, connected_ids)
     for disk in disks:
-        if disk["attachment_id"] in lost:
+        if disk["connection"] and disk["attachment_id"] in lost:
             # Keep the disk in the desired state, or the host would start the guest without it.
-            await job.update_disk(disk["id"], connection={**disk["connection"], devices.LOST: True})
+            await job.update_disk(disk["id"], connection={**disk["connection"], "lost": True})
     return bool(row["present"] and len(connected_ids) == len(disks) and not lost)
 
 
-async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Set the desired power state to the one that the host reports, and drop pending commands."""
     job = ServerJob(service, job_row)
     row = await rows.by_id(db, servers.TABLE, job.server_id)

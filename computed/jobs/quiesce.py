@@ -12,19 +12,19 @@ from collections.abc import Awaitable, Callable
 from computed import states
 from computed.guest import image_properties
 from computed.jobs.server_job import ServerJob
+from computed.tables.server import ServerRow
 from core.api.fault import bad_request
 from core.errors import Refused, RingstackError
-from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.compute")
 
 
-def applies_to(server: Row) -> bool:
+def applies_to(server: ServerRow) -> bool:
     """Return True if the server is running and its image declares a guest agent."""
     return server["vm_state"] == states.ACTIVE and image_properties.has_agent(server)
 
 
-def check_possible(server: Row) -> None:
+def check_possible(server: ServerRow) -> None:
     """Raise Fault 400 if a running server requires quiescing but has no guest agent channel."""
     running = server["vm_state"] == states.ACTIVE
     if (
@@ -54,15 +54,16 @@ async def take_snapshots(
         await create_snapshots()
         return
     server, lease_id = await job.server(), job.job_row["id"]
+    host = server["host"] or ""
     if not started:
         try:
-            await job.service.agents.freeze(server["host"], job.server_id, lease_id)
+            await job.service.agents.freeze(host, job.server_id, lease_id)
         except RingstackError as error:
             _handle_quiesce_failure(server, error.message)
     try:
         await create_snapshots()
     finally:
-        problem = await _thaw(job, server["host"], lease_id)
+        problem = await _thaw(job, host, lease_id)
     if problem:
         _handle_quiesce_failure(server, problem)
     async with job.transaction() as db:
@@ -78,7 +79,7 @@ async def _thaw(job: ServerJob, host: str, lease_id: str) -> str:
     return "" if stayed_frozen else "the file systems were not frozen for the whole snapshot"
 
 
-def _handle_quiesce_failure(server: Row, reason: str) -> None:
+def _handle_quiesce_failure(server: ServerRow, reason: str) -> None:
     if image_properties.requires_quiesce(server):
         message = f"could not quiesce the guest, which os_require_quiesce demands: {reason}"
         raise Refused("NotQuiesced", message)

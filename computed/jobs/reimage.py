@@ -14,15 +14,16 @@ from computed.jobs.move import bring_up_on_host
 from computed.jobs.rescue_rebuild import lacks_disk, on_power_failure
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, finish_action
 from computed.service import Service
+from computed.tables.server import DiskRow
 from core.errors import Refused
+from core.jobs.queue import JobRow
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 # The server's `progress` after the volume is reimaged, so that a retry skips that step.
 REIMAGED_PROGRESS = 50
 
 
-async def rebuild(service: Service, job_row: Row) -> Finish:
+async def rebuild(service: Service, job_row: JobRow) -> Finish:
     """Stop the guest, detach and reimage its root volume, then restore its state."""
     job = ServerJob(service, job_row)
     row = await job.server()
@@ -32,9 +33,16 @@ async def rebuild(service: Service, job_row: Row) -> Finish:
         await _reimage_root_volume(job, job.parameters["image_id"])
         async with job.transaction() as db:
             await devices.sync_with_root_volume(db, service, job.server_id, job.parameters)
-            spawning = {"task_state": "rebuild_spawning", "progress": REIMAGED_PROGRESS}
-            await servers.update(db, service, job.server_id, **spawning)
-    await bring_up_on_host(job, row["host"], power_on=job.parameters["was"] != states.STOPPED)
+            await servers.update(
+                db,
+                service,
+                job.server_id,
+                task_state="rebuild_spawning",
+                progress=REIMAGED_PROGRESS,
+            )
+    await bring_up_on_host(
+        job, servers.host_of(row), power_on=job.parameters["was"] != states.STOPPED
+    )
     vm_state = states.STOPPED if job.parameters["was"] == states.STOPPED else states.ACTIVE
 
     async def finish(db: Connection) -> None:
@@ -44,7 +52,7 @@ async def rebuild(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def _root_disk(job: ServerJob) -> Row:
+async def _root_disk(job: ServerJob) -> DiskRow:
     return next(disk for disk in await job.disks() if disk["boot_index"] == 0)
 
 
@@ -65,16 +73,14 @@ async def _reimage_root_volume(job: ServerJob, image_id: str) -> None:
                 await devices.claim_disk(db, job.service, row, server_disk)
             service_context = job.service.context()
             contents_id = await job.service.volumes.reimage(
-                db, service_context, disk["volume_id"], image_id
+                db, service_context, servers.volume_id_of(disk), image_id
             )
             await job.save_progress(db, contents_id=contents_id)
-    if (await devices.wait_for_volume(job, disk["volume_id"])).contents_id != job.parameters[
-        "contents_id"
-    ]:
+    if (await devices.wait_for_volume(job, disk)).contents_id != job.parameters["contents_id"]:
         raise Refused("NotImaged", f"volume {disk['volume_id']} could not be reimaged")
 
 
-async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Put the server in ERROR. If its volume was already reimaged, record the new image."""
     await devices.sync_with_root_volume(db, service, job_row["subject_id"], job_row["parameters"])
     await on_power_failure(service, db, job_row, reason)

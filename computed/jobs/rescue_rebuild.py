@@ -11,12 +11,14 @@ from computed.jobs import devices
 from computed.jobs.move import bring_up_on_host, define_on_host
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action
 from computed.service import Service
+from computed.tables.server import DiskRow, ServerRow
+from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 
-async def rescue(service: Service, job_row: Row) -> Finish:
+async def rescue(service: Service, job_row: JobRow) -> Finish:
     """Boot the server from a rescue disk, with its own disks also attached."""
     job = ServerJob(service, job_row)
     row = await job.server()
@@ -24,7 +26,7 @@ async def rescue(service: Service, job_row: Row) -> Finish:
     # Otherwise the guest would first boot from the disk that needs rescuing.
     if not row["present"]:
         await job.power_off()
-    await define_on_host(job, row["host"])
+    await define_on_host(job, servers.host_of(row))
     if row["rescue"] is None:
         await job.power_off()
         await job.update(rescue={"disk_id": disk_id})
@@ -37,7 +39,7 @@ async def rescue(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def on_rescue_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_rescue_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Put the server in ERROR and add a job that deletes the rescue disk."""
     job = ServerJob(service, job_row)
     fault = fault_of(service, f"The server could not be rescued: {reason}")
@@ -49,7 +51,7 @@ async def on_rescue_failure(service: Service, db: Connection, job_row: Row, reas
     )
 
 
-async def unrescue(service: Service, job_row: Row) -> Finish:
+async def unrescue(service: Service, job_row: JobRow) -> Finish:
     """Boot the server from its own disk again and delete the rescue disk."""
     job = ServerJob(service, job_row)
     row = await job.server()
@@ -67,15 +69,15 @@ async def unrescue(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def on_power_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_power_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Put the server in ERROR, from which a hard reboot may recover it."""
     job = ServerJob(service, job_row)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
-    failure = (row or {}).get("observed_fault") or reason
+    failure = (row["observed_fault"] if row else "") or reason
     await finish_action(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
 
 
-async def rebuild(service: Service, job_row: Row) -> Finish:
+async def rebuild(service: Service, job_row: JobRow) -> Finish:
     """Replace the root disk with a new clone of an image, keeping other devices."""
     job = ServerJob(service, job_row)
     row = await job.server()
@@ -90,9 +92,14 @@ async def rebuild(service: Service, job_row: Row) -> Finish:
         current_disk = await _get_disk(job, disk_id)
         current_disk["size_gb"] = ready_disk["size_gb"]
         await devices.connect_disk(
-            job, current_disk, row["host"], partial(_swap_root_disk, job.server_id, disk_id)
+            job,
+            current_disk,
+            servers.host_of(row),
+            partial(_swap_root_disk, job.server_id, disk_id),
         )
-    await bring_up_on_host(job, row["host"], power_on=job.parameters["was"] != states.STOPPED)
+    await bring_up_on_host(
+        job, servers.host_of(row), power_on=job.parameters["was"] != states.STOPPED
+    )
     for disk in await job.disks():
         if disk["source"] == "replaced":
             await devices.drop_disk(job, disk, with_volume=True)
@@ -105,7 +112,7 @@ async def rebuild(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def _get_disk(job: ServerJob, disk_id: str) -> Row:
+async def _get_disk(job: ServerJob, disk_id: str) -> DiskRow:
     return next(disk for disk in await job.disks() if disk["id"] == disk_id)
 
 
@@ -118,11 +125,17 @@ async def _swap_root_disk(server_id: str, disk_id: str, db: Connection) -> None:
         if disk["id"] == disk_id:
             await rows.update(db, servers.DISKS, disk_id, {"boot_index": 0, "position": 0})
         elif disk["boot_index"] == 0:
-            replaced_columns = {"boot_index": -1, "source": "replaced", "connection": None}
-            await rows.update(db, servers.DISKS, disk["id"], replaced_columns)
+            await rows.update(
+                db,
+                servers.DISKS,
+                disk["id"],
+                {"boot_index": -1, "source": "replaced", "connection": None},
+            )
 
 
-async def on_rebuild_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_rebuild_failure(
+    service: Service, db: Connection, job_row: JobRow, reason: str
+) -> None:
     """Put the server in ERROR and delete whichever root disk is not in use.
 
     The server keeps its old disk if the new one never replaced it.
@@ -139,7 +152,7 @@ async def on_rebuild_failure(service: Service, db: Connection, job_row: Row, rea
             await servers.add_followup_job(db, service, job_row, "disk.drop", disk_id=disk["id"])
 
 
-async def image_columns_to_restore(db: Connection, row: Row) -> Row:
+async def image_columns_to_restore(db: Connection, row: ServerRow) -> Partial[ServerRow]:
     """Return the server's image columns from before a rebuild that is being cancelled.
 
     Return an empty dict if no rebuild is pending, or if the new root disk has already replaced the
@@ -149,11 +162,12 @@ async def image_columns_to_restore(db: Connection, row: Row) -> Row:
     for job_row in await rows.filter_by(db, table, subject_id=row["id"], kind="server.rebuild"):
         for disk in await servers.get_disks(db, row["id"]):
             if disk["id"] == job_row["parameters"]["disk_id"] and disk["boot_index"] != 0:
-                return dict(job_row["parameters"].get("before", {}))
+                before: Partial[ServerRow] = job_row["parameters"].get("before", {})
+                return before
     return {}
 
 
-def is_leftover_disk(disk: Row, row: Row) -> bool:
+def is_leftover_disk(disk: DiskRow, row: ServerRow) -> bool:
     """Return True for an unused disk left behind by a cancelled rebuild or rescue."""
     if disk["source"] == "rescue":
         return row["rescue"] is None
@@ -161,12 +175,12 @@ def is_leftover_disk(disk: Row, row: Row) -> bool:
     return bool(unused or disk["source"] == "replaced")
 
 
-def lacks_disk(attachment_id: str | None, row: Row) -> bool:
+def lacks_disk(attachment_id: str | None, row: ServerRow) -> bool:
     """Return True if the host does not report the attachment in the guest."""
     return attachment_id not in row["observed"]["disks"]
 
 
-async def drop_disk(service: Service, job_row: Row) -> Finish:
+async def drop_disk(service: Service, job_row: JobRow) -> Finish:
     """Unplug and release one disk."""
     job = ServerJob(service, job_row)
     for disk in await job.disks():

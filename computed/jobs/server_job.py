@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Callable
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, Unpack
 
 from computed.db import hosts, servers
 from computed.service import Service
+from computed.tables.server import DiskRow, NicRow, ServerRow
+from computed.tables.server_json import ServerFault
 from core.errors import Refused, Unavailable
 from core.jobs import worker
+from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 JobHandler: TypeAlias = worker.JobHandler[Service]
 Finish = worker.Finish
@@ -34,13 +37,13 @@ POLL_S_MAX = 0.5
 class ServerJob:
     """A running job on one server."""
 
-    def __init__(self, service: Service, job_row: Row) -> None:
+    def __init__(self, service: Service, job_row: JobRow) -> None:
         self.service = service
         self.job_row = job_row
-        self.server_id: str = job_row["subject_id"]
-        self.parameters: Row = job_row["parameters"]
+        self.server_id = job_row["subject_id"]
+        self.parameters = job_row["parameters"]
 
-    async def server(self) -> Row:
+    async def server(self) -> ServerRow:
         """Return the current server row; raise Refused if it is deleted or deleting."""
         async with self.service.database.read() as db:
             return await self._get_undeleted_server(db)
@@ -57,7 +60,7 @@ class ServerJob:
             yield db
         self.service.desired_state_changed.wake(row["host"])
 
-    async def _get_undeleted_server(self, db: Connection) -> Row:
+    async def _get_undeleted_server(self, db: Connection) -> ServerRow:
         row = await rows.by_id(db, servers.TABLE, self.server_id)
         if row is None or row["deleted_us"]:
             raise Refused("Gone", "the server no longer exists")
@@ -72,12 +75,12 @@ class ServerJob:
             db, servers.JOBS.table, self.job_row["id"], {"parameters": self.parameters}
         )
 
-    async def disks(self) -> list[Row]:
+    async def disks(self) -> list[DiskRow]:
         """Return the server's disk rows."""
         async with self.service.database.read() as db:
             return await servers.get_disks(db, self.server_id)
 
-    async def remaining_disks(self) -> list[Row]:
+    async def remaining_disks(self) -> list[DiskRow]:
         """Return the server's disks, except those that another job is removing."""
         async with self.service.database.read() as db:
             detaching_ids = await servers.detaching_disk_ids(db, self.server_id)
@@ -87,27 +90,27 @@ class ServerJob:
                 if disk["id"] not in detaching_ids
             ]
 
-    async def nics(self) -> list[Row]:
+    async def nics(self) -> list[NicRow]:
         """Return the server's interface rows."""
         async with self.service.database.read() as db:
             return await servers.get_nics(db, self.server_id)
 
-    async def update(self, **columns: Any) -> None:
+    async def update(self, **columns: Unpack[Partial[ServerRow]]) -> None:
         """Update the server row and notify its host."""
         async with self.transaction() as db:
             await servers.update(db, self.service, self.server_id, **columns)
 
-    async def update_disk(self, disk_id: str, **columns: Any) -> None:
+    async def update_disk(self, disk_id: str, **columns: Unpack[Partial[DiskRow]]) -> None:
         """Update one of the server's disk rows and notify its host."""
         async with self.transaction() as db:
             await rows.update(db, servers.DISKS, disk_id, columns)
 
-    async def update_nic(self, nic_id: str, **columns: Any) -> None:
+    async def update_nic(self, nic_id: str, **columns: Unpack[Partial[NicRow]]) -> None:
         """Update one of the server's interface rows and notify its host."""
         async with self.transaction() as db:
             await rows.update(db, servers.NICS, nic_id, columns)
 
-    async def request_power_state(self, power: str, command: str = "") -> Row:
+    async def request_power_state(self, power: str, command: str = "") -> ServerRow:
         """Set the desired power state and return the updated server row.
 
         Commands that other jobs added meanwhile are preserved.
@@ -118,17 +121,17 @@ class ServerJob:
             await servers.update(db, self.service, self.server_id, **columns)
         return {**row, **columns}
 
-    async def wait_until_absent(self) -> Row:
+    async def wait_until_absent(self) -> ServerRow:
         """Wait up to `DELETE_CONFIRM_TIMEOUT_US` for the host to report the guest absent."""
         return await self.wait_until(is_absent, timeout_us=DELETE_CONFIRM_TIMEOUT_US)
 
     async def wait_until(
         self,
-        condition: Callable[[Row], bool],
+        condition: Callable[[ServerRow], bool],
         *,
         allow_unresponsive: bool = False,
         timeout_us: int = 0,
-    ) -> Row:
+    ) -> ServerRow:
         """Wait until the server row satisfies `condition`, and return the row.
 
         The wait also ends at the worker's deadline, or after `timeout_us` if that is set.
@@ -156,7 +159,7 @@ class ServerJob:
                     raise Refused("Silent", overdue_message)
             await feed.wait(WAIT_S, mark)
 
-    async def _overdue_message(self, row: Row) -> str:
+    async def _overdue_message(self, row: ServerRow) -> str:
         """Return an error message if the host's reports are overdue, else an empty string."""
         async with self.service.database.read() as db:
             host = await hosts.get_by_name(db, row["host"] or "")
@@ -165,13 +168,13 @@ class ServerJob:
         is_overdue = heartbeat_age_us > UNRESPONSIVE_AFTER_US
         return f"host {row['host']} has not reported for {seconds} s" if is_overdue else ""
 
-    async def power_off(self) -> Row:
+    async def power_off(self) -> ServerRow:
         """Power the guest off and wait until the host confirms it."""
         if (await self.server())["power"] != "stopped":
             await self.request_power_state("stopped")
         return await self.wait_until(is_off)
 
-    async def power_on(self) -> Row:
+    async def power_on(self) -> ServerRow:
         """Start the guest with its current definition and wait until it is running."""
         row = await self.request_power_state("running", "start")
         command_number = row["command_number"]
@@ -183,25 +186,30 @@ class ServerJob:
         await self.service.observed_state_changed.of(self.server_id).wait(delay_s)
 
 
-def is_absent(row: Row) -> bool:
+def is_absent(row: ServerRow) -> bool:
     """Return True if no host has the server's guest."""
     return row["host"] is None or row["observed_power"] == "absent"
 
 
-def is_off(row: Row) -> bool:
+def is_off(row: ServerRow) -> bool:
     """Return True if the guest is stopped, crashed or absent."""
     return row["observed_power"] in {"stopped", "crashed", "absent"}
 
 
-def is_on(row: Row, command_number: int) -> bool:
+def is_on(row: ServerRow, command_number: int) -> bool:
     """Return True if the guest is running and command `command_number` has been completed."""
-    return bool(row["observed_power"] == "running" and row["observed_command"] >= command_number)
+    return row["observed_power"] == "running" and row["observed_command"] >= command_number
 
 
 async def finish_action(
-    job: ServerJob, db: Connection, vm_state: str, *, error: str = "", **columns: Any
+    job: ServerJob,
+    db: Connection,
+    state: str,
+    *,
+    error: str = "",
+    **columns: Unpack[Partial[ServerRow]],
 ) -> bool:
-    """Record the end of an action and set the server's final state.
+    """Record the end of an action and set the server's final VM state.
 
     Returns:
         True if the state was set, or False if the server is deleted or being deleted.
@@ -214,13 +222,12 @@ async def finish_action(
     )
     if row["deleted_us"] or row["task_state"] == "deleting":
         return False
-    await servers.update(
-        db, job.service, job.server_id, vm_state=vm_state, task_state=None, **columns
-    )
+    columns |= {"vm_state": state, "task_state": None}
+    await servers.update(db, job.service, job.server_id, **columns)
     return True
 
 
-def fault_of(service: Service, message: str, code: int = 500) -> Row:
+def fault_of(service: Service, message: str, code: int = 500) -> ServerFault:
     """Return the timestamped `fault` value for a server in ERROR."""
     return {"code": code, "message": message[:1000], "created_us": service.now_us()}
 

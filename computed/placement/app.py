@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from computed.placement.claims_api import Allocations
 from computed.placement.fault import error_response
 from computed.placement.names import ClassesAndTraits
@@ -14,11 +12,12 @@ from core.api.app import ApiConventions, App, Authenticate
 from core.api.call import ApiRequest
 from core.api.microversion import version_text
 from core.api.route import PUBLIC, Route, RouteTable
+from core.json_types import JsonObject
 
 PREFIX = "/placement"
 
 
-async def versions(call: ApiRequest) -> dict[str, Any]:
+async def versions(call: ApiRequest) -> JsonObject:
     """Return the version discovery document, which lists only v1.0."""
     return {
         "versions": [

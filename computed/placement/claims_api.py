@@ -2,32 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
 import sqlalchemy as sa
 
 from computed.db import claims
 from computed.placement.candidates import Candidate, ProviderSummary, RequestGroup, find_candidates
 from computed.placement.fault import concurrent_update
-from computed.placement.query import AMOUNT_MAX, load_provider_summaries, parse_request_groups
-from computed.schemas import uuid
+from computed.placement.query import load_provider_summaries, parse_request_groups
+from computed.placement.schemas import Allocation, ConsumerFields, ListedAllocations
 from computed.service import Service
 from computed.tables import provider as tables
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
+from core.api.fields import Uuid
 from core.api.route import Route
-from core.api.schema import ObjectSchema, any_object, any_value, integer, nullable, text
+from core.api.validation import validate
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
-
-CONSUMER = {
-    "project_id": text(1, 255),
-    "user_id": text(1, 255),
-    "consumer_generation": nullable(integer()),
-    "allocations": any_value,
-}
 
 
 class Allocations:
@@ -41,9 +32,9 @@ class Allocations:
         item_path, rule = "/allocations/{consumer_id}", "placement:allocations"
         return [
             Route("GET", item_path, f"{rule}:list", self.show),
-            Route("PUT", item_path, f"{rule}:update", self.put, 204, ObjectSchema(CONSUMER)),
+            Route("PUT", item_path, f"{rule}:update", self.put, 204, ConsumerFields),
             Route("DELETE", item_path, f"{rule}:delete", self.delete, 204),
-            Route("POST", "/allocations", f"{rule}:manage", self.post, 204, any_object, (1, 13)),
+            Route("POST", "/allocations", f"{rule}:manage", self.post, 204, JsonObject, (1, 13)),
             Route(
                 "GET",
                 "/allocation_candidates",
@@ -54,7 +45,7 @@ class Allocations:
             Route("GET", "/usages", "placement:usages", self.usages, since=(1, 9)),
         ]
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a consumer's allocations."""
         call.allow()
         consumer_id = call.variables["consumer_id"]
@@ -66,7 +57,7 @@ class Allocations:
             key: {"generation": generations[key], "resources": used}
             for key, used in amounts.items()
         }
-        body: dict[str, Any] = {"allocations": by_provider}
+        body: JsonObject = {"allocations": by_provider}
         if consumer is not None:
             if call.microversion >= (1, 12):
                 body |= {"project_id": consumer["project_id"], "user_id": consumer["user_id"]}
@@ -74,40 +65,27 @@ class Allocations:
                 body["consumer_generation"] = consumer["generation"]
         return body
 
-    async def _generations(self, db: Connection, ids: Mapping[str, Any]) -> dict[str, int]:
+    async def _generations(self, db: Connection, ids: claims.Amounts) -> dict[str, int]:
         table = tables.provider
         provider_rows = await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(list(ids))))
         return {row["id"]: row["generation"] for row in provider_rows}
 
-    def _parse_allocations(self, call: ApiRequest, fields: Row) -> dict[str, dict[str, int]]:
+    def _parse_allocations(
+        self, call: ApiRequest, fields: ConsumerFields
+    ) -> dict[str, dict[str, int]]:
         """Parse amounts by provider in the microversion's format, or raise Fault 400."""
-        raw_allocations = fields.get("allocations")
+        value = fields.get("allocations")
+        if value is None:
+            raise bad_request("'allocations' is a required property")
         if call.microversion < (1, 12):
-            if not isinstance(raw_allocations, list) or not raw_allocations:
-                raise bad_request("'allocations' is a required property")
-            pairs = [
-                ((entry.get("resource_provider") or {}).get("uuid"), entry.get("resources"))
-                for entry in raw_allocations
-                if isinstance(entry, dict)
-            ]
-        else:
-            if not isinstance(raw_allocations, dict):
-                raise bad_request("'allocations' is a required property")
-            pairs = [
-                (key, entry.get("resources") if isinstance(entry, dict) else None)
-                for key, entry in raw_allocations.items()
-            ]
-        amounts: dict[str, dict[str, int]] = {}
-        for key, resources in pairs:
-            uuid(key, "allocations")
-            if not isinstance(resources, dict) or not resources:
-                raise bad_request(f"Invalid allocations of {str(key)[:80]}")
-            for name, amount in resources.items():
-                integer(1, AMOUNT_MAX)(amount, f"allocations.{name}")
-            amounts[str(key)] = dict(resources)
-        return amounts
+            listed = validate(value, ListedAllocations, "allocations")
+            return {entry["resource_provider"]["uuid"]: entry["resources"] for entry in listed}
+        by_provider = validate(value, dict[Uuid, Allocation], "allocations")
+        return {provider_id: entry["resources"] for provider_id, entry in by_provider.items()}
 
-    async def _replace(self, db: Connection, call: ApiRequest, name: str, fields: Row) -> None:
+    async def _replace(
+        self, db: Connection, call: ApiRequest, name: str, fields: ConsumerFields
+    ) -> None:
         """Replace a consumer's allocations.
 
         Raises:
@@ -115,7 +93,6 @@ class Allocations:
         """
         version = call.microversion
         desired = self._parse_allocations(call, fields)
-        ObjectSchema(CONSUMER)(fields, "")
         consumer = await rows.by_id(db, tables.consumer, name)
         if version >= (1, 8) and not {"project_id", "user_id"} <= fields.keys():
             raise bad_request("'project_id' and 'user_id' are required properties")
@@ -142,7 +119,7 @@ class Allocations:
                         f"'{resource}' on resource provider '{provider_id}'. The requested "
                         "amount would exceed the capacity.",
                     )
-        owner = {
+        owner: claims.Owner = {
             "project_id": fields.get("project_id", ""),
             "user_id": fields.get("user_id", ""),
         }
@@ -152,17 +129,17 @@ class Allocations:
         """Replace a consumer's allocations."""
         call.allow()
         consumer_id = call.variables["consumer_id"]
-        uuid(consumer_id, "consumer")
+        validate(consumer_id, Uuid, "consumer")
         async with self._database.write() as db:
-            await self._replace(db, call, consumer_id, call.body)
+            await self._replace(db, call, consumer_id, call.body_as(ConsumerFields))
 
     async def post(self, call: ApiRequest) -> None:
         """Replace the allocations of several consumers atomically."""
         call.allow()
         async with self._database.write() as db:
-            for consumer_id, fields in call.body.items():
-                uuid(consumer_id, "consumer")
-                any_object(fields, consumer_id)
+            for consumer_id, fields in validate(
+                call.body, dict[Uuid, ConsumerFields], "consumer"
+            ).items():
                 await self._replace(db, call, consumer_id, fields)
 
     async def delete(self, call: ApiRequest) -> None:
@@ -174,7 +151,7 @@ class Allocations:
                 raise Fault(404, f"No allocations for consumer '{consumer_id[:80]}'")
             await claims.release(db, self._service, consumer_id)
 
-    async def candidates(self, call: ApiRequest) -> dict[str, Any]:
+    async def candidates(self, call: ApiRequest) -> JsonObject:
         """List the allocation candidates for a request."""
         call.allow()
         groups = [group for group in parse_request_groups(call) if group.resources]
@@ -202,7 +179,7 @@ class Allocations:
             "provider_summaries": summaries,
         }
 
-    def _render_request(self, call: ApiRequest, candidate: Candidate) -> dict[str, Any]:
+    def _render_request(self, call: ApiRequest, candidate: Candidate) -> JsonObject:
         if call.microversion < (1, 12):
             return {
                 "allocations": [
@@ -218,7 +195,7 @@ class Allocations:
 
     def _render_summary(
         self, call: ApiRequest, provider: ProviderSummary, groups: list[RequestGroup]
-    ) -> dict[str, Any]:
+    ) -> JsonObject:
         requested_classes = {name for group in groups for name in group.resources}
         resources = {
             name: {
@@ -228,7 +205,7 @@ class Allocations:
             for name, inventory in provider.inventories.items()
             if call.microversion >= (1, 27) or name in requested_classes
         }
-        body: dict[str, Any] = {"resources": resources}
+        body: JsonObject = {"resources": resources}
         if call.microversion >= (1, 17):
             body["traits"] = sorted(provider.traits)
         if call.microversion >= (1, 29):
@@ -238,7 +215,7 @@ class Allocations:
             }
         return body
 
-    async def usages(self, call: ApiRequest) -> dict[str, Any]:
+    async def usages(self, call: ApiRequest) -> JsonObject:
         """Show the total usage of a project, or of a user within it."""
         project_id, user_id = call.query.get("project_id"), call.query.get("user_id")
         if not project_id:

@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 import sqlalchemy as sa
 
 from computed.placement.providers import class_exists
+from computed.placement.schemas import CreateClassBody
 from computed.placement.standard import CLASSES, CUSTOM, TRAITS
 from computed.service import Service
 from computed.tables import provider as tables
+from computed.tables.provider import TraitRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import ObjectSchema, text
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.table import Table
+
+NameTable = Table[TraitRow]  # `ResourceClassRow` has the same columns.
 
 
 class ClassesAndTraits:
@@ -33,10 +37,11 @@ class ClassesAndTraits:
             "placement:resource_classes",
         )
         traits, trait_path, trait_rule = "/traits", "/traits/{name}", "placement:traits"
-        create_schema = ObjectSchema({"name": text(1, 255)}, ["name"], more=False)
         return [
             Route("GET", base_path, f"{rule}:list", self.list_classes, since=(1, 2)),
-            Route("POST", base_path, f"{rule}:create", self.add_class, 201, create_schema, (1, 2)),
+            Route(
+                "POST", base_path, f"{rule}:create", self.add_class, 201, CreateClassBody, (1, 2)
+            ),
             Route("GET", item_path, f"{rule}:show", self.show_class, since=(1, 2)),
             Route("PUT", item_path, f"{rule}:update", self.ensure_class, 201, since=(1, 7)),
             Route("DELETE", item_path, f"{rule}:delete", self.delete_class, 204, since=(1, 2)),
@@ -49,23 +54,23 @@ class ClassesAndTraits:
         ]
 
     async def _list_names(
-        self, db: Connection, table: sa.Table, standard: Sequence[str]
+        self, db: Connection, table: NameTable, standard: Sequence[str]
     ) -> Sequence[str]:
         custom_rows = await rows.fetch_all(db, sa.select(table).order_by(table.c.name))
         return [*standard, *(row["name"] for row in custom_rows if row["name"] not in standard)]
 
-    def _render_class(self, name: str) -> dict[str, Any]:
+    def _render_class(self, name: str) -> JsonObject:
         href = f"/placement/resource_classes/{name}"
         return {"name": name, "links": [{"rel": "self", "href": href}]}
 
-    async def list_classes(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_classes(self, call: ApiRequest) -> JsonObject:
         """List all resource classes."""
         call.allow()
         async with self._database.read() as db:
             class_names = await self._list_names(db, tables.resource_class, CLASSES)
         return {"resource_classes": [self._render_class(name) for name in class_names]}
 
-    async def show_class(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_class(self, call: ApiRequest) -> JsonObject:
         call.allow()
         name = call.variables["name"]
         async with self._database.read() as db:
@@ -76,12 +81,12 @@ class ClassesAndTraits:
     async def add_class(self, call: ApiRequest) -> ApiResponse:
         """Create a custom resource class."""
         call.allow()
-        name = call.body["name"]
+        name = call.body_as(CreateClassBody)["name"]
         if not await self._create_if_missing(tables.resource_class, name):
             raise Fault(409, f"Conflicting resource class already exists: {name[:80]}")
         return ApiResponse(None, 201, (("Location", call.url("resource_classes", name)),))
 
-    async def _create_if_missing(self, table: sa.Table, name: str) -> bool:
+    async def _create_if_missing(self, table: NameTable, name: str) -> bool:
         """Insert a custom name if it is missing, and return True if it was inserted.
 
         Raises:
@@ -121,7 +126,7 @@ class ClassesAndTraits:
             if not await rows.delete(db, table, table.c.name == name):
                 raise Fault(404, f"No such resource class {name[:80]}.")
 
-    async def list_traits(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_traits(self, call: ApiRequest) -> JsonObject:
         """List traits, optionally filtered by `name` and `associated`."""
         call.allow()
         name_filter = call.query.get("name") or ""

@@ -6,7 +6,6 @@ These are inventories, traits, aggregates, usages and allocations.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 import sqlalchemy as sa
 
@@ -17,72 +16,35 @@ from computed.placement.query import (
     load_provider_summary,
     parse_request_groups,
 )
+from computed.placement.schemas import (
+    AddInventoryBody,
+    AggregateIds,
+    CreateProviderBody,
+    InventoryFields,
+    SetAggregatesBody,
+    SetInventoriesBody,
+    SetInventoryBody,
+    SetTraitsBody,
+    UpdateProviderBody,
+)
 from computed.placement.standard import CLASSES, TRAITS
-from computed.schemas import name as validate_name
-from computed.schemas import uuid
+from computed.schemas import INT_MAX
 from computed.service import Service
 from computed.tables import provider as tables
+from computed.tables.provider import InventoryRow, ProviderRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import ObjectSchema, any_object, array, integer, invalid_field, nullable, text
+from core.api.validation import validate
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 RULE = "placement:resource_providers"
-NUMBER_MAX = 2**31 - 1
-RATIO_MAX = 3.40282e38
 
 
-def ratio(value: Any, where: str) -> None:
-    """Validate an inventory's `allocation_ratio`: a number above 0 and at most `RATIO_MAX`."""
-    if isinstance(value, bool) or not isinstance(value, (int, float)) or not 0 < value <= RATIO_MAX:
-        raise invalid_field(where, value, "is not a positive number")
-
-
-INVENTORY: dict[str, Any] = {
-    "total": integer(1, NUMBER_MAX),
-    "reserved": integer(0, NUMBER_MAX),
-    "min_unit": integer(1, NUMBER_MAX),
-    "max_unit": integer(1, NUMBER_MAX),
-    "step_size": integer(1, NUMBER_MAX),
-    "allocation_ratio": ratio,
-}
-# Any integer is valid input. A mismatch returns 409, even for a value that no provider ever had.
-GENERATION = integer()
-CREATE = ObjectSchema(
-    {"name": text(1, 200), "uuid": uuid, "parent_provider_uuid": nullable(uuid)},
-    ["name"],
-    more=False,
-)
-UPDATE = ObjectSchema(
-    {"name": text(1, 200), "parent_provider_uuid": nullable(uuid)}, ["name"], more=False
-)
-INVENTORIES = ObjectSchema(
-    {"resource_provider_generation": GENERATION, "inventories": any_object},
-    ["resource_provider_generation", "inventories"],
-    more=False,
-)
-ONE_INVENTORY = ObjectSchema(
-    {**INVENTORY, "resource_provider_generation": GENERATION},
-    ["total", "resource_provider_generation"],
-    more=False,
-)
-NEW_INVENTORY = ObjectSchema(
-    {**INVENTORY, "resource_provider_generation": GENERATION, "resource_class": text(1, 255)},
-    ["total", "resource_class"],
-    more=False,
-)
-SET_TRAITS = ObjectSchema(
-    {"resource_provider_generation": GENERATION, "traits": array(text(1, 255), unique=True)},
-    ["resource_provider_generation", "traits"],
-    more=False,
-)
-INVENTORY_FIELDS = ("total", "reserved", "min_unit", "max_unit", "step_size", "allocation_ratio")
-
-
-async def get_provider(db: Connection, provider_id: str) -> Row:
+async def get_provider(db: Connection, provider_id: str) -> ProviderRow:
     """Return a resource provider row, or raise Fault 404."""
     row = await rows.by_id(db, tables.provider, provider_id)
     if row is None:
@@ -105,12 +67,19 @@ async def check_traits_exist(db: Connection, names: Sequence[str]) -> None:
         raise bad_request(f"No such trait(s): {', '.join(missing)[:200]}.")
 
 
-def render_inventory(row: Row) -> dict[str, Any]:
+def render_inventory(row: InventoryRow) -> InventoryFields:
     """Return the API representation of an inventory."""
-    return {name: row[name] for name in INVENTORY_FIELDS}
+    return {
+        "total": row["total"],
+        "reserved": row["reserved"],
+        "min_unit": row["min_unit"],
+        "max_unit": row["max_unit"],
+        "step_size": row["step_size"],
+        "allocation_ratio": row["allocation_ratio"],
+    }
 
 
-def check_generation(row: Row, expected: int | None) -> None:
+def check_generation(row: ProviderRow, expected: int | None) -> None:
     """Raise Fault 409 if the caller's generation differs from the provider's."""
     if expected is not None and expected != row["generation"]:
         raise concurrent_update(f"Resource provider {row['id']}")
@@ -133,16 +102,26 @@ class Providers:
         aggregates_path = f"{item_path}/aggregates"
         return [
             Route("GET", base_path, f"{RULE}:list", self.list),
-            Route("POST", base_path, f"{RULE}:create", self.create, 201, CREATE),
+            Route("POST", base_path, f"{RULE}:create", self.create, 201, CreateProviderBody),
             Route("GET", item_path, f"{RULE}:show", self.show),
-            Route("PUT", item_path, f"{RULE}:update", self.update, 200, UPDATE),
+            Route("PUT", item_path, f"{RULE}:update", self.update, 200, UpdateProviderBody),
             Route("DELETE", item_path, f"{RULE}:delete", self.delete, 204),
             Route("GET", inventories_path, f"{rule}:list", self.inventories),
             Route(
-                "PUT", inventories_path, f"{rule}:update", self.set_inventories, 200, INVENTORIES
+                "PUT",
+                inventories_path,
+                f"{rule}:update",
+                self.set_inventories,
+                200,
+                SetInventoriesBody,
             ),
             Route(
-                "POST", inventories_path, f"{rule}:create", self.add_inventory, 201, NEW_INVENTORY
+                "POST",
+                inventories_path,
+                f"{rule}:create",
+                self.add_inventory,
+                201,
+                AddInventoryBody,
             ),
             Route(
                 "DELETE",
@@ -153,12 +132,16 @@ class Providers:
                 since=(1, 5),
             ),
             Route("GET", inventory_path, f"{rule}:show", self.inventory),
-            Route("PUT", inventory_path, f"{rule}:update", self.set_inventory, 200, ONE_INVENTORY),
+            Route(
+                "PUT", inventory_path, f"{rule}:update", self.set_inventory, 200, SetInventoryBody
+            ),
             Route("DELETE", inventory_path, f"{rule}:delete", self.remove_inventory, 204),
             Route("GET", f"{item_path}/usages", f"{RULE}:usages", self.usages),
             Route("GET", f"{item_path}/allocations", f"{RULE}:allocations:list", self.allocations),
             Route("GET", traits, f"{RULE}:traits:list", self.traits, since=(1, 6)),
-            Route("PUT", traits, f"{RULE}:traits:update", self.set_traits, 200, SET_TRAITS, (1, 6)),
+            Route(
+                "PUT", traits, f"{RULE}:traits:update", self.set_traits, 200, SetTraitsBody, (1, 6)
+            ),
             Route("DELETE", traits, f"{RULE}:traits:delete", self.clear_traits, 204, since=(1, 6)),
             Route("GET", aggregates_path, f"{RULE}:aggregates:list", self.aggregates, since=(1, 1)),
             Route(
@@ -170,14 +153,14 @@ class Providers:
             ),
         ]
 
-    def _render(self, call: ApiRequest, row: Row) -> dict[str, Any]:
+    def _render(self, call: ApiRequest, row: ProviderRow) -> JsonObject:
         version = call.microversion
         href = f"/placement/resource_providers/{row['id']}"
         names = ["self", "inventories", "usages"]
         names += ["aggregates"] if version >= (1, 1) else []
         names += ["traits"] if version >= (1, 6) else []
         names += ["allocations"] if version >= (1, 11) else []
-        body: dict[str, Any] = {
+        body: JsonObject = {
             "uuid": row["id"],
             "name": row["name"],
             "generation": row["generation"],
@@ -189,16 +172,19 @@ class Providers:
         return body
 
     async def _increment_generation(
-        self, db: Connection, row: Row, expected: int | None = None
+        self, db: Connection, row: ProviderRow, expected: int | None = None
     ) -> int:
         """Increment a provider's generation and return it; raise Fault 409 if stale."""
         check_generation(row, expected)
-        generation: int = row["generation"] + 1
-        changes = {"generation": generation, "updated_us": self._service.now_us()}
+        generation = row["generation"] + 1
+        changes: Partial[ProviderRow] = {
+            "generation": generation,
+            "updated_us": self._service.now_us(),
+        }
         await rows.update(db, tables.provider, row["id"], changes)
         return generation
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the providers that match the query's filters."""
         call.allow()
         table = tables.provider
@@ -218,7 +204,7 @@ class Providers:
             ]
         return {"resource_providers": [self._render(call, row) for row in provider_rows]}
 
-    async def _matches_query(self, db: Connection, call: ApiRequest, row: Row) -> bool:
+    async def _matches_query(self, db: Connection, call: ApiRequest, row: ProviderRow) -> bool:
 
         groups = parse_request_groups(call, numbered=False)
         if not groups:
@@ -232,12 +218,11 @@ class Providers:
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         call.allow()
-        fields, now_us, table = call.body, self._service.now_us(), tables.provider
-        validate_name(fields["name"], "name")
-        if "parent_provider_uuid" in fields and call.microversion < (1, 14):
-            raise bad_request(
-                "Additional properties are not allowed ('parent_provider_uuid' was unexpected)"
-            )
+        fields, now_us, table = (
+            call.body_as(CreateProviderBody),
+            self._service.now_us(),
+            tables.provider,
+        )
         parent_id = fields.get("parent_provider_uuid")
         provider_id = fields.get("uuid") or self._service.new_id()
         async with self._database.write() as db:
@@ -255,7 +240,7 @@ class Providers:
                     f"Conflicting resource provider name: {fields['name']} already exists.",
                     DUPLICATE,
                 )
-            row = {
+            row: ProviderRow = {
                 "id": provider_id,
                 "name": fields["name"],
                 "generation": 0,
@@ -270,17 +255,17 @@ class Providers:
             return ApiResponse(self._render(call, row), 200, headers)
         return ApiResponse(None, 201, headers)
 
-    async def _row(self, db: Connection, call: ApiRequest) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> ProviderRow:
         call.allow()
         return await get_provider(db, call.variables["provider_id"])
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         async with self._database.read() as db:
             return self._render(call, await self._row(db, call))
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Rename a provider."""
-        fields, table = call.body, tables.provider
+        fields, table = call.body_as(UpdateProviderBody), tables.provider
         async with self._database.write() as db:
             row = await self._row(db, call)
             parent_id = fields.get("parent_provider_uuid", row["parent_id"])
@@ -318,13 +303,15 @@ class Providers:
                 )
             await rows.delete(db, table, table.c.id == row["id"])
 
-    async def _inventories_by_class(self, db: Connection, provider_id: str) -> dict[str, Row]:
+    async def _inventories_by_class(
+        self, db: Connection, provider_id: str
+    ) -> dict[str, InventoryRow]:
         table = tables.inventory
         query = sa.select(table).where(table.c.provider_id == provider_id)
         inventory_rows = await rows.fetch_all(db, query.order_by(table.c.resource_class))
         return {row["resource_class"]: row for row in inventory_rows}
 
-    async def inventories(self, call: ApiRequest) -> dict[str, Any]:
+    async def inventories(self, call: ApiRequest) -> JsonObject:
         """List a provider's inventories."""
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -336,7 +323,7 @@ class Providers:
             "resource_provider_generation": row["generation"],
         }
 
-    async def inventory(self, call: ApiRequest) -> dict[str, Any]:
+    async def inventory(self, call: ApiRequest) -> JsonObject:
         """Show a provider's inventory of one resource class."""
         name = call.variables["class_name"]
         async with self._database.read() as db:
@@ -350,7 +337,11 @@ class Providers:
         }
 
     async def _replace_inventories(
-        self, db: Connection, call: ApiRequest, row: Row, desired: dict[str, Row]
+        self,
+        db: Connection,
+        call: ApiRequest,
+        row: ProviderRow,
+        desired: dict[str, InventoryFields],
     ) -> None:
         """Replace all of a provider's inventories.
 
@@ -372,20 +363,20 @@ class Providers:
         for name, fields in desired.items():
             if not await class_exists(db, name):
                 raise bad_request(f"Unknown resource class {name[:80]}")
-            columns = self._inventory_columns(call, name, fields)
+            inventory = self._inventory_row(call, row["id"], name, fields, current.get(name))
             if name in current:
-                await rows.update(db, tables.inventory, current[name]["id"], columns)
+                await rows.update(db, tables.inventory, inventory["id"], inventory)
             else:
-                new_row = {
-                    "id": self._service.new_id(),
-                    "provider_id": row["id"],
-                    "resource_class": name,
-                    "used": 0,
-                }
-                await rows.insert(db, tables.inventory, {**new_row, **columns})
+                await rows.insert(db, tables.inventory, inventory)
 
-    def _inventory_columns(self, call: ApiRequest, name: str, fields: Row) -> Row:
-        ObjectSchema(INVENTORY, ["total"], more=False)(fields, f"inventories.{name}")
+    def _inventory_row(
+        self,
+        call: ApiRequest,
+        provider_id: str,
+        name: str,
+        fields: InventoryFields,
+        current: InventoryRow | None,
+    ) -> InventoryRow:
         reserved = fields.get("reserved", 0)
         reserved_too_large = (
             reserved > fields["total"]
@@ -395,23 +386,28 @@ class Providers:
         if reserved_too_large:
             raise bad_request(f"Invalid inventory for '{name}': the reserved value is too large.")
         return {
+            "id": current["id"] if current else self._service.new_id(),
+            "provider_id": provider_id,
+            "resource_class": name,
+            "used": current["used"] if current else 0,
             "total": fields["total"],
             "reserved": reserved,
             "min_unit": fields.get("min_unit", 1),
-            "max_unit": fields.get("max_unit", NUMBER_MAX),
+            "max_unit": fields.get("max_unit", INT_MAX),
             "step_size": fields.get("step_size", 1),
             "allocation_ratio": float(fields.get("allocation_ratio", 1.0)),
             "updated_us": self._service.now_us(),
         }
 
-    async def set_inventories(self, call: ApiRequest) -> dict[str, Any]:
+    async def set_inventories(self, call: ApiRequest) -> JsonObject:
         """Replace all of a provider's inventories."""
-        desired = call.body["inventories"]
+        body = call.body_as(SetInventoriesBody)
         async with self._database.write() as db:
             row = await self._row(db, call)
             generation = await self._increment_generation(
-                db, row, call.body["resource_provider_generation"]
+                db, row, body["resource_provider_generation"]
             )
+            desired = validate(body["inventories"], dict[str, InventoryFields], "inventories")
             await self._replace_inventories(db, call, row, desired)
             by_class = await self._inventories_by_class(db, row["id"])
         return {
@@ -422,9 +418,14 @@ class Providers:
         }
 
     async def _put_single_inventory(
-        self, call: ApiRequest, name: str, *, new: bool
-    ) -> dict[str, Any]:
-        fields = {key: value for key, value in call.body.items() if key in INVENTORY}
+        self,
+        call: ApiRequest,
+        name: str,
+        fields: InventoryFields,
+        expected: int | None,
+        *,
+        new: bool,
+    ) -> JsonObject:
         async with self._database.write() as db:
             row = await self._row(db, call)
             current = await self._inventories_by_class(db, row["id"])
@@ -435,9 +436,7 @@ class Providers:
                     if new
                     else f"No inventory of class {name[:80]} exists.",
                 )
-            generation = await self._increment_generation(
-                db, row, call.body.get("resource_provider_generation")
-            )
+            generation = await self._increment_generation(db, row, expected)
             desired = {
                 key: render_inventory(inventory_row) for key, inventory_row in current.items()
             } | {name: fields}
@@ -445,13 +444,17 @@ class Providers:
             stored = (await self._inventories_by_class(db, row["id"]))[name]
         return {**render_inventory(stored), "resource_provider_generation": generation}
 
-    async def add_inventory(self, call: ApiRequest) -> dict[str, Any]:
+    async def add_inventory(self, call: ApiRequest) -> JsonObject:
         """Add an inventory of one resource class."""
-        return await self._put_single_inventory(call, call.body["resource_class"], new=True)
+        body = call.body_as(AddInventoryBody)
+        name, expected = body["resource_class"], body.get("resource_provider_generation")
+        return await self._put_single_inventory(call, name, body, expected, new=True)
 
-    async def set_inventory(self, call: ApiRequest) -> dict[str, Any]:
+    async def set_inventory(self, call: ApiRequest) -> JsonObject:
         """Update the inventory of one resource class."""
-        return await self._put_single_inventory(call, call.variables["class_name"], new=False)
+        body = call.body_as(SetInventoryBody)
+        name, expected = call.variables["class_name"], body["resource_provider_generation"]
+        return await self._put_single_inventory(call, name, body, expected, new=False)
 
     async def remove_inventory(self, call: ApiRequest) -> None:
         """Remove the inventory of one resource class."""
@@ -476,7 +479,7 @@ class Providers:
             await self._replace_inventories(db, call, row, {})
             await self._increment_generation(db, row)
 
-    async def usages(self, call: ApiRequest) -> dict[str, Any]:
+    async def usages(self, call: ApiRequest) -> JsonObject:
         """Show a provider's usage of each resource class."""
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -486,7 +489,7 @@ class Providers:
             "usages": {name: inventory_row["used"] for name, inventory_row in by_class.items()},
         }
 
-    async def allocations(self, call: ApiRequest) -> dict[str, Any]:
+    async def allocations(self, call: ApiRequest) -> JsonObject:
         """List a provider's allocations by consumer."""
         table = tables.allocation
         async with self._database.read() as db:
@@ -498,7 +501,7 @@ class Providers:
                 consumer["id"]: consumer["generation"]
                 for consumer in await rows.fetch_all(db, sa.select(tables.consumer))
             }
-        by_consumer: dict[str, Any] = {}
+        by_consumer: JsonObject = {}
         for allocation in allocation_rows:
             entry = by_consumer.setdefault(allocation["consumer_id"], {"resources": {}})
             entry["resources"][allocation["resource_class"]] = allocation["used"]
@@ -513,27 +516,30 @@ class Providers:
         )
         return sorted(row["trait"] for row in trait_rows)
 
-    async def traits(self, call: ApiRequest) -> dict[str, Any]:
+    async def traits(self, call: ApiRequest) -> JsonObject:
         """List a provider's traits."""
         async with self._database.read() as db:
             row = await self._row(db, call)
             trait_names = await self._traits(db, row["id"])
         return {"traits": trait_names, "resource_provider_generation": row["generation"]}
 
-    async def _put_traits(self, db: Connection, row: Row, trait_names: Sequence[str]) -> None:
+    async def _put_traits(
+        self, db: Connection, row: ProviderRow, trait_names: Sequence[str]
+    ) -> None:
         table = tables.provider_trait
         await rows.delete(db, table, table.c.provider_id == row["id"])
         for name in trait_names:
             await rows.insert(db, table, {"provider_id": row["id"], "trait": name})
 
-    async def set_traits(self, call: ApiRequest) -> dict[str, Any]:
+    async def set_traits(self, call: ApiRequest) -> JsonObject:
         """Replace all of a provider's traits."""
-        trait_names = sorted(call.body["traits"])
+        body = call.body_as(SetTraitsBody)
+        trait_names = sorted(body["traits"])
         async with self._database.write() as db:
             row = await self._row(db, call)
             await check_traits_exist(db, trait_names)
             generation = await self._increment_generation(
-                db, row, call.body["resource_provider_generation"]
+                db, row, body["resource_provider_generation"]
             )
             await self._put_traits(db, row, trait_names)
         return {"traits": trait_names, "resource_provider_generation": generation}
@@ -552,39 +558,34 @@ class Providers:
         )
         return sorted(row["aggregate_id"] for row in membership_rows)
 
-    async def aggregates(self, call: ApiRequest) -> dict[str, Any]:
+    async def aggregates(self, call: ApiRequest) -> JsonObject:
         """List the aggregates that a provider belongs to."""
         async with self._database.read() as db:
             row = await self._row(db, call)
-            body: dict[str, Any] = {"aggregates": await self._aggregates(db, row["id"])}
+            body: JsonObject = {"aggregates": await self._aggregates(db, row["id"])}
         if call.microversion >= (1, 19):
             body["resource_provider_generation"] = row["generation"]
         return body
 
-    async def set_aggregates(self, call: ApiRequest) -> dict[str, Any]:
+    async def set_aggregates(self, call: ApiRequest) -> JsonObject:
         """Replace a provider's aggregates; before 1.19 the body is a plain list."""
         payload = decode_request_body(call)
         has_generation = call.microversion >= (1, 19)
         if has_generation:
-            schema = {
-                "aggregates": array(uuid, unique=True),
-                "resource_provider_generation": GENERATION,
-            }
-            ObjectSchema(schema, list(schema), more=False)(payload, "")
-        aggregate_ids = payload["aggregates"] if has_generation else payload
-        array(uuid, unique=True)(aggregate_ids, "aggregates")
+            fields = validate(payload, SetAggregatesBody)
+            aggregate_ids, expected = fields["aggregates"], fields["resource_provider_generation"]
+        else:
+            aggregate_ids, expected = validate(payload, AggregateIds, "aggregates"), None
         table = tables.provider_aggregate
         async with self._database.write() as db:
             row = await self._row(db, call)
             generation = row["generation"]
             if has_generation:
-                generation = await self._increment_generation(
-                    db, row, payload["resource_provider_generation"]
-                )
+                generation = await self._increment_generation(db, row, expected)
             await rows.delete(db, table, table.c.provider_id == row["id"])
             for name in aggregate_ids:
                 await rows.insert(db, table, {"provider_id": row["id"], "aggregate_id": name})
-        body: dict[str, Any] = {"aggregates": sorted(aggregate_ids)}
+        body: JsonObject = {"aggregates": sorted(aggregate_ids)}
         if has_generation:
             body["resource_provider_generation"] = generation
         return body

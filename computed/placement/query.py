@@ -9,14 +9,14 @@ import sqlalchemy as sa
 
 from computed.placement.candidates import ProviderSummary, RequestGroup
 from computed.scheduler.filters import Inventory
-from computed.schemas import UUID
 from computed.tables import provider as tables
+from computed.tables.provider import InventoryRow, ProviderRow
 from core.api.body import decode_json
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
+from core.api.fields import UUID
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 GROUP_PARAMETER = re.compile(r"(resources|required|member_of|in_tree)([a-zA-Z0-9_-]{0,64})")
 AMOUNT_MAX = 2**31 - 1
@@ -86,49 +86,32 @@ def _parse_member_of(raw: str) -> tuple[list[frozenset[str]], set[str]]:
 
 def parse_request_groups(call: ApiRequest, *, numbered: bool = True) -> list[RequestGroup]:
     """Parse the request groups of a query, or raise Fault 400."""
-    by_suffix: dict[str, Row] = {}
+    by_suffix: dict[str, RequestGroup] = {}
     for field, value in call.query.fields:
         match = GROUP_PARAMETER.fullmatch(field)
         if match is None or (match[2] and not numbered):
             continue
-        group = by_suffix.setdefault(
-            match[2],
-            {
-                "resources": {},
-                "required": [],
-                "forbidden": set(),
-                "of": [],
-                "not": set(),
-                "tree": "",
-            },
-        )
+        group = by_suffix.get(match[2]) or RequestGroup(match[2], {})
         if match[1] == "resources":
-            group["resources"] = parse_resources(value)
+            group = group._replace(resources=parse_resources(value))
         elif match[1] == "required":
             required, forbidden = _parse_required(value)
-            group["required"] += required
-            group["forbidden"] |= forbidden
+            group = group._replace(
+                required=(*group.required, *required), forbidden=group.forbidden | forbidden
+            )
         elif match[1] == "member_of":
-            any_of_sets, forbidden_aggregates = _parse_member_of(value)
-            group["of"] += any_of_sets
-            group["not"] |= forbidden_aggregates
+            member_of, forbidden = _parse_member_of(value)
+            group = group._replace(
+                member_of=(*group.member_of, *member_of),
+                not_member_of=group.not_member_of | forbidden,
+            )
         else:
-            group["tree"] = value if numbered else ""
-    return [
-        RequestGroup(
-            suffix,
-            parsed_group["resources"],
-            tuple(parsed_group["required"]),
-            frozenset(parsed_group["forbidden"]),
-            tuple(parsed_group["of"]),
-            frozenset(parsed_group["not"]),
-            parsed_group["tree"],
-        )
-        for suffix, parsed_group in by_suffix.items()
-    ]
+            group = group._replace(in_tree=value if numbered else "")
+        by_suffix[match[2]] = group
+    return list(by_suffix.values())
 
 
-async def load_provider_summary(db: Connection, row: Row) -> ProviderSummary:
+async def load_provider_summary(db: Connection, row: ProviderRow) -> ProviderSummary:
     """Load one provider with its inventories, traits and aggregates."""
     return (await load_provider_summaries(db, row["id"]))[0]
 
@@ -144,19 +127,19 @@ async def load_provider_summaries(db: Connection, only: str = "") -> list[Provid
         tables.provider_trait,
         tables.provider_aggregate,
     )
-    inventories: dict[str, list[Row]] = {}
+    inventories: dict[str, list[InventoryRow]] = {}
     for record in await rows.fetch_all(
         db, sa.select(inventory).where(*where(inventory.c.provider_id))
     ):
         inventories.setdefault(record["provider_id"], []).append(record)
     traits_by_provider: dict[str, set[str]] = {}
-    for record in await rows.fetch_all(db, sa.select(traits).where(*where(traits.c.provider_id))):
-        traits_by_provider.setdefault(record["provider_id"], set()).add(record["trait"])
+    for trait in await rows.fetch_all(db, sa.select(traits).where(*where(traits.c.provider_id))):
+        traits_by_provider.setdefault(trait["provider_id"], set()).add(trait["trait"])
     aggregates_by_provider: dict[str, set[str]] = {}
-    for record in await rows.fetch_all(
+    for member in await rows.fetch_all(
         db, sa.select(aggregates).where(*where(aggregates.c.provider_id))
     ):
-        aggregates_by_provider.setdefault(record["provider_id"], set()).add(record["aggregate_id"])
+        aggregates_by_provider.setdefault(member["provider_id"], set()).add(member["aggregate_id"])
     table = tables.provider
     return [
         ProviderSummary(

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
+from computed.tables.server_json import EmbeddedFlavor
+
 VCPU, MEMORY_MB, DISK_GB = "VCPU", "MEMORY_MB", "DISK_GB"
 UNITS = {VCPU: "vCPU", MEMORY_MB: "MB of RAM"}
 SOFT_POLICY_SIGNS = {"soft-affinity": 1, "soft-anti-affinity": -1}
@@ -262,22 +264,16 @@ def choose_host(hosts: Sequence[HostView], spec: RequestSpec) -> SchedulingResul
     return SchedulingResult(best[1] if best else None, tuple(reasons))
 
 
-def resources_of(flavor: Mapping[str, object], *, local_disk: bool) -> dict[str, int]:
+def resources_of(flavor: EmbeddedFlavor, *, local_disk: bool) -> dict[str, int]:
     """Return the resources that a server of a flavor claims, by resource class.
 
     Extra specs of the form `resources:CLASS` override the amounts.
     """
-    disk = int(str(flavor["disk_gb"])) if local_disk else 0
-    disk += int(str(flavor["ephemeral_gb"])) + -(-int(str(flavor["swap_mb"])) // 1024)
-    amounts = {
-        VCPU: int(str(flavor["vcpus"])),
-        MEMORY_MB: int(str(flavor["ram_mb"])),
-        DISK_GB: disk,
-    }
-    specs = flavor["extra_specs"]
-    assert isinstance(specs, dict)
-    for key, value in specs.items():
-        if key.startswith("resources:") and str(value).isdecimal():
+    disk = flavor["disk_gb"] if local_disk else 0
+    disk += flavor["ephemeral_gb"] + -(-flavor["swap_mb"] // 1024)
+    amounts = {VCPU: flavor["vcpus"], MEMORY_MB: flavor["ram_mb"], DISK_GB: disk}
+    for key, value in flavor["extra_specs"].items():
+        if key.startswith("resources:") and value.isdecimal():
             amounts[key.removeprefix("resources:")] = int(value)
     return {name: amount for name, amount in amounts.items() if amount}
 

@@ -10,15 +10,13 @@ from computed.scheduler.filters import RequestSpec, SchedulingResult
 from computed.service import Service
 from computed.tables import host as host_tables
 from computed.tables import server as tables
+from computed.tables.server import SchedulingResultRow, ServerRow
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
-
-HINTS = ("same_host", "different_host")
 
 
 async def build_request_spec(
-    db: Connection, server: Row, *, host: str = "", excluded: frozenset[str] = frozenset()
+    db: Connection, server: ServerRow, *, host: str = "", excluded: frozenset[str] = frozenset()
 ) -> RequestSpec:
     """Return a server's scheduling requirements, including hints and group policy."""
     flavor, properties = server["flavor"], server["image"].get("properties", {})
@@ -29,27 +27,30 @@ async def build_request_spec(
         host=host,
         excluded=excluded,
     )
-    for hint in HINTS:
-        hint_value = server["hints"].get(hint) or []
-        ids = [hint_value] if isinstance(hint_value, str) else list(hint_value)
-        if ids:
-            # Ignore other projects' servers, so that a user cannot choose to share a host with
-            # another tenant.
-            table = servers.TABLE
-            where = (table.c.id.in_(ids), table.c.project_id == server["project_id"])
-            server_rows = await rows.fetch_all(db, sa.select(table.c.host).where(*where))
-            names = frozenset(str(row["host"]) for row in server_rows if row["host"])
-            if hint == "same_host":
-                spec = spec._replace(same_host=names)
-            else:
-                spec = spec._replace(different_host=names)
-    if server["group_id"]:
-        spec = await _with_group(db, server, spec)
-    return spec
+    spec = spec._replace(
+        same_host=await _hinted_hosts(db, server, server["hints"].get("same_host")),
+        different_host=await _hinted_hosts(db, server, server["hints"].get("different_host")),
+    )
+    return await _with_group(db, server, spec)
 
 
-async def _with_group(db: Connection, server: Row, spec: RequestSpec) -> RequestSpec:
-    group = await rows.by_id(db, host_tables.server_group, server["group_id"])
+async def _hinted_hosts(
+    db: Connection, server: ServerRow, hint: str | list[str] | None
+) -> frozenset[str]:
+    """Return the hosts of the servers whose IDs are in a scheduler hint."""
+    if not hint:
+        return frozenset()
+    # Ignore other projects' servers, so that a user cannot choose to share a host with another
+    # tenant.
+    table, ids = servers.TABLE, [hint] if isinstance(hint, str) else hint
+    where = (table.c.id.in_(ids), table.c.project_id == server["project_id"])
+    host_names = await rows.fetch_values(db, sa.select(table.c.host).where(*where))
+    return frozenset(name for name in host_names if name)
+
+
+async def _with_group(db: Connection, server: ServerRow, spec: RequestSpec) -> RequestSpec:
+    group_id = server["group_id"]
+    group = await rows.by_id(db, host_tables.server_group, group_id) if group_id else None
     if group is None:
         return spec
     table = servers.TABLE
@@ -59,23 +60,23 @@ async def _with_group(db: Connection, server: Row, spec: RequestSpec) -> Request
         table.c.id != server["id"],
     )
     members_by_host: dict[str, int] = {}
-    for row in await rows.fetch_all(db, sa.select(table.c.host).where(*conditions)):
-        if row["host"]:
-            members_by_host[row["host"]] = members_by_host.get(row["host"], 0) + 1
-    max_per_host = int(group["rules"].get("max_server_per_host", 1))
+    for host in await rows.fetch_values(db, sa.select(table.c.host).where(*conditions)):
+        if host:
+            members_by_host[host] = members_by_host.get(host, 0) + 1
+    max_per_host = group["rules"].get("max_server_per_host", 1)
     return spec._replace(
         policy=group["policy"], group_hosts=members_by_host, group_max_per_host=max_per_host
     )
 
 
 async def select_and_claim(
-    db: Connection, service: Service, server: Row, spec: RequestSpec
+    db: Connection, service: Service, server: ServerRow, spec: RequestSpec
 ) -> SchedulingResult:
     """Select a host, claim the server's resources on it and store the result."""
     result = filters.choose_host(await hosts.load_host_views(db, service, spec), spec)
     await record_result(db, service, server["id"], result)
     if result.host is not None:
-        owner = {"project_id": server["project_id"], "user_id": server["user_id"]}
+        owner: claims.Owner = {"project_id": server["project_id"], "user_id": server["user_id"]}
         amounts = {result.host.id: dict(spec.resources)}
         await claims.set_allocations(
             db, service, server["id"], amounts, owner={**owner, "kind": "INSTANCE"}
@@ -94,7 +95,7 @@ async def record_result(
     await rows.delete(db, table, table.c.id == server_id)
     rejections = [reason for reason in result.reasons if reason[1] != "weight"]
     weights = [reason for reason in result.reasons if reason[1] == "weight"]
-    row = {
+    row: SchedulingResultRow = {
         "id": server_id,
         "reasons": [list(reason) for reason in (weights + rejections)[:STORED_REASONS_MAX]],
         "host": result.host.name if result.host else None,
@@ -103,9 +104,6 @@ async def record_result(
     await rows.insert(db, table, row)
 
 
-async def get_result(db: Connection, server_id: str) -> Row | None:
-    """Return the latest scheduling result for a server, if any.
-
-    Each entry of `reasons` is a host, a filter name or `weight`, and a message.
-    """
+async def get_result(db: Connection, server_id: str) -> SchedulingResultRow | None:
+    """Return the latest scheduling result for a server, if any."""
     return await rows.by_id(db, tables.scheduling_result, server_id)

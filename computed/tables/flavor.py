@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
@@ -11,7 +11,7 @@ from core.sql.table import Id, Name, Text, column, define_table, reference
 
 
 class FlavorRow(TypedDict):
-    """A row of `compute_flavor`."""
+    """A flavor: the sizes of a server."""
 
     id: Annotated[Name, column(primary_key=True)]
     name: Annotated[Name, column(unique=True)]
@@ -24,7 +24,7 @@ class FlavorRow(TypedDict):
     public: bool
     disabled: bool
     description: Text | None
-    extra_specs: Any
+    extra_specs: dict[str, str]
     created_us: int
 
 
@@ -32,7 +32,7 @@ flavor = define_table("compute_flavor", metadata, FlavorRow)
 
 
 class FlavorAccessRow(TypedDict):
-    """A row of `compute_flavor_access`."""
+    """A project's permission to use a private flavor."""
 
     flavor_id: Annotated[Name, reference("compute_flavor.id", primary_key=True)]
     project_id: Annotated[Name, column(primary_key=True)]
@@ -42,7 +42,7 @@ flavor_access = define_table("compute_flavor_access", metadata, FlavorAccessRow)
 
 
 class KeypairRow(TypedDict):
-    """A row of `compute_keypair`."""
+    """A user's public SSH key or X.509 certificate."""
 
     id: Id
     number: Annotated[int, column(unique=True)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 import sqlalchemy as sa
 
@@ -10,14 +10,37 @@ from computed.tables.metadata import metadata
 from core.sql.table import Id, Indexed, Name, column, define_table
 
 
+class HostCapacity(TypedDict):
+    """A host's last reported `computed.contract.Capacity`."""
+
+    vcpus: int
+    memory_mb: int
+    disk_gb: int
+    hypervisor_type: str
+    hypervisor_version: int
+    hostname: str
+    host_ip: NotRequired[str]
+    cpu_info: NotRequired[dict[str, str]]
+    traits: NotRequired[list[str]]
+
+
+class HostLiveness(TypedDict):
+    """The columns of a host that determine its status."""
+
+    name: str
+    forced_down: bool
+    heartbeat_us: int
+    disabled: bool
+
+
 class HostRow(TypedDict):
-    """A row of `compute_host`."""
+    """A compute host, registered by its agent's first report."""
 
     id: Id  # Also the ID of its resource provider and hypervisor.
     name: Annotated[Name, column(unique=True)]
     number: Annotated[int, column(unique=True)]
     service_id: str
-    capacity: Any
+    capacity: HostCapacity
     disabled: bool
     disabled_reason: Name | None
     forced_down: bool
@@ -27,19 +50,19 @@ class HostRow(TypedDict):
     # Version of the desired state when the host was last idle.
     version: Annotated[str, column(server_default="")]
     # Guests on the host that are unknown to this database.
-    unknown_guests: Annotated[Any, column(server_default="[]")]
+    unknown_guests: Annotated[list[str], column(server_default="[]")]
 
 
 host = define_table("compute_host", metadata, HostRow)
 
 
 class SentStateRow(TypedDict):
-    """A row of `compute_sent_state`."""
+    """A server and its devices that were sent to a host as desired state."""
 
     id: Id
     host: Name
     server_id: str
-    devices: Any  # Attachment and port IDs.
+    devices: list[str]  # Attachment and port IDs.
 
 
 sent_state = define_table(
@@ -51,13 +74,13 @@ sent_state = define_table(
 
 
 class AggregateRow(TypedDict):
-    """A row of `compute_aggregate`."""
+    """A host aggregate: a named set of hosts with metadata."""
 
     id: Id
     number: Annotated[int, column(unique=True)]
     name: Annotated[Name, column(unique=True)]
-    metadata: Any
-    hosts: Any
+    metadata: dict[str, str]
+    hosts: list[str]
     created_us: int
     updated_us: int | None
 
@@ -65,15 +88,21 @@ class AggregateRow(TypedDict):
 aggregate = define_table("compute_aggregate", metadata, AggregateRow)
 
 
+class GroupRules(TypedDict, total=False):
+    """The rules of an anti-affinity group."""
+
+    max_server_per_host: int
+
+
 class ServerGroupRow(TypedDict):
-    """A row of `compute_server_group`."""
+    """A server group with its affinity or anti-affinity policy."""
 
     id: Id
     project_id: Indexed
     user_id: str
     name: Name
     policy: Annotated[str, column(32)]
-    rules: Any
+    rules: GroupRules
     created_us: int
 
 
@@ -81,7 +110,7 @@ server_group = define_table("compute_server_group", metadata, ServerGroupRow)
 
 
 class MigrationRow(TypedDict):
-    """A row of `compute_migration`."""
+    """A move of a server to another flavor or host."""
 
     id: Id
     number: Annotated[int, column(unique=True)]
@@ -102,7 +131,7 @@ migration = define_table("compute_migration", metadata, MigrationRow)
 
 
 class QuotaRow(TypedDict):
-    """A row of `compute_quota`."""
+    """The limit of one resource for a project, or for a user in a project."""
 
     project_id: Annotated[Name, column(primary_key=True)]
     # Empty for the whole project.
@@ -115,7 +144,7 @@ quota = define_table("compute_quota", metadata, QuotaRow)
 
 
 class QuotaClassRow(TypedDict):
-    """A row of `compute_quota_class`."""
+    """The limit of one resource in a quota class."""
 
     name: Annotated[Name, column(primary_key=True)]
     resource: Id

@@ -15,7 +15,7 @@ from core.sql.table import Id, Indexed, Name, column, define_table, reference
 
 
 class ProviderRow(TypedDict):
-    """A row of `compute_provider`."""
+    """A resource provider, such as a compute host."""
 
     id: Id
     name: Annotated[Name, column(unique=True)]
@@ -30,7 +30,7 @@ provider = define_table("compute_provider", metadata, ProviderRow)
 
 
 class InventoryRow(TypedDict):
-    """A row of `compute_inventory`."""
+    """A provider's capacity and usage of one resource class."""
 
     id: Id
     provider_id: Annotated[str, reference("compute_provider.id", index=True)]
@@ -54,7 +54,7 @@ inventory = define_table(
 
 
 class ConsumerRow(TypedDict):
-    """A row of `compute_consumer`."""
+    """A holder of allocations, such as a server or a migration."""
 
     id: Id
     project_id: Annotated[Name, column(index=True)]
@@ -68,7 +68,7 @@ consumer = define_table("compute_consumer", metadata, ConsumerRow)
 
 
 class AllocationRow(TypedDict):
-    """A row of `compute_allocation`."""
+    """A consumer's claim on one resource class of a provider."""
 
     id: Id
     consumer_id: Indexed
@@ -82,7 +82,7 @@ allocation = define_table("compute_allocation", metadata, AllocationRow)
 
 
 class TraitRow(TypedDict):
-    """A row of `compute_trait`."""
+    """A custom trait."""
 
     name: Annotated[Name, column(primary_key=True)]
     updated_us: int
@@ -92,7 +92,7 @@ trait = define_table("compute_trait", metadata, TraitRow)
 
 
 class ProviderTraitRow(TypedDict):
-    """A row of `compute_provider_trait`."""
+    """A trait that a provider has."""
 
     provider_id: Annotated[str, reference("compute_provider.id", primary_key=True)]
     trait: Annotated[Name, column(primary_key=True)]
@@ -102,7 +102,7 @@ provider_trait = define_table("compute_provider_trait", metadata, ProviderTraitR
 
 
 class ProviderAggregateRow(TypedDict):
-    """A row of `compute_provider_aggregate`."""
+    """A provider's membership in a Placement aggregate."""
 
     provider_id: Annotated[str, reference("compute_provider.id", primary_key=True)]
     aggregate_id: Id
@@ -112,7 +112,7 @@ provider_aggregate = define_table("compute_provider_aggregate", metadata, Provid
 
 
 class ResourceClassRow(TypedDict):
-    """A row of `compute_resource_class`."""
+    """A custom resource class."""
 
     name: Annotated[Name, column(primary_key=True)]
     updated_us: int

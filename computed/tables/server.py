@@ -7,16 +7,31 @@ that the host last reported.
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
 from computed.tables.metadata import metadata
+from computed.tables.server_json import (
+    ActionEvent,
+    DiskConnection,
+    DiskFilesystem,
+    EmbeddedFlavor,
+    EmbeddedImage,
+    NicAddress,
+    ObservedDevices,
+    PendingCommand,
+    PortRequest,
+    Rescue,
+    SchedulerHints,
+    ServerFault,
+)
+from core.json_types import JsonObject
 from core.sql.table import Id, Indexed, Name, Text, column, define_table, reference
 
 
 class ServerRow(TypedDict):
-    """A row of `compute_server`."""
+    """A server with its desired and observed state."""
 
     id: Id
     number: Annotated[int, column(unique=True)]  # Determines the instance name on the host.
@@ -28,34 +43,34 @@ class ServerRow(TypedDict):
     vm_state: Indexed
     task_state: str | None
     power: Annotated[str, column(16)]
-    commands: Any
+    commands: list[PendingCommand]
     command_number: int
     present: bool  # The guest should exist on its host.
     observed_power: Annotated[str, column(16)]
     observed_command: int
-    observed: Any  # Attachment and port IDs plugged into the guest.
+    observed: ObservedDevices
     observed_fault: Annotated[str, column(1000)]
     observed_vnc: int
     image_id: str
-    image: Any  # Image properties and sizes, copied when the image was used.
-    flavor: Any
+    image: EmbeddedImage
+    flavor: EmbeddedFlavor
     flavor_id: Annotated[Name, column(index=True)]
-    old_flavor: Any | None  # Set while a resize is unconfirmed.
+    old_flavor: EmbeddedFlavor | None  # Set while a resize is unconfirmed.
     old_host: Name | None
     key_name: Name | None
     key_data: Text | None
     user_data: Text | None
     config_drive: bool
-    drive_secrets: Any | None  # See `computed.guest.drive_secrets`.
-    files: Any
+    drive_secrets: dict[str, str] | None  # See `computed.guest.drive_secrets`.
+    files: dict[str, str]  # Base64 contents by path.
     availability_zone: Name
     pinned_zone: Name | None
     host: Annotated[Name | None, column(index=True)]
-    metadata: Any
-    tags: Any
-    security_groups: Any
-    hints: Any
-    rescue: Any | None
+    metadata: dict[str, str]
+    tags: list[str]
+    security_groups: list[str]
+    hints: SchedulerHints
+    rescue: Rescue | None
     locked: bool
     locked_reason: Name | None
     locked_by: Annotated[str | None, column(16)]
@@ -66,7 +81,7 @@ class ServerRow(TypedDict):
     launch_index: int
     root_device: Annotated[str, column(32)]
     group_id: Indexed | None
-    fault: Any | None
+    fault: ServerFault | None
     password: Text | None  # Set and encrypted by the guest.
     progress: int
     created_us: int
@@ -85,7 +100,7 @@ server = define_table(
 
 
 class DiskRow(TypedDict):
-    """A row of `compute_disk`."""
+    """A local disk or an attached volume of a server."""
 
     id: Id
     server_id: Annotated[str, reference("compute_server.id", index=True)]
@@ -103,8 +118,8 @@ class DiskRow(TypedDict):
     delete_with_server: bool
     hidden: bool  # A local disk of the server, not a tenant's volume.
     plugged: bool
-    connection: Any | None
-    filesystem: Any | None  # Local disks only; see `computed.create.local_disks`.
+    connection: DiskConnection | None
+    filesystem: DiskFilesystem | None  # Local disks only.
     # 20 for disks from older releases; NULL: no limit
     serial_chars: Annotated[int | None, column(sa.Integer())]
     position: int
@@ -115,7 +130,7 @@ disk = define_table("compute_disk", metadata, DiskRow)
 
 
 class NicRow(TypedDict):
-    """A row of `compute_nic`."""
+    """A network interface of a server."""
 
     id: Id
     server_id: Annotated[str, reference("compute_server.id", index=True)]
@@ -124,8 +139,8 @@ class NicRow(TypedDict):
     network_name: Name
     mac: Annotated[str, column(32)]
     mtu: int
-    requested: Any  # The port's requested settings, and its host once it is bound.
-    addresses: Any
+    requested: PortRequest
+    addresses: list[NicAddress]
     tag: Name | None
     owns_port: bool  # The service created the port and will delete it.
     plugged: bool
@@ -137,7 +152,7 @@ nic = define_table("compute_nic", metadata, NicRow)
 
 
 class ActionRow(TypedDict):
-    """A row of `compute_action`."""
+    """An instance action: one request in a server's history."""
 
     id: Id
     server_id: Indexed
@@ -146,7 +161,7 @@ class ActionRow(TypedDict):
     project_id: str
     user_id: str
     message: Name | None
-    events: Any
+    events: list[ActionEvent]
     start_us: int
     updated_us: int
 
@@ -155,15 +170,15 @@ action = define_table("compute_action", metadata, ActionRow)
 
 
 class ConsoleRow(TypedDict):
-    """A row of `compute_console`."""
+    """A token that gives access to a server's VNC or serial console."""
 
     id: Id  # Digest of the token.
     server_id: Indexed
     kind: Annotated[str, column(16)]
     host: Name
     port: int
-    # The requester's identity. The console closes when that login is revoked.
-    identity: Any
+    # The requester's encoded `Identity`. The console closes when that login is revoked.
+    identity: JsonObject
     expires_us: int
 
 
@@ -171,7 +186,7 @@ console = define_table("compute_console", metadata, ConsoleRow)
 
 
 class BackupRow(TypedDict):
-    """A row of `compute_backup`."""
+    """An image that `createBackup` created and that rotation may delete."""
 
     id: Id  # The image ID.
     server_id: Annotated[str, reference("compute_server.id", index=True)]
@@ -184,7 +199,7 @@ backup = define_table("compute_backup", metadata, BackupRow)
 
 
 class FirmwareRow(TypedDict):
-    """A row of `compute_firmware`."""
+    """The UEFI variables of a server."""
 
     id: Annotated[str, reference("compute_server.id", primary_key=True)]
     variables: bytes  # Compressed.
@@ -194,10 +209,10 @@ firmware = define_table("compute_firmware", metadata, FirmwareRow)
 
 
 class SchedulingResultRow(TypedDict):
-    """A row of `compute_scheduling_result`."""
+    """The scheduler's latest decision for a server."""
 
     id: Id  # The server ID.
-    reasons: Any
+    reasons: list[list[str]]  # Each is a host, a filter name or `weight`, and a message.
     host: Name | None
     created_us: int
 
