@@ -14,7 +14,7 @@ from meterd.promql.vector import (
     Flags,
     Floats,
     Labels,
-    Row,
+    VectorRow,
     key_of,
 )
 
@@ -23,13 +23,13 @@ CELLS_MAX = 5_000_000  # Maximum number of values in those series, over all step
 
 
 def group_rows(
-    rows: Sequence[Row], labels: Sequence[str] | None, *, without: bool
-) -> list[tuple[Labels, list[Row]]]:
+    rows: Sequence[VectorRow], labels: Sequence[str] | None, *, without: bool
+) -> list[tuple[Labels, list[VectorRow]]]:
     """Group rows by `labels`, or by all other labels if `without` is true.
 
     Grouping by no labels puts all rows in one group.
     """
-    groups: dict[tuple[tuple[str, str], ...], tuple[Labels, list[Row]]] = {}
+    groups: dict[tuple[tuple[str, str], ...], tuple[Labels, list[VectorRow]]] = {}
     label_names = frozenset(labels or ())
     for row in rows:
         if without:
@@ -42,7 +42,7 @@ def group_rows(
     return list(groups.values())
 
 
-def _stacked(rows: Sequence[Row]) -> tuple[Floats, Flags]:
+def _stacked(rows: Sequence[VectorRow]) -> tuple[Floats, Flags]:
     return np.array([row.values for row in rows]), np.array([row.present for row in rows])
 
 
@@ -105,7 +105,7 @@ def _quantiles(values: Floats, present: Flags, phi: Floats) -> Floats:
     return np.where(np.isnan(phi), np.nan, result)
 
 
-def _top_k(rows: Sequence[Row], count: Floats, *, largest: bool) -> list[Row]:
+def _top_k(rows: Sequence[VectorRow], count: Floats, *, largest: bool) -> list[VectorRow]:
     """Select the `count` largest or smallest rows, independently at each step.
 
     For a single step, the rows are returned in sorted order.
@@ -123,7 +123,7 @@ def _top_k(rows: Sequence[Row], count: Floats, *, largest: bool) -> list[Row]:
     return [row for row in chosen if row.present.any()]
 
 
-def _count_values(labels: Labels, rows: Sequence[Row], name: str) -> list[Row]:
+def _count_values(labels: Labels, rows: Sequence[VectorRow], name: str) -> list[VectorRow]:
     """Count the occurrences of each distinct value at each step."""
     values, present = _stacked(rows)
     steps = present.shape[1]
@@ -135,24 +135,24 @@ def _count_values(labels: Labels, rows: Sequence[Row], name: str) -> list[Row]:
     cell_indexes = number * steps + np.nonzero(present)[1]
     counts = np.bincount(cell_indexes, minlength=len(distinct) * steps).reshape(-1, steps)
     return [
-        Row({**labels, name: format_number(value)}, count.astype(np.float64), count > 0)
+        VectorRow({**labels, name: format_number(value)}, count.astype(np.float64), count > 0)
         for value, count in zip(distinct.tolist(), counts, strict=True)
     ]
 
 
-def _sum_duplicates(rows: Sequence[Row]) -> list[Row]:
+def _sum_duplicates(rows: Sequence[VectorRow]) -> list[VectorRow]:
     """Sum rows with equal labels.
 
     Such rows come from groups that differed only in the label that count_values overwrote.
     """
-    rows_by_key: dict[tuple[tuple[str, str], ...], Row] = {}
+    rows_by_key: dict[tuple[tuple[str, str], ...], VectorRow] = {}
     for row in rows:
         key = key_of(row.labels)
         existing = rows_by_key.get(key)
         if existing is None:
             rows_by_key[key] = row
         else:
-            rows_by_key[key] = Row(
+            rows_by_key[key] = VectorRow(
                 existing.labels, existing.values + row.values, existing.present | row.present
             )
     return list(rows_by_key.values())
@@ -160,19 +160,19 @@ def _sum_duplicates(rows: Sequence[Row]) -> list[Row]:
 
 def aggregate(
     operation: str,
-    rows: Sequence[Row],
+    rows: Sequence[VectorRow],
     labels: Sequence[str] | None,
     parameter: Floats | str | None,
     *,
     without: bool,
-) -> list[Row]:
+) -> list[VectorRow]:
     """Apply an aggregation operator to rows.
 
     Raises:
         QueryError: The operator is unsupported, its parameter is out of range, or the result is
             too large.
     """
-    result: list[Row] = []
+    result: list[VectorRow] = []
     for group_labels, members in group_rows(rows, labels, without=without):
         if operation in {"topk", "bottomk"}:
             assert isinstance(parameter, np.ndarray)
@@ -189,5 +189,5 @@ def aggregate(
                 group_values = SIMPLE[operation](values, present)
             else:
                 raise QueryError(f"the operator {operation} is not supported", "bad_data")
-            result.append(Row(group_labels, group_values, np.asarray(present.any(0))))
+            result.append(VectorRow(group_labels, group_values, np.asarray(present.any(0))))
     return _sum_duplicates(result) if operation == "count_values" else result

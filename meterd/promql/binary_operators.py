@@ -8,7 +8,7 @@ from typing import NamedTuple
 import numpy as np
 
 from meterd.promql.errors import QueryError
-from meterd.promql.vector import NAME, Flags, Floats, Labels, Row, merge_rows, without_name
+from meterd.promql.vector import NAME, Flags, Floats, Labels, VectorRow, merge_rows, without_name
 
 AMBIGUOUS_MATCH_ERROR = (
     "multiple matches for labels: many-to-one matching must be explicit (group_left/group_right)"
@@ -67,8 +67,8 @@ def apply_to_scalars(operation: str, left: Floats, right: Floats) -> Floats:
 
 
 def apply_with_scalar(
-    operation: str, rows: Sequence[Row], number: Floats, *, first: bool, return_bool: bool
-) -> list[Row]:
+    operation: str, rows: Sequence[VectorRow], number: Floats, *, first: bool, return_bool: bool
+) -> list[VectorRow]:
     """Apply an operator to a vector and a scalar.
 
     If `first` is true, the scalar is the left operand.
@@ -81,25 +81,25 @@ def apply_with_scalar(
             result.append(row._replace(present=passes))
         else:
             values = apply_to_scalars(operation, left, right)
-            result.append(Row(without_name(row.labels), values, row.present))
+            result.append(VectorRow(without_name(row.labels), values, row.present))
     return _result_rows(result)
 
 
-def _result_rows(rows: Sequence[Row]) -> list[Row]:
+def _result_rows(rows: Sequence[VectorRow]) -> list[VectorRow]:
     non_empty = [row for row in rows if row.present.any()]
     return merge_rows(non_empty, "vector cannot contain metrics with the same labelset")
 
 
 def _by_signature(
-    rows: Sequence[Row], matching: Matching
-) -> dict[tuple[tuple[str, str], ...], list[Row]]:
-    groups: dict[tuple[tuple[str, str], ...], list[Row]] = {}
+    rows: Sequence[VectorRow], matching: Matching
+) -> dict[tuple[tuple[str, str], ...], list[VectorRow]]:
+    groups: dict[tuple[tuple[str, str], ...], list[VectorRow]] = {}
     for row in rows:
         groups.setdefault(matching.signature(row.labels), []).append(row)
     return groups
 
 
-def _any_present(rows: Sequence[Row], steps: int) -> Flags:
+def _any_present(rows: Sequence[VectorRow], steps: int) -> Flags:
     present = np.zeros(steps, np.bool_)
     for row in rows:
         present |= row.present
@@ -107,8 +107,8 @@ def _any_present(rows: Sequence[Row], steps: int) -> Flags:
 
 
 def apply_set_operator(
-    operation: str, left: Sequence[Row], right: Sequence[Row], matching: Matching
-) -> list[Row]:
+    operation: str, left: Sequence[VectorRow], right: Sequence[VectorRow], matching: Matching
+) -> list[VectorRow]:
     """Apply one of the set operators `and`, `or` and `unless`."""
     if not left or not right:
         return {"and": [], "or": [*left, *right], "unless": list(left)}[operation]
@@ -158,8 +158,8 @@ def _result_labels(operation: str, many: Labels, one_side: Labels, matching: Mat
 
 
 def apply_to_vectors(
-    operation: str, left: Sequence[Row], right: Sequence[Row], matching: Matching
-) -> list[Row]:
+    operation: str, left: Sequence[VectorRow], right: Sequence[VectorRow], matching: Matching
+) -> list[VectorRow]:
     """Apply an arithmetic or comparison operator to each matched pair of series.
 
     Raises:
@@ -199,5 +199,5 @@ def apply_to_vectors(
                 values = apply_to_scalars(operation, a, b)
             if present.any():
                 labels = _result_labels(operation, row.labels, partner.labels, matching)
-                result.append(Row(labels, values, present))
+                result.append(VectorRow(labels, values, present))
     return merge_rows(result, DUPLICATE_MATCH_ERROR)

@@ -26,8 +26,8 @@ from meterd.promql.vector import (
     NAME,
     Floats,
     Labels,
-    Row,
     Times,
+    VectorRow,
     merge_rows,
     without_name,
 )
@@ -36,7 +36,7 @@ SUBQUERY_STEPS_MAX = 50_000
 VALUES_MAX = 20_000_000  # Series times steps, totalled over all selectors of a query.
 
 LoadedSamples = Mapping[Selector, Sequence[tuple[Labels, Samples]]]
-Value = Floats | str | list[Row]
+Value = Floats | str | list[VectorRow]
 
 
 class Query(NamedTuple):
@@ -97,7 +97,7 @@ class Evaluation:
             return await self._call(node, times)
         raise QueryError(f"{type(node).__name__} is not allowed at this position", "bad_data")
 
-    async def rows(self, node: Any, times: Times) -> list[Row]:
+    async def rows(self, node: Any, times: Times) -> list[VectorRow]:
         """Evaluate an expression of type instant vector."""
         result = await self._value(node, times)
         assert isinstance(result, list), "the parser guarantees this type"
@@ -124,7 +124,7 @@ class Evaluation:
         shifted = times if fixed is None else np.full(len(times), fixed, np.int64)
         return shifted - milliseconds(node.offset)
 
-    async def _latest(self, node: Any, times: Times, *, when: bool = False) -> list[Row]:
+    async def _latest(self, node: Any, times: Times, *, when: bool = False) -> list[VectorRow]:
         """Return the latest sample of each series within its lookback period.
 
         If `when` is true, return the sample's timestamp in seconds instead of its value.
@@ -143,7 +143,7 @@ class Evaluation:
             present = (index >= 0) & fresh & (values.view(np.int64) != STALE_BITS)
             if present.any():
                 output = samples.times[at] / 1000 if when else values
-                result.append(Row(labels, output, present))
+                result.append(VectorRow(labels, output, present))
         return result
 
     async def ranges(self, node: Any, times: Times) -> list[tuple[Labels, Windows]]:
@@ -200,7 +200,7 @@ class Evaluation:
             )
         return binary_operators.apply_to_scalars(operation, left, right)
 
-    async def _aggregate(self, node: Any, times: Times) -> list[Row]:
+    async def _aggregate(self, node: Any, times: Times) -> list[VectorRow]:
         rows = await self.rows(node.expr, times)
         parameter = None if node.param is None else await self._value(node.param, times)
         assert not isinstance(parameter, list)
@@ -226,7 +226,7 @@ class Evaluation:
 
     async def _call_range_function(
         self, name: str, arguments: list[Any], times: Times
-    ) -> list[Row]:
+    ) -> list[VectorRow]:
         numbers, ranges = [], []
         for argument in arguments:
             if isinstance(_strip_parens(argument), parser.MatrixSelector | parser.SubqueryExpr):
@@ -242,10 +242,10 @@ class Evaluation:
             values, present = (np.concatenate(arrays) for arrays in zip(*parts, strict=True))
             if present.any():
                 result_labels = labels if name == "last_over_time" else without_name(labels)
-                result.append(Row(result_labels, values, present))
+                result.append(VectorRow(result_labels, values, present))
         return merge_rows(result, functions.DUPLICATE_LABELS_ERROR)
 
-    async def _absent(self, name: str, argument: Any, times: Times) -> list[Row]:
+    async def _absent(self, name: str, argument: Any, times: Times) -> list[VectorRow]:
         """Implement `absent` and `absent_over_time`.
 
         Return one series with the value 1 at each step where the argument has no sample. The labels
@@ -260,7 +260,7 @@ class Evaluation:
                 present |= window.end > window.start
         if present.all():
             return []
-        return [Row(_absent_labels(argument), np.ones(len(times)), ~present)]
+        return [VectorRow(_absent_labels(argument), np.ones(len(times)), ~present)]
 
 
 def _call_function(name: str, arguments: list[Value], times: Times) -> Value:
@@ -271,9 +271,9 @@ def _call_function(name: str, arguments: list[Value], times: Times) -> Value:
     if name == "pi":
         return np.full(steps, np.pi)
     if name == "vector":
-        return [Row({}, np.asarray(arguments[0]), np.ones(steps, np.bool_))]
+        return [VectorRow({}, np.asarray(arguments[0]), np.ones(steps, np.bool_))]
     if name in functions.CALENDAR and not arguments:
-        return [Row({}, functions.CALENDAR[name](seconds), np.ones(steps, np.bool_))]
+        return [VectorRow({}, functions.CALENDAR[name](seconds), np.ones(steps, np.bool_))]
     rows = next((argument for argument in arguments if isinstance(argument, list)), [])
     numbers = [argument for argument in arguments if isinstance(argument, np.ndarray)]
     texts = [argument for argument in arguments if isinstance(argument, str)]
@@ -283,7 +283,7 @@ def _call_function(name: str, arguments: list[Value], times: Times) -> Value:
         return functions.sort_rows(rows, descending=name == "sort_desc")
     if name == "timestamp":
         return merge_rows(
-            [Row(without_name(row.labels), seconds, row.present) for row in rows],
+            [VectorRow(without_name(row.labels), seconds, row.present) for row in rows],
             functions.DUPLICATE_LABELS_ERROR,
         )
     if name == "histogram_quantile":
@@ -305,7 +305,7 @@ def _strip_parens(node: Any) -> Any:
 def _negative(value: Value) -> Value:
     if isinstance(value, list):
         return merge_rows(
-            [Row(without_name(row.labels), -row.values, row.present) for row in value],
+            [VectorRow(without_name(row.labels), -row.values, row.present) for row in value],
             functions.DUPLICATE_LABELS_ERROR,
         )
     assert not isinstance(value, str)

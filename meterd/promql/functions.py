@@ -15,7 +15,7 @@ from meterd.promql.vector import (
     Flags,
     Floats,
     Labels,
-    Row,
+    VectorRow,
     merge_rows,
     without_name,
 )
@@ -106,8 +106,8 @@ CALENDAR: Mapping[str, Callable[[Floats], Floats]] = {
 
 
 def label_replace(
-    rows: Sequence[Row], label: str, template: str, source: str, text: str
-) -> list[Row]:
+    rows: Sequence[VectorRow], label: str, template: str, source: str, text: str
+) -> list[VectorRow]:
     """Implement `label_replace`.
 
     If the `source` label matches the pattern `text`, set `label` to `template` with its group
@@ -156,7 +156,9 @@ def _check_label(name: str, function: str) -> None:
         raise QueryError(f"invalid destination label name in {function}(): {name[:100]}")
 
 
-def label_join(rows: Sequence[Row], label: str, separator: str, *sources: str) -> list[Row]:
+def label_join(
+    rows: Sequence[VectorRow], label: str, separator: str, *sources: str
+) -> list[VectorRow]:
     """Implement `label_join`: set `label` to the joined values of the `sources` labels.
 
     Raises:
@@ -174,7 +176,7 @@ def label_join(rows: Sequence[Row], label: str, separator: str, *sources: str) -
     return merge_rows(joined, DUPLICATE_LABELS_ERROR)
 
 
-def scalar_of(rows: Sequence[Row], steps: int) -> Floats:
+def scalar_of(rows: Sequence[VectorRow], steps: int) -> Floats:
     """Implement `scalar`: convert a vector to one number per step.
 
     If exactly one series has a value at a step, the result is that value. Otherwise it is NaN.
@@ -186,7 +188,7 @@ def scalar_of(rows: Sequence[Row], steps: int) -> Floats:
     return np.where(present.sum(0) == 1, total, np.nan)
 
 
-def sort_rows(rows: Sequence[Row], *, descending: bool) -> list[Row]:
+def sort_rows(rows: Sequence[VectorRow], *, descending: bool) -> list[VectorRow]:
     """Sort rows by value for an instant query. Range query results stay unsorted."""
     if not rows or len(rows[0].values) != 1:
         return list(rows)
@@ -194,9 +196,9 @@ def sort_rows(rows: Sequence[Row], *, descending: bool) -> list[Row]:
     return sorted(rows, key=lambda row: (math.isnan(row.values[0]), sign * row.values[0]))
 
 
-def histogram_quantiles(phi: Floats, rows: Sequence[Row]) -> list[Row]:
+def histogram_quantiles(phi: Floats, rows: Sequence[VectorRow]) -> list[VectorRow]:
     """Return a quantile of each histogram, whose buckets are series labelled `le`."""
-    histograms: dict[tuple[tuple[str, str], ...], list[tuple[float, Row]]] = {}
+    histograms: dict[tuple[tuple[str, str], ...], list[tuple[float, VectorRow]]] = {}
     for row in rows:
         try:
             bound = float(row.labels["le"])
@@ -212,7 +214,7 @@ def histogram_quantiles(phi: Floats, rows: Sequence[Row]) -> list[Row]:
     return merge_rows(quantiles, DUPLICATE_LABELS_ERROR)
 
 
-def _quantile(labels: Labels, buckets: list[tuple[float, Row]], phi: Floats) -> Row:
+def _quantile(labels: Labels, buckets: list[tuple[float, VectorRow]], phi: Floats) -> VectorRow:
     bounds = sorted({bound for bound, _ in buckets})
     present = np.zeros((len(bounds), len(phi)), np.bool_)
     counts = np.zeros(present.shape)
@@ -226,7 +228,7 @@ def _quantile(labels: Labels, buckets: list[tuple[float, Row]], phi: Floats) -> 
     else:
         values = np.full(len(phi), np.nan)
     values = np.where(phi < 0, -np.inf, np.where(phi > 1, np.inf, values))
-    return Row(labels, np.where(np.isnan(phi), np.nan, values), any_present)
+    return VectorRow(labels, np.where(np.isnan(phi), np.nan, values), any_present)
 
 
 def _interpolated(bounds: Floats, counts: Floats, present: Flags, phi: Floats) -> Floats:
@@ -256,7 +258,7 @@ def _interpolated(bounds: Floats, counts: Floats, present: Flags, phi: Floats) -
     return np.where(usable, result, np.nan)
 
 
-def elementwise(name: str, rows: Sequence[Row], numbers: Sequence[Floats]) -> list[Row]:
+def elementwise(name: str, rows: Sequence[VectorRow], numbers: Sequence[Floats]) -> list[VectorRow]:
     """Apply a function to each value of each row.
 
     Raises:
@@ -268,6 +270,7 @@ def elementwise(name: str, rows: Sequence[Row], numbers: Sequence[Floats]) -> li
     if name == "clamp":
         rows = [row._replace(present=row.present & ~(numbers[0] > numbers[1])) for row in rows]
     results = [
-        Row(without_name(row.labels), function(row.values, *numbers), row.present) for row in rows
+        VectorRow(without_name(row.labels), function(row.values, *numbers), row.present)
+        for row in rows
     ]
     return merge_rows([row for row in results if row.present.any()], DUPLICATE_LABELS_ERROR)

@@ -23,7 +23,7 @@ from meterd.promql.evaluate import Evaluation, Query
 from meterd.promql.query import Matcher, Selector, SelectorRange
 from meterd.promql.range_functions import Samples
 from meterd.promql.text import format_number
-from meterd.promql.vector import Floats, Labels, Row, Times
+from meterd.promql.vector import Floats, Labels, Times, VectorRow
 
 MS_NS = 1_000_000
 STEPS_MAX = 11_000  # Same limit as in Prometheus.
@@ -203,7 +203,7 @@ def _matrix_result(labelled_samples: Sequence[tuple[Labels, Samples]]) -> dict[s
     }
 
 
-def _range_result(value: Floats | str | list[Row], times: Times) -> dict[str, Any]:
+def _range_result(value: Floats | str | list[VectorRow], times: Times) -> dict[str, Any]:
     if isinstance(value, str):
         message = (
             'invalid expression type "string" for range query, must be Scalar or instant Vector'
@@ -216,7 +216,7 @@ def _range_result(value: Floats | str | list[Row], times: Times) -> dict[str, An
     return _matrix_result([({}, Samples(times, value))])
 
 
-def _instant_result(value: Floats | str | list[Row], times: Times) -> dict[str, Any]:
+def _instant_result(value: Floats | str | list[VectorRow], times: Times) -> dict[str, Any]:
     seconds = _seconds(int(times[0]))
     if isinstance(value, str):
         return {"resultType": "string", "result": (seconds, value)}

@@ -18,7 +18,7 @@ Labels: TypeAlias = Mapping[str, str]
 NAME = "__name__"
 
 
-class Row(NamedTuple):
+class VectorRow(NamedTuple):
     """One series of a vector. Its value at a step is valid only where `present`."""
 
     labels: Labels
@@ -36,13 +36,13 @@ def without_name(labels: Labels) -> Labels:
     return {name: value for name, value in labels.items() if name != NAME}
 
 
-def merge_rows(rows: Iterable[Row], problem: str) -> list[Row]:
+def merge_rows(rows: Iterable[VectorRow], problem: str) -> list[VectorRow]:
     """Merge rows that have the same labels.
 
     Raises:
         QueryError: Two such rows have a value at the same step. The message is `problem`.
     """
-    rows_by_key: dict[tuple[tuple[str, str], ...], Row] = {}
+    rows_by_key: dict[tuple[tuple[str, str], ...], VectorRow] = {}
     for row in rows:
         key = key_of(row.labels)
         existing = rows_by_key.get(key)
@@ -52,5 +52,5 @@ def merge_rows(rows: Iterable[Row], problem: str) -> list[Row]:
         if (existing.present & row.present).any():
             raise QueryError(problem)
         values = np.where(row.present, row.values, existing.values)
-        rows_by_key[key] = Row(existing.labels, values, existing.present | row.present)
+        rows_by_key[key] = VectorRow(existing.labels, values, existing.present | row.present)
     return list(rows_by_key.values())

@@ -61,7 +61,7 @@ class Chunk(NamedTuple):
     values: Column
 
 
-class Row(NamedTuple):
+class IndexEntry(NamedTuple):
     """The index entry of a metric.
 
     If `is_reset` is true, the metric was deleted and its points in older blocks are obsolete.
@@ -202,14 +202,14 @@ class Index:
         start = bisect_right(range(self._count), key, key=self._key)
         return [self._key(number) for number in range(start, min(self._count, start + limit))]
 
-    def find(self, key: bytes) -> Row | None:
+    def find(self, key: bytes) -> IndexEntry | None:
         """Return the index entry of a metric, or None if the block lacks it."""
         number = bisect_left(range(self._count), key, key=self._key)
         if number == self._count or self._key(number) != key:
             return None
         keep_s, count, is_reset = self._metrics[number].item()
         end = int(self._ends[number])
-        return Row(
+        return IndexEntry(
             keep_s,
             bool(is_reset),
             [_chunk(*row) for row in self._chunks[end - count : end].tolist()],

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from core.errors import Corrupt
 from core.limits import MIB
 from meterd.points import Series
-from meterd.store.block import Chunk, Column, Index, Row, series_of
+from meterd.store.block import Chunk, Column, Index, IndexEntry, series_of
 from meterd.store.journal import CONTAINER
 from meterd.store.manifest import BlockRef, Run
 from store.concurrent import map_concurrently
@@ -209,7 +209,7 @@ def _locate(
 
 def _rows(
     key: bytes, refs: Sequence[BlockRef], opened: dict[str, OpenBlock]
-) -> Iterator[tuple[VolumeObject, Row]]:
+) -> Iterator[tuple[VolumeObject, IndexEntry]]:
     for block_ref in refs:
         row = opened[block_ref.name].contents.find(key)
         if row is not None:

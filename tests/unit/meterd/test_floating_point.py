@@ -12,7 +12,7 @@ import pytest
 
 from meterd.promql import range_functions
 from meterd.promql.aggregation import aggregate
-from meterd.promql.vector import Row
+from meterd.promql.vector import VectorRow
 
 CASES = [
     ("sum", [0.1] * 10, 1.0),
@@ -38,9 +38,9 @@ CASES = [
 ]
 
 
-def rows_of(values: list[float]) -> list[Row]:
+def rows_of(values: list[float]) -> list[VectorRow]:
     return [
-        Row({"index": str(index)}, np.array([value], float), np.array([True]))
+        VectorRow({"index": str(index)}, np.array([value], float), np.array([True]))
         for index, value in enumerate(values)
     ]
 
@@ -60,7 +60,7 @@ def over_last(function: str, values: list[float], count: int) -> float:
 def test_aggregation_and_range_function(
     operator: str, values: list[float], expected: float
 ) -> None:
-    absent = Row({}, np.array([7.0]), np.array([False]))
+    absent = VectorRow({}, np.array([7.0]), np.array([False]))
     with np.errstate(all="ignore"):
         (row,) = aggregate(
             operator, [absent, *rows_of(values)], None, np.array([0.5]), without=False
