@@ -5,9 +5,8 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from core.sql import rows
-from core.sql.rows import Row
 from meterd.service import Service
-from meterd.tables.usage import periodic_lease
+from meterd.tables.usage import PeriodicLeaseRow, periodic_lease
 
 SECOND_US = 1_000_000
 
@@ -38,7 +37,7 @@ async def try_acquire(service: Service, name: str, every_s: int) -> bool:
     return True
 
 
-def _is_due(row: Row | None, now_us: int, every_us: int) -> bool:
+def _is_due(row: PeriodicLeaseRow | None, now_us: int, every_us: int) -> bool:
     """Return True if the periodic task has never run or its due time has been reached.
 
     A due time more than one interval ahead, as written by a clock that was ahead, also counts as

@@ -12,16 +12,18 @@ import sqlalchemy as sa
 
 from authd.tables import project as identity
 from core.auth.service_token import SERVICE
-from core.jobs.queue import POSTPONED_DEADLINE_S, Job, Requester
+from core.jobs.queue import POSTPONED_DEADLINE_S, Job, JobRow, Requester
 from core.jobs.worker import Finish, JobHandler
 from core.sql import rows
 from core.sql.database import Changes, Connection, after_commit
-from core.sql.rows import Row
+from core.sql.rows import Condition
+from core.sql.table import Partial
 from meterd import tables
 from meterd.alarms import alarms
 from meterd.alarms.notifier import JOBS, finish_unchanged
 from meterd.metrics import metrics, resources
 from meterd.service import Service
+from meterd.tables.alarm import AlarmRow
 
 KIND = "project.forget"
 ALARM_BATCH_SIZE = 10  # Alarms deleted per transaction, each with its history.
@@ -41,7 +43,7 @@ def subscribe(service: Service) -> None:
 
 
 async def _start_cleanup(service: Service, db: Connection, project_id: str) -> None:
-    disabled = {"enabled": False, "due_us": None}
+    disabled: Partial[AlarmRow] = {"enabled": False, "due_us": None}
     await rows.update_where(db, alarms.TABLE, disabled, alarms.TABLE.c.project_id == project_id)
     for table in (JOBS.table, alarms.QUOTAS):
         await rows.delete(db, table, table.c.project_id == project_id)
@@ -53,7 +55,7 @@ async def _start_cleanup(service: Service, db: Connection, project_id: str) -> N
     after_commit(db, "alarms", service.wake)
 
 
-async def purge_project(service: Service, row: Row) -> Finish:
+async def purge_project(service: Service, row: JobRow) -> Finish:
     """Delete the telemetry data of a project, one batch per transaction."""
     while True:
         async with service.database.write() as db:
@@ -73,14 +75,11 @@ async def _delete_batch(db: Connection, project_id: str) -> list[str] | None:
         The IDs of the deleted metrics, or None if nothing is left to delete.
     """
 
-    async def select_ids(
-        table: sa.Table, limit: int, *conditions: sa.ColumnElement[bool]
-    ) -> list[str]:
-        result = await db.execute(sa.select(table.c.id).where(*conditions).limit(limit))
-        return list(result.scalars())
+    async def select_ids(column: sa.Column[str], limit: int, *conditions: Condition) -> list[str]:
+        return await rows.fetch_values(db, sa.select(column).where(*conditions).limit(limit))
 
     if ids := await select_ids(
-        alarms.TABLE, ALARM_BATCH_SIZE, alarms.TABLE.c.project_id == project_id
+        alarms.TABLE.c.id, ALARM_BATCH_SIZE, alarms.TABLE.c.project_id == project_id
     ):
         for name in ids:
             await alarms.remove(db, name)
@@ -88,7 +87,7 @@ async def _delete_batch(db: Connection, project_id: str) -> list[str] | None:
     in_project = sa.func.coalesce(RESOURCES.c.project_id, project_id) == project_id
     created_by_project = RESOURCES.c.creator_project_id == project_id
     if ids := await select_ids(
-        RESOURCES, BATCH_SIZE, resources.CURRENT, created_by_project, in_project
+        RESOURCES.c.id, BATCH_SIZE, resources.CURRENT, created_by_project, in_project
     ):
         return await resources.delete(db, ids)
     of_others = sa.exists().where(
@@ -98,7 +97,7 @@ async def _delete_batch(db: Connection, project_id: str) -> list[str] | None:
         (METRICS, (METRICS.c.creator_project_id == project_id) & ~of_others),
         (SERIES, SERIES.c.project_id == project_id),
     ):
-        if ids := await select_ids(table, BATCH_SIZE, is_owned):
+        if ids := await select_ids(table.c.id, BATCH_SIZE, is_owned):
             await rows.delete(db, table, table.c.id.in_(ids))
             return ids
     return None

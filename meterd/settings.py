@@ -12,22 +12,30 @@ import logging
 from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, TypedDict
 
 import yaml
 
 from core.errors import Refused
 from core.http.ssrf import Network
-from core.sql.rows import Row
 from core.telemetry.batches import Settings as HostSettings
 from meterd import yaml_lines
 from meterd.collection.meters import LEVELS, SERVER_METERS, TRAFFIC, UNITS, names_of
 from meterd.metrics import archive_policy
-from meterd.metrics.archive_policies import SPANS
 from meterd.metrics.fault import InputFault, invalid_value
 from meterd.metrics.times import SECOND_NS
-from meterd.metrics.validators import Check, fields, integer, list_of, mapping, span, text
+from meterd.metrics.validators import (
+    Check,
+    fields,
+    integer,
+    list_of,
+    mapping,
+    span,
+    text,
+    typed_fields,
+)
 from meterd.metrics.validators import Path as ValuePath
+from meterd.tables.metric import ArchivePolicyRow
 
 log = logging.getLogger("ringstack.metering")
 
@@ -76,7 +84,7 @@ class Settings(NamedTuple):
     servers: HostSettings
     levels: HostSettings
     traffic: tuple[str, ...]  # Names of the enabled traffic meters.
-    policy: Row  # Columns of the archive policy, except its name.
+    policy: ArchivePolicyRow
     other_policies: Mapping[str, str]
     batches_s: int
     usage_s: int
@@ -123,16 +131,21 @@ def _method(value: Any, path: ValuePath) -> str:
     return str(value)
 
 
-def _policy(value: Any, path: ValuePath = ()) -> Row:
-    parsed = fields(
-        {"aggregation_methods": list_of(_method, min_items=1), "definition": SPANS},
-        ("aggregation_methods", "definition"),
-    )(value, path)
+class PolicySection(TypedDict):
+    """The `archive_policy` section of the settings file."""
+
+    aggregation_methods: Annotated[list[str], list_of(_method, min_items=1)]
+    definition: archive_policy.Definition
+
+
+def _policy(value: Any, path: ValuePath = ()) -> ArchivePolicyRow:
+    parsed = typed_fields(PolicySection)(value, path)
     try:
         spans = archive_policy.definition_of(parsed["definition"])
     except ValueError as error:
         raise InputFault(str(error), (*path, "definition")) from None
     return {
+        "name": POLICY,
         "back_window": 0,
         "definition": [list(archive_span) for archive_span in spans],
         "aggregation_methods": sorted(set(parsed["aggregation_methods"])),

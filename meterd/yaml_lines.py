@@ -1,6 +1,6 @@
 """Validation of operators' YAML files, with line numbers in error messages. Pure.
 
-It uses the same validators as request bodies.
+It uses the same validators as the metric API's request bodies.
 """
 
 from __future__ import annotations

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sa
 
-from blockd.tables.snapshot import snapshot
-from blockd.tables.volume import volume
+from blockd.tables.snapshot import SnapshotRow, snapshot
+from blockd.tables.volume import VolumeRow, volume
 from blockd.tables.volume_type import volume_type
 from computed import states
 from computed.tables.server import server
 from core.auth.service_token import SERVICE
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.rows import Condition
+from core.sql.table import Table
 from imaged.states import READABLE
 from imaged.tables.image import image
 from networkd.tables.router import floatingip
@@ -34,77 +36,93 @@ class BillableState(NamedTuple):
     project_id: str
     product: str
     quantity: int
-    details: Row
+    details: dict[str, int]
     since_us: int
 
-    @property
-    def billable_fields(self) -> Row:
-        """The fields whose change starts a new usage row."""
-        resource_ids = "project_id", "product", "quantity", "details"
-        return {name: getattr(self, name) for name in resource_ids}
+
+StatesById = dict[str, BillableState]
 
 
-def _server(row: Row) -> BillableState:
-    flavor = row["flavor"]
-    sizes = {name: flavor[name] for name in ("vcpus", "ram_mb", "disk_gb")}
-    return BillableState(
-        row["name"], row["project_id"], flavor["name"], 1, sizes, row["launched_us"]
+async def _servers(db: Connection, selected: Condition) -> StatesById:
+    # A server is billed from first boot to deletion, even while stopped. It is not billed while
+    # shelved and offloaded from its host.
+    is_billable = server.c.deleted_us == 0, server.c.vm_state != states.OFFLOADED
+    sizes: Final = "vcpus", "ram_mb", "disk_gb"
+    return {
+        row["id"]: BillableState(
+            row["name"],
+            row["project_id"],
+            row["flavor"]["name"],
+            1,
+            {name: row["flavor"][name] for name in sizes},
+            row["launched_us"],
+        )
+        for row in await rows.fetch_all(db, sa.select(server).where(*is_billable, selected))
+        if row["launched_us"] is not None
+    }
+
+
+async def _volumes(db: Connection, selected: Condition) -> StatesById:
+    return await _with_type(volume, db, volume.c.placed & selected)
+
+
+async def _with_type(
+    table: Table[VolumeRow] | Table[SnapshotRow], db: Connection, selected: Condition
+) -> StatesById:
+    c = table.c
+    statement = (
+        sa.select(c.id, c.name, c.project_id, volume_type.c.name, c.size, c.created_us)
+        .select_from(table)
+        .outerjoin(volume_type, volume_type.c.id == c.volume_type_id)
+        # Service-owned volumes are server disks, which are billed through the flavor.
+        .where(c.consumes_quota, c.project_id != SERVICE.project_id, selected)
     )
+    billable = await rows.fetch_tuples(db, statement)
+    return {
+        resource_id: BillableState(name or "", project_id, type_name or "", size, {}, created_us)
+        for resource_id, name, project_id, type_name, size, created_us in billable
+    }
 
 
-def _volume(row: Row) -> BillableState:
-    product = row["type_name"] or ""
-    name, owner = row["name"] or "", row["project_id"]
-    return BillableState(name, owner, product, row["size"], {}, row["created_us"])
+async def _images(db: Connection, selected: Condition) -> StatesById:
+    statement = sa.select(image).where(image.c.status.in_(READABLE), selected)
+    return {
+        row["id"]: BillableState(
+            row["name"] or "", row["owner"] or "", "", row["size"] or 0, {}, row["created_us"]
+        )
+        for row in await rows.fetch_all(db, statement)
+    }
 
 
-def _image(row: Row) -> BillableState:
-    name, owner = row["name"] or "", row["owner"] or ""
-    return BillableState(name, owner, "", row["size"] or 0, {}, row["created_us"])
+async def _floating_ips(db: Connection, selected: Condition) -> StatesById:
+    return {
+        row["id"]: BillableState(
+            row["floating_ip_address"], row["project_id"], "", 1, {}, row["created_us"]
+        )
+        for row in await rows.fetch_all(db, sa.select(floatingip).where(selected))
+    }
 
 
-def _floating_ip(row: Row) -> BillableState:
-    return BillableState(
-        row["floating_ip_address"], row["project_id"], "", 1, {}, row["created_us"]
-    )
-
-
-def _with_type(table: sa.Table) -> sa.Select[Any]:
-    type_join = volume_type.c.id == table.c.volume_type_id
-    statement = sa.select(table, volume_type.c.name.label("type_name")).outerjoin(
-        volume_type, type_join
-    )
-    # Service-owned volumes are server disks, which are billed through the flavor.
-    return statement.where(table.c.consumes_quota, table.c.project_id != SERVICE.project_id)
-
-
-# A server is billed from first boot to deletion, even while stopped. It is not billed while shelved
-# and offloaded from its host.
-IS_BILLABLE_SERVER = (
-    server.c.deleted_us == 0,
-    server.c.launched_us.is_not(None),
-    server.c.vm_state != states.OFFLOADED,
-)
-Kind = tuple[sa.Table, sa.Select[Any], Callable[[Row], BillableState]]
+# Each type's table, and the function that reads the billable states of selected rows.
+Kind = tuple[Table[Any], Callable[[Connection, Condition], Awaitable[StatesById]]]
 KINDS: Mapping[str, Kind] = {
-    "server": (server, sa.select(server).where(*IS_BILLABLE_SERVER), _server),
-    "volume": (volume, _with_type(volume).where(volume.c.placed), _volume),
-    "snapshot": (snapshot, _with_type(snapshot), _volume),
-    "image": (image, sa.select(image).where(image.c.status.in_(READABLE)), _image),
-    "floating_ip": (floatingip, sa.select(floatingip), _floating_ip),
+    "server": (server, _servers),
+    "volume": (volume, _volumes),
+    "snapshot": (snapshot, partial(_with_type, snapshot)),
+    "image": (image, _images),
+    "floating_ip": (floatingip, _floating_ips),
 }
 
 
 async def billable_resources(
     db: Connection, kind: str, resource_ids: Collection[str] | None = None
-) -> dict[str, BillableState]:
+) -> StatesById:
     """Return billable resources of one type by ID, limited to `resource_ids` if given."""
-    table, statement, to_state = KINDS[kind]
+    table, read_states = KINDS[kind]
     if resource_ids is None:
-        return {row["id"]: to_state(row) for row in await rows.fetch_all(db, statement)}
-    states_by_id: dict[str, BillableState] = {}
+        return await read_states(db, sa.true())
+    states_by_id: StatesById = {}
     ordered = sorted(resource_ids)
     for at in range(0, len(ordered), BATCH_SIZE):
-        batch_query = statement.where(table.c.id.in_(ordered[at : at + BATCH_SIZE]))
-        states_by_id |= {row["id"]: to_state(row) for row in await rows.fetch_all(db, batch_query)}
+        states_by_id |= await read_states(db, table.c.id.in_(ordered[at : at + BATCH_SIZE]))
     return states_by_id

@@ -26,11 +26,11 @@ from typing import Any, NamedTuple
 import yaml
 
 from core.errors import Refused
-from core.sql.rows import Row
 from meterd.accounting.billable_resources import KINDS
 from meterd.metrics.fault import invalid_value
 from meterd.metrics.validators import Path as ValuePath
 from meterd.metrics.validators import fields, list_of, mapping, text
+from meterd.tables.usage import UsageRow
 from meterd.yaml_lines import read
 
 FILE = "prices.yaml"
@@ -162,7 +162,7 @@ def load(directory: Path | None) -> Prices:
         raise Refused("BadPrices", f"{FILE}, {error.message}") from None
 
 
-def charges(row: Row, start_us: int, end_us: int, prices: Prices) -> list[Charge]:
+def charges(row: UsageRow, start_us: int, end_us: int, prices: Prices) -> list[Charge]:
     """Return a usage row's exact charges within a period, one per price in effect."""
     start_us = max(start_us, row["start_us"])
     end_us = min(end_us, end_us if row["end_us"] is None else row["end_us"])

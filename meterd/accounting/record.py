@@ -15,7 +15,6 @@ from authd.tables import project as identity
 from core.errors import RingstackError
 from core.sql import rows
 from core.sql.database import Changes, Connection
-from core.sql.rows import Row
 from meterd import periodic_lease
 from meterd.accounting.billable_resources import (
     BATCH_SIZE,
@@ -25,7 +24,7 @@ from meterd.accounting.billable_resources import (
 )
 from meterd.service import Service
 from meterd.settings import SettingsFile
-from meterd.tables.usage import usage
+from meterd.tables.usage import UsageRow, usage
 
 log = logging.getLogger("ringstack.usage")
 
@@ -64,7 +63,7 @@ class UsageRecorder:
         conditions = (usage.c.kind == kind, usage.c.resource_id.in_(sorted(names)))
         usage_rows = await rows.fetch_all(db, sa.select(usage).where(*conditions))
         open_rows = {row["resource_id"]: row for row in usage_rows if row["end_us"] is None}
-        rows_by_resource: dict[str, list[Row]] = {}
+        rows_by_resource: dict[str, list[UsageRow]] = {}
         for row in usage_rows:
             rows_by_resource.setdefault(row["resource_id"], []).append(row)
         for name in sorted(names):
@@ -82,15 +81,18 @@ class UsageRecorder:
 
     async def _new_row(
         self, db: Connection, kind: str, name: str, state: BillableState, start_us: int
-    ) -> Row:
+    ) -> UsageRow:
         owner = await rows.by_id(db, identity.project, state.project_id)
         return {
-            **state.billable_fields,
             "id": self._service.new_id(),
             "kind": kind,
             "resource_id": name,
             "name": state.name[:NAME_CHARS],
+            "project_id": state.project_id,
             "project_name": "" if owner is None else owner["name"],
+            "product": state.product,
+            "quantity": state.quantity,
+            "details": state.details,
             "start_us": start_us,
             "end_us": None,
         }
@@ -145,8 +147,9 @@ class UsageRecorder:
             await rows.delete(db, usage, usage.c.end_us < until_us)
 
 
-def _is_current(row: Row | None, state: BillableState | None) -> bool:
+def _is_current(row: UsageRow | None, state: BillableState | None) -> bool:
     """Return True if an open usage row matches the resource, or both are absent."""
     if row is None or state is None:
         return row is None and state is None
-    return all(row[name] == value for name, value in state.billable_fields.items())
+    billed = row["project_id"], row["product"], row["quantity"], row["details"]
+    return billed == (state.project_id, state.product, state.quantity, state.details)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from decimal import Decimal, localcontext
 from fractions import Fraction
-from typing import Any
+from typing import Final
 
 import sqlalchemy as sa
 
@@ -13,15 +13,15 @@ from core.api.call import ApiRequest
 from core.api.fault import forbidden
 from core.api.route import Route
 from core.errors import Refused
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
 from meterd.accounting import prices
 from meterd.accounting.prices import UNITS, Prices
 from meterd.metrics.arguments import instant
 from meterd.metrics.fault import MetricFault, invalid_argument
 from meterd.metrics.times import format_timestamp
 from meterd.service import Service
-from meterd.tables.usage import usage
+from meterd.tables.usage import UsageRow, usage
 
 RULE = "ringstack:metric:usage"
 ROWS_MAX = 1000
@@ -37,10 +37,10 @@ def decimal_text(value: Fraction) -> str:
 
 
 def render_charges(
-    row: Row, start_us: int, end_us: int, price_table: Prices
-) -> Iterator[dict[str, Any]]:
+    row: UsageRow, start_us: int, end_us: int, price_table: Prices
+) -> Iterator[JsonObject]:
     """Yield a usage row's API representation once for each price in effect."""
-    names = "kind", "name", "project_id", "project_name", "product", "quantity", "details"
+    names: Final = "kind", "name", "project_id", "project_name", "product", "quantity", "details"
     for charge in prices.charges(row, start_us, end_us, price_table):
         yield {
             "id": row["resource_id"],
@@ -63,7 +63,7 @@ class Usage:
     def routes(self) -> list[Route]:
         return [Route("GET", "/v1/usage", RULE, self.index)]
 
-    async def index(self, call: ApiRequest) -> dict[str, Any]:
+    async def index(self, call: ApiRequest) -> JsonObject:
         """List usage for a project, or for all projects if the caller is an administrator.
 
         `next` is the marker for the next page.

@@ -4,21 +4,28 @@ from __future__ import annotations
 
 import datetime as dt
 import json
-from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import Final, NamedTuple
 
 import sqlalchemy as sa
 
 from core.api.fault import Fault
 from core.auth.service_token import SERVICE
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from meterd.alarms.action import render_action
-from meterd.alarms.definition import ACTIONS, EVENT, MEMBER_HEALTH, NON_METRIC_TYPES
+from meterd.alarms.definition import (
+    ACTIONS,
+    EVENT,
+    MEMBER_HEALTH,
+    NON_METRIC_TYPES,
+    AlarmDefinition,
+)
 from meterd.alarms.event_types import NEVER_FIRES_PREFIX, unmatchable_reason
 from meterd.service import Service
 from meterd.tables import alarm as tables
+from meterd.tables.alarm import AlarmRow, ChangeRow
 
 TABLE, CHANGES, QUOTAS = tables.alarm, tables.change, tables.quota
 EVALUATION_INTERVAL_US = 60_000_000  # Interval between evaluations of an alarm.
@@ -47,12 +54,15 @@ def time_text(time_us: int | None) -> str | None:
     return None if time_us is None else (EPOCH + dt.timedelta(microseconds=time_us)).isoformat()
 
 
-def history_detail(row: Row) -> Row:
+def history_detail(row: AlarmRow) -> JsonObject:
     """Return the alarm attributes that are recorded in its history."""
-    columns = ("name", "description", "enabled", "type", "severity", "state", "state_reason")
+    columns: Final = ("name", "description", "enabled", "type", "severity", "state", "state_reason")
     return {
         "alarm_id": row["id"],
-        **{name: row[name] for name in (*columns, "project_id", "user_id", "repeat_actions")},
+        **{name: row[name] for name in columns},
+        "project_id": row["project_id"],
+        "user_id": row["user_id"],
+        "repeat_actions": row["repeat_actions"],
         **{
             name: [render_action(url) for url in row["actions"][state]]
             for state, name in ACTIONS.items()
@@ -64,16 +74,24 @@ def history_detail(row: Row) -> Row:
     }
 
 
-def render_alarm(row: Row) -> Row:
+def render_alarm(row: AlarmRow) -> JsonObject:
     """Return the API representation of an alarm."""
     body = history_detail(row)
     body[f"{row['type']}_rule"] = body.pop("rule")
     return body | {"evaluate_timestamp": time_text(row["evaluated_us"])}
 
 
-def render_change(row: Row) -> Row:
+def render_change(row: ChangeRow) -> JsonObject:
     """Return the API representation of a history entry."""
-    columns = ("alarm_id", "type", "detail", "project_id", "user_id", "on_behalf_of", "severity")
+    columns: Final = (
+        "alarm_id",
+        "type",
+        "detail",
+        "project_id",
+        "user_id",
+        "on_behalf_of",
+        "severity",
+    )
     return {
         "event_id": row["id"],
         **{name: row[name] for name in columns},
@@ -81,7 +99,7 @@ def render_change(row: Row) -> Row:
     }
 
 
-def due_us(row: Row, now_us: int) -> int | None:
+def due_us(row: AlarmRow, now_us: int) -> int | None:
     """Return when to evaluate an alarm that was just created or changed, or None for never.
 
     An enabled metric alarm is due immediately. An event or load balancer pool alarm is evaluated
@@ -93,7 +111,7 @@ def due_us(row: Row, now_us: int) -> int | None:
     return now_us + EVALUATION_INTERVAL_US if never_fires_reason(row) else None
 
 
-def never_fires_reason(row: Row) -> str:
+def never_fires_reason(row: AlarmRow) -> str:
     """Return why an event or load balancer pool alarm can never fire, or "" if it can."""
     if row["type"] == MEMBER_HEALTH:
         return (
@@ -104,15 +122,24 @@ def never_fires_reason(row: Row) -> str:
 
 
 async def record(
-    db: Connection, service: Service, row: Row, kind: str, detail: Mapping[str, Any], actor: Actor
+    db: Connection, service: Service, row: AlarmRow, kind: str, detail: JsonObject, actor: Actor
 ) -> None:
     """Append an entry to an alarm's history and trim the oldest entries."""
     of_alarm = CHANGES.c.alarm_id == row["id"]
     newest = await db.execute(sa.select(sa.func.max(CHANGES.c.number)).where(of_alarm))
     number = (newest.scalar() or 0) + 1
-    change: Row = {"id": service.new_id(), "alarm_id": row["id"], "number": number, "type": kind}
-    change |= {"detail": json.dumps(detail), **actor._asdict(), "on_behalf_of": row["project_id"]}
-    change |= {"severity": row["severity"], "changed_us": service.now_us()}
+    change: ChangeRow = {
+        "id": service.new_id(),
+        "alarm_id": row["id"],
+        "number": number,
+        "type": kind,
+        "detail": json.dumps(detail),
+        "user_id": actor.user_id,
+        "project_id": actor.project_id,
+        "on_behalf_of": row["project_id"],
+        "severity": row["severity"],
+        "changed_us": service.now_us(),
+    }
     await rows.insert(db, CHANGES, change)
     await rows.delete(db, CHANGES, of_alarm, CHANGES.c.number <= number - HISTORY_MAX)
     if kind == RULE_CHANGE:
@@ -140,19 +167,28 @@ async def record_failure(
         await record(db, service, row, ACTION_FAILED, detail, SERVICE_ACTOR)
 
 
-async def create(db: Connection, service: Service, definition: Row, actor: Actor) -> Row:
+async def create(
+    db: Connection, service: Service, definition: AlarmDefinition, actor: Actor
+) -> AlarmRow:
     """Create an alarm, or raise Fault 403 if the project's quota is exhausted."""
     await check_quota(db, definition)
     now_us = service.now_us()
-    row: Row = {"id": service.new_id(), **definition, "state_reason": NOT_EVALUATED}
-    row |= {"state_us": now_us, "changed_us": now_us, "evaluated_us": None}
+    row: AlarmRow = {
+        **definition,
+        "id": service.new_id(),
+        "state_reason": NOT_EVALUATED,
+        "state_us": now_us,
+        "changed_us": now_us,
+        "evaluated_us": None,
+        "due_us": None,
+    }
     row["due_us"] = due_us(row, now_us)
     await rows.insert(db, TABLE, row)
     await record(db, service, row, CREATION, history_detail(row), actor)
     return row
 
 
-async def check_quota(db: Connection, definition: Row) -> None:
+async def check_quota(db: Connection, definition: AlarmDefinition) -> None:
     """Raise Fault 403 if another alarm would exceed the project's quota."""
     project_id = definition["project_id"]
     limit = await alarms_max(db, project_id)
@@ -164,13 +200,15 @@ async def check_quota(db: Connection, definition: Row) -> None:
 async def alarms_max(db: Connection, project_id: str) -> int:
     """Return a project's alarm quota; -1 means unlimited."""
     quota_row = await rows.fetch_one(db, sa.select(QUOTAS).where(QUOTAS.c.project_id == project_id))
-    return ALARMS_MAX if quota_row is None else int(quota_row["alarms_max"])
+    return ALARMS_MAX if quota_row is None else quota_row["alarms_max"]
 
 
-async def replace(db: Connection, service: Service, row: Row, definition: Row, actor: Actor) -> Row:
+async def replace(
+    db: Connection, service: Service, row: AlarmRow, definition: AlarmDefinition, actor: Actor
+) -> AlarmRow:
     """Replace an alarm's definition and record the changed attributes in its history."""
     now_us = service.now_us()
-    changed = {**row, **definition, "changed_us": now_us}
+    changed: AlarmRow = {**row, **definition, "changed_us": now_us}
     if changed["state"] != row["state"]:
         changed |= {"state_us": now_us, "state_reason": SET_MANUALLY}
     if changed["state_reason"].startswith(NEVER_FIRES_PREFIX):
@@ -182,17 +220,21 @@ async def replace(db: Connection, service: Service, row: Row, definition: Row, a
         for name, value in after.items()
         if value != before[name] and name not in {"timestamp", "state_timestamp"}
     }
-    await rows.update(
-        db, TABLE, row["id"], {name: changed[name] for name in changed if name != "id"}
-    )
+    await rows.update(db, TABLE, row["id"], changed)
     if detail:
         await record(db, service, changed, RULE_CHANGE, detail, actor)
     return changed
 
 
-async def set_state(db: Connection, service: Service, row: Row, state: str, actor: Actor) -> None:
+async def set_state(
+    db: Connection, service: Service, row: AlarmRow, state: str, actor: Actor
+) -> None:
     """Set an alarm's state manually. No actions run; only evaluation triggers them."""
-    columns = {"state": state, "state_reason": SET_MANUALLY, "state_us": service.now_us()}
+    columns: Partial[AlarmRow] = {
+        "state": state,
+        "state_reason": SET_MANUALLY,
+        "state_us": service.now_us(),
+    }
     await rows.update(db, TABLE, row["id"], columns)
     detail = {"state": state, "state_reason": SET_MANUALLY}
     await record(db, service, row, TRANSITION, detail, actor)

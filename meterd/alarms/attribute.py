@@ -1,4 +1,4 @@
-"""Parsing of JSON attributes with Aodh's leniency. Pure.
+"""Validation of JSON attributes with Aodh's leniency and error format. Pure.
 
 Numbers and booleans may be sent as strings, and null counts as absent.
 """
@@ -7,112 +7,87 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+import re
+from collections.abc import Mapping
+from typing import Annotated, Any
 
-from core.api.fault import bad_request
+import msgspec
+
+from core.api.fault import Fault, bad_request
+from core.api.fields import parse_boolean
+from core.api.validation import T, coerce, validate
 from meterd.alarms.fault import invalid
-
-# Takes the name and value; returns the parsed value or raises Fault 400.
-Parser = Callable[[str, Any], Any]
-REQUIRED = object()
-TRUE = frozenset({"true", "t", "yes", "y", "on", "1"})
-FALSE = frozenset({"false", "f", "no", "n", "off", "0"})
-
-
-class Attribute(NamedTuple):
-    """Parser and default value of an attribute."""
-
-    read: Parser
-    default: Any = REQUIRED
 
 
 def parse_attributes(
-    attributes: Mapping[str, Attribute], body: Any, parent_name: str = ""
-) -> dict[str, Any]:
-    """Parse an object's attributes and fill in defaults, or raise Fault 400."""
+    body_type: type[T], body: object, name: str = "body", /, **defaults: object
+) -> T:
+    """Validate an object and fill in `defaults`. Each nested object needs its own call.
+
+    Raises:
+        Fault: 400 for an unknown, missing or invalid attribute.
+    """
     if not isinstance(body, dict):
-        raise invalid(parent_name or "body", body, "It should be an object.")
-    unknown = sorted(str(name)[:80] for name in body.keys() - attributes.keys())
+        raise invalid(name, body, "It should be an object.")
+    unknown = sorted(str(key)[:80] for key in body.keys() - body_type.__annotations__.keys())
     if unknown:
         raise bad_request(f"Unknown attribute: {', '.join(unknown[:10])}")
-    parsed = {}
-    for name, (read, default) in attributes.items():
-        value = body.get(name)
-        if value is not None:
-            parsed[name] = read(name, value)
-        elif default is REQUIRED:
-            raise invalid(name, None, "Mandatory field missing.")
-        else:
-            parsed[name] = default
+    given = defaults | {key: value for key, value in body.items() if value is not None}
+    # The declared order makes responses and history independent of the order in the request.
+    values = {key: given[key] for key in body_type.__annotations__ if key in given}
+    try:
+        return validate(values, body_type)
+    except Fault as fault:
+        raise _translate(fault, values) from None
+
+
+def parse_value(value_type: Any, name: str, value: object) -> Any:
+    """Validate the value of one attribute or query parameter, or raise Fault 400."""
+    try:
+        return validate(value, value_type, name)
+    except Fault as fault:
+        raise _translate(fault, {name: value}) from None
+
+
+def _translate(fault: Fault, values: Mapping[str, object]) -> Fault:
+    """Reword a fault of `core.api.validation` in Aodh's format."""
+    if missing := re.match(r"'(\w+)' is a required property", fault.message):
+        return invalid(missing[1], None, "Mandatory field missing.")
+    if field := re.match(r"Invalid input for field '(\w+)[^']*': (.*)", fault.message):
+        return invalid(field[1], values.get(field[1]), f"Value {field[2]}")
+    return fault
+
+
+def one_of(*choices: str) -> msgspec.Meta:
+    """Limit a string to `choices`. Unlike `Literal`, the error lists the choices, as in Aodh."""
+
+    def require_choice(value: object) -> object:
+        if value not in choices:
+            raise ValueError(f"should be one of: {', '.join(choices)}")
+        return value
+
+    return coerce(require_choice)
+
+
+def _to_boolean(value: object) -> bool:
+    parsed = parse_boolean(str(value))
+    if parsed is None:
+        raise ValueError("not an unambiguous boolean.")
     return parsed
 
 
-def string(max_length: int, min_length: int = 0) -> Parser:
-    """Return a parser for a string of `min_length` to `max_length` characters."""
-
-    def read(name: str, value: Any) -> str:
-        if not isinstance(value, str) or "\0" in value:
-            raise invalid(name, value, "It should be a string.")
-        if not min_length <= len(value) <= max_length:
-            raise invalid(name, value, f"It should have {min_length} to {max_length} characters.")
-        return value
-
-    return read
-
-
-def boolean(name: str, value: Any) -> bool:
-    """Parse a boolean, or raise Fault 400."""
-    if isinstance(value, bool):
-        return value
-    word = str(value).lower()
-    if word not in TRUE | FALSE:
-        raise invalid(name, value, "Value not an unambiguous boolean.")
-    return word in TRUE
-
-
-def number(name: str, value: Any) -> float:
-    """Parse a finite number, or raise Fault 400."""
+def _to_number(value: Any) -> float:
     with contextlib.suppress(ValueError, TypeError, OverflowError):
-        parsed = float(value)
-        if not isinstance(value, bool) and math.isfinite(parsed):
-            return parsed
-    raise invalid(name, value, "It should be a number.")
+        if not isinstance(value, bool) and math.isfinite(float(value)):
+            return float(value)
+    raise ValueError("is not a number")
 
 
-def integer(minimum: int, maximum: int) -> Parser:
-    """Return a parser for an integer from `minimum` to `maximum`."""
-
-    def read(name: str, value: Any) -> int:
-        parsed = number(name, value)
-        if parsed != int(parsed) or not minimum <= parsed <= maximum:
-            raise invalid(name, value, f"It should be a whole number from {minimum} to {maximum}.")
-        return int(parsed)
-
-    return read
+def _to_whole_number(value: object) -> float:
+    number = _to_number(value)
+    return int(number) if number.is_integer() else number
 
 
-def choice(*values: str) -> Parser:
-    """Return a parser that accepts only the given strings."""
-
-    def read(name: str, value: Any) -> str:
-        if not isinstance(value, str) or value not in values:
-            raise invalid(name, value, f"Value should be one of: {', '.join(values)}")
-        return value
-
-    return read
-
-
-def list_of(parse_item: Parser, max_items: int) -> Parser:
-    """Return a parser for a list of at most `max_items` items."""
-
-    def read(name: str, value: Any) -> list[Any]:
-        if not isinstance(value, list):
-            raise invalid(name, value, "It should be a list.")
-        if len(value) > max_items:
-            raise invalid(
-                name, f"{len(value)} items", f"{name} count exceeds maximum value {max_items}"
-            )
-        return [parse_item(name, item) for item in value]
-
-    return read
+Boolean = Annotated[bool, coerce(_to_boolean)]
+Number = Annotated[float, coerce(_to_number)]
+WholeNumber = Annotated[int, coerce(_to_whole_number)]  # Also accepts `60.0` and `"60"`.

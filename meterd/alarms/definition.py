@@ -3,24 +3,23 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Iterator, Mapping
+from typing import Annotated, Any, NotRequired, TypedDict
 
 from core.api.body import decode_json
 from core.api.fault import bad_request
-from core.sql.rows import Row
+from core.api.validation import between, check, length
 from meterd.alarms import event_types, time_constraints
 from meterd.alarms.attribute import (
-    Attribute,
-    boolean,
-    choice,
-    integer,
-    list_of,
-    number,
+    Boolean,
+    Number,
+    WholeNumber,
+    one_of,
     parse_attributes,
-    string,
+    parse_value,
 )
 from meterd.alarms.fault import invalid
+from meterd.tables.alarm import AlarmRule, EventCondition, TimeConstraint
 
 OK, ALARM, UNKNOWN = "ok", "alarm", "insufficient data"
 STATES = (OK, ALARM, UNKNOWN)
@@ -50,68 +49,148 @@ _AGGREGATIONS = (*_BASIC_METHODS, *(f"{percent}pct" for percent in range(1, 100)
 AGGREGATIONS = frozenset(_AGGREGATIONS) | {f"rate:{method}" for method in _AGGREGATIONS}
 
 
-def aggregation(name: str, value: Any) -> str:
-    """Validate an aggregation method name, or raise Fault 400."""
-    if not isinstance(value, str) or value not in AGGREGATIONS:
-        method_names = ", ".join(_BASIC_METHODS)
+def _check_aggregation(method: str) -> None:
+    if method not in AGGREGATIONS:
         message = (
-            f"aggregation_method should be one of {method_names}, 1pct to 99pct, optionally "
-            "prefixed with rate:"
+            f"aggregation_method should be one of {', '.join(_BASIC_METHODS)}, 1pct to 99pct, "
+            "optionally prefixed with rate:"
         )
-        raise invalid(name, value, message)
-    return value
+        raise invalid("aggregation_method", method, message)
 
 
-def search(name: str, value: Any) -> str:
-    """Validate a resource query, which is a JSON object encoded as a string."""
-    query_text = string(QUERY_CHARS_MAX)(name, value)
+def _check_search(query: str) -> None:
     with contextlib.suppress(ValueError):
-        if isinstance(decode_json(query_text.encode()), dict):
-            return str(query_text)
-    raise invalid(name, value, "It should be a JSON object.")
+        if isinstance(decode_json(query.encode()), dict):
+            return
+    raise ValueError("is not a JSON object")
 
 
-_COMPARISON_ATTRIBUTES = {
-    "comparison_operator": Attribute(choice("lt", "le", "eq", "ne", "ge", "gt"), "eq"),
-    "threshold": Attribute(number),
+_Name = Annotated[str, length(1, 255)]
+_Text = Annotated[str, length(0, 1024)]
+_Operator = Annotated[str, one_of("lt", "le", "eq", "ne", "ge", "gt")]
+_Urls = list[Annotated[str, length(1, ACTION_CHARS_MAX)]]
+Duration = Annotated[WholeNumber, between(0, YEAR_S)]  # In seconds.
+
+
+class _Comparison(TypedDict):
+    comparison_operator: _Operator
+    threshold: Number
+
+
+class _PrometheusRule(_Comparison):
+    query: Annotated[str, length(1, QUERY_CHARS_MAX)]
+
+
+class _MetricRule(_Comparison):
+    aggregation_method: Annotated[str, check(_check_aggregation)]
+    evaluation_periods: Annotated[WholeNumber, between(1, 100)]
+    granularity: Annotated[WholeNumber, between(1, YEAR_S)]
+
+
+class _ResourceRule(_MetricRule):
+    metric: _Name
+    resource_id: _Name
+    resource_type: _Name
+
+
+class _ByMetricsRule(_MetricRule):
+    metrics: Annotated[list[Annotated[str, length(1, 64)]], length(0, METRICS_MAX)]
+
+
+class _ByResourcesRule(_MetricRule):
+    metric: _Name
+    query: Annotated[str, length(0, QUERY_CHARS_MAX), check(_check_search)]
+    resource_type: _Name
+
+
+class _PoolRule(TypedDict):
+    pool_id: _Name
+    stack_id: _Name
+    autoscaling_group_id: _Name
+
+
+class _EventRule(TypedDict):
+    event_type: Annotated[str, length(0, 255)]
+    query: Annotated[list[object], length(0, EVENT_CONDITIONS_MAX)]
+
+
+class _Condition(TypedDict):
+    field: _Name
+    op: _Operator
+    value: _Text
+    type: Annotated[str, one_of("string", "integer", "float", "boolean", "")]
+
+
+class _Constraint(TypedDict):
+    name: _Name
+    description: _Text
+    start: _Name
+    duration: Duration
+    timezone: Annotated[str, length(0, 64)]
+
+
+class _UnparsedAttributes(TypedDict, total=False):
+    # Read-only attributes, which clients may echo from a response.
+    alarm_id: object
+    timestamp: object
+    state_timestamp: object
+    state_reason: object
+    evaluate_timestamp: object
+    # A rule is parsed once the alarm's type is known.
+    gnocchi_resources_threshold_rule: object
+    gnocchi_aggregation_by_metrics_threshold_rule: object
+    gnocchi_aggregation_by_resources_threshold_rule: object
+    prometheus_rule: object
+    event_rule: object
+    composite_rule: object
+    loadbalancer_member_health_rule: object
+
+
+class _AlarmBody(_UnparsedAttributes):
+    name: _Name
+    type: Annotated[str, one_of(*TYPES)]
+    description: NotRequired[_Text]
+    enabled: NotRequired[Boolean]
+    ok_actions: NotRequired[_Urls]
+    alarm_actions: NotRequired[_Urls]
+    insufficient_data_actions: NotRequired[_Urls]
+    repeat_actions: NotRequired[Boolean]
+    time_constraints: NotRequired[Annotated[list[object], length(0, CONSTRAINTS_MAX)]]
+    project_id: NotRequired[Annotated[str, length(0, 64)]]
+    user_id: NotRequired[Annotated[str, length(0, 64)]]
+    state: NotRequired[Annotated[str, one_of(*STATES)]]
+    severity: NotRequired[Annotated[str, one_of(*SEVERITIES)]]
+
+
+class AlarmDefinition(TypedDict):
+    """The columns of an alarm that a client sets."""
+
+    name: str
+    description: str
+    type: str
+    enabled: bool
+    repeat_actions: bool
+    project_id: str
+    user_id: str
+    state: str
+    severity: str
+    actions: dict[str, list[str]]
+    rule: AlarmRule
+    time_constraints: list[TimeConstraint]
+
+
+_METRIC_DEFAULTS = {"comparison_operator": "eq", "evaluation_periods": 1, "granularity": 60}
+THRESHOLDS: Mapping[str, tuple[type, Mapping[str, object]]] = {  # Body type and defaults.
+    RESOURCES: (_ResourceRule, _METRIC_DEFAULTS),
+    BY_METRICS: (_ByMetricsRule, _METRIC_DEFAULTS),
+    BY_RESOURCES: (_ByResourcesRule, _METRIC_DEFAULTS),
+    PROMETHEUS: (_PrometheusRule, {"comparison_operator": "eq"}),
 }
-_METRIC_ATTRIBUTES = {
-    **_COMPARISON_ATTRIBUTES,
-    "aggregation_method": Attribute(aggregation),
-    "evaluation_periods": Attribute(integer(1, 100), 1),
-    "granularity": Attribute(integer(1, YEAR_S), 60),
-}
-_NAME = Attribute(string(255, 1))
-THRESHOLDS = {
-    RESOURCES: {
-        **_METRIC_ATTRIBUTES,
-        "metric": _NAME,
-        "resource_id": _NAME,
-        "resource_type": _NAME,
-    },
-    BY_METRICS: {**_METRIC_ATTRIBUTES, "metrics": Attribute(list_of(string(64, 1), METRICS_MAX))},
-    BY_RESOURCES: {
-        **_METRIC_ATTRIBUTES,
-        "metric": _NAME,
-        "query": Attribute(search),
-        "resource_type": _NAME,
-    },
-    PROMETHEUS: {**_COMPARISON_ATTRIBUTES, "query": Attribute(string(QUERY_CHARS_MAX, 1))},
-}
-
-_POOL = dict.fromkeys(("pool_id", "stack_id", "autoscaling_group_id"), _NAME)
-
-CONDITION = {
-    "field": Attribute(string(255, 1)),
-    "op": Attribute(choice("lt", "le", "eq", "ne", "ge", "gt"), "eq"),
-    "value": Attribute(string(1024)),
-    "type": Attribute(choice("string", "integer", "float", "boolean", ""), ""),
-}
 
 
-def condition(name: str, value: Any) -> Row:
+def _condition(value: object) -> EventCondition:
     """Parse one condition of an event rule's query, or raise Fault 400."""
-    parsed = parse_attributes(CONDITION, value, name)
+    parsed = parse_attributes(_Condition, value, "query", op="eq", type="")
     if any(
         not (char.isascii() and char.isalnum()) and char not in ".',_-" for char in parsed["field"]
     ):
@@ -127,30 +206,24 @@ def convert_typed(value: str, kind: str) -> Any:
             return int(value)
         if kind == "float":
             return float(value)
-        return boolean("value", value) if kind == "boolean" else value
+        return parse_value(Boolean, "value", value) if kind == "boolean" else value
     except ValueError:
         message = f"Unable to convert the value {value[:80]} to the expected data type {kind}."
         raise bad_request(message) from None
 
 
-_EVENT = {
-    "event_type": Attribute(string(255), "*"),
-    "query": Attribute(list_of(condition, EVENT_CONDITIONS_MAX), []),
-}
-
-
-def composite(name: str, value: Any) -> Row:
+def _composite(value: object) -> AlarmRule:
     """Parse a composite rule: `{"and" or "or": [rule, …]}`.
 
     Each element is a threshold rule with a `type`, or another composite rule.
     """
-    parsed = _parse_subrule(name, value, 1)
+    parsed = _parse_subrule(value, 1)
     if sum(1 for _ in basic_rules(parsed)) > BASIC_RULES_MAX:
         raise bad_request(f"A composite rule can have at most {BASIC_RULES_MAX} threshold rules")
     return parsed
 
 
-def _parse_subrule(name: str, value: Any, depth: int) -> Row:
+def _parse_subrule(value: object, depth: int) -> AlarmRule:
     if not isinstance(value, dict) or depth > DEPTH_MAX:
         message = "It should be an object nested at most five levels deep"
         raise bad_request(f"Invalid input composite rule: {str(value)[:80]}. {message}")
@@ -164,29 +237,34 @@ def _parse_subrule(name: str, value: Any, depth: int) -> Row:
                 f"Unsupported sub-rule type :{str(kind)[:80]} in composite rule, {message}"
             )
         rest = {key: item for key, item in value.items() if key != "type"}
-        return {**parse_attributes(THRESHOLDS[kind], rest, name), "type": kind}
+        return _parse_rule(kind, rest) | {"type": kind}
     operator, parts = next(iter(value.items()))
     if operator not in {"and", "or"}:
         raise bad_request('Threshold rules should be combined with "and" or "or"')
     if not isinstance(parts, list) or not 1 <= len(parts) <= BASIC_RULES_MAX:
         message = f'"{operator}" takes a list of 1 to {BASIC_RULES_MAX} rules'
         raise bad_request(f"Invalid input composite rule: {message}")
-    return {operator: [_parse_subrule(name, part, depth + 1) for part in parts]}
+    rules = [_parse_subrule(part, depth + 1) for part in parts]
+    return {"and": rules} if operator == "and" else {"or": rules}
 
 
-def basic_rules(rule: Row) -> Iterator[Row]:
+def junction_of(rule: AlarmRule) -> tuple[str, list[AlarmRule]]:
+    """Return the operator ("and" or "or") and the parts of a composite rule."""
+    return ("and", rule["and"]) if "and" in rule else ("or", rule["or"])
+
+
+def basic_rules(rule: AlarmRule) -> Iterator[AlarmRule]:
     """Yield the threshold rules of a composite rule, in order."""
     if "type" in rule:
         yield rule
         return
-    for parts in rule.values():
-        for part in parts:
-            yield from basic_rules(part)
+    for part in junction_of(rule)[1]:
+        yield from basic_rules(part)
 
 
-def constraint(name: str, value: Any) -> Row:
+def _constraint(value: object) -> TimeConstraint:
     """Parse a time constraint, validating its cron schedule and time zone."""
-    parsed = parse_attributes(CONSTRAINT, value, name)
+    parsed = parse_attributes(_Constraint, value, "time_constraints", description="", timezone="")
     try:
         time_constraints.schedule(parsed["start"])
     except ValueError as error:
@@ -201,94 +279,71 @@ def constraint(name: str, value: Any) -> Row:
     return parsed
 
 
-CONSTRAINT = {
-    "name": _NAME,
-    "description": Attribute(string(1024), ""),
-    "start": Attribute(string(255, 1)),
-    "duration": Attribute(integer(0, YEAR_S)),
-    "timezone": Attribute(string(64), ""),
-}
+def _actions(state: str, urls: list[str]) -> list[str]:
+    """Return a state's distinct action URLs in order, or raise Fault 400 if there are too many."""
+    if len(urls) > ACTIONS_MAX:
+        name = ACTIONS[state]
+        reason = f"{name} count exceeds maximum value {ACTIONS_MAX}"
+        raise invalid(name, f"{len(urls)} items", reason)
+    return list(dict.fromkeys(urls))
 
 
-def ignored(name: str, value: Any) -> None:
-    """Discard a read-only attribute that clients may echo from a response."""
-    del name, value
-
-
-def unvalidated(name: str, value: Any) -> Any:
-    """Return a rule unparsed; it is parsed once the alarm's type is known."""
-    del name
-    return value
-
-
-_ACTION_LIST = Attribute(list_of(string(ACTION_CHARS_MAX, 1), ACTIONS_MAX), [])
-ALARM_ATTRIBUTES = {
-    "name": _NAME,
-    "description": Attribute(string(1024), ""),
-    "enabled": Attribute(boolean, True),
-    **dict.fromkeys(ACTIONS.values(), _ACTION_LIST),
-    "repeat_actions": Attribute(boolean, False),
-    "type": Attribute(choice(*TYPES)),
-    "time_constraints": Attribute(list_of(constraint, CONSTRAINTS_MAX), []),
-    "project_id": Attribute(string(64), ""),
-    "user_id": Attribute(string(64), ""),
-    "state": Attribute(choice(*STATES), UNKNOWN),
-    "severity": Attribute(choice(*SEVERITIES), "low"),
-    **dict.fromkeys(
-        ("alarm_id", "timestamp", "state_timestamp", "state_reason", "evaluate_timestamp"),
-        Attribute(ignored, None),
-    ),
-    **{f"{kind}_rule": Attribute(unvalidated, None) for kind in TYPES},
-}
-
-
-def parse_alarm(body: Any) -> Row:
+def parse_alarm(raw_body: object) -> AlarmDefinition:
     """Parse an alarm definition into table columns, or raise Fault 400.
 
     `project_id` and `user_id` are empty if they are not given.
     """
-    parsed = parse_attributes(ALARM_ATTRIBUTES, body)
-    kind = parsed["type"]
-    rules = {alarm_type: parsed.pop(f"{alarm_type}_rule") for alarm_type in TYPES}
-    if rules[kind] is None:
+    body = parse_attributes(_AlarmBody, raw_body)
+    urls = {
+        OK: body.get("ok_actions", []),
+        ALARM: body.get("alarm_actions", []),
+        UNKNOWN: body.get("insufficient_data_actions", []),
+    }
+    actions = {state: _actions(state, urls[state]) for state in STATES}
+    constraints = [_constraint(value) for value in body.get("time_constraints", [])]
+    kind = body["type"]
+    if f"{kind}_rule" not in body:
         raise bad_request(f"{kind}_rule must be set for {kind} type alarm")
-    others = [
-        alarm_type for alarm_type in TYPES if alarm_type != kind and rules[alarm_type] is not None
-    ]
-    if others:
+    if others := [other for other in TYPES if other != kind and f"{other}_rule" in body]:
         raise bad_request(f"{kind}_rule and {others[0]}_rule cannot be set at the same time")
-    names = [time_constraint["name"] for time_constraint in parsed["time_constraints"]]
-    if len(set(names)) < len(names):
+    if len({constraint["name"] for constraint in constraints}) < len(constraints):
         raise bad_request("Time constraint names must be unique for a given alarm.")
-    rule = _parse_rule(kind, rules[kind])
-    columns = ("name", "enabled", "repeat_actions", "type", "time_constraints")
+    rule = _parse_rule(kind, body.get(f"{kind}_rule"))
     return {
-        **{name: parsed[name] for name in (*columns, "project_id", "user_id", "state", "severity")},
-        "description": parsed["description"] or _description(kind, rule),
-        # Deduplicate the URLs, preserving their order.
-        "actions": {state: list(dict.fromkeys(parsed[name])) for state, name in ACTIONS.items()},
+        "name": body["name"],
+        "description": body.get("description") or _description(kind, rule),
+        "type": kind,
+        "enabled": body.get("enabled", True),
+        "repeat_actions": body.get("repeat_actions", False),
+        "project_id": body.get("project_id", ""),
+        "user_id": body.get("user_id", ""),
+        "state": body.get("state", UNKNOWN),
+        "severity": body.get("severity", "low"),
+        "actions": actions,
         "rule": rule,
+        "time_constraints": constraints,
     }
 
 
-def _parse_rule(kind: str, raw_rule: Any) -> Row:
-    if kind == MEMBER_HEALTH:
-        return parse_attributes(_POOL, raw_rule, f"{kind}_rule")
+def _parse_rule(kind: str, raw_rule: object) -> AlarmRule:
     if kind == COMPOSITE:
-        return composite("composite_rule", raw_rule)
+        return _composite(raw_rule)
     if kind == EVENT:
         return _event_rule(raw_rule)
-    return parse_attributes(THRESHOLDS[kind], raw_rule, f"{kind}_rule")
+    body_type, defaults = (_PoolRule, {}) if kind == MEMBER_HEALTH else THRESHOLDS[kind]
+    rule: AlarmRule = parse_attributes(body_type, raw_rule, f"{kind}_rule", **defaults)
+    return rule
 
 
-def _event_rule(raw_rule: Any) -> Row:
+def _event_rule(raw_rule: object) -> AlarmRule:
     """Parse an event rule, raising Fault 400 if its event type is unknown.
 
     Aodh's tests require three kinds of rule to be accepted even if they can never match: a type
     without a dot, a known type without its `.end` suffix, and an unknown trait. The alarm's state
     reason later explains why it cannot fire.
     """
-    rule = parse_attributes(_EVENT, raw_rule, "event_rule")
+    rule = parse_attributes(_EventRule, raw_rule, "event_rule", event_type="*", query=[])
+    conditions = [_condition(value) for value in rule["query"]]
     event_type = rule["event_type"]
     if "." in event_type and not any(
         map(event_types.matching_sources, (event_type, f"{event_type}.end"))
@@ -298,10 +353,10 @@ def _event_rule(raw_rule: Any) -> Row:
         )
         message = f"Unknown event type. Supported types: {', '.join(known_types)}"
         raise invalid("event_type", event_type, message)
-    return rule
+    return {"event_type": event_type, "query": conditions}
 
 
-def _description(kind: str, rule: Row) -> str:
+def _description(kind: str, rule: AlarmRule) -> str:
     if kind == EVENT:
         return f"Alarm when {rule['event_type']} event occurred."
     return f"{kind} alarm rule"

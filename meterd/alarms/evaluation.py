@@ -6,8 +6,9 @@ import operator
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from core.sql.rows import Row
-from meterd.alarms.definition import ALARM, COMPOSITE, OK, UNKNOWN, basic_rules
+from core.json_types import JsonObject
+from meterd.alarms.definition import ALARM, COMPOSITE, OK, UNKNOWN, basic_rules, junction_of
+from meterd.tables.alarm import AlarmRow, AlarmRule
 
 COMPARISONS: Mapping[str, Callable[[Any, Any], bool]] = {
     name: getattr(operator, name) for name in ("lt", "le", "eq", "ne", "ge", "gt")
@@ -45,10 +46,10 @@ class Decision(NamedTuple):
 
     state: str
     reason: str
-    data: Row
+    data: JsonObject
 
 
-def compare_to_threshold(rule: Row, stats: Statistics) -> ThresholdResult:
+def compare_to_threshold(rule: AlarmRule, stats: Statistics) -> ThresholdResult:
     """Compare statistics with a rule's threshold."""
     periods = rule.get("evaluation_periods")
     missing = stats.missing
@@ -65,7 +66,7 @@ def compare_to_threshold(rule: Row, stats: Statistics) -> ThresholdResult:
     return ThresholdResult(None, last, stats.values, outside)
 
 
-def decide(alarm: Row, rule_stats: Sequence[Statistics]) -> Decision | None:
+def decide(alarm: AlarmRow, rule_stats: Sequence[Statistics]) -> Decision | None:
     """Decide an alarm's state from the statistics of each of its threshold rules.
 
     Return None if the state is unchanged, unless the alarm has `repeat_actions` or the state is
@@ -83,7 +84,7 @@ def decide(alarm: Row, rule_stats: Sequence[Statistics]) -> Decision | None:
     )
 
 
-def _decide_threshold(alarm: Row, result: ThresholdResult) -> Decision:
+def _decide_threshold(alarm: AlarmRow, result: ThresholdResult) -> Decision:
     state, values = result.state, result.values
     last = values[-1] if values else None
     if state == UNKNOWN:
@@ -99,7 +100,7 @@ def _decide_threshold(alarm: Row, result: ThresholdResult) -> Decision:
     return Decision(state, reason, _reason_data(side, count, last))
 
 
-def _reason_data(disposition: str, count: int, last: float | None) -> Row:
+def _reason_data(disposition: str, count: int, last: float | None) -> JsonObject:
     return {
         "type": "threshold",
         "disposition": disposition,
@@ -108,7 +109,7 @@ def _reason_data(disposition: str, count: int, last: float | None) -> Row:
     }
 
 
-def _decide_composite(alarm: Row, rule_stats: Sequence[Statistics]) -> Decision:
+def _decide_composite(alarm: AlarmRow, rule_stats: Sequence[Statistics]) -> Decision:
     """Decide a composite alarm's state by combining the states of its threshold rules.
 
     A rule with values on both sides of its threshold has no definite state. If the combined state
@@ -145,11 +146,11 @@ def _decide_composite(alarm: Row, rule_stats: Sequence[Statistics]) -> Decision:
     return Decision(state, reason, data)
 
 
-def _combine_states(rule: Row, states: Iterator[str | None]) -> str:
+def _combine_states(rule: AlarmRule, states: Iterator[str | None]) -> str:
     """Combine the threshold rules' `states`, given in order, with and/or."""
     if "type" in rule:
         return next(states) or UNKNOWN
-    junction, parts = next(iter(rule.items()))
+    junction, parts = junction_of(rule)
     part_states = [_combine_states(part, states) for part in parts]
     dominant_state, unanimous_state = (OK, ALARM) if junction == "and" else (ALARM, OK)
     if dominant_state in part_states:
@@ -157,8 +158,8 @@ def _combine_states(rule: Row, states: Iterator[str | None]) -> str:
     return unanimous_state if set(part_states) == {unanimous_state} else UNKNOWN
 
 
-def _composition_form(rule: Row, names: Iterator[str]) -> str:
+def _composition_form(rule: AlarmRule, names: Iterator[str]) -> str:
     if "type" in rule:
         return next(names)
-    junction, parts = next(iter(rule.items()))
+    junction, parts = junction_of(rule)
     return f"({f' {junction} '.join([_composition_form(part, names) for part in parts])})"

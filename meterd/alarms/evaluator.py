@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 import sqlalchemy as sa
@@ -20,7 +21,7 @@ import sqlalchemy as sa
 from core.errors import Unavailable
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from meterd.alarms import alarms, time_constraints
 from meterd.alarms.alarms import EVALUATION_INTERVAL_US, SERVICE_ACTOR, TABLE, TRANSITION
 from meterd.alarms.definition import NON_METRIC_TYPES, UNKNOWN
@@ -35,6 +36,7 @@ from meterd.alarms.statistics import (
     statistics,
 )
 from meterd.service import Service
+from meterd.tables.alarm import AlarmRow, AlarmRule
 
 log = logging.getLogger("ringstack.alarms")
 
@@ -56,17 +58,17 @@ class MetricQueryCache:
         self._group = group
         self._queries: dict[bytes, asyncio.Task[Statistics]] = {}
 
-    async def get(self, alarm: Row, rule: Row) -> Statistics:
+    async def get(self, alarm: AlarmRow, rule: AlarmRule, now_us: int) -> Statistics:
         """Return a rule's statistics. Any error becomes the reason for missing data."""
-        metric_query = build_request(rule, alarm["evaluated_us"])
+        metric_query = build_request(rule, now_us)
         key = msgspec.json.encode((alarm["project_id"], alarm["user_id"], metric_query))
         if key not in self._queries:
-            self._queries[key] = self._group.create_task(self._fetch(alarm, rule))
+            self._queries[key] = self._group.create_task(self._fetch(alarm, rule, now_us))
         return await self._queries[key]
 
-    async def _fetch(self, alarm: Row, rule: Row) -> Statistics:
+    async def _fetch(self, alarm: AlarmRow, rule: AlarmRule, now_us: int) -> Statistics:
         try:
-            return await statistics(self._service, alarm, rule, alarm["evaluated_us"])
+            return await statistics(self._service, alarm, rule, now_us)
         except Exception as error:
             log.exception("failed to read the statistics of alarm %s", alarm["id"])
             return Statistics((), f"{FAILED_PREFIX}{type(error).__name__}")
@@ -109,14 +111,14 @@ class Evaluator:
     async def evaluate_due(self) -> int:
         """Claim and evaluate a batch of due alarms, and return the number claimed."""
         claimed = await self._claim()
-        by_project: dict[str, list[Row]] = {}
+        by_project: dict[str, list[AlarmRow]] = {}
         for alarm in claimed:
             by_project.setdefault(alarm["project_id"], []).append(alarm)
-        deferred: list[Row] = []
+        deferred: list[AlarmRow] = []
         slots, deadline_s = asyncio.Semaphore(CONCURRENT_PROJECTS), _time_s() + PASS_TIME_LIMIT_S
 
         async def evaluate_project(
-            project_alarms: list[Row], query_cache: MetricQueryCache
+            project_alarms: list[AlarmRow], query_cache: MetricQueryCache
         ) -> None:
             for alarm in project_alarms:
                 async with slots:
@@ -133,7 +135,7 @@ class Evaluator:
             await self._release(deferred)
         return len(claimed)
 
-    async def _release(self, deferred: Sequence[Row]) -> None:
+    async def _release(self, deferred: Sequence[AlarmRow]) -> None:
         """Make alarms due again that this process claimed but did not evaluate.
 
         Skip an alarm if another process has claimed it or it has been changed in the meantime.
@@ -146,7 +148,7 @@ class Evaluator:
                 unchanged = (TABLE.c.id == alarm["id"], TABLE.c.due_us == alarm["due_us"])
                 await rows.update_where(db, TABLE, {"due_us": alarm["evaluated_us"]}, *unchanged)
 
-    async def _claim(self) -> list[Row]:
+    async def _claim(self) -> list[AlarmRow]:
         # Usually nothing is due, so avoid taking the write lock.
         async with self._database.read() as db:
             if not await self._select_due(db):
@@ -154,13 +156,16 @@ class Evaluator:
         async with self._database.write() as db:
             claimed = await self._select_due(db)
             now_us = self._service.now_us()
-            times = {"due_us": now_us + EVALUATION_INTERVAL_US, "evaluated_us": now_us}
+            times: Partial[AlarmRow] = {
+                "due_us": now_us + EVALUATION_INTERVAL_US,
+                "evaluated_us": now_us,
+            }
             await rows.update_where(
                 db, TABLE, times, TABLE.c.id.in_([row["id"] for row in claimed])
             )
-        return [{**row, **times} for row in claimed]
+        return [row | times for row in claimed]
 
-    async def _select_due(self, db: Connection) -> list[Row]:
+    async def _select_due(self, db: Connection) -> list[AlarmRow]:
         order = (TABLE.c.due_us, TABLE.c.id)
         rank_in_project = sa.func.row_number().over(partition_by=TABLE.c.project_id, order_by=order)
         due = sa.select(TABLE.c.id, TABLE.c.due_us, rank_in_project.label("place"))
@@ -170,15 +175,19 @@ class Evaluator:
             db, fair_query.order_by(first.c.place, *order).limit(BATCH_SIZE)
         )
 
-    async def _evaluate(self, alarm: Row, query_cache: MetricQueryCache) -> None:
+    async def _evaluate(self, alarm: AlarmRow, query_cache: MetricQueryCache) -> None:
         """Evaluate one alarm. A failure is logged and retried at the next evaluation."""
+        now_us = alarm["evaluated_us"]
+        assert now_us is not None, "`_claim` sets the time of the evaluation"
         try:
             if alarm["type"] in NON_METRIC_TYPES:
                 await self._record_unmatchable(alarm)
-            elif time_constraints.any_open(alarm["time_constraints"], alarm["evaluated_us"]):
+            elif time_constraints.any_open(alarm["time_constraints"], now_us):
                 deadline_s = _time_s() + TIMEOUT_S
                 rule_stats = [
-                    await query_cache.get(alarm, rule) if _time_s() < deadline_s else TIMED_OUT
+                    await query_cache.get(alarm, rule, now_us)
+                    if _time_s() < deadline_s
+                    else TIMED_OUT
                     for rule in rules_of(alarm)
                 ]
                 await self._store_decision(alarm, rule_stats)
@@ -187,9 +196,9 @@ class Evaluator:
         except Exception:
             log.exception("alarm %s", alarm["id"])
 
-    async def _record_unmatchable(self, alarm: Row) -> None:
+    async def _record_unmatchable(self, alarm: AlarmRow) -> None:
         """Record why an event or pool alarm can never fire, and stop evaluating it."""
-        columns = {
+        columns: Partial[AlarmRow] = {
             "state_reason": alarms.never_fires_reason(alarm) or alarm["state_reason"],
             "due_us": None,
         }
@@ -199,7 +208,7 @@ class Evaluator:
                 db, TABLE, columns, *unchanged, TABLE.c.changed_us == alarm["changed_us"]
             )
 
-    async def _store_decision(self, alarm: Row, rule_stats: Sequence[Statistics]) -> None:
+    async def _store_decision(self, alarm: AlarmRow, rule_stats: Sequence[Statistics]) -> None:
         decision = decide(alarm, rule_stats)
         if decision is None:
             return
@@ -212,7 +221,7 @@ class Evaluator:
             return
         async with self._database.write() as db:
             current = await rows.by_id(db, TABLE, alarm["id"])
-            guard_columns = ("due_us", "changed_us", "state", "state_us")
+            guard_columns: Final = ("due_us", "changed_us", "state", "state_us")
             if current is not None and all(current[name] == alarm[name] for name in guard_columns):
                 await apply_decision(db, self._service, alarm, decision)
 
@@ -221,10 +230,12 @@ def _time_s() -> float:
     return asyncio.get_running_loop().time()
 
 
-async def apply_decision(db: Connection, service: Service, alarm: Row, decision: Decision) -> None:
+async def apply_decision(
+    db: Connection, service: Service, alarm: AlarmRow, decision: Decision
+) -> None:
     """Apply a decision to an alarm, record any transition and queue its actions."""
     decision = decision._replace(reason=decision.reason[:REASON_CHARS_MAX])
-    columns: Row = {"state": decision.state, "state_reason": decision.reason}
+    columns: Partial[AlarmRow] = {"state": decision.state, "state_reason": decision.reason}
     is_unchanged = decision.state == alarm["state"]
     if not is_unchanged:
         columns["state_us"] = service.now_us()

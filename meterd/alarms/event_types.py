@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from fnmatch import fnmatchcase
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypedDict
 
-from core.sql.rows import Row
+from meterd.tables.alarm import AlarmRule, EventCondition
 
 NEVER_FIRES_PREFIX = "This alarm can never be raised: "
 TRAIT = "traits."
@@ -28,6 +28,21 @@ class EventSource(NamedTuple):
 
     types: Mapping[str, str]
     traits: Mapping[str, str]
+
+
+class Event(TypedDict):
+    """An event in Ceilometer's format."""
+
+    message_id: str
+    event_type: str
+    traits: list[list[Any]]  # Each trait is `[name, type code, value]`.
+    generated: str | None
+
+
+def conditions_of(rule: AlarmRule) -> list[EventCondition]:
+    """Return the conditions of an event rule."""
+    assert not isinstance(rule["query"], str), "only a threshold rule has a query string"
+    return rule["query"]
 
 
 def _traits(owner: str = "project_id", **extra_traits: str) -> dict[str, str]:
@@ -88,7 +103,7 @@ KINDS: Mapping[str, EventSource] = {
 }
 
 
-def traits_of(source: EventSource, row: Row) -> list[list[Any]]:
+def traits_of(source: EventSource, row: Mapping[str, Any]) -> list[list[Any]]:
     """Return `[name, type, value]` for each trait that is set in a resource's row."""
     traits = []
     for name, path in source.traits.items():
@@ -108,12 +123,12 @@ def matching_sources(pattern: str) -> list[EventSource]:
     ]
 
 
-def unmatchable_reason(rule: Row) -> str:
+def unmatchable_reason(rule: AlarmRule) -> str:
     """Return why no event can ever match a rule, or "" if one can."""
     sources = matching_sources(rule["event_type"])
     if not sources:
         return f"{NEVER_FIRES_PREFIX}this cloud has no events of the type {rule['event_type']}"
-    trait_fields = {condition["field"] for condition in rule["query"]} - FIELDS
+    trait_fields = {condition["field"] for condition in conditions_of(rule)} - FIELDS
     missing = min(
         (trait_fields - {TRAIT + name for name in source.traits} for source in sources), key=len
     )

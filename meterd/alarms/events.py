@@ -12,11 +12,10 @@ from collections.abc import Sequence
 
 import sqlalchemy as sa
 
-from core.jobs.queue import Job, Requester
+from core.jobs.queue import Job, JobRow, Requester
 from core.jobs.worker import Finish, JobHandler, Worker
 from core.sql import rows
 from core.sql.database import Changes, Connection, ResourceEvent, after_commit, recorded_events
-from core.sql.rows import Row
 from meterd import project_cleanup
 from meterd.accounting import billable_resources
 from meterd.alarms import notifier, time_constraints
@@ -24,10 +23,10 @@ from meterd.alarms.alarms import TABLE, time_text
 from meterd.alarms.definition import ALARM, EVENT
 from meterd.alarms.evaluator import apply_decision
 from meterd.alarms.event import event_decision, matches
-from meterd.alarms.event_types import CHANGED, KINDS, traits_of
+from meterd.alarms.event_types import CHANGED, KINDS, Event, traits_of
 from meterd.alarms.notifier import JOBS, finish_unchanged
 from meterd.service import Service
-from meterd.tables.alarm import alarm_job
+from meterd.tables.alarm import AlarmRow, alarm_job
 
 KIND = "alarm.event"
 BATCH_SIZE = 20  # Alarms per transaction.
@@ -57,18 +56,22 @@ async def queue_events(
         kind = KINDS[resource_event.kind]
         if resource_event.action not in kind.types:
             continue
-        table, _, _ = billable_resources.KINDS[resource_event.kind]
+        table, _ = billable_resources.KINDS[resource_event.kind]
         row = await rows.by_id(db, table, resource_event.row["id"]) or dict(resource_event.row)
         project_id = row.get(kind.traits["project_id"])
         alarm_query = sa.select(TABLE.c.id).where(
             TABLE.c.project_id == project_id, *ENABLED_EVENT_ALARM
         )
         # Most projects have no event alarms.
-        if project_id is None or not await rows.fetch_one(db, alarm_query.limit(1)):
+        if project_id is None or not await rows.fetch_values(db, alarm_query.limit(1)):
             continue
         now_us, name = service.now_us(), service.new_id()
-        event: Row = {"message_id": name, "event_type": kind.types[resource_event.action]}
-        event |= {"traits": traits_of(kind, row), "generated": time_text(now_us)}
+        event: Event = {
+            "message_id": name,
+            "event_type": kind.types[resource_event.action],
+            "traits": traits_of(kind, row),
+            "generated": time_text(now_us),
+        }
         requester = Requester(project_id, row.get("user_id", ""), f"req-{name}")
         parameters = {"event": event, "after": ""}
         await JOBS.add(
@@ -77,7 +80,7 @@ async def queue_events(
         after_commit(db, "alarms", service.wake)
 
 
-async def handle_event_job(service: Service, row: Row) -> Finish:
+async def handle_event_job(service: Service, row: JobRow) -> Finish:
     """Match the job's event once against each event alarm of its project."""
     event, after = row["parameters"]["event"], row["parameters"]["after"]
     while True:
@@ -93,12 +96,12 @@ async def handle_event_job(service: Service, row: Row) -> Finish:
                 return finish_unchanged
             await fire_matching_alarms(db, service, alarms, event, row["created_us"])
             after = alarms[-1]["id"]
-            parameters = {"parameters": {"event": event, "after": after}}
-            await rows.update(db, alarm_job, row["id"], parameters)
+            parameters = {"event": event, "after": after}
+            await rows.update(db, alarm_job, row["id"], {"parameters": parameters})
 
 
 async def fire_matching_alarms(
-    db: Connection, service: Service, alarms: Sequence[Row], event: Row, when_us: int
+    db: Connection, service: Service, alarms: Sequence[AlarmRow], event: Event, when_us: int
 ) -> None:
     """Fire the alarms that match an event.
 

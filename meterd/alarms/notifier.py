@@ -9,24 +9,23 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Any
 
 import msgspec
 
 from core.errors import Refused, RingstackError, Unavailable
 from core.http.external_client import GuardedClient
 from core.http.ssrf import parse_url
-from core.jobs.queue import Job, JobQueue, Requester
+from core.jobs.queue import Job, JobQueue, JobRow, Requester
 from core.jobs.worker import Finish, JobHandler
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection, after_commit
-from core.sql.rows import Row
 from meterd.alarms import action, alarms
 from meterd.alarms.definition import EVENT
 from meterd.alarms.evaluation import Decision
 from meterd.service import Service
 from meterd.settings import shared_settings
-from meterd.tables.alarm import alarm_job
+from meterd.tables.alarm import AlarmRow, alarm_job
 
 log = logging.getLogger("ringstack.alarms")
 
@@ -43,7 +42,9 @@ NOT_ALLOWED = "the webhook's address is not public, or its port is not allowed"
 JOBS = JobQueue(alarm_job, exclusive=(KIND,))
 
 
-async def queue_actions(db: Connection, service: Service, alarm: Row, decision: Decision) -> None:
+async def queue_actions(
+    db: Connection, service: Service, alarm: AlarmRow, decision: Decision
+) -> None:
     """Queue a job that notifies the action URLs of an alarm's new state.
 
     If the state is unchanged and an earlier notification is still pending, nothing is queued. Event
@@ -82,7 +83,7 @@ async def queue_actions(db: Connection, service: Service, alarm: Row, decision: 
     after_commit(db, "alarms", service.wake)
 
 
-async def _is_queue_full(db: Connection, alarm: Row) -> bool:
+async def _is_queue_full(db: Connection, alarm: AlarmRow) -> bool:
     pending = alarm_job, alarm_job.c.kind == KIND, alarm_job.c.project_id == alarm["project_id"]
     return (
         await rows.count(db, *pending, alarm_job.c.subject_id == alarm["id"]) >= PENDING_MAX
@@ -90,7 +91,7 @@ async def _is_queue_full(db: Connection, alarm: Row) -> bool:
     )
 
 
-async def notify(service: Service, row: Row) -> Finish:
+async def notify(service: Service, row: JobRow) -> Finish:
     """Notify the job's remaining URLs. Raise Unavailable to have the job retried."""
     remaining, payload = list(row["parameters"]["urls"]), row["parameters"]["told"]
     failures = []
@@ -106,8 +107,8 @@ async def notify(service: Service, row: Row) -> Finish:
             continue
         remaining.remove(url)
         async with service.database.write() as db:
-            parameters = {"parameters": {"urls": remaining, "told": payload}}
-            await rows.update(db, alarm_job, row["id"], parameters)
+            parameters = {"urls": remaining, "told": payload}
+            await rows.update(db, alarm_job, row["id"], {"parameters": parameters})
             if reason:
                 await alarms.record_failure(db, service, row["subject_id"], url, reason)
     if failures:
@@ -120,7 +121,7 @@ async def finish_unchanged(db: Connection) -> None:
     del db
 
 
-async def _on_failure(service: Service, db: Connection, row: Row, reason: str) -> None:
+async def _on_failure(service: Service, db: Connection, row: JobRow, reason: str) -> None:
     """Record a failed notification job's undelivered URLs in the alarm's history.
 
     `reason` is not recorded, because the job worker has already logged it.
@@ -135,7 +136,7 @@ async def _on_failure(service: Service, db: Connection, row: Row, reason: str) -
         await alarms.record_failure(db, service, row["subject_id"], url, message)
 
 
-async def _deliver(service: Service, row: Row, url: str, payload: Any) -> None:
+async def _deliver(service: Service, row: JobRow, url: str, payload: JsonObject) -> None:
     """Notify one URL. A permanent failure raises Refused, and a temporary one Unavailable."""
     if url.partition(":")[0].lower() in action.LOG_SCHEMES:
         names = ("alarm_id", "severity", "previous", "current", "reason")
@@ -155,7 +156,7 @@ async def _deliver(service: Service, row: Row, url: str, payload: Any) -> None:
 
 
 async def _send_signal(
-    service: Service, row: Row, target: action.InternalAction, payload: Any
+    service: Service, row: JobRow, target: action.InternalAction, payload: JsonObject
 ) -> None:
     """Signal a stack resource, such as a scaling policy, on behalf of the alarm's owner.
 
@@ -180,7 +181,7 @@ def _raise_for_status(status: int) -> None:
         raise Refused("NotHeard", f"the target returned HTTP {status}")
 
 
-async def post(service: Service, url: str, payload: Any, request_id: str) -> int:
+async def post(service: Service, url: str, payload: JsonObject, request_id: str) -> int:
     """POST to an external webhook and return the status, without following redirects.
 
     Raises:

@@ -10,7 +10,7 @@ import sqlalchemy as sa
 from core.api.fault import bad_request
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import R, Table
 from meterd.alarms.query import Condition, Field
 
 ROWS_MAX = 10_000
@@ -18,14 +18,14 @@ ROWS_MAX = 10_000
 
 async def page(
     db: Connection,
-    table: sa.Table,
+    table: Table[R],
     conditions: Sequence[Condition],
     order: Iterable[tuple[str, bool]],
     fields: Mapping[str, Field],
     *,
     limit: int | None = None,
     marker: str | None = None,
-) -> list[Row]:
+) -> list[R]:
     """Return a page of rows, or raise Fault 400 for an unknown marker.
 
     `order` has (field, descending) pairs; the default is newest first.

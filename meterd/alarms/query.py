@@ -9,14 +9,15 @@ import datetime as dt
 import operator
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import sqlalchemy as sa
 
 from core.api.body import decode_json
 from core.api.fault import bad_request
 from core.api.query import Query
-from meterd.alarms.attribute import boolean, string
+from core.api.validation import length
+from meterd.alarms.attribute import Boolean, parse_value
 from meterd.alarms.definition import SEVERITIES
 from meterd.alarms.fault import invalid, not_authorized, not_implemented
 from meterd.tables.alarm import alarm, change
@@ -64,12 +65,13 @@ def time_us(name: str, value: Any) -> int:
         raise invalid(name, value, "Failed to parse the timestamp value.") from None
 
 
-PARSE_STRING: Parser = string(1024)
+PARSE_STRING: Parser = partial(parse_value, Annotated[str, length(0, 1024)])
+PARSE_BOOLEAN: Parser = partial(parse_value, Boolean)
 _RANK = {name: rank for rank, name in enumerate(SEVERITIES)}
 
 
-def _string_fields(table: sa.Table, *names: str) -> dict[str, Field]:
-    return {name: Field(table.c[name], PARSE_STRING) for name in names}
+def _string_fields(*columns: sa.Column[str]) -> dict[str, Field]:
+    return {column.name: Field(column, PARSE_STRING) for column in columns}
 
 
 def _rank(name: str, value: Any) -> int:
@@ -78,28 +80,36 @@ def _rank(name: str, value: Any) -> int:
     return _RANK[value]
 
 
-def _severity(table: sa.Table) -> Field:
+def _severity(column: sa.Column[str]) -> Field:
     """Return a field that compares severities by rank rather than alphabetically."""
-    return Field(sa.case(_RANK, value=table.c.severity, else_=0), _rank)
+    return Field(sa.case(_RANK, value=column, else_=0), _rank)
 
 
 ALARM_FIELDS: Mapping[str, Field] = {
     "alarm_id": Field(alarm.c.id, PARSE_STRING),
-    **_string_fields(alarm, "name", "type", "user_id", "project_id", "state"),
-    "enabled": Field(alarm.c.enabled, boolean),
-    "repeat_actions": Field(alarm.c.repeat_actions, boolean),
-    "severity": _severity(alarm),
+    **_string_fields(
+        alarm.c.name, alarm.c.type, alarm.c.user_id, alarm.c.project_id, alarm.c.state
+    ),
+    "enabled": Field(alarm.c.enabled, PARSE_BOOLEAN),
+    "repeat_actions": Field(alarm.c.repeat_actions, PARSE_BOOLEAN),
+    "severity": _severity(alarm.c.severity),
     "timestamp": Field(alarm.c.changed_us, time_us),
     "state_timestamp": Field(alarm.c.state_us, time_us),
 }
-ALARM_QUERY_FIELDS = {**ALARM_FIELDS, **_string_fields(alarm, "description", "state_reason")}
+ALARM_QUERY_FIELDS = {**ALARM_FIELDS, **_string_fields(alarm.c.description, alarm.c.state_reason)}
 CHANGE_FIELDS: Mapping[
     str, Field
 ] = {  # `detail` is excluded, because filters could reveal its hidden secrets bit by bit.
     "event_id": Field(change.c.id, PARSE_STRING),
-    **_string_fields(change, "alarm_id", "on_behalf_of", "project_id", "user_id", "type"),
+    **_string_fields(
+        change.c.alarm_id,
+        change.c.on_behalf_of,
+        change.c.project_id,
+        change.c.user_id,
+        change.c.type,
+    ),
     "timestamp": Field(change.c.changed_us, time_us),
-    "severity": _severity(change),
+    "severity": _severity(change.c.severity),
 }
 
 

@@ -14,7 +14,7 @@ from urllib.parse import quote, urlencode
 
 from core.api.body import decode_json
 from core.api.fault import Fault, bad_request
-from core.sql.rows import Row
+from core.json_types import JsonObject
 from meterd.alarms.alarms import time_text
 from meterd.alarms.definition import (
     BY_METRICS,
@@ -23,6 +23,7 @@ from meterd.alarms.definition import (
     NON_METRIC_TYPES,
     PROMETHEUS,
     RESOURCES,
+    AlarmDefinition,
     basic_rules,
 )
 from meterd.alarms.evaluation import Statistics
@@ -34,6 +35,7 @@ from meterd.metrics.resources import fields_of
 from meterd.metrics.search import Search
 from meterd.service import Service
 from meterd.settings import shared_settings
+from meterd.tables.alarm import AlarmRule
 
 METRIC, PROMQL = "/metric/v1", "/prometheus/api/v1/query"
 SECOND_US = 1_000_000
@@ -43,14 +45,16 @@ TIMED_OUT = Statistics((), f"{FAILED_PREFIX}the query timed out")
 NO_DATAPOINT = "No datapoint for granularity {}"
 
 
-def rules_of(alarm: Row) -> list[Row]:
+def rules_of(alarm: AlarmDefinition) -> list[AlarmRule]:
     """Return an alarm's threshold rules, each including its type."""
     if alarm["type"] == COMPOSITE:
         return list(basic_rules(alarm["rule"]))
-    return [] if alarm["type"] in NON_METRIC_TYPES else [{**alarm["rule"], "type": alarm["type"]}]
+    return [] if alarm["type"] in NON_METRIC_TYPES else [alarm["rule"] | {"type": alarm["type"]}]
 
 
-async def statistics(service: Service, alarm: Row, rule: Row, now_us: int) -> Statistics:
+async def statistics(
+    service: Service, alarm: AlarmDefinition, rule: AlarmRule, now_us: int
+) -> Statistics:
     """Query the values of a threshold rule's metric for the latest evaluation periods.
 
     If the query fails or times out, the result has no values and its `missing` field holds the
@@ -73,7 +77,7 @@ async def statistics(service: Service, alarm: Row, rule: Row, now_us: int) -> St
     )
 
 
-def build_request(rule: Row, now_us: int) -> tuple[str, str, Any]:
+def build_request(rule: AlarmRule, now_us: int) -> tuple[str, str, Any]:
     """Return the method, target and body of the request for a rule's values."""
     if rule["type"] == PROMETHEUS:
         params = {"query": rule["query"], "time": f"{now_us / SECOND_US:.3f}"}
@@ -95,7 +99,7 @@ def build_request(rule: Row, now_us: int) -> tuple[str, str, Any]:
         # 0.
         values = ["rateofchange", values]
     # The metrics are few and unordered, so last, first and percentiles are combined with the mean.
-    body: Row = {
+    body: JsonObject = {
         "operations": [
             "aggregate",
             base_method if base_method in CROSS_METRIC_METHODS else "mean",
@@ -103,13 +107,13 @@ def build_request(rule: Row, now_us: int) -> tuple[str, str, Any]:
         ]
     }
     if rule["type"] == BY_RESOURCES:
-        search = decode_json(rule["query"].encode())
+        search = decode_json(str(rule["query"]).encode())
         body |= {"search": search, "resource_type": rule["resource_type"]}
     # Group members come and go, so no overlap is required.
     return "POST", f"{METRIC}/aggregates?{urlencode({**common, 'needed_overlap': 0})}", body
 
 
-def parse_response(rule: Row, body: Any, counted_until_us: int | None = None) -> Statistics:
+def parse_response(rule: AlarmRule, body: Any, counted_until_us: int | None = None) -> Statistics:
     """Extract a rule's values from a response, oldest first.
 
     If the rule sums a traffic meter, pass the current time as `counted_until_us`. Recent periods
@@ -135,7 +139,7 @@ def parse_response(rule: Row, body: Any, counted_until_us: int | None = None) ->
     return Statistics(_finite(values[-rule["evaluation_periods"] :]))
 
 
-def _pad_idle_periods(rule: Row, values_by_time: Mapping[str, Any], now_s: int) -> list[Any]:
+def _pad_idle_periods(rule: AlarmRule, values_by_time: Mapping[str, Any], now_s: int) -> list[Any]:
     """Return the values in time order, adding zeros until there are `evaluation_periods`.
 
     A period without traffic has no stored point. The zeros fill the most recent completed periods
@@ -156,7 +160,7 @@ def _finite(values: Any) -> list[float]:
     return [value for value in numbers if math.isfinite(value)]
 
 
-def not_found_message(rule: Row, message: str) -> str:
+def not_found_message(rule: AlarmRule, message: str) -> str:
     """Translate a 404 message into Aodh's wording for the missing item."""
     lowered = message.lower()
     if "granularity" in lowered:
@@ -192,7 +196,7 @@ def _message(body: Any) -> str:
     return str(description)[:1000]
 
 
-async def check_rule(service: Service, alarm: Row) -> None:
+async def check_rule(service: Service, alarm: AlarmDefinition) -> None:
     """Raise Fault 400 for a rule whose query can never succeed.
 
     The query is validated but not run, because the orchestration service may be creating the alarm
@@ -207,7 +211,7 @@ async def check_rule(service: Service, alarm: Row) -> None:
         try:
             async with service.database.read() as db:
                 kind = await require_type(db, rule["resource_type"])
-            if search := decode_json(rule["query"].encode()):
+            if search := decode_json(str(rule["query"]).encode()):
                 Search(fields_of(kind, creator, service.now_us() * 1000)).condition(search)
         except Fault as fault:
             # Ignore a missing resource type, which may be created later.

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
-from core.sql.rows import Row
+from meterd.tables.alarm import TimeConstraint
 
 DAY_S = 86_400
 MIN_WINDOW_S = 59  # Cron has minute resolution, so a window is open for at least its first minute.
@@ -111,7 +111,7 @@ def zone(name: str) -> dt.tzinfo:
         raise ValueError(f"Timezone {name[:80]} is not valid") from None
 
 
-def is_open(constraint: Row, now_us: int) -> bool:
+def is_open(constraint: TimeConstraint, now_us: int) -> bool:
     """Return True if a constraint's window is open.
 
     The constraint has "start", "duration" (seconds) and "timezone".
@@ -144,7 +144,7 @@ def _last_start(allowed: Schedule, day: dt.date, now: dt.datetime) -> dt.datetim
     return None
 
 
-def any_open(constraints: Iterable[Row], now_us: int) -> bool:
+def any_open(constraints: Iterable[TimeConstraint], now_us: int) -> bool:
     """Return True if any window is open, or if there are no constraints."""
     windows = list(constraints)
     return not windows or any(is_open(window, now_us) for window in windows)

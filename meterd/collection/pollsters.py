@@ -14,19 +14,18 @@ import sqlalchemy as sa
 
 from authd.tables import project as identity
 from blockd.tables.attachment import attachment
-from blockd.tables.backup import backup
-from blockd.tables.snapshot import snapshot
-from blockd.tables.volume import volume
+from blockd.tables.backup import BackupRow, backup
+from blockd.tables.snapshot import SnapshotRow, snapshot
+from blockd.tables.volume import VolumeRow, volume
 from blockd.tables.volume_type import volume_type
 from computed.db import servers
 from core.auth.service_token import SERVICE
 from core.errors import RingstackError
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from core.telemetry.batches import SERVER
 from imaged.states import READABLE
-from imaged.tables.image import image
+from imaged.tables.image import ImageRow, image
 from meterd import periodic_lease
 from meterd.collection.resource_registry import (
     CREATED_BY_SERVICE,
@@ -42,7 +41,8 @@ from meterd.metrics.resources import CURRENT
 from meterd.prometheus import series
 from meterd.service import Account, Service
 from meterd.settings import SettingsFile
-from networkd.tables.router import floatingip
+from meterd.tables.metric import AttributeValues
+from networkd.tables.router import FloatingipRow, floatingip
 
 log = logging.getLogger("ringstack.metering")
 
@@ -56,41 +56,45 @@ DELETED_BUCKETS_MAX = 1000
 SERVER_DISK_OWNER = SERVICE.project_id
 ACCOUNT = "swift_account"  # Also the resource type of buckets.
 Level = tuple[MeteredResource, Mapping[str, float]]
+PROJECT_IDS = sa.select(identity.project.c.id).where(sa.not_(identity.project.c.is_domain))
 ACTIVE_RESOURCE = (CURRENT, CREATED_BY_SERVICE, RESOURCES.c.ended_us.is_(None))
 IS_BUCKET = (RESOURCES.c.type == ACCOUNT) & (
     RESOURCES.c.original_resource_id != RESOURCES.c.project_id
 )
 
 
-def _volume(row: Row) -> Level:
-    attributes = {
+def _volume(row: VolumeRow, type_name: str | None, instance_id: str | None) -> Level:
+    attributes: AttributeValues = {
         "display_name": row["name"],
-        "volume_type": row["type_name"],
+        "volume_type": type_name,
         "volume_type_id": row["volume_type_id"],
         "image_id": (row["image_metadata"] or {}).get("image_id"),
-        "instance_id": row["instance_id"],
+        "instance_id": instance_id,
     }
     owner = row["project_id"], row["user_id"], row["created_us"]
     return MeteredResource("volume", row["id"], *owner, attributes), {"volume.size": row["size"]}
 
 
-def _snapshot_or_backup(row: Row, meter: str) -> Level:
+def _snapshot_or_backup(row: SnapshotRow | BackupRow, meter: str) -> Level:
     owner = row["project_id"], row["user_id"], row["created_us"]
     return MeteredResource("volume", row["id"], *owner, {"display_name": row["name"]}), {
         meter: row["size"]
     }
 
 
-def _image(row: Row) -> Level:
-    names = "container_format", "disk_format"
-    attributes = {"name": row["name"] or "", **{name: row[name] for name in names}}
+def _image(row: ImageRow) -> Level:
+    attributes: AttributeValues = {
+        "name": row["name"] or "",
+        "container_format": row["container_format"],
+        "disk_format": row["disk_format"],
+    }
     resource = MeteredResource(
         "image", row["id"], row["owner"], None, row["created_us"], attributes
     )
     return resource, {"image.size": row["size"] or 0}
 
 
-def _floating_ip(row: Row) -> Level:
+def _floating_ip(row: FloatingipRow) -> Level:
     resource = MeteredResource("network", row["id"], row["project_id"], None, row["created_us"], {})
     return resource, {"ip.floating": 1}
 
@@ -135,41 +139,34 @@ def _account_levels(project_id: str, account: Account, now_us: int) -> Iterator[
 
 async def database_levels(db: Connection) -> AsyncIterator[Level]:
     """Yield (resource, meter values) per volume, snapshot, backup, image and floating IP."""
-    attached = sa.select(attachment.c.volume_id, sa.func.min(attachment.c.instance_id).label("at"))
-    attachments = attached.group_by(attachment.c.volume_id).subquery()
-    volumes = (
-        sa.select(
-            volume, volume_type.c.name.label("type_name"), attachments.c.at.label("instance_id")
-        )
-        .outerjoin(volume_type, volume_type.c.id == volume.c.volume_type_id)
-        .outerjoin(attachments, attachments.c.volume_id == volume.c.id)
-        .where(volume.c.consumes_quota, volume.c.project_id != SERVER_DISK_OWNER)
-    )
-    for row in await rows.fetch_all(db, volumes):
-        yield _volume(row)
+    type_query = sa.select(volume_type.c.id, volume_type.c.name)
+    type_names = dict(await rows.fetch_tuples(db, type_query))
+    attached = sa.select(attachment.c.volume_id, sa.func.min(attachment.c.instance_id))
+    instance_ids = dict(await rows.fetch_tuples(db, attached.group_by(attachment.c.volume_id)))
+    billable = volume.c.consumes_quota, volume.c.project_id != SERVER_DISK_OWNER
+    for volume_row in await rows.fetch_all(db, sa.select(volume).where(*billable)):
+        type_name = type_names.get(volume_row["volume_type_id"])
+        yield _volume(volume_row, type_name, instance_ids.get(volume_row["id"]))
     billable = snapshot.c.consumes_quota, snapshot.c.project_id != SERVER_DISK_OWNER
-    for row in await rows.fetch_all(db, sa.select(snapshot).where(*billable)):
-        yield _snapshot_or_backup(row, "volume.snapshot.size")
-    for row in await rows.fetch_all(db, sa.select(backup)):
-        yield _snapshot_or_backup(row, "volume.backup.size")
-    for row in await rows.fetch_all(db, sa.select(image).where(image.c.status.in_(READABLE))):
-        yield _image(row)
-    for row in await rows.fetch_all(db, sa.select(floatingip)):
-        yield _floating_ip(row)
+    for snapshot_row in await rows.fetch_all(db, sa.select(snapshot).where(*billable)):
+        yield _snapshot_or_backup(snapshot_row, "volume.snapshot.size")
+    for backup_row in await rows.fetch_all(db, sa.select(backup)):
+        yield _snapshot_or_backup(backup_row, "volume.backup.size")
+    for image_row in await rows.fetch_all(db, sa.select(image).where(image.c.status.in_(READABLE))):
+        yield _image(image_row)
+    for floating_ip_row in await rows.fetch_all(db, sa.select(floatingip)):
+        yield _floating_ip(floating_ip_row)
 
 
 async def existing_server_resources(db: Connection) -> set[str]:
     """Return the resource names of all existing servers, disks and interfaces."""
     statement = sa.select(servers.TABLE.c.id, servers.TABLE.c.number)
-    servers_by_id = {
-        row["id"]: row
-        for row in await rows.fetch_all(db, statement.where(servers.TABLE.c.deleted_us == 0))
-    }
-    names = set(servers_by_id)
-    ids = list(servers_by_id)
+    numbers = dict(await rows.fetch_tuples(db, statement.where(servers.TABLE.c.deleted_us == 0)))
+    names = set(numbers)
+    ids = list(numbers)
     for at in range(0, len(ids), BATCH_SIZE):
         for server_id, kind, part in await parts_of(db, ids[at : at + BATCH_SIZE]):
-            names.add(name_of(servers_by_id[server_id], kind, part))
+            names.add(name_of(server_id, numbers[server_id], kind, part))
         await asyncio.sleep(0)
     return names
 
@@ -184,17 +181,18 @@ async def deleted_resources(
     `images` holds the IDs of existing images, and `existing` the names of all other resources. The
     sets are separate because a user can give an image the same ID as another resource.
     """
-    instance_id = RESOURCES.c.attributes["instance_id"].as_string().label("of")
+    instance_id = RESOURCES.c.attributes["instance_id"].as_string()
     columns = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.type, instance_id
+    active = await rows.fetch_tuples(db, sa.select(*columns).where(*ACTIVE_RESOURCE, ~IS_BUCKET))
     deleted = [
-        row
-        for row in await rows.fetch_all(db, sa.select(*columns).where(*ACTIVE_RESOURCE, ~IS_BUCKET))
-        if row["original_resource_id"] not in (images if row["type"] == "image" else existing)
+        (resource_id, kind, server_id)
+        for resource_id, name, kind, server_id in active
+        if name not in (images if kind == "image" else existing)
     ]
     server_of = {
-        row["id"]: row["id"] if row["type"] == TYPES[SERVER] else row["of"]
-        for row in deleted
-        if row["type"] in TYPES.values()
+        resource_id: resource_id if kind == TYPES[SERVER] else server_id
+        for resource_id, kind, server_id in deleted
+        if kind in TYPES.values()
     }
     deleted_at: dict[str, int] = {}
     server_ids = sorted(set(server_of.values()))
@@ -203,16 +201,20 @@ async def deleted_resources(
             db, servers.TABLE, "id", server_ids[at : at + BATCH_SIZE]
         )
         deleted_at |= {row["id"]: row["deleted_us"] for row in server_rows if row["deleted_us"]}
-    return [(row["id"], deleted_at.get(server_of.get(row["id"], ""), now_us)) for row in deleted]
+    return [
+        (resource_id, deleted_at.get(server_of.get(resource_id, ""), now_us))
+        for resource_id, _, _ in deleted
+    ]
 
 
 async def deleted_buckets(db: Connection, existing: set[str], unreadable: set[str]) -> list[str]:
     """Return the resource IDs of deleted buckets, skipping projects in `unreadable`."""
     columns = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.project_id
+    buckets = await rows.fetch_tuples(db, sa.select(*columns).where(*ACTIVE_RESOURCE, IS_BUCKET))
     return [
-        row["id"]
-        for row in await rows.fetch_all(db, sa.select(*columns).where(*ACTIVE_RESOURCE, IS_BUCKET))
-        if row["original_resource_id"] not in existing and row["project_id"] not in unreadable
+        resource_id
+        for resource_id, name, project_id in buckets
+        if name not in existing and project_id not in unreadable
     ]
 
 
@@ -278,11 +280,9 @@ class Pollsters:
             images = {resource.name for resource, _ in levels if resource.type == "image"}
             existing = {resource.name for resource, _ in levels if resource.type != "image"}
             existing |= await existing_server_resources(db)
-            projects = await self._projects(db)
-            existing |= {caller_resource(row["id"], now_us).name for row in projects}
-            deleted = await deleted_resources(
-                db, existing | {row["id"] for row in projects}, images, now_us
-            )
+            projects = await rows.fetch_values(db, PROJECT_IDS)
+            existing |= {caller_resource(project_id, now_us).name for project_id in projects}
+            deleted = await deleted_resources(db, existing | set(projects), images, now_us)
         await self._store_levels(levels, taken_us)
         object_levels, unreadable = await self._poll_object_storage(projects)
         await self._store_levels(object_levels, taken_us)
@@ -311,12 +311,7 @@ class Pollsters:
             await self._registry.write([sample for sample in samples if sample.values])
             await asyncio.sleep(0)
 
-    async def _projects(self, db: Connection) -> list[Row]:
-        table = identity.project
-        statement = sa.select(table.c.id, table.c.name).where(sa.not_(table.c.is_domain))
-        return await rows.fetch_all(db, statement)
-
-    async def _poll_object_storage(self, projects: Iterable[Row]) -> tuple[list[Level], set[str]]:
+    async def _poll_object_storage(self, projects: Iterable[str]) -> tuple[list[Level], set[str]]:
         """Return object storage levels, and the IDs of projects that could not be read.
 
         Only projects that have containers or were measured before are included.
@@ -333,17 +328,17 @@ class Pollsters:
         pending = iter(projects)
 
         async def poll_accounts() -> None:
-            for row in pending:
+            for project_id in pending:
                 try:
-                    account = await fetch_account(row["id"])
+                    account = await fetch_account(project_id)
                 except RingstackError as error:
-                    log.warning("failed to count the objects of project %s: %s", row["id"], error)
-                    unreadable.add(row["id"])
+                    log.warning("failed to count the objects of project %s: %s", project_id, error)
+                    unreadable.add(project_id)
                     continue
                 if account.containers or self._registry.is_cached(
-                    account_resource(row["id"], now_us)
+                    account_resource(project_id, now_us)
                 ):
-                    levels.extend(_account_levels(row["id"], account, now_us))
+                    levels.extend(_account_levels(project_id, account, now_us))
 
         async with asyncio.TaskGroup() as group:
             for _ in range(CONCURRENT_ACCOUNTS):

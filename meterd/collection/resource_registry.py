@@ -11,14 +11,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import sqlalchemy as sa
 
 from core.auth.service_token import SERVICE
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from meterd import tables
 from meterd.collection.meters import UNITS
 from meterd.contract import Incoming
@@ -27,6 +27,7 @@ from meterd.metrics.defaults import TYPES, attributes_of
 from meterd.metrics.resource_id import resource_id
 from meterd.service import Service
 from meterd.settings import POLICY, SettingsFile
+from meterd.tables.metric import AttributeValues, MetricRow, ResourceRow
 
 log = logging.getLogger("ringstack.metering")
 
@@ -47,7 +48,7 @@ class MeteredResource(NamedTuple):
     project_id: str | None
     user_id: str | None
     started_us: int
-    attributes: Row
+    attributes: AttributeValues
 
     @property
     def id(self) -> str:
@@ -73,7 +74,7 @@ class Metric(NamedTuple):
 class StoredResource(NamedTuple):
     """Cached resource row, with the metrics that the cloud created for it."""
 
-    row: Row
+    row: ResourceRow
     metrics: dict[str, Metric]
     loaded_us: int
 
@@ -87,8 +88,8 @@ class StoredResource(NamedTuple):
         if resource.type != "image":
             return True
         if self.row["creator_user_id"] == SERVICE.user_id:
-            return bool(self.row["type"] == "image")
-        return bool(self.row["creator_project_id"] == resource.project_id)
+            return self.row["type"] == "image"
+        return self.row["creator_project_id"] == resource.project_id
 
     def is_up_to_date(self, resource: MeteredResource) -> bool:
         """Return True if the row already matches the resource."""
@@ -195,7 +196,9 @@ class ResourceRegistry:
             self._cache.pop(name, None)
         for row in resource_rows:
             metrics_by_name = {
-                metric_row["name"]: Metric(metric_row["id"], metric_row["archive_policy_name"])
+                metric_row["name"] or "": Metric(
+                    metric_row["id"], metric_row["archive_policy_name"]
+                )
                 for metric_row in metrics_of.get(row["id"], ())
                 if metric_row["creator_user_id"] == SERVICE.user_id
             }
@@ -243,24 +246,25 @@ class ResourceRegistry:
         if stored is not None and stored.row["project_id"] != resource.project_id:
             await resources.archive_under_new_id(self._service, db, stored.row)
             stored = None
-        fields = {
+        values: resources.ResourceValues = {
             "user_id": resource.user_id,
             "project_id": resource.project_id,
+            "started_us": resource.started_us,
+            "ended_us": None,
             "attributes": resource.attributes,
         }
         if stored is None:
             await self._ensure_type(db, resource.type)
-            new = {**fields, "id": (resource.name, resource.id), "started_us": resource.started_us}
-            await resources.create(self._service, db, {"name": resource.type}, CREATOR_COLUMNS, new)
+            values["id"] = resource.name, resource.id
+            await resources.create(self._service, db, resource.type, CREATOR_COLUMNS, values)
         elif not stored.is_up_to_date(resource):
             row = stored.row
             if row["type"] != resource.type:
                 await self._ensure_type(db, resource.type)
-                columns = {"type": resource.type}
+                columns: Partial[ResourceRow] = {"type": resource.type}
                 await rows.update_where(db, RESOURCES, columns, RESOURCES.c.id == resource.id)
                 row = row | columns
-            times = {"started_us": resource.started_us, "ended_us": None}
-            await resources.change(self._service, db, row, {**fields, **times})
+            await resources.change(self._service, db, row, values)
         missing = sample.values.keys() - (stored.metrics.keys() if stored else set())
         if missing:
             deleted_metrics += await self._add_metrics(db, resource.id, sorted(missing))
@@ -277,17 +281,15 @@ class ResourceRegistry:
         self, db: Connection, resource_id: str, names: Collection[str]
     ) -> list[str]:
         match = (METRICS.c.resource_id == resource_id, METRICS.c.name.in_(names))
-        conflicting_ids = [
-            row["id"] for row in await rows.fetch_all(db, sa.select(METRICS).where(*match))
-        ]
+        conflicting_ids = await rows.fetch_values(db, sa.select(METRICS.c.id).where(*match))
         if conflicting_ids:
             await rows.delete(db, METRICS, METRICS.c.id.in_(conflicting_ids))
         settings = self._settings.current()
         policy_names = set((await db.execute(sa.select(POLICIES.c.name))).scalars())
         if POLICY not in policy_names:
-            await rows.insert(db, POLICIES, {"name": POLICY, **settings.policy})
+            await rows.insert(db, POLICIES, settings.policy)
             self._retention_loaded_us = 0
-        new = []
+        new: list[MetricRow] = []
         for name in names:
             policy = settings.policy_of(name)
             if policy not in policy_names | {POLICY}:
@@ -311,7 +313,7 @@ class ResourceRegistry:
         desired, match = self._settings.current().policy, POLICIES.c.name == POLICY
         async with self._service.database.read() as db:
             row = await rows.fetch_one(db, sa.select(POLICIES).where(match))
-        if row is not None and any(row[name] != value for name, value in desired.items()):
+        if row is not None and row != desired:
             async with self._service.database.write() as db:
                 await rows.update_where(db, POLICIES, desired, match)
             self._retention_loaded_us = 0
@@ -339,7 +341,7 @@ class ResourceRegistry:
         ranked = sa.select(RESOURCES.c.id, age.label("age")).where(*ended).subquery()
         return await self._remove(sa.select(ranked.c.id).where(ranked.c.age > count_max))
 
-    async def _remove(self, id_query: sa.Select[Any]) -> int:
+    async def _remove(self, id_query: sa.Select[str]) -> int:
         batch_query = id_query.limit(BATCH_SIZE)
         async with self._service.database.read() as db:
             if not (await db.execute(batch_query)).first():
@@ -359,6 +361,5 @@ class ResourceRegistry:
                 for row in await resources.by_ids(db, names[at : at + BATCH_SIZE]):
                     if row["ended_us"] is None and row["creator_user_id"] == SERVICE.user_id:
                         ended_us = max(ended[row["id"]], row["started_us"])
-                        change = {"ended_us": ended_us, "attributes": {}}
-                        await resources.change(self._service, db, row, change)
+                        await resources.change(self._service, db, row, {"ended_us": ended_us})
                         self._cache.pop(row["id"], None)

@@ -9,11 +9,12 @@ import sqlalchemy as sa
 from msgspec.structs import replace
 
 from computed.db import servers
+from computed.tables.server import ServerRow
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from core.telemetry.batches import DISK, INTERFACE, SERVER, Reading
 from meterd.collection.resource_registry import RESOURCES, MeteredResource
+from meterd.tables.metric import AttributeValues, ResourceRow
 from networkd.contract import tap_name
 
 # Server metadata key by which Heat's alarms select a stack's servers.
@@ -21,19 +22,19 @@ GROUP = "metering.server_group"
 TYPES = {SERVER: "instance", DISK: "instance_disk", INTERFACE: "instance_network_interface"}
 
 
-def name_of(row: Row, kind: str, part: str) -> str:
+def name_of(server_id: str, number: int, kind: str, part: str) -> str:
     """Return Ceilometer's resource name for a server, disk or interface."""
     if kind == SERVER:
-        return str(row["id"])
+        return server_id
     if kind == DISK:
-        return f"{row['id']}-{part}"
-    return f"instance-{row['number']:08x}-{row['id']}-{part}"
+        return f"{server_id}-{part}"
+    return f"instance-{number:08x}-{server_id}-{part}"
 
 
-def to_resource(row: Row, kind: str, part: str) -> MeteredResource:
+def to_resource(row: ServerRow, kind: str, part: str) -> MeteredResource:
     """Return the metered resource for a server or one of its devices."""
     if kind == SERVER:
-        attributes = {
+        attributes: AttributeValues = {
             "display_name": row["name"],
             "flavor_id": row["flavor_id"],
             "flavor_name": row["flavor"]["name"],
@@ -48,10 +49,11 @@ def to_resource(row: Row, kind: str, part: str) -> MeteredResource:
         attributes = {"name": part, "instance_id": row["id"]}
     owner = row["project_id"], row["user_id"]
     started_us = row["launched_us"] or row["created_us"]
-    return MeteredResource(TYPES[kind], name_of(row, kind, part), *owner, started_us, attributes)
+    name = name_of(row["id"], row["number"], kind, part)
+    return MeteredResource(TYPES[kind], name, *owner, started_us, attributes)
 
 
-def with_sizes(row: Row, reading: Reading) -> Reading:
+def with_sizes(row: ServerRow, reading: Reading) -> Reading:
     """Add the flavor's disk sizes to a server's reading."""
     if reading.kind != SERVER:
         return reading
@@ -115,7 +117,7 @@ async def match_readings(
 
 async def _previously_hosted(
     db: Connection, host: str, taken_us: int, server_ids: Sequence[str]
-) -> Mapping[str, Row]:
+) -> Mapping[str, ServerRow]:
     """Return the rows of the given servers that were on `host` at `taken_us`, by ID.
 
     The servers have since moved or been deleted, so their resource history is used to decide.
@@ -128,7 +130,7 @@ async def _previously_hosted(
     return {row["id"]: row for row in server_rows}
 
 
-def _was_on(row: Row, host: str, taken_us: int) -> bool:
+def _was_on(row: ResourceRow, host: str, taken_us: int) -> bool:
     has_started = row["revision"] == 1 or row["revision_start_us"] <= taken_us
     ends = [end_us for end_us in (row["revision_end_us"], row["ended_us"]) if end_us is not None]
     return (

@@ -8,29 +8,30 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 from itertools import groupby
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, NotRequired, TypedDict
 
 import msgspec
 
 from core.api.call import ApiRequest
 from core.api.route import Route
-from core.sql.rows import Row
+from core.json_types import JsonObject
 from meterd.metrics import arguments, metrics, reading, resource_history, resources, selection
 from meterd.metrics.fault import InputFault, MetricFault
 from meterd.metrics.operations import OperationsParser, Reference
 from meterd.metrics.reading import MeasuresQuery, ReferencedMetric, build_job, require_result
-from meterd.metrics.validators import body_of, fields, text, uuid_text
+from meterd.metrics.validators import body_of, text, typed_fields, unchecked, uuid_text
 from meterd.service import Service
+from meterd.tables.metric import ResourceRow
 
 BODY_BYTES_MAX = 1 << 20
 
 
-def _any(value: Any, path: Any) -> Any:
-    del path
-    return value
+class AggregatesBody(TypedDict):
+    """The body of an aggregates request."""
 
-
-BODY = fields({"operations": _any, "resource_type": text(), "search": _any}, ("operations",))
+    operations: Annotated[object, unchecked]
+    resource_type: NotRequired[Annotated[str, text()]]
+    search: NotRequired[Annotated[object, unchecked]]
 
 
 class AggregateQuery(NamedTuple):
@@ -68,7 +69,7 @@ class Aggregates:
         options = reading.parse_measures_query(self._service, call)
         if options.fill is None and options.overlap is None:
             options = options._replace(fill="dropna")
-        body = BODY(body_of(call), ())
+        body = typed_fields(AggregatesBody)(body_of(call), ())
         reader = OperationsParser()
         operations = reader.operations(body["operations"], ("operations",))
         groups = sorted(set(arguments.get_all(call, "groupby")))
@@ -98,27 +99,29 @@ class Aggregates:
             for name, key in zip(names, references, strict=True)
         ]
         (result,) = await self._calculate([build_job(referenced, query.operations, query.options)])
-        body: dict[str, Any] = {"measures": _render_measures(result, referenced)}
+        body: JsonObject = {"measures": _render_measures(result, referenced)}
         if query.details:
             body["references"] = [
                 metrics.render_metric(row, selected.policy_of(row))
-                | {"resource": _render_owner(selected.resources.get(row["resource_id"]))}
+                | {"resource": _render_owner(selected.resources.get(row["resource_id"] or ""))}
                 for row in selected.metrics.values()
             ]
         return body
 
-    async def _calculate(self, jobs: list[dict[str, Any]]) -> list[Any]:
+    async def _calculate(self, jobs: list[JsonObject]) -> list[Any]:
         results: list[Any] = await self._service.measures.calculate("metric.aggregates", jobs)
         return [require_result(result) for result in results]
 
-    async def _aggregate_by_search(self, call: ApiRequest, query: AggregateQuery, body: Row) -> Any:
+    async def _aggregate_by_search(
+        self, call: ApiRequest, query: AggregateQuery, body: AggregatesBody
+    ) -> Any:
         kind, resource_rows = await selection.search_resources(
             self._service, call, body["resource_type"], body["search"], query.groups
         )
         async with self._database.read() as db:
             resource_views = await resources.render_resources(db, kind, resource_rows)
             by_resource = await selection.referenced_metrics(db, resource_rows, query.references)
-        parts: list[tuple[dict[str, Any], list[ReferencedMetric]]] = []
+        parts: list[tuple[JsonObject, list[ReferencedMetric]]] = []
         for group, members in groupby(resource_views, partial(group_of, query.groups)):
             referenced = [
                 reference for member in members for reference in by_resource[member["id"]]
@@ -136,13 +139,15 @@ class Aggregates:
         )
         bodies = []
         for (group, referenced), result in zip(parts, results, strict=True):
-            measures: dict[str, Any] = {"measures": _render_measures(result, referenced)}
+            measures: JsonObject = {"measures": _render_measures(result, referenced)}
             if query.details:
                 measures["references"] = _referenced_resources(resource_views, referenced)
             bodies.append({"group": group, "measures": measures})
         return bodies if query.groups else bodies[0]["measures"]
 
-    async def _aggregate_history(self, call: ApiRequest, query: AggregateQuery, body: Row) -> Any:
+    async def _aggregate_history(
+        self, call: ApiRequest, query: AggregateQuery, body: AggregatesBody
+    ) -> Any:
         """Aggregate measures by group, using the resources' historical attributes.
 
         If a resource's group-by attributes changed, each measure counts towards the group that the
@@ -195,7 +200,7 @@ class Aggregates:
         for (group, _, referenced), result in zip(parts, results, strict=True):
             aggregated = require_result(result)["aggregated"]
             if aggregated != b"[]":
-                measures: dict[str, Any] = {"measures": {"aggregated": msgspec.Raw(aggregated)}}
+                measures: JsonObject = {"measures": {"aggregated": msgspec.Raw(aggregated)}}
                 if query.details:
                     measures["references"] = _referenced_resources(resource_views, referenced)
                 bodies.append({"group": group, "measures": measures})
@@ -204,18 +209,18 @@ class Aggregates:
         return bodies
 
 
-def group_of(names: Sequence[str], resource_view: Row) -> dict[str, Any]:
+def group_of(names: Sequence[str], resource_view: JsonObject) -> JsonObject:
     """Return a resource's values for the group-by attributes."""
     return {name: resource_view[name] for name in names}
 
 
-def _render_owner(row: Row | None) -> dict[str, Any] | None:
+def _render_owner(row: ResourceRow | None) -> JsonObject | None:
     return None if row is None else resources.render_resource(row, {}, None)
 
 
 def _referenced_resources(
-    resource_views: Sequence[dict[str, Any]], referenced: Sequence[ReferencedMetric]
-) -> list[dict[str, Any]]:
+    resource_views: Sequence[JsonObject], referenced: Sequence[ReferencedMetric]
+) -> list[JsonObject]:
     """Return the resources that own the referenced metrics."""
     names = {reference.resource["id"] for reference in referenced if reference.resource is not None}
     return [
@@ -225,11 +230,11 @@ def _referenced_resources(
     ]
 
 
-def _render_measures(result: Any, referenced: Sequence[ReferencedMetric]) -> dict[str, Any]:
+def _render_measures(result: Any, referenced: Sequence[ReferencedMetric]) -> JsonObject:
     """Return the aggregated series, or each series by resource, name and method."""
     if "aggregated" in result:
         return {"aggregated": msgspec.Raw(result["aggregated"])}
-    measures_tree: dict[str, Any] = {}
+    measures_tree: JsonObject = {}
     for reference, json in zip(referenced, result["series"], strict=False):
         branch = measures_tree
         if reference.resource is not None:

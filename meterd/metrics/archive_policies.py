@@ -7,20 +7,22 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
-from typing import Any
+from typing import Annotated, Any, NotRequired, TypedDict
 
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Route
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from meterd import tables
 from meterd.metrics import archive_policy
 from meterd.metrics.fault import MetricFault, invalid_value
-from meterd.metrics.validators import body_of, fields, integer, list_of, span, text
+from meterd.metrics.validators import body_of, integer, list_of, text, typed_fields
 from meterd.service import Service
+from meterd.tables.metric import ArchivePolicyRow, ArchivePolicyRuleRow
 
 POLICIES = tables.archive_policy
 RULES = tables.archive_policy_rule
@@ -29,11 +31,6 @@ METRICS = tables.metric
 COLLECTION_PATH, RULES_PATH = "/v1/archive_policy", "/v1/archive_policy_rule"
 ITEM_PATH, RULE_PATH = f"{COLLECTION_PATH}/{{name}}", f"{RULES_PATH}/{{name}}"
 RULES_MAX = 1000
-SPANS = list_of(
-    fields({"granularity": span, "points": integer(1), "timespan": span}),
-    min_items=1,
-    max_items=archive_policy.SPANS_MAX,
-)
 
 
 def _method(value: Any, path: tuple[Any, ...]) -> str:
@@ -42,39 +39,55 @@ def _method(value: Any, path: tuple[Any, ...]) -> str:
     return value
 
 
-CREATE_BODY = fields(
-    {
-        "name": text(255, 1),
-        "back_window": integer(0),
-        "definition": SPANS,
-        "aggregation_methods": list_of(_method),
-    },
-    ("name", "definition"),
-)
-UPDATE_BODY = fields({"definition": SPANS, "back_window": integer(0)}, ("definition",))
-RULE_BODY = fields(
-    {"name": text(255, 1), "metric_pattern": text(255), "archive_policy_name": text()},
-    ("name", "metric_pattern", "archive_policy_name"),
-)
-RENAME_BODY = fields({"name": text(255, 1)}, ("name",))
+NewName = Annotated[str, text(255, 1)]
 
 
-async def get_policy(db: Connection, name: str) -> Row | None:
+class CreateBody(TypedDict):
+    """The body that creates an archive policy."""
+
+    name: NewName
+    back_window: NotRequired[Annotated[int, integer(0)]]
+    definition: archive_policy.Definition
+    aggregation_methods: NotRequired[Annotated[list[str], list_of(_method)]]
+
+
+class UpdateBody(TypedDict):
+    """The body that updates an archive policy."""
+
+    definition: archive_policy.Definition
+    back_window: NotRequired[Annotated[int, integer(0)]]
+
+
+class RuleBody(TypedDict):
+    """The body that creates an archive policy rule."""
+
+    name: NewName
+    metric_pattern: Annotated[str, text()]
+    archive_policy_name: Annotated[str, text()]
+
+
+class RenameBody(TypedDict):
+    """The body that renames an archive policy rule."""
+
+    name: NewName
+
+
+async def get_policy(db: Connection, name: str) -> ArchivePolicyRow | None:
     """Return an archive policy's row by name, or None."""
     return await rows.fetch_one(db, sa.select(POLICIES).where(POLICIES.c.name == name))
 
 
-async def rules_in_order(db: Connection) -> list[Row]:
+async def rules_in_order(db: Connection) -> list[ArchivePolicyRuleRow]:
     """Return all archive policy rules in matching order."""
     order = (RULES.c.metric_pattern.desc(), RULES.c.name)
     return await rows.fetch_all(db, sa.select(RULES).order_by(*order))
 
 
-def policy_for(rules: Iterable[Row], metric_name: str | None) -> str:
+def policy_for(rules: Iterable[ArchivePolicyRuleRow], metric_name: str | None) -> str:
     """Return the policy of the first rule that matches a metric name, or raise 400."""
     for rule in rules:
         if fnmatchcase(metric_name or "", rule["metric_pattern"]):
-            return str(rule["archive_policy_name"])
+            return rule["archive_policy_name"]
     reason = "No archive policy name specified and no archive policy rule found matching"
     raise MetricFault(400, f"{reason} the metric name {metric_name}")
 
@@ -104,7 +117,7 @@ class ArchivePolicies:
             Route("DELETE", RULE_PATH, "delete archive policy rule", self.delete_rule, 204),
         ]
 
-    async def index(self, call: ApiRequest) -> list[dict[str, Any]]:
+    async def index(self, call: ApiRequest) -> list[JsonObject]:
         """List all archive policies."""
         call.allow()
         async with self._database.read() as db:
@@ -114,13 +127,13 @@ class ArchivePolicies:
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create an archive policy."""
         call.allow()
-        body = CREATE_BODY(body_of(call), ())
+        body = typed_fields(CreateBody)(body_of(call), ())
         methods = body.get("aggregation_methods", archive_policy.DEFAULT_METHODS)
         try:
             definition = archive_policy.definition_of(body["definition"])
         except ValueError as error:
             raise MetricFault(400, str(error)) from None
-        row = {
+        row: ArchivePolicyRow = {
             "name": body["name"],
             "back_window": body.get("back_window", 0),
             "definition": [list(archive_span) for archive_span in definition],
@@ -133,25 +146,25 @@ class ArchivePolicies:
         headers = (("Location", call.url("v1", "archive_policy", row["name"])),)
         return ApiResponse(archive_policy.render_policy(row), headers=headers)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Return one archive policy."""
         call.allow()
         async with self._database.read() as db:
             return archive_policy.render_policy(await self._load_addressed(db, call))
 
-    async def _load_addressed(self, db: Connection, call: ApiRequest) -> Row:
+    async def _load_addressed(self, db: Connection, call: ApiRequest) -> ArchivePolicyRow:
         name = call.variables["name"]
         row = await get_policy(db, name)
         if row is None:
             raise no_such_policy(name, 404)
         return row
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Change a policy's point counts or back window. Granularities cannot change."""
         call.allow()
         async with self._database.read() as db:
             await self._load_addressed(db, call)
-        body = UPDATE_BODY(body_of(call), ())
+        body = typed_fields(UpdateBody)(body_of(call), ())
         async with self._database.write() as db:
             row = await self._load_addressed(db, call)
             try:
@@ -163,7 +176,7 @@ class ArchivePolicies:
             except ValueError as error:
                 message = f"Archive policy {row['name']} does not support change: {error}"
                 raise MetricFault(400, message) from None
-            changes = {
+            changes: Partial[ArchivePolicyRow] = {
                 "definition": [list(archive_span) for archive_span in spans],
                 "back_window": body.get("back_window", row["back_window"]),
             }
@@ -180,7 +193,7 @@ class ArchivePolicies:
                     raise MetricFault(400, f"Archive policy {name} is still in use")
             await rows.delete(db, POLICIES, POLICIES.c.name == name)
 
-    async def rule_index(self, call: ApiRequest) -> list[Row]:
+    async def rule_index(self, call: ApiRequest) -> list[ArchivePolicyRuleRow]:
         """List all rules in matching order."""
         call.allow()
         async with self._database.read() as db:
@@ -189,7 +202,7 @@ class ArchivePolicies:
     async def create_rule(self, call: ApiRequest) -> ApiResponse:
         """Create an archive policy rule."""
         call.allow()
-        row = RULE_BODY(body_of(call), ())
+        row = typed_fields(RuleBody)(body_of(call), ())
         async with self._database.write() as db:
             if await get_policy(db, row["archive_policy_name"]) is None:
                 cause = "Archive policy does not exist"
@@ -203,28 +216,28 @@ class ArchivePolicies:
         return ApiResponse(row, headers=headers)
 
     @staticmethod
-    async def _get_rule(db: Connection, name: str) -> Row | None:
+    async def _get_rule(db: Connection, name: str) -> ArchivePolicyRuleRow | None:
         return await rows.fetch_one(db, sa.select(RULES).where(RULES.c.name == name))
 
-    async def _require_rule(self, db: Connection, call: ApiRequest) -> Row:
+    async def _require_rule(self, db: Connection, call: ApiRequest) -> ArchivePolicyRuleRow:
         name = call.variables["name"]
         row = await self._get_rule(db, name)
         if row is None:
             raise MetricFault(404, f"Archive policy rule {name} does not exist")
         return row
 
-    async def show_rule(self, call: ApiRequest) -> Row:
+    async def show_rule(self, call: ApiRequest) -> ArchivePolicyRuleRow:
         """Return one archive policy rule."""
         call.allow()
         async with self._database.read() as db:
             return await self._require_rule(db, call)
 
-    async def rename_rule(self, call: ApiRequest) -> Row:
+    async def rename_rule(self, call: ApiRequest) -> ArchivePolicyRuleRow:
         """Rename an archive policy rule."""
         call.allow()
         async with self._database.read() as db:
             await self._require_rule(db, call)
-        name = RENAME_BODY(body_of(call), ())["name"]
+        name = typed_fields(RenameBody)(body_of(call), ())["name"]
         async with self._database.write() as db:
             row = await self._require_rule(db, call)
             if await self._get_rule(db, name) is not None:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Iterable
+from typing import Annotated, NamedTuple, NotRequired, TypedDict
 
+from core.json_types import JsonObject
+from meterd.metrics import validators
 from meterd.metrics.times import SECOND_NS, format_timespan, seconds_of
+from meterd.tables.metric import ArchivePolicyRow
 
 SIMPLE = ("mean", "sum", "last", "max", "min", "std", "median", "first", "count")
 PLAIN = frozenset({*SIMPLE, *(f"{number}pct" for number in range(1, 100))})
@@ -15,6 +18,20 @@ DEFAULT_METHODS = frozenset({"mean", "min", "max", "sum", "std", "count"})
 SPANS_MAX = 20
 SPAN_NS_MAX = 100 * 366 * 86_400 * SECOND_NS
 FOREVER_S = SPAN_NS_MAX // SECOND_NS
+
+
+class SpanBody(TypedDict):
+    """One resolution as a client or an operator specifies it. Durations are in nanoseconds."""
+
+    granularity: NotRequired[Annotated[int, validators.span]]
+    points: NotRequired[Annotated[int, validators.integer(1)]]
+    timespan: NotRequired[Annotated[int, validators.span]]
+
+
+Definition = Annotated[
+    list[SpanBody],
+    validators.list_of(validators.typed_fields(SpanBody), min_items=1, max_items=SPANS_MAX),
+]
 
 
 class Span(NamedTuple):
@@ -31,7 +48,7 @@ class Span(NamedTuple):
         """Retention before the newest point in nanoseconds, or None if unlimited."""
         return None if self.points is None else self.granularity * self.points
 
-    def render(self) -> dict[str, Any]:
+    def render(self) -> JsonObject:
         """Return the API representation of the span."""
         timespan = self.timespan
         return {
@@ -41,7 +58,7 @@ class Span(NamedTuple):
         }
 
 
-def span_of(spec: Mapping[str, int]) -> Span:
+def span_of(spec: SpanBody) -> Span:
     """Build a Span from two of granularity, points and timespan, or raise ValueError.
 
     The granularity alone is also enough.
@@ -65,7 +82,7 @@ def span_of(spec: Mapping[str, int]) -> Span:
     return Span(granularity, points)
 
 
-def definition_of(specs: Iterable[Mapping[str, int]]) -> list[Span]:
+def definition_of(specs: Iterable[SpanBody]) -> list[Span]:
     """Parse a policy's resolutions, or raise ValueError."""
     spans = [span_of(spec) for spec in specs]
     granularities: set[int] = set()
@@ -95,12 +112,12 @@ def methods_of(method_specs: Iterable[str]) -> list[str]:
     return sorted(methods)
 
 
-def spans_of(row: Mapping[str, Any]) -> list[Span]:
+def spans_of(row: ArchivePolicyRow) -> list[Span]:
     """Return the resolutions of a policy row."""
-    return [Span(*pair) for pair in row["definition"]]
+    return [Span._make(pair) for pair in row["definition"]]
 
 
-def retention_s(row: Mapping[str, Any]) -> int:
+def retention_s(row: ArchivePolicyRow) -> int:
     """Return how many seconds of raw points an archive policy needs.
 
     Each resolution needs its timespan plus two steps, so that the steps at the edges are complete.
@@ -113,7 +130,7 @@ def retention_s(row: Mapping[str, Any]) -> int:
     return min(FOREVER_S, -(-longest // SECOND_NS))
 
 
-def render_policy(row: Mapping[str, Any]) -> dict[str, Any]:
+def render_policy(row: ArchivePolicyRow) -> JsonObject:
     """Return the API representation of an archive policy."""
     return {
         "name": row["name"],
@@ -123,7 +140,7 @@ def render_policy(row: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def check_same_granularities(row: Mapping[str, Any], spans: Iterable[Span]) -> list[Span]:
+def check_same_granularities(row: ArchivePolicyRow, spans: Iterable[Span]) -> list[Span]:
     """Return the new spans, or raise ValueError if their granularities differ."""
     new = list(spans)
     old = sorted(spans_of(row), key=lambda span: span.granularity)

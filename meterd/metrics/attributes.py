@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
+from core.json_types import JsonObject
+from core.sql.table import Partial
 from meterd.metrics.fault import InputFault, MetricFault, invalid_value
 from meterd.metrics.times import format_timestamp, parse_timestamp
 from meterd.metrics.validators import (
@@ -21,9 +23,9 @@ from meterd.metrics.validators import (
     optional,
     real,
     text,
+    unchecked,
 )
-
-Spec = dict[str, Any]  # Holds `type`, `required` and the type's limits.
+from meterd.tables.metric import AttributeSpec, AttributeValues
 
 ATTRIBUTES_MAX = 100
 CHARS_MAX = 256
@@ -42,7 +44,7 @@ LIMITS: Mapping[str, Mapping[str, Check]] = {
     "bool": {},
     "datetime": {},
 }
-DEFAULTS: Mapping[str, Spec] = {
+DEFAULTS: Mapping[str, Partial[AttributeSpec]] = {
     "string": {"min_length": 0, "max_length": CHARS_MAX},
     "number": {"min": None, "max": None},
 }
@@ -55,11 +57,15 @@ def check_name(name: str) -> None:
         raise MetricFault(400, message)
 
 
-def parse_spec(value: Any, path: Path = (), *, options: bool = False) -> Spec:
-    """Parse an attribute definition.
+class SpecWithFill(NamedTuple):
+    """An attribute definition, and the unvalidated value for existing resources or None."""
 
-    With `options`, it may include the `fill` value for existing resources.
-    """
+    spec: AttributeSpec
+    fill: object
+
+
+def parse_spec(value: Any, path: Path = (), *, options: bool = False) -> SpecWithFill:
+    """Parse an attribute definition. Only with `options` may it include a `fill` value."""
     if not isinstance(value, dict):
         raise invalid_value("expected a dictionary", path)
     kind = value.get("type")
@@ -67,9 +73,12 @@ def parse_spec(value: Any, path: Path = (), *, options: bool = False) -> Spec:
         raise invalid_value("not a valid value", (*path, "type"))
     validators = {"type": text(), "required": flag, **LIMITS[kind]}
     if options:
-        validators["options"] = fields({"fill": lambda fill, _: fill})
+        validators["options"] = fields({"fill": unchecked})
     parsed = fields(validators)(value, path)
-    spec = {"type": kind, "required": True, **DEFAULTS.get(kind, {}), **parsed}
+    fill = parsed.pop("options", {}).get("fill")
+    spec: AttributeSpec = {"type": kind, "required": True}
+    spec.update(DEFAULTS.get(kind, {}))
+    spec.update(parsed)
     minimum = spec.get("min_length", spec.get("min"))
     maximum = spec.get("max_length", spec.get("max"))
     if minimum is not None and maximum is not None and minimum > maximum:
@@ -78,22 +87,22 @@ def parse_spec(value: Any, path: Path = (), *, options: bool = False) -> Spec:
             f"max (or max_length) {maximum}!"
         )
         raise MetricFault(400, f"Invalid input: {message}")
-    return spec
+    return SpecWithFill(spec, fill)
 
 
-def parse_specs(value: Any, path: Path = ()) -> dict[str, Spec]:
+def parse_specs(value: Any, path: Path = ()) -> dict[str, AttributeSpec]:
     """Parse all attribute definitions of a resource type."""
     if not isinstance(value, dict):
         raise invalid_value("expected a dictionary", path)
     if len(value) > ATTRIBUTES_MAX:
         raise invalid_value(f"length of value must be at most {ATTRIBUTES_MAX}", path)
-    specs = {name: parse_spec(item, (*path, name)) for name, item in value.items()}
+    specs = {name: parse_spec(item, (*path, name)).spec for name, item in value.items()}
     for name in specs:
         check_name(name)
     return specs
 
 
-def validator_for(spec: Spec, now_ns: int) -> Check:
+def validator_for(spec: AttributeSpec, now_ns: int) -> Check:
     """Return the validator for an attribute's values."""
     kind = spec["type"]
     if kind == "string":
@@ -131,13 +140,12 @@ def instant(now_ns: int) -> Check:
     return check
 
 
-def fill_of(name: str, spec: Spec, now_ns: int) -> Any:
+def fill_of(name: str, spec: AttributeSpec, fill: object, now_ns: int) -> Any:
     """Return the value of a new attribute for existing resources.
 
     Raises:
         Fault: 400 if `fill` is invalid, or missing for a required attribute.
     """
-    fill = spec.get("options", {}).get("fill")
     reason = "must not be empty if required=True"
     if fill is not None:
         try:
@@ -150,11 +158,11 @@ def fill_of(name: str, spec: Spec, now_ns: int) -> Any:
     raise MetricFault(400, f"Invalid input: {message}")
 
 
-def render_attributes(specs: Mapping[str, Spec], values: Mapping[str, Any]) -> dict[str, Any]:
+def render_attributes(specs: Mapping[str, AttributeSpec], values: AttributeValues) -> JsonObject:
     """Return the API representation of a row's attribute values."""
     return {
-        name: format_timestamp(values[name])
-        if spec["type"] == "datetime" and values.get(name) is not None
-        else values.get(name)
+        name: format_timestamp(value)
+        if isinstance(value := values.get(name), int) and spec["type"] == "datetime"
+        else value
         for name, spec in specs.items()
     }

@@ -3,39 +3,39 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import Annotated, Any
 
 from core.api.call import ApiRequest
 from core.api.route import Route
 from core.sql.database import Connection
-from core.sql.rows import Row
 from meterd.metrics import creator, measures, metrics, quota, resources
 from meterd.metrics.arguments import flag
 from meterd.metrics.fault import MetricFault, invalid_value
 from meterd.metrics.measures import MeasuresParser, Points
 from meterd.metrics.resource_id import id_validator
-from meterd.metrics.validators import body_of, fields, identifier, mapping
+from meterd.metrics.validators import body_of, identifier, mapping, typed_fields, unchecked
 from meterd.service import Service
+from meterd.tables.metric import MetricRow, ResourceRow
 
 METRICS_MAX = 10_000
 REPORTED_MAX = 100  # Missing items listed in an error.
 CREATE_BATCH_SIZE = 100  # Metrics created per transaction.
 
 
-def _any(value: Any, path: Any) -> Any:
-    del path
-    return value
+class MetricEntry(metrics.MetricDefinition):
+    """The measures of one metric, with its definition in case the metric must be created."""
+
+    measures: Annotated[object, unchecked]
 
 
-DEFINITION_WITH_MEASURES = fields({**metrics.DEFINITION, "measures": _any}, ("measures",))
-
-
-def _metric_entry(value: Any, path: tuple[Any, ...]) -> Row:
+def _metric_entry(value: Any, path: tuple[Any, ...]) -> MetricEntry:
     """Parse a list of measures, or an object with measures and a metric definition."""
     if isinstance(value, dict):
-        entry: Row = DEFINITION_WITH_MEASURES(value, path)
-        return entry
+        return typed_fields(MetricEntry)(value, path)
     return {"measures": value}
+
+
+EntriesByResource = dict[str, dict[str, MetricEntry]]  # By resource ID, then by metric name.
 
 
 class Batches:
@@ -53,20 +53,22 @@ class Batches:
             large("POST", by_name_path, "post measures", self.by_name, 202),
         ]
 
-    async def _owners(self, db: Connection, metric_rows: list[Row]) -> dict[str, Row]:
+    async def _owners(self, db: Connection, metric_rows: list[MetricRow]) -> dict[str, ResourceRow]:
         """Return the resources that own the metrics, by ID."""
         names = sorted({row["resource_id"] for row in metric_rows if row["resource_id"]})
         return {row["id"]: row for row in await resources.by_ids(db, names)}
 
-    async def _authorize(self, db: Connection, call: ApiRequest, metric_rows: list[Row]) -> None:
+    async def _authorize(
+        self, db: Connection, call: ApiRequest, metric_rows: list[MetricRow]
+    ) -> None:
         """Raise Fault 403 unless the caller may post measures to every metric."""
         owners = await self._owners(db, metric_rows)
         for row in metric_rows:
-            call.allow(None, metrics.policy_target(row, owners.get(row["resource_id"])))
+            call.allow(None, metrics.policy_target(row, owners.get(row["resource_id"] or "")))
 
     async def by_id(self, call: ApiRequest) -> None:
         """Store measures from a body of the form `{metric ID: [measure, …]}`."""
-        body = mapping(identifier, _any, METRICS_MAX)(body_of(call), ())
+        body: dict[str, object] = mapping(identifier, unchecked, METRICS_MAX)(body_of(call), ())
         async with self._database.read() as db:
             metrics_by_id = {
                 row["id"]: row for row in await metrics.fetch_in_batches(db, "id", list(body))
@@ -99,7 +101,9 @@ class Batches:
             return resolved_id
 
         inner = mapping(metrics.metric_name, _metric_entry, METRICS_MAX)
-        body = mapping(resolve_resource_id, inner, METRICS_MAX)(body_of(call), ())
+        body: EntriesByResource = mapping(resolve_resource_id, inner, METRICS_MAX)(
+            body_of(call), ()
+        )
         if sum(map(len, body.values())) > METRICS_MAX:
             raise invalid_value(f"more than {METRICS_MAX} metrics in one request", ())
         reader = MeasuresParser(self._service.now_us() * 1000)
@@ -121,8 +125,8 @@ class Batches:
         await measures.store_points(self._service, by_id, policies, points_by_id)
 
     async def _resolve_metrics(
-        self, call: ApiRequest, body: dict[str, dict[str, Row]], original: dict[str, str]
-    ) -> dict[tuple[str, str], Row]:
+        self, call: ApiRequest, body: EntriesByResource, original: dict[str, str]
+    ) -> dict[tuple[str, str], MetricRow]:
         """Return the metrics named in a body, creating missing ones if requested.
 
         Raises:
@@ -138,7 +142,7 @@ class Batches:
         async with self._database.read() as db:
             await self._check_resources(db, call, missing, original)
         for at in range(0, len(missing), CREATE_BATCH_SIZE):
-            batch: dict[str, dict[str, Row]] = {}
+            batch: EntriesByResource = {}
             for owner, name in missing[at : at + CREATE_BATCH_SIZE]:
                 batch.setdefault(owner, {})[name] = body[owner][name]
             metrics_by_key |= await self._create_metrics(call, batch, original)
@@ -162,8 +166,8 @@ class Batches:
             call.allow("update resource", resources.policy_target(row))
 
     async def _create_metrics(
-        self, call: ApiRequest, body: dict[str, dict[str, Row]], original: dict[str, str]
-    ) -> dict[tuple[str, str], Row]:
+        self, call: ApiRequest, body: EntriesByResource, original: dict[str, str]
+    ) -> dict[tuple[str, str], MetricRow]:
         """Create a batch of metrics, reusing any that were created concurrently."""
         async with self._database.write() as db:
             await quota.check(db, call)
@@ -176,15 +180,15 @@ class Batches:
 
     @staticmethod
     async def _find_existing(
-        db: Connection, body: dict[str, dict[str, Row]]
-    ) -> tuple[dict[tuple[str, str], Row], list[tuple[str, str]]]:
+        db: Connection, body: EntriesByResource
+    ) -> tuple[dict[tuple[str, str], MetricRow], list[tuple[str, str]]]:
         """Return the existing metrics by (resource ID, name), and the missing keys."""
         metrics_by_resource = await metrics.of_resources(db, body)
         existing = {
             (owner, row["name"]): row
             for owner, metric_rows in metrics_by_resource.items()
             for row in metric_rows
-            if row["name"] in body[owner]
+            if row["name"] is not None and row["name"] in body[owner]
         }
         missing = [
             (o, name)

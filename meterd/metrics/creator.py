@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
 from core.api.fault import forbidden
 from core.auth.identity import Identity
-from core.sql.rows import Row
+from core.json_types import JsonObject
+from meterd.tables.metric import CreatorColumns
 
 
-def creator_columns(identity: Identity) -> Row:
+def creator_columns(identity: Identity) -> CreatorColumns:
     """Return the creator columns for a row that this identity creates."""
     return {"creator_user_id": identity.user_id, "creator_project_id": identity.project_id}
 
 
-def creator_fields(row: Mapping[str, Any]) -> dict[str, Any]:
+def creator_fields(row: CreatorColumns) -> JsonObject:
     """Return a row's creator fields for API responses and policy rules.
 
     `creator` is `user:project`, or just the user if there is no project.
@@ -76,7 +74,7 @@ def visible(
             if project
             else created_by_project & (table.c.creator_user_id == identity.user_id)
         )
-    owned: dict[str, Any] = {"project_id": project or None}
+    owned: JsonObject = {"project_id": project or None}
     if project_of_resource is not None and call.is_allowed(
         rule, {target_key: owned} if target_key else owned
     ):

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any
-
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
 from meterd.metrics.archive_policy import DEFAULT_METHODS
-from meterd.metrics.attributes import Spec, parse_specs
+from meterd.metrics.attributes import parse_specs
 from meterd.metrics.resource_types import GENERIC
 from meterd.metrics.times import SECOND_NS
 from meterd.service import Service
 from meterd.tables import archive_policy, archive_policy_rule, resource_type
+from meterd.tables.metric import (
+    ArchivePolicyRow,
+    ArchivePolicyRuleRow,
+    AttributeSpec,
+    ResourceTypeRow,
+)
 
 MINUTE_S, HOUR_S, DAY_S = 60, 3600, 86_400
 LOW = ((5 * MINUTE_S, 30 * DAY_S),)
@@ -29,24 +33,28 @@ POLICIES = {  # Values are (granularity, timespan) pairs in seconds, methods and
     "ceilometer-high": (FINE, MEAN, 0),
     "ceilometer-high-rate": (FINE, RATE, 0),
 }
-RULE = {"name": "default", "metric_pattern": "*", "archive_policy_name": "low"}
+RULE: ArchivePolicyRuleRow = {
+    "name": "default",
+    "metric_pattern": "*",
+    "archive_policy_name": "low",
+}
 
 
-def _required_strings(*names: str) -> dict[str, Any]:
+def _required_strings(*names: str) -> JsonObject:
     return {name: {"type": "string", "max_length": 255} for name in names}
 
 
-def _optional_strings(*names: str) -> dict[str, Any]:
+def _optional_strings(*names: str) -> JsonObject:
     return {name: {"type": "string", "max_length": 255, "required": False} for name in names}
 
 
-def _optional(kind: str, *names: str) -> dict[str, Any]:
+def _optional(kind: str, *names: str) -> JsonObject:
     return {name: {"type": kind, "required": False} for name in names}
 
 
 PART_OF_SERVER = {**_required_strings("name"), "instance_id": {"type": "uuid"}}
 ON_HOST = {**_required_strings("host_name"), **_optional_strings("device_name")}
-TYPES: dict[str, dict[str, Any]] = {
+TYPES: dict[str, JsonObject] = {
     GENERIC: {},
     "image": {**_required_strings("name"), **_optional_strings("container_format", "disk_format")},
     "instance": {
@@ -79,12 +87,12 @@ TYPES: dict[str, dict[str, Any]] = {
 }
 
 
-def attributes_of(name: str) -> dict[str, Spec]:
+def attributes_of(name: str) -> dict[str, AttributeSpec]:
     """Return the complete attribute specifications of a built-in resource type."""
     return parse_specs(TYPES[name])
 
 
-def policy_rows() -> list[Row]:
+def policy_rows() -> list[ArchivePolicyRow]:
     """Return the table rows of the default archive policies."""
     return [
         {
@@ -108,7 +116,9 @@ async def insert_defaults(service: Service) -> None:
     async with service.database.write() as db:
         if await rows.count(db, resource_type):  # Another process inserted them first.
             return
-        types = [{"name": name, "attributes": attributes_of(name)} for name in TYPES]
+        types: list[ResourceTypeRow] = [
+            {"name": name, "attributes": attributes_of(name)} for name in TYPES
+        ]
         await rows.insert_all(db, resource_type, types)
         await rows.insert_all(db, archive_policy, policy_rows())
         await rows.insert(db, archive_policy_rule, RULE)

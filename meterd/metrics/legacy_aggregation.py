@@ -14,7 +14,6 @@ import msgspec
 
 from core.api.call import ApiRequest
 from core.api.route import Route
-from core.sql.rows import Row
 from meterd.metrics import arguments, metrics, reading, resources, selection
 from meterd.metrics.aggregate_routes import BODY_BYTES_MAX, group_of
 from meterd.metrics.fault import MetricFault
@@ -27,6 +26,7 @@ from meterd.metrics.times import parse_timespan, seconds_of
 from meterd.metrics.validators import body_of, identifier, list_of
 from meterd.metrics.value_query import validate_query
 from meterd.service import Service
+from meterd.tables.metric import MetricRow
 
 IDS = list_of(identifier, max_items=selection.METRICS_MAX)
 
@@ -113,7 +113,7 @@ class LegacyAggregation:
         return bodies[0]["measures"] if bodies else []
 
     async def _aggregate(
-        self, call: ApiRequest, selected: SelectedMetrics, metric_rows: Sequence[Row]
+        self, call: ApiRequest, selected: SelectedMetrics, metric_rows: Sequence[MetricRow]
     ) -> Any:
         """Combine the measures of several metrics into one series."""
         options = reading.parse_measures_query(self._service, call)

@@ -7,13 +7,13 @@ import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from core.sql.rows import Row
 from meterd.contract import Incoming
 from meterd.metrics import archive_policy
 from meterd.metrics.fault import invalid_value
 from meterd.metrics.times import parse_timestamps
 from meterd.metrics.validators import Path
 from meterd.service import Service
+from meterd.tables.metric import ArchivePolicyRow, MetricRow
 
 MEASURES_MAX = 20_000  # Per request.
 BODY_BYTES_MAX = 2 << 20
@@ -72,8 +72,8 @@ class MeasuresParser:
 
 async def store_points(
     service: Service,
-    metrics: Mapping[str, Row],
-    policies: Mapping[str, Row],
+    metrics: Mapping[str, MetricRow],
+    policies: Mapping[str, ArchivePolicyRow],
     points: Mapping[str, Points],
 ) -> None:
     """Store points by metric ID, or raise Unavailable or Full."""

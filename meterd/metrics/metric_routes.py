@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any, NotRequired
 
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Route
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import creator, measures, metrics, paging, quota, reading, resources
 from meterd.metrics.fault import MetricFault
 from meterd.metrics.paging import next_link, parse_page
 from meterd.metrics.resource_id import id_validator
-from meterd.metrics.validators import body_of, fields, uuid_text
+from meterd.metrics.validators import body_of, typed_fields, unchecked, uuid_text
 from meterd.service import Service
+from meterd.tables.metric import MetricRow, ResourceRow
 
 METRICS = tables.metric
 RESOURCES = tables.resource
@@ -27,6 +28,12 @@ ITEM_PATH = f"{COLLECTION_PATH}/{{metric_id}}"
 RESOURCE_METRICS_PATH = "/v1/resource/{type}/{id}/metric"
 NAMED_METRIC_PATH = f"{RESOURCE_METRICS_PATH}/{{name}}"
 FILTERS = ("id", "name", "unit", "archive_policy_name", "resource_id")
+
+
+class CreateBody(metrics.NamedDefinition):
+    """The body that creates a metric. The validator of `resource_id` depends on the caller."""
+
+    resource_id: NotRequired[Annotated[str, unchecked]]
 
 
 class Metrics:
@@ -61,7 +68,9 @@ class Metrics:
             ]
         return all_routes
 
-    async def _load_addressed(self, db: Connection, call: ApiRequest) -> tuple[Row, Row | None]:
+    async def _load_addressed(
+        self, db: Connection, call: ApiRequest
+    ) -> tuple[MetricRow, ResourceRow | None]:
         """Return the metric in the path and its resource, after checking policy."""
         metric_id = call.variables.get("metric_id")
         if metric_id is not None:
@@ -108,14 +117,12 @@ class Metrics:
         body = [
             metrics.render_metric(row, policies[row["archive_policy_name"]]) for row in metric_rows
         ]
-        return ApiResponse(
-            body, headers=next_link(call, page, metric_rows, lambda row: str(row["id"]))
-        )
+        return ApiResponse(body, headers=next_link(call, page, metric_rows, lambda row: row["id"]))
 
     @staticmethod
     async def _page(
         db: Connection, page: paging.Page, conditions: list[sa.ColumnElement[bool]]
-    ) -> list[Row]:
+    ) -> list[MetricRow]:
         def column_of(name: str) -> sa.ColumnElement[Any]:
             if name == "creator":
                 return creator.column_of(METRICS)
@@ -137,13 +144,8 @@ class Metrics:
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create a metric, optionally attached to a resource."""
-        caller = creator.creator_of(call.identity)
-        validators = {
-            "name": metrics.metric_name,
-            "resource_id": id_validator(caller),
-            **metrics.DEFINITION,
-        }
-        body = fields(validators)(body_of(call), ())
+        parse_id = id_validator(creator.creator_of(call.identity))
+        body = typed_fields(CreateBody, resource_id=parse_id)(body_of(call), ())
         call.allow()
         name, owner = body.get("name"), body.get("resource_id")
         if owner is not None and name is None:
@@ -166,13 +168,13 @@ class Metrics:
             except MetricFault as fault:
                 if fault.status != 409:
                     raise
-                description = {"cause": "Named metric already exists", "detail": name}
-                raise MetricFault(400, description) from None
+                cause = "Named metric already exists"
+                raise MetricFault(400, {"cause": cause, "detail": name}) from None
         return ApiResponse(
             metrics.render_metric(row), headers=(("Location", call.url("v1", "metric", row["id"])),)
         )
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Return a metric with its archive policy and resource."""
         async with self._database.read() as db:
             row, owner = await self._load_addressed(db, call)
@@ -190,21 +192,23 @@ class Metrics:
             await rows.delete(db, METRICS, METRICS.c.id == row["id"])
         await metrics.delete_points(self._service, [row["id"]])
 
-    async def _render_resource_metrics(self, db: Connection, resource: Row) -> list[dict[str, Any]]:
+    async def _render_resource_metrics(
+        self, db: Connection, resource: ResourceRow
+    ) -> list[JsonObject]:
         metric_rows = (await metrics.of_resources(db, [resource["id"]])).get(resource["id"], [])
         policies = await metrics.policies_of(db, metric_rows)
         return [
             metrics.render_metric(row, policies[row["archive_policy_name"]]) for row in metric_rows
         ]
 
-    async def list_for_resource(self, call: ApiRequest) -> list[dict[str, Any]]:
+    async def list_for_resource(self, call: ApiRequest) -> list[JsonObject]:
         """List a resource's metrics."""
         async with self._database.read() as db:
             _, resource = await resources.load_from_path(db, call)
             call.allow(None, resources.policy_target(resource))
             return await self._render_resource_metrics(db, resource)
 
-    async def add(self, call: ApiRequest) -> list[dict[str, Any]]:
+    async def add(self, call: ApiRequest) -> list[JsonObject]:
         """Add metrics to a resource."""
         async with self._database.read() as db:
             _, resource = await resources.load_from_path(db, call)

@@ -7,21 +7,28 @@ writer must therefore create the metric's row first, or its points are swept.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypedDict
 
 import sqlalchemy as sa
 
 from core.errors import Unavailable
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import archive_policy, creator
 from meterd.metrics.archive_policies import no_such_policy, policy_for, rules_in_order
 from meterd.metrics.fault import MetricFault, invalid_value
-from meterd.metrics.validators import Check, Path, fields, mapping, text, uuid_text
+from meterd.metrics.validators import Path, mapping, text, typed_fields, uuid_text
 from meterd.service import Service
+from meterd.tables.metric import (
+    UNIT_CHARS,
+    ArchivePolicyRow,
+    CreatorColumns,
+    MetricRow,
+    ResourceRow,
+)
 
 POLICIES = tables.archive_policy
 METRICS = tables.metric
@@ -40,14 +47,27 @@ def metric_name(value: Any, path: Path = ()) -> str:
     return name
 
 
-DEFINITION: Mapping[str, Check] = {"archive_policy_name": text(), "unit": text(31)}
+class MetricDefinition(TypedDict):
+    """The properties that a client can choose for a new metric."""
+
+    archive_policy_name: NotRequired[Annotated[str, text()]]
+    unit: NotRequired[Annotated[str, text(UNIT_CHARS)]]
 
 
-def _metric_spec(value: Any, path: Path) -> str | Row:
+class NamedDefinition(MetricDefinition):
+    """A metric definition that may include the metric's name."""
+
+    name: NotRequired[Annotated[str, metric_name]]
+
+
+MetricSpecs = Mapping[str, str | MetricDefinition]  # A metric ID or a definition, by metric name.
+
+
+def _metric_spec(value: Any, path: Path) -> str | MetricDefinition:
     """Parse the ID of an existing metric, or the definition of a new one."""
     if isinstance(value, dict):
-        definition: Row = fields({**DEFINITION, "name": metric_name})(value, path)
-        if definition.pop("name", path[-1]) != path[-1]:
+        definition = typed_fields(NamedDefinition)(value, path)
+        if definition.get("name", path[-1]) != path[-1]:
             raise invalid_value(
                 "the metric's name must equal its key in `metrics`", (*path, "name")
             )
@@ -58,7 +78,7 @@ def _metric_spec(value: Any, path: Path) -> str | Row:
     return name
 
 
-BY_NAME = mapping(metric_name, _metric_spec, METRICS_MAX)
+BY_NAME: Callable[[Any, Path], MetricSpecs] = mapping(metric_name, _metric_spec, METRICS_MAX)
 
 
 def no_such_metric(name: object, status: int = 404) -> MetricFault:
@@ -76,12 +96,12 @@ class NewMetric(NamedTuple):
 
     name: str | None
     resource_id: str | None
-    definition: Row  # Optional `archive_policy_name` and `unit`.
+    definition: MetricDefinition
 
 
 async def create(
-    service: Service, db: Connection, created_by: Row, specs: Sequence[NewMetric]
-) -> list[Row]:
+    service: Service, db: Connection, created_by: CreatorColumns, specs: Sequence[NewMetric]
+) -> list[MetricRow]:
     """Create metrics and return their rows.
 
     Raises:
@@ -109,7 +129,7 @@ async def create(
             raise no_such_policy(policy)
         if (spec.resource_id, spec.name) in used_names:
             raise duplicate_name(spec.name or "")
-        row = {
+        row: MetricRow = {
             **created_by,
             "id": service.new_id(),
             "archive_policy_name": policy,
@@ -128,13 +148,14 @@ async def _name_exists(db: Connection, resource_id: str, name: str) -> bool:
 
 
 async def attach(
-    service: Service, db: Connection, resource: Row, specs: Mapping[str, str | Row]
+    service: Service, db: Connection, resource: ResourceRow, specs: MetricSpecs
 ) -> None:
     """Attach named metrics to a resource, or raise Fault 400 or 409.
 
     Each is a new metric, or an existing one with the same creator as the resource.
     """
-    created_by = {name: resource[name] for name in ("creator_user_id", "creator_project_id")}
+    user_id, project_id = resource["creator_user_id"], resource["creator_project_id"]
+    created_by = CreatorColumns(creator_user_id=user_id, creator_project_id=project_id)
     new = [
         NewMetric(name, resource["id"], definition)
         for name, definition in specs.items()
@@ -144,7 +165,7 @@ async def attach(
     for name, spec in specs.items():
         if isinstance(spec, dict):
             continue
-        match = [METRICS.c[column] == value for column, value in created_by.items()]
+        match = METRICS.c.creator_user_id == user_id, METRICS.c.creator_project_id == project_id
         row = await rows.fetch_one(db, sa.select(METRICS).where(METRICS.c.id == spec, *match))
         if row is None:
             raise no_such_metric(spec, 400)
@@ -155,17 +176,19 @@ async def attach(
         await rows.update(db, METRICS, spec, {"resource_id": resource["id"], "name": name})
 
 
-async def of_resources(db: Connection, resource_ids: Iterable[str]) -> dict[str, list[Row]]:
+async def of_resources(db: Connection, resource_ids: Iterable[str]) -> dict[str, list[MetricRow]]:
     """Return the metric rows of resources, by resource ID."""
-    metrics_by_resource: dict[str, list[Row]] = {}
+    metrics_by_resource: dict[str, list[MetricRow]] = {}
     for row in await fetch_in_batches(db, "resource_id", list(dict.fromkeys(resource_ids))):
-        metrics_by_resource.setdefault(row["resource_id"], []).append(row)
+        metrics_by_resource.setdefault(row["resource_id"] or "", []).append(row)
     return metrics_by_resource
 
 
-async def fetch_in_batches(db: Connection, column: str, values: Sequence[str]) -> list[Row]:
+async def fetch_in_batches(
+    db: Connection, column: Literal["id", "resource_id"], values: Sequence[str]
+) -> list[MetricRow]:
     """Return the metrics whose `column` is in `values`, querying in batches."""
-    metric_rows: list[Row] = []
+    metric_rows: list[MetricRow] = []
     for at in range(0, len(values), BATCH_SIZE):
         metric_rows += await rows.filter_in(
             db, METRICS, column, values[at : at + BATCH_SIZE], "name", "id"
@@ -173,19 +196,22 @@ async def fetch_in_batches(db: Connection, column: str, values: Sequence[str]) -
     return metric_rows
 
 
-async def policies_of(db: Connection, metrics: Iterable[Row]) -> dict[str, Row]:
+async def policies_of(db: Connection, metrics: Iterable[MetricRow]) -> dict[str, ArchivePolicyRow]:
     """Return the archive policies of the metrics, by name."""
     names = sorted({row["archive_policy_name"] for row in metrics})
-    policy_rows: list[Row] = []
+    policy_rows: list[ArchivePolicyRow] = []
     for at in range(0, len(names), BATCH_SIZE):
         policy_rows += await rows.filter_in(db, POLICIES, "name", names[at : at + BATCH_SIZE])
     return {row["name"]: row for row in policy_rows}
 
 
-def render_metric(row: Row, policy: Row | None = None) -> dict[str, Any]:
+def render_metric(row: MetricRow, policy: ArchivePolicyRow | None = None) -> JsonObject:
     """Render a metric with its full policy if given, otherwise the policy's name."""
     body = {
-        **{name: row[name] for name in ("id", "name", "unit", "resource_id")},
+        "id": row["id"],
+        "name": row["name"],
+        "unit": row["unit"],
+        "resource_id": row["resource_id"],
         **creator.creator_fields(row),
     }
     if policy is None:
@@ -193,7 +219,7 @@ def render_metric(row: Row, policy: Row | None = None) -> dict[str, Any]:
     return body | {"archive_policy": archive_policy.render_policy(policy)}
 
 
-def policy_target(row: Row, resource: Row | None) -> dict[str, Any]:
+def policy_target(row: MetricRow, resource: ResourceRow | None) -> JsonObject:
     """Return the attributes that access rules check: a metric's creator and resource project."""
     owner = None if resource is None else resource["project_id"]
     return {**creator.creator_fields(row), "resource": {"project_id": owner}}

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
-from core.sql.rows import Row
+from core.sql.table import R
 from meterd.metrics.fault import MetricFault
 
 LIMIT_MAX = 1000
@@ -111,8 +111,8 @@ def after_marker(keys: Sequence[Key], marker: Sequence[Any]) -> Column:
 def next_link(
     call: ApiRequest,
     page: Page,
-    page_rows: Sequence[Row],
-    marker_of: Callable[[Mapping[str, Any]], str],
+    page_rows: Sequence[R],
+    marker_of: Callable[[R], str],
 ) -> tuple[tuple[str, str], ...]:
     """Return the Link header for the next page, or () if this page is not full."""
     if len(page_rows) < page.limit:

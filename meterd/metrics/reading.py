@@ -6,12 +6,12 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from core.api.call import ApiRequest
-from core.sql.rows import Row
 from meterd.metrics import archive_policy, arguments
 from meterd.metrics.fault import MetricFault, invalid_argument
 from meterd.metrics.operations import Reference
 from meterd.metrics.times import seconds_of
 from meterd.service import Service
+from meterd.tables.metric import ArchivePolicyRow, MetricRow, ResourceRow
 
 CALCULATE = "metric.measures"
 FILLS = ("null", "dropna", "ffill", "bfill", "full_ffill", "full_bfill")
@@ -34,11 +34,11 @@ class ReferencedMetric(NamedTuple):
     `resource` is set if the metric was found through its resource.
     """
 
-    metric: Row
-    policy: Row
+    metric: MetricRow
+    policy: ArchivePolicyRow
     method: str
     key: Reference
-    resource: Row | None = None
+    resource: ResourceRow | None = None
 
     @property
     def name(self) -> str:
@@ -75,7 +75,7 @@ def _fill(raw: str | None) -> float | str | None:
         raise invalid_argument("fill", message) from None
 
 
-def spans(policy: Row, granularity: int | None) -> dict[int, int | None]:
+def spans(policy: ArchivePolicyRow, granularity: int | None) -> dict[int, int | None]:
     """Return a policy's timespans by granularity, limited to `granularity` if given."""
     return {
         span.granularity: span.timespan
@@ -92,7 +92,7 @@ def no_aggregation(metric_id: str, method: str, granularity: int) -> MetricFault
 
 
 def build_metric_query(
-    metric: Row, policy: Row, method: str, granularity: int | None
+    metric: MetricRow, policy: ArchivePolicyRow, method: str, granularity: int | None
 ) -> dict[str, Any]:
     """Return the query that the meter daemon needs to read one metric's measures.
 
@@ -108,7 +108,9 @@ def build_metric_query(
     return {"id": metric["id"], "method": method, "spans": steps}
 
 
-async def metric_measures(service: Service, call: ApiRequest, metric: Row, policy: Row) -> bytes:
+async def metric_measures(
+    service: Service, call: ApiRequest, metric: MetricRow, policy: ArchivePolicyRow
+) -> bytes:
     """Return one metric's measures as JSON."""
     resample = arguments.resampling(call)
     options = parse_measures_query(service, call)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import sqlalchemy as sa
 
-from core.sql.rows import Row
+from core.json_types import JsonObject
 from meterd import tables
 from meterd.metrics.reading import MeasuresQuery
+from meterd.tables.metric import ResourceRow
 
 RESOURCES = tables.resource
 
@@ -38,11 +39,11 @@ def condition(options: MeasuresQuery) -> sa.ColumnElement[bool]:
 
 
 def group_intervals(
-    revision_rows: Sequence[Row],
-    revision_views: Sequence[Row],
+    revision_rows: Sequence[ResourceRow],
+    revision_views: Sequence[JsonObject],
     names: Sequence[str],
     options: MeasuresQuery,
-) -> list[tuple[dict[str, Any], list[GroupInterval]]]:
+) -> list[tuple[JsonObject, list[GroupInterval]]]:
     """Return the periods during which resources had each combination of attribute values.
 
     `names` lists the attributes to group by. Each result is (attribute values, periods). A
@@ -53,7 +54,7 @@ def group_intervals(
         range(len(revision_rows)),
         key=lambda at: (revision_rows[at]["id"], revision_rows[at]["revision"]),
     )
-    groups: dict[str, tuple[dict[str, Any], list[GroupInterval]]] = {}
+    groups: dict[str, tuple[JsonObject, list[GroupInterval]]] = {}
     last = ""
     for at in order:
         row = revision_rows[at]

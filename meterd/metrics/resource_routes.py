@@ -12,7 +12,6 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Route
 from core.auth.service_token import SERVICE
 from core.sql.database import Connection
-from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import conditions, filter_parser, metrics, quota, resources
 from meterd.metrics.arguments import flag
@@ -24,6 +23,7 @@ from meterd.metrics.resource_types import require_type
 from meterd.metrics.search import Search
 from meterd.metrics.validators import body_of
 from meterd.service import Service
+from meterd.tables.metric import ResourceRow, ResourceTypeRow
 
 RESOURCES = tables.resource
 
@@ -34,12 +34,12 @@ DELETE_BATCH_SIZE = 200
 FIELDS_MAX = 100
 
 
-def etag_of(row: Row) -> str:
+def etag_of(row: ResourceRow) -> str:
     """Return a resource's ETag."""
     return hashlib.sha256(f"{row['id']}@{row['revision_start_us']}".encode()).hexdigest()[:40]
 
 
-def headers_of(row: Row) -> conditions.Headers:
+def headers_of(row: ResourceRow) -> conditions.Headers:
     """Return the ETag and Last-Modified headers for a resource."""
     return conditions.headers(etag_of(row), row["revision_start_us"])
 
@@ -56,7 +56,7 @@ def filter_of(call: ApiRequest) -> Any:
     return filter_parser.parse_filter(line) if line else None
 
 
-def allow_project(call: ApiRequest, project_id: str | None, resource_type: Row) -> None:
+def allow_project(call: ApiRequest, project_id: str | None, resource_type: ResourceTypeRow) -> None:
     """Raise Fault 403 if the caller may not create a resource in the project.
 
     A resource without a project counts as belonging to the caller's.
@@ -89,7 +89,9 @@ class Resources:
     def _now_ns(self) -> int:
         return self._service.now_us() * 1000
 
-    async def _load_addressed(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
+    async def _load_addressed(
+        self, db: Connection, call: ApiRequest
+    ) -> tuple[ResourceTypeRow, ResourceRow]:
         """Return the type and the resource in the path, after checking policy."""
         resource_type, resource_row = await resources.load_from_path(db, call)
         call.allow(None, resources.policy_target(resource_row))
@@ -148,7 +150,7 @@ class Resources:
             await quota.check(db, call)
             resource_type = await require_type(db, resource_type["name"])
             row = await resources.create(
-                self._service, db, resource_type, creator_columns(call.identity), values
+                self._service, db, resource_type["name"], creator_columns(call.identity), values
             )
             (body,) = await resources.render_resources(db, resource_type, [row])
         location = ("Location", call.url("v1", "resource", resource_type["name"], row["id"]))

@@ -5,27 +5,30 @@ Changing a type needs no schema change; see `meterd.tables.metric`.
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Collection
+from functools import partial
+from typing import Annotated, Any, NotRequired, TypedDict
 
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Route
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics.attributes import (
     ATTRIBUTES_MAX,
-    Spec,
+    SpecWithFill,
     check_name,
     fill_of,
     parse_spec,
     parse_specs,
 )
 from meterd.metrics.fault import InputFault, MetricFault, invalid_value
-from meterd.metrics.validators import body_of, fields, list_of, text
+from meterd.metrics.validators import body_of, list_of, text, typed_fields
 from meterd.service import Service
+from meterd.tables.metric import AttributeSpec, AttributeValues, ResourceTypeRow
 
 RESOURCES = tables.resource
 TYPES = tables.resource_type
@@ -36,7 +39,6 @@ GENERIC = "generic"
 PATCH_TYPE = "application/json-patch+json"
 ATTRIBUTE = "/attributes/"
 BATCH_SIZE = 200
-CREATE_BODY = fields({"name": text(255, 1), "attributes": parse_specs}, ("name",))
 
 
 def _operation(value: Any, path: tuple[Any, ...]) -> str:
@@ -52,25 +54,30 @@ def _attribute(value: Any, path: tuple[Any, ...]) -> str:
     return name
 
 
-PATCH_BODY = list_of(
-    fields(
-        {
-            "op": _operation,
-            "path": _attribute,
-            "value": lambda value, path: parse_spec(value, path, options=True),
-        },
-        ("op", "path"),
-    ),
-    max_items=ATTRIBUTES_MAX,
-)
+class CreateBody(TypedDict):
+    """The body that creates a resource type."""
+
+    name: Annotated[str, text(255, 1)]
+    attributes: NotRequired[Annotated[dict[str, AttributeSpec], parse_specs]]
 
 
-def render_resource_type(row: Row) -> dict[str, Any]:
+class PatchOperation(TypedDict):
+    """A JSON patch operation on a resource type. `path` is reduced to the attribute's name."""
+
+    op: Annotated[str, _operation]
+    path: Annotated[str, _attribute]
+    value: NotRequired[Annotated[SpecWithFill, partial(parse_spec, options=True)]]
+
+
+PATCH_BODY = list_of(typed_fields(PatchOperation), max_items=ATTRIBUTES_MAX)
+
+
+def render_resource_type(row: ResourceTypeRow) -> JsonObject:
     """Return the API representation of a resource type."""
     return {"name": row["name"], "attributes": row["attributes"], "state": "active"}
 
 
-async def require_type(db: Connection, name: str, status: int = 404) -> Row:
+async def require_type(db: Connection, name: str, status: int = 404) -> ResourceTypeRow:
     """Return a resource type's row, or raise a Fault with `status`."""
     row = await rows.fetch_one(db, sa.select(TYPES).where(TYPES.c.name == name))
     if row is None:
@@ -79,14 +86,14 @@ async def require_type(db: Connection, name: str, status: int = 404) -> Row:
 
 
 def apply_patch(
-    row: Row, changes: list[dict[str, Any]], now_ns: int
-) -> tuple[dict[str, Spec], Row]:
+    row: ResourceTypeRow, changes: list[PatchOperation], now_ns: int
+) -> tuple[dict[str, AttributeSpec], AttributeValues]:
     """Apply JSON patch operations to a resource type and return (attributes, fill values).
 
     There is one fill value for each new or changed attribute. Existing resources that lack the
     attribute receive this value.
     """
-    specs, fills = dict(row["attributes"]), dict[str, Any]()
+    specs, fills = dict(row["attributes"]), AttributeValues()
     for number, change in enumerate(changes):
         name = change["path"]
         if change["op"] == "remove":
@@ -97,29 +104,30 @@ def apply_patch(
         if "value" not in change:
             raise InputFault("required key not provided", (number, "value"))
         check_name(name)
-        spec = change["value"]
-        stored_spec = {key: value for key, value in spec.items() if key != "options"}
+        spec, fill = change["value"]
         before = row["attributes"].get(name)
         if before is not None and before["type"] != spec["type"]:
             message = (
                 f"Type update is not available yet. Changing {before['type']} to {spec['type']}"
             )
             raise MetricFault(400, f"{message} for attribute {name} of resource {row['name']}")
-        if stored_spec != before:
-            fills[name] = fill_of(name, spec, now_ns)
-        specs[name] = stored_spec
+        if spec != before:
+            fills[name] = fill_of(name, spec, fill, now_ns)
+        specs[name] = spec
     if len(specs) > ATTRIBUTES_MAX:
         raise MetricFault(400, f"A resource type can have at most {ATTRIBUTES_MAX} attributes")
     return specs, fills
 
 
-def apply_fills(row: Row, fills: Row, old_attributes: Row) -> Row:
+def apply_fills(
+    stored: AttributeValues, fills: AttributeValues, old_attributes: Collection[str]
+) -> AttributeValues:
     """Return a resource's attribute values, with missing ones taken from `fills`.
 
     If a filled attribute is not in `old_attributes`, the resource may still hold a value from an
     earlier attribute of the same name that was removed. That value is discarded first.
     """
-    values = dict(row["attributes"])
+    values = dict(stored)
     for name, fill in fills.items():
         if name not in old_attributes:
             values.pop(name, None)
@@ -145,11 +153,11 @@ class ResourceTypes:
             Route("GET", "/v1/resource", "list resource type", self.collection_urls),
         ]
 
-    async def _all(self) -> list[Row]:
+    async def _all(self) -> list[ResourceTypeRow]:
         async with self._database.read() as db:
             return await rows.fetch_all(db, sa.select(TYPES).order_by(TYPES.c.name))
 
-    async def index(self, call: ApiRequest) -> list[dict[str, Any]]:
+    async def index(self, call: ApiRequest) -> list[JsonObject]:
         """List all resource types."""
         call.allow()
         return [render_resource_type(row) for row in await self._all()]
@@ -162,7 +170,8 @@ class ResourceTypes:
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create a resource type."""
         call.allow()
-        row = {"attributes": {}, **CREATE_BODY(body_of(call), ())}
+        body = typed_fields(CreateBody)(body_of(call), ())
+        row: ResourceTypeRow = {"name": body["name"], "attributes": body.get("attributes", {})}
         if "/" in row["name"]:
             raise invalid_value("'/' is not supported in resource type", ("name",))
         async with self._database.write() as db:
@@ -172,13 +181,13 @@ class ResourceTypes:
         headers = (("Location", call.url("v1", "resource_type", row["name"])),)
         return ApiResponse(render_resource_type(row), headers=headers)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Return one resource type."""
         call.allow()
         async with self._database.read() as db:
             return render_resource_type(await require_type(db, call.variables["name"]))
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Add, change or remove attributes of a resource type.
 
         The fill values are first written to existing resources in batches. Clients do not see a new
@@ -189,7 +198,7 @@ class ResourceTypes:
         name = call.variables["name"]
         async with self._database.read() as db:
             row = await require_type(db, name)
-        changes = PATCH_BODY(body_of(call, PATCH_TYPE), ())
+        changes: list[PatchOperation] = PATCH_BODY(body_of(call, PATCH_TYPE), ())
         if name == GENERIC:
             raise MetricFault(400, "Resource type generic cannot have custom attributes")
         started_us = self._service.now_us()
@@ -211,8 +220,8 @@ class ResourceTypes:
     @staticmethod
     async def _fill(
         db: Connection,
-        kind: Row,
-        fills: Row,
+        kind: ResourceTypeRow,
+        fills: AttributeValues,
         *,
         after: tuple[str, int] = ("", 0),
         since_us: int | None = None,
@@ -233,20 +242,13 @@ class ResourceTypes:
             statement = statement.where(key > sa.tuple_(*after)).limit(BATCH_SIZE)
         else:
             statement = statement.where(RESOURCES.c.revision_start_us >= since_us)
-        revision_rows = await rows.fetch_all(db, statement)
-        for row in revision_rows:
-            values = apply_fills(row, fills, kind["attributes"])
-            if values != row["attributes"]:
-                this_revision = (
-                    RESOURCES.c.id == row["id"],
-                    RESOURCES.c.revision == row["revision"],
-                )
+        revisions = await rows.fetch_tuples(db, statement)
+        for resource_id, revision, stored in revisions:
+            values = apply_fills(stored, fills, kind["attributes"])
+            if values != stored:
+                this_revision = RESOURCES.c.id == resource_id, RESOURCES.c.revision == revision
                 await rows.update_where(db, RESOURCES, {"attributes": values}, *this_revision)
-        return (
-            (revision_rows[-1]["id"], revision_rows[-1]["revision"])
-            if len(revision_rows) == BATCH_SIZE
-            else None
-        )
+        return (revisions[-1][0], revisions[-1][1]) if len(revisions) == BATCH_SIZE else None
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a resource type that no resource uses."""

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any
+from typing import Any, Final, Literal, TypedDict
 
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import attributes, creator, metrics, paging
-from meterd.metrics.attributes import Spec
 from meterd.metrics.fault import MetricFault
 from meterd.metrics.paging import Page
 from meterd.metrics.resource_id import id_validator, resource_id
@@ -22,27 +21,48 @@ from meterd.metrics.search import Field, FieldOf, as_number, as_text
 from meterd.metrics.times import format_timestamp
 from meterd.metrics.validators import Check, Path, fields, identifier, optional, span, text
 from meterd.service import Service
+from meterd.tables.metric import (
+    AttributeSpec,
+    AttributeValues,
+    CreatorColumns,
+    MetricRow,
+    ResourceRow,
+    ResourceTypeRow,
+)
 
+METRICS = tables.metric
 RESOURCES = tables.resource
 TYPES = tables.resource_type
 
 CURRENT = RESOURCES.c.revision_end_us.is_(None)
-TIME_COLUMNS = {
+TimeColumn = Literal["started_us", "ended_us", "revision_start_us", "revision_end_us"]
+TIME_COLUMNS: Mapping[str, TimeColumn] = {
     "started_at": "started_us",
     "ended_at": "ended_us",
     "revision_start": "revision_start_us",
     "revision_end": "revision_end_us",
 }
-STRING_COLUMNS = ("type", "user_id", "project_id", "original_resource_id")
+STRING_COLUMNS: Final = ("type", "user_id", "project_id", "original_resource_id")
 SORTS = ("revision_start:asc", "started_at:asc")
-COLUMNS = frozenset({"user_id", "project_id", "started_us", "ended_us", "attributes"})
+
+
+class ResourceValues(TypedDict, total=False):
+    """The values that create or update a resource. An update keeps the omitted values."""
+
+    id: tuple[str, str]  # The client's ID and the UUID derived from it. Only for a new resource.
+    user_id: str | None
+    project_id: str | None
+    started_us: int
+    ended_us: int | None
+    attributes: AttributeValues
+    metrics: metrics.MetricSpecs
 
 
 def _lifespan(value: Any, path: Path = ()) -> int:
     return int(span(value, path)) // 1000
 
 
-def _attribute(spec: Spec, name: str, now_ns: int) -> Field:
+def _attribute(spec: AttributeSpec, name: str, now_ns: int) -> Field:
     json_value = RESOURCES.c.attributes[name]
     kind = spec["type"]
     if kind == "number":
@@ -54,7 +74,7 @@ def _attribute(spec: Spec, name: str, now_ns: int) -> Field:
     return Field(json_value.as_string(), identifier if kind == "uuid" else as_text, is_text=True)
 
 
-def fields_of(kind: Row, caller: str, now_ns: int) -> FieldOf:
+def fields_of(kind: ResourceTypeRow, caller: str, now_ns: int) -> FieldOf:
     """Return a function that maps a field name to its Field, for one resource type.
 
     Searching, sorting and grouping use it. `caller` is the caller's `user:project` string, which is
@@ -86,20 +106,20 @@ def fields_of(kind: Row, caller: str, now_ns: int) -> FieldOf:
     return field_of
 
 
-def of_type(kind: Row) -> sa.ColumnElement[bool]:
+def of_type(kind: ResourceTypeRow) -> sa.ColumnElement[bool]:
     """Return the condition for a type's resources. The generic type matches all."""
     return sa.true() if kind["name"] == GENERIC else RESOURCES.c.type == kind["name"]
 
 
-async def current(db: Connection, kind: Row, resource_id: str) -> Row | None:
+async def current(db: Connection, kind: ResourceTypeRow, resource_id: str) -> ResourceRow | None:
     """Return a resource's current revision, or None."""
     match = (RESOURCES.c.id == resource_id, CURRENT, of_type(kind))
     return await rows.fetch_one(db, sa.select(RESOURCES).where(*match))
 
 
-async def by_ids(db: Connection, resource_ids: Sequence[str]) -> list[Row]:
+async def by_ids(db: Connection, resource_ids: Sequence[str]) -> list[ResourceRow]:
     """Return the current revisions of resources of any type."""
-    resource_rows: list[Row] = []
+    resource_rows: list[ResourceRow] = []
     for at in range(0, len(resource_ids), metrics.BATCH_SIZE):
         in_batch = RESOURCES.c.id.in_(resource_ids[at : at + metrics.BATCH_SIZE])
         resource_rows += await rows.fetch_all(db, sa.select(RESOURCES).where(CURRENT, in_batch))
@@ -111,7 +131,7 @@ def no_such_resource(name: str) -> MetricFault:
     return MetricFault(404, f"Resource {name} does not exist")
 
 
-async def load_from_path(db: Connection, call: ApiRequest) -> tuple[Row, Row]:
+async def load_from_path(db: Connection, call: ApiRequest) -> tuple[ResourceTypeRow, ResourceRow]:
     """Return the type and resource in the path, or raise Fault 404. Policy is not checked here."""
     kind = await require_type(db, call.variables["type"])
     name = call.variables["id"]
@@ -125,13 +145,13 @@ async def load_from_path(db: Connection, call: ApiRequest) -> tuple[Row, Row]:
     return kind, resource_row
 
 
-def marker_of(row: Mapping[str, Any], *, history: bool) -> str:
+def marker_of(row: ResourceRow, *, history: bool) -> str:
     """Return a row's pagination marker: its ID, or `ID@REVISION` in a history listing.
 
     REVISION is -1 for a resource's current revision.
     """
     revision = -1 if row["revision_end_us"] is None else row["revision"]
-    return f"{row['id']}@{revision}" if history else str(row["id"])
+    return f"{row['id']}@{revision}" if history else row["id"]
 
 
 async def list_page(
@@ -141,7 +161,7 @@ async def list_page(
     page: Page,
     *,
     history: bool = False,
-) -> list[Row]:
+) -> list[ResourceRow]:
     """Return a page of resources, or raise Fault 400 for a bad sort key or marker."""
 
     def column_of(name: str) -> sa.ColumnElement[Any]:
@@ -177,18 +197,19 @@ async def list_page(
 
 
 def render_resource(
-    row: Row,
-    specs: Mapping[str, Spec],
-    metric_rows: Sequence[Row] | None,
+    row: ResourceRow,
+    specs: Mapping[str, AttributeSpec],
+    metric_rows: Sequence[MetricRow] | None,
     only: Collection[str] = (),
-) -> dict[str, Any]:
+) -> JsonObject:
     """Render a resource, with its metrics if given. `only` restricts the attributes."""
-    body = {
+    body: JsonObject = {
         **attributes.render_attributes(specs, row["attributes"]),
-        **{name: row[name] for name in ("id", *STRING_COLUMNS)},
+        "id": row["id"],
+        **{name: row[name] for name in STRING_COLUMNS},
         **creator.creator_fields(row),
         **{
-            name: None if row[column] is None else format_timestamp(row[column])
+            name: None if (time_us := row[column]) is None else format_timestamp(time_us)
             for name, column in TIME_COLUMNS.items()
         },
     }
@@ -199,12 +220,12 @@ def render_resource(
 
 async def render_resources(
     db: Connection,
-    kind: Row,
-    resource_rows: Sequence[Row],
+    kind: ResourceTypeRow,
+    resource_rows: Sequence[ResourceRow],
     *,
     details: bool = False,
     only: Collection[str] = (),
-) -> list[dict[str, Any]]:
+) -> list[JsonObject]:
     """Render resources with their metrics.
 
     With `details`, each includes the attributes of its own type.
@@ -225,7 +246,7 @@ async def render_resources(
     ]
 
 
-def policy_target(row: Row) -> dict[str, Any]:
+def policy_target(row: ResourceRow) -> JsonObject:
     """Return the attributes that access rules check: a resource's creator, project and type."""
     return {
         **creator.creator_fields(row),
@@ -234,13 +255,15 @@ def policy_target(row: Row) -> dict[str, Any]:
     }
 
 
-def body_parser(kind: Row, now_ns: int, id_check: Check | None = None) -> Callable[[Any], Row]:
+def body_parser(
+    kind: ResourceTypeRow, now_ns: int, id_check: Check | None = None
+) -> Callable[[Any], ResourceValues]:
     """Return a parser that converts a resource request body to column values and `metrics`.
 
     For a create request, pass the ID validator as `id_check`. The body must then contain `id` and
     all required attributes of the type.
     """
-    specs: Mapping[str, Spec] = kind["attributes"]
+    specs: Mapping[str, AttributeSpec] = kind["attributes"]
     timestamp = attributes.instant(now_ns)
     validators: dict[str, Check] = {
         **{name: attributes.validator_for(spec, now_ns) for name, spec in specs.items()},
@@ -256,25 +279,31 @@ def body_parser(kind: Row, now_ns: int, id_check: Check | None = None) -> Callab
         required = ["id", *(name for name, spec in specs.items() if spec["required"])]
     check = fields(validators, required)
 
-    def read(body: Any) -> Row:
+    def read(body: Any) -> ResourceValues:
         parsed = check(body, ())
-        columns = {name: value for name, value in parsed.items() if name not in specs}
+        parsed["attributes"] = {name: parsed.pop(name) for name in list(parsed) if name in specs}
         for name in ("started_at", "ended_at"):
-            if name in columns:
-                columns[TIME_COLUMNS[name]] = columns.pop(name)
-        columns["attributes"] = {name: parsed[name] for name in parsed if name in specs}
-        return columns
+            if name in parsed:
+                parsed[TIME_COLUMNS[name]] = parsed.pop(name)
+        values: ResourceValues = parsed
+        return values
 
     return read
 
 
-def check_times(row: Row) -> None:
+def check_times(row: ResourceRow) -> None:
     """Raise Fault 400 if a resource ends before it starts."""
     if row["ended_us"] is not None and row["started_us"] > row["ended_us"]:
         raise MetricFault(400, "Start timestamp cannot be after end timestamp")
 
 
-async def create(service: Service, db: Connection, kind: Row, created_by: Row, values: Row) -> Row:
+async def create(
+    service: Service,
+    db: Connection,
+    type_name: str,
+    created_by: CreatorColumns,
+    values: ResourceValues,
+) -> ResourceRow:
     """Create a resource with its metrics.
 
     Raises:
@@ -282,19 +311,19 @@ async def create(service: Service, db: Connection, kind: Row, created_by: Row, v
     """
     original, resource_id = values["id"]
     now_us = service.now_us()
-    row = {
+    row: ResourceRow = {
         **created_by,
         "id": resource_id,
         "original_resource_id": original,
         "revision": 1,
         "revision_start_us": now_us,
         "revision_end_us": None,
-        "type": kind["name"],
+        "type": type_name,
         "user_id": values.get("user_id"),
         "project_id": values.get("project_id"),
         "started_us": values.get("started_us", now_us),
         "ended_us": values.get("ended_us"),
-        "attributes": values["attributes"],
+        "attributes": values.get("attributes", {}),
     }
     check_times(row)
     if await rows.count(db, RESOURCES, RESOURCES.c.id == resource_id):
@@ -304,11 +333,17 @@ async def create(service: Service, db: Connection, kind: Row, created_by: Row, v
     return row
 
 
-async def change(service: Service, db: Connection, row: Row, changes: Row) -> Row:
+async def change(
+    service: Service, db: Connection, row: ResourceRow, changes: ResourceValues
+) -> ResourceRow:
     """Update a resource, adding a revision if anything but its metrics changes."""
-    new = {name: value for name, value in changes.items() if name in COLUMNS}
-    new["attributes"] = row["attributes"] | changes["attributes"]
-    changed = row | new
+    changed = row | {
+        "user_id": changes.get("user_id", row["user_id"]),
+        "project_id": changes.get("project_id", row["project_id"]),
+        "started_us": changes.get("started_us", row["started_us"]),
+        "ended_us": changes.get("ended_us", row["ended_us"]),
+        "attributes": row["attributes"] | changes.get("attributes", {}),
+    }
     if changed != row:
         check_times(changed)
         now_us = max(service.now_us(), row["revision_start_us"] + 1)
@@ -317,29 +352,29 @@ async def change(service: Service, db: Connection, row: Row, changes: Row) -> Ro
         changed |= {"revision": row["revision"] + 1, "revision_start_us": now_us}
         await rows.insert(db, RESOURCES, changed)
     if "metrics" in changes:
-        detached = {"resource_id": None}
-        table = tables.metric
-        await rows.update_where(db, table, detached, table.c.resource_id == row["id"])
+        attached = METRICS.c.resource_id == row["id"]
+        await rows.update_where(db, METRICS, {"resource_id": None}, attached)
         await metrics.attach(service, db, changed, changes["metrics"])
     return changed
 
 
-async def archive_under_new_id(service: Service, db: Connection, row: Row) -> None:
+async def archive_under_new_id(service: Service, db: Connection, row: ResourceRow) -> None:
     """End a resource and move it, with its history and metrics, to a new ID.
 
     The original ID is then free for a new resource.
     """
     if row["ended_us"] is None:
         ended_us = max(service.now_us(), row["started_us"])
-        await change(service, db, row, {"ended_us": ended_us, "attributes": {}})
+        await change(service, db, row, {"ended_us": ended_us})
     archive_id = service.new_id()
-    for table, column in ((tables.metric, "resource_id"), (RESOURCES, "id")):
-        await rows.update_where(db, table, {column: archive_id}, table.c[column] == row["id"])
+    attached = METRICS.c.resource_id == row["id"]
+    await rows.update_where(db, METRICS, {"resource_id": archive_id}, attached)
+    await rows.update_where(db, RESOURCES, {"id": archive_id}, RESOURCES.c.id == row["id"])
 
 
 async def delete(db: Connection, resource_ids: Sequence[str]) -> list[str]:
     """Delete resources with their history and metric rows; return the metric IDs."""
     metrics_by_resource = await metrics.of_resources(db, resource_ids)
-    for table, column in ((tables.metric, "resource_id"), (RESOURCES, "id")):
-        await rows.delete(db, table, table.c[column].in_(resource_ids))
+    await rows.delete(db, METRICS, METRICS.c.resource_id.in_(resource_ids))
+    await rows.delete(db, RESOURCES, RESOURCES.c.id.in_(resource_ids))
     return [row["id"] for metric_rows in metrics_by_resource.values() for row in metric_rows]

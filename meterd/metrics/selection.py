@@ -11,7 +11,6 @@ import sqlalchemy as sa
 
 from core.api.call import ApiRequest
 from core.sql.database import Connection
-from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import filter_parser, metrics, paging, resource_history, resources
 from meterd.metrics.creator import creator_of, visible
@@ -22,6 +21,7 @@ from meterd.metrics.reading import MeasuresQuery, ReferencedMetric
 from meterd.metrics.resource_types import require_type
 from meterd.metrics.search import FieldOf, Search
 from meterd.service import Service
+from meterd.tables.metric import ArchivePolicyRow, MetricRow, ResourceRow, ResourceTypeRow
 
 RESOURCES = tables.resource
 RESOURCES_MAX = METRICS_MAX = 2000
@@ -35,11 +35,11 @@ SEARCH_ONLY_FIELDS = frozenset(
 class SelectedMetrics(NamedTuple):
     """Selected metrics by ID, their policies by name and their resources by ID."""
 
-    metrics: dict[str, Row]
-    policies: dict[str, Row]
-    resources: dict[str, Row]
+    metrics: dict[str, MetricRow]
+    policies: dict[str, ArchivePolicyRow]
+    resources: dict[str, ResourceRow]
 
-    def policy_of(self, metric: Row) -> Row:
+    def policy_of(self, metric: MetricRow) -> ArchivePolicyRow:
         """Return the archive policy of one of the metrics."""
         return self.policies[metric["archive_policy_name"]]
 
@@ -54,7 +54,8 @@ async def by_ids(service: Service, call: ApiRequest, names: Sequence[str]) -> Se
         owners = sorted({row["resource_id"] for row in metric_rows if row["resource_id"]})
         resources_by_id = {row["id"]: row for row in await resources.by_ids(db, owners)}
         for row in metric_rows:
-            call.allow(None, metrics.policy_target(row, resources_by_id.get(row["resource_id"])))
+            owner = resources_by_id.get(row["resource_id"] or "")
+            call.allow(None, metrics.policy_target(row, owner))
         policies = await metrics.policies_of(db, metric_rows)
     return SelectedMetrics({row["id"]: row for row in metric_rows}, policies, resources_by_id)
 
@@ -67,7 +68,7 @@ async def search_resources(
     groups: Sequence[str],
     *,
     during: MeasuresQuery | None = None,
-) -> tuple[Row, list[Row]]:
+) -> tuple[ResourceTypeRow, list[ResourceRow]]:
     """Return a resource type's row and the visible resources that match the search `tree`.
 
     Resources are sorted by the attributes in `groups`. If `during` is set, the result has every
@@ -104,7 +105,7 @@ async def search_resources(
 
 
 async def referenced_metrics(
-    db: Connection, resource_rows: Sequence[Row], references: Sequence[Reference]
+    db: Connection, resource_rows: Sequence[ResourceRow], references: Sequence[Reference]
 ) -> dict[str, list[ReferencedMetric]]:
     """Return the metrics whose names match the references, by resource ID.
 
@@ -118,7 +119,7 @@ async def referenced_metrics(
         metric_row for metric_rows in metrics_by_resource.values() for metric_row in metric_rows
     ]
     policies = await metrics.policies_of(db, all_metrics)
-    names = {metric_row["name"] for metric_row in all_metrics}
+    names = {metric_row["name"] or "" for metric_row in all_metrics}
     names_by_pattern: dict[str, frozenset[str]] = {}
     for pattern, _ in references:
         names_by_pattern[pattern] = frozenset(filter_names(names, pattern))

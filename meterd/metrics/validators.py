@@ -2,14 +2,16 @@
 
 Each validator returns the normalised value or raises an error that includes the path of the value.
 The messages match those that Gnocchi's clients and tests expect ("extra keys not allowed",
-"required key not provided").
+"required key not provided"). Gnocchi's errors also list the path as an array, which the faults of
+`core.api.validation` do not provide.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Mapping
-from typing import Any
+from functools import cache
+from typing import Any, NotRequired, TypeVar, get_args, get_origin, get_type_hints
 from uuid import UUID
 
 import msgspec
@@ -19,6 +21,7 @@ from core.api.fault import Fault
 from meterd.metrics.fault import InputFault, MetricFault, invalid_value
 from meterd.metrics.times import parse_timespan
 
+T = TypeVar("T")
 Path = tuple[Any, ...]
 Check = Callable[[Any, Path], Any]
 
@@ -43,9 +46,7 @@ def body_of(call: ApiRequest, kind: str = JSON_TYPE) -> Any:
         raise MetricFault(400, description) from None
 
 
-def fields(
-    attributes: Mapping[str, Check], required: Collection[str] = (), *, min_items: int = 0
-) -> Check:
+def fields(attributes: Mapping[str, Check], required: Collection[str] = ()) -> Check:
     """Return a validator for an object with a fixed set of attributes."""
 
     def check(value: Any, path: Path = ()) -> dict[str, Any]:
@@ -57,11 +58,36 @@ def fields(
         for name in required:
             if name not in value:
                 raise InputFault("required key not provided", (*path, name))
-        if len(value) < min_items:
-            raise invalid_value(f"length of value must be at least {min_items}", path)
         return {name: attributes[name](item, (*path, name)) for name, item in value.items()}
 
     return check
+
+
+def typed_fields(body_type: type[T], **overrides: Check) -> Callable[[Any, Path], T]:
+    """Return the validator for a TypedDict whose fields are `Annotated[result type, validator]`.
+
+    `overrides` replaces the validators of some fields.
+    """
+    cache_key: type = body_type  # mypy does not accept `type[T]` as hashable.
+    validators, required = _declared_fields(cache_key)
+    return fields(validators | overrides, required)
+
+
+@cache
+def _declared_fields(body_type: type) -> tuple[dict[str, Check], list[str]]:
+    hints = get_type_hints(body_type, include_extras=True)
+    required = [name for name, hint in hints.items() if get_origin(hint) is not NotRequired]
+    validators = {
+        name: get_args(hint if name in required else get_args(hint)[0])[-1]
+        for name, hint in hints.items()
+    }
+    return validators, required
+
+
+def unchecked(value: Any, path: Path = ()) -> Any:
+    """Accept any value, for a field that the handler parses later."""
+    del path
+    return value
 
 
 def mapping(key: Check, inner: Check, max_items: int) -> Check:

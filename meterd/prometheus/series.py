@@ -12,7 +12,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Generic, NamedTuple, TypedDict, TypeVar
 
 import msgspec
 import sqlalchemy as sa
@@ -21,12 +21,13 @@ from core.auth.service_token import SERVICE
 from core.cooperative_yield import iterate_cooperatively, yield_to_others
 from core.sql import rows
 from core.sql.database import Connection, Database
-from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import metrics
 from meterd.promql.errors import BAD_DATA, QueryError
 from meterd.promql.pattern import compile_pattern
 from meterd.service import Service
+from meterd.tables.metric import AttributeValues
+from meterd.tables.series import SeriesRow
 
 SERIES, METRICS, RESOURCES = tables.series, tables.metric, tables.resource
 NAME = "__name__"
@@ -156,7 +157,7 @@ async def purge_expired(service: Service) -> int:
     return len(names)
 
 
-def _row(service: Service, project_id: str, digest: str, labels: Labels) -> Row:
+def _row(service: Service, project_id: str, digest: str, labels: Labels) -> SeriesRow:
     now_us = service.now_us()
     return {
         "id": service.new_id(),
@@ -179,8 +180,8 @@ async def _load_series(
             SERIES.c.project_id == project_id, in_batch
         )
         entries |= {
-            row["digest"]: CachedSeries(row["id"], row["seen_us"] + LAST_SEEN_REFRESH_US)
-            for row in await rows.fetch_all(db, statement)
+            digest: CachedSeries(series_id, seen_us + LAST_SEEN_REFRESH_US)
+            for digest, series_id, seen_us in await rows.fetch_tuples(db, statement)
         }
     return entries
 
@@ -188,17 +189,45 @@ async def _load_series(
 Matcher = tuple[str, str, str]  # Label, operator and value.
 
 
-class Source(NamedTuple):
+class Candidate(TypedDict):
+    """A series or a metric that may match a selector."""
+
+    id: str
+    row_id: str  # The ID that distinguishes two candidates with the same labels.
+    project_id: str | None
+
+
+class WrittenCandidate(Candidate):
+    """A series that a client wrote."""
+
+    labels: Labels
+
+
+class CloudCandidate(Candidate):
+    """A metric joined with its resource."""
+
+    name: str
+    unit: str | None
+    user_id: str | None
+    original_resource_id: str
+    attributes: AttributeValues
+
+
+C = TypeVar("C", bound=Candidate)
+
+
+class Source(NamedTuple, Generic[C]):
     """The SQL queries that list one kind of series: client-written, or the cloud's metrics.
 
     `ids` selects the IDs of the candidates. `rows` is then filtered by `key` to fetch one batch at
     a time, at a cost that does not grow with the table. `read` converts a row to a Series.
     """
 
-    ids: sa.Select[Any]
-    rows: sa.Select[Any]
+    ids: sa.Select[str]
+    rows: sa.Select[*tuple[Any, ...]]
+    row_type: type[C]
     key: sa.ColumnElement[str]
-    read: Callable[[Row], Series]
+    read: Callable[[C], Series]
     # Projects whose rows are visible, unless the caller can see all projects.
     projects: Collection[str]
 
@@ -263,16 +292,16 @@ async def find_matching(
     matches: list[Series] = []
     # Store hashes, because this many label sets would burden the garbage collector.
     seen_hashes = set[int]()
-    for source in (
-        _remote_write_source(scope, name, resource_labels),
-        _cloud_source(scope, name, resource_labels),
-    ):
+
+    async def search(source: Source[C]) -> None:
         async with database.read() as db:
-            ids = [row["id"] for row in await rows.fetch_all(db, source.ids.order_by(source.key))]
+            ids = await rows.fetch_values(db, source.ids.order_by(source.key))
         for at in range(0, len(ids), BATCH_SIZE):
             batch_query = source.rows.where(source.key.in_(ids[at : at + BATCH_SIZE]))
             async with database.read() as db:
-                batch_rows = await rows.fetch_all(db, batch_query.order_by(source.key))
+                batch_rows = await rows.fetch_as(
+                    db, source.row_type, batch_query.order_by(source.key)
+                )
             async for row in iterate_cooperatively(
                 batch_rows, max(1, 2 * BATCH_SIZE // (1 + len(matchers)))
             ):
@@ -290,10 +319,15 @@ async def find_matching(
                 text = f"a selector matches more than {MATCHED_MAX} series: add more label matchers"
                 raise QueryError(text)
             await yield_to_others()
+
+    await search(_remote_write_source(scope, name, resource_labels))
+    await search(_cloud_source(scope, name, resource_labels))
     return matches
 
 
-def _remote_write_source(scope: TenantScope, name: str | None, resource_labels: Labels) -> Source:
+def _remote_write_source(
+    scope: TenantScope, name: str | None, resource_labels: Labels
+) -> Source[WrittenCandidate]:
     visible_projects = {scope.project_id} | ({SERVICE.project_id} if scope.all_projects else set())
     ids = sa.select(SERIES.c.id).where(SERIES.c.project_id.in_(visible_projects))
     if name is not None:
@@ -304,21 +338,31 @@ def _remote_write_source(scope: TenantScope, name: str | None, resource_labels: 
     columns = SERIES.c.id, SERIES.c.id.label("row_id"), SERIES.c.project_id, SERIES.c.labels
     row_query = sa.select(*columns)
     return Source(
-        ids, row_query, SERIES.c.id, lambda row: Series(row["id"], row["labels"]), visible_projects
+        ids,
+        row_query,
+        WrittenCandidate,
+        SERIES.c.id,
+        lambda row: Series(row["id"], row["labels"]),
+        visible_projects,
     )
 
 
-def _cloud_source(scope: TenantScope, name: str | None, resource_labels: Labels) -> Source:
+def _cloud_source(
+    scope: TenantScope, name: str | None, resource_labels: Labels
+) -> Source[CloudCandidate]:
     current_revision = (RESOURCES.c.id == METRICS.c.resource_id) & RESOURCES.c.revision_end_us.is_(
         None
     )
-    columns: list[sa.ColumnElement[Any]] = [METRICS.c.id, METRICS.c.name, METRICS.c.unit]
-    columns.append(RESOURCES.c.id.label("row_id"))
-    columns += [
-        RESOURCES.c[column_name]
-        for column_name in ("project_id", "user_id", "original_resource_id", "attributes")
-    ]
-    row_query = sa.select(*columns).join(RESOURCES, current_revision)
+    row_query = sa.select(
+        METRICS.c.id,
+        METRICS.c.name,
+        METRICS.c.unit,
+        RESOURCES.c.id.label("row_id"),
+        RESOURCES.c.project_id,
+        RESOURCES.c.user_id,
+        RESOURCES.c.original_resource_id,
+        RESOURCES.c.attributes,
+    ).join(RESOURCES, current_revision)
     ids = (
         sa.select(METRICS.c.id).join(RESOURCES, current_revision).where(METRICS.c.name.is_not(None))
     )
@@ -338,7 +382,7 @@ def _cloud_source(scope: TenantScope, name: str | None, resource_labels: Labels)
         ids = ids.where(
             (resource == resource_labels["instance"]) | (server == resource_labels["instance"])
         )
-    return Source(ids, row_query, METRICS.c.id, _cloud_series, {scope.project_id})
+    return Source(ids, row_query, CloudCandidate, METRICS.c.id, _cloud_series, {scope.project_id})
 
 
 def name_of(meter: str) -> str:
@@ -346,18 +390,18 @@ def name_of(meter: str) -> str:
     return CLOUD_PREFIX + INVALID_CHARACTER.sub("_", meter)
 
 
-def _cloud_series(row: Row) -> Series:
+def _cloud_series(row: CloudCandidate) -> Series:
     return Series(row["id"], _labels(row))
 
 
-def _labels(row: Row) -> Labels:
+def _labels(row: CloudCandidate) -> Labels:
     """Return the labels that Ceilometer's exporter would give a metric row."""
     parts, attributes = row["name"].split("."), row["attributes"]
     resource, server = row["original_resource_id"], attributes.get("instance_id")
     # Databases format non-string values differently, so a lookup would not find them.
     if not isinstance(server, str):
         server = ""
-    labels: dict[str, Any] = {
+    labels: dict[str, object] = {
         INVALID_START.sub("_", INVALID_CHARACTER.sub("_", parts[0])): parts[2]
         if len(parts) > 2
         else resource,

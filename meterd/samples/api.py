@@ -16,12 +16,12 @@ from core.api.app import ApiConventions, App, Authenticate
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.route import OWN, PUBLIC, Route, RouteTable
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
 from meterd.alarms.alarms import time_text
 from meterd.alarms.api.discovery import Discovery
-from meterd.alarms.attribute import integer
-from meterd.alarms.definition import YEAR_S
+from meterd.alarms.attribute import parse_value
+from meterd.alarms.definition import Duration
 from meterd.alarms.fault import error_response, invalid, not_implemented
 from meterd.alarms.query import Condition
 from meterd.collection.resource_registry import METRICS, RESOURCES
@@ -84,7 +84,7 @@ class Samples:
             Route("GET", "/v2/samples/{sample_id}", "get measures", self.sample),
         ]
 
-    async def capabilities(self, call: ApiRequest) -> dict[str, Any]:
+    async def capabilities(self, call: ApiRequest) -> JsonObject:
         """Return the supported query features."""
         del call
         return CAPABILITIES
@@ -94,17 +94,17 @@ class Samples:
         del call
         raise not_implemented("This API is read-only: send measures to the Metric API instead.")
 
-    async def _rows(self, statement: sa.Select[Any]) -> list[Row]:
+    async def _rows(self, statement: sa.Select[*tuple[Any, ...]]) -> list[view.MeterRow]:
         async with self._service.database.read() as db:
-            return await rows.fetch_all(db, statement)
+            return await rows.fetch_as(db, view.MeterRow, statement)
 
-    async def resources(self, call: ApiRequest) -> list[Row]:
+    async def resources(self, call: ApiRequest) -> list[JsonObject]:
         """List the resources that existed in the time range, with links to their meters."""
         selected = parse_selection(call, "limit", "meter_links")
         links = call.query.boolean("meter_links") is not False
         return await self._resources(call, _active_in_range(selected), limit_of(call), links=links)
 
-    async def resource(self, call: ApiRequest) -> Row:
+    async def resource(self, call: ApiRequest) -> JsonObject:
         """Return one resource by its ID."""
         name = call.variables["resource_id"]
         conditions = [
@@ -117,10 +117,11 @@ class Samples:
 
     async def _resources(
         self, call: ApiRequest, conditions: Sequence[Condition], limit: int, *, links: bool
-    ) -> list[Row]:
+    ) -> list[JsonObject]:
         first = sa.select(RESOURCES.c.id).select_from(JOINED).where(*conditions).distinct()
-        ids = [row["id"] for row in await self._rows(first.order_by(ORDER[0]).limit(limit))]
-        by_name: dict[str, Row] = {}
+        async with self._service.database.read() as db:
+            ids = await rows.fetch_values(db, first.order_by(ORDER[0]).limit(limit))
+        by_name: dict[str, JsonObject] = {}
         statement = METERS.where(*conditions, RESOURCES.c.id.in_(ids)).order_by(*ORDER)
         for row in await self._rows(statement):
             name = row["original_resource_id"]
@@ -137,7 +138,7 @@ class Samples:
                 by_name[name]["links"].append({"rel": row["meter"], "href": href})
         return list(by_name.values())
 
-    async def meters(self, call: ApiRequest) -> list[Row]:
+    async def meters(self, call: ApiRequest) -> list[JsonObject]:
         """List the meters of each resource, or each meter name once if `unique` is set."""
         conditions, limit = (
             _active_in_range(parse_selection(call, "limit", "unique")),
@@ -148,12 +149,18 @@ class Samples:
             return [view.meter(row) for row in meter_rows]
         names = sa.select(METRICS.c.name, METRICS.c.unit).select_from(JOINED).where(*conditions)
         null_owner = dict.fromkeys((*GROUPS, "meter_id"))
+        async with self._service.database.read() as db:
+            units = await rows.fetch_tuples(
+                db, names.distinct().order_by(METRICS.c.name).limit(limit)
+            )
         return [
-            row | null_owner | {"type": view.type_of(row["name"])}
-            for row in await self._rows(names.distinct().order_by(METRICS.c.name).limit(limit))
+            {"name": name, "unit": unit, **null_owner, "type": view.type_of(name or "")}
+            for name, unit in units
         ]
 
-    async def _select_meters(self, call: ApiRequest, selected: Selection) -> dict[str, Row]:
+    async def _select_meters(
+        self, call: ApiRequest, selected: Selection
+    ) -> dict[str, view.MeterRow]:
         """Return the selected meters by metric ID, or raise a 400 fault if too many."""
         statement = METERS.where(*selected.conditions).order_by(*ORDER).limit(METERS_MAX + 1)
         if "name" in call.variables:
@@ -163,7 +170,7 @@ class Samples:
             raise bad_request(f"More than {METERS_MAX} meters match: specify a meter or a project.")
         return {row["metric_id"]: row for row in meter_rows}
 
-    async def _newest(self, call: ApiRequest, selected: Selection, limit: int) -> list[Row]:
+    async def _newest(self, call: ApiRequest, selected: Selection, limit: int) -> list[JsonObject]:
         meters = await self._select_meters(call, selected)
         request = NewestRequest(
             list(meters), selected.start_us * 1000, selected.stop_us * 1000, limit
@@ -171,18 +178,18 @@ class Samples:
         newest_points = await self._service.measures.calculate(NEWEST, request)
         return [view.sample(meters[name], time_ns, value) for time_ns, name, value in newest_points]
 
-    async def samples(self, call: ApiRequest) -> list[Row]:
+    async def samples(self, call: ApiRequest) -> list[JsonObject]:
         """List samples, newest first."""
         return await self._newest(call, parse_selection(call, "limit"), limit_of(call))
 
-    async def legacy_samples(self, call: ApiRequest) -> list[Row]:
+    async def legacy_samples(self, call: ApiRequest) -> list[JsonObject]:
         """List the samples of one meter in the legacy sample format."""
         return [view.legacy_sample(sample) for sample in await self.samples(call)]
 
-    async def sample(self, call: ApiRequest) -> Row:
+    async def sample(self, call: ApiRequest) -> JsonObject:
         """Return one sample. Its ID encodes the metric ID and the timestamp."""
         name, conditions = call.variables["sample_id"], parse_selection(call).conditions
-        parts, matches = SAMPLE.fullmatch(name), list[Row]()
+        parts, matches = SAMPLE.fullmatch(name), list[JsonObject]()
         if parts is not None and (time_us := int(parts[2]) // 1000) < END_US:
             selected = Selection([*conditions, METRICS.c.id == parts[1]], time_us, time_us + 1)
             matches = [
@@ -192,10 +199,10 @@ class Samples:
             ]
         return _first_or_404(call, matches, "Sample", name)
 
-    async def statistics(self, call: ApiRequest) -> list[Row]:
+    async def statistics(self, call: ApiRequest) -> list[JsonObject]:
         """Return the statistics of one meter, by group and period."""
         selected = parse_selection(call, "groupby", "period", "aggregate.func")
-        period_s = integer(0, YEAR_S)("period", call.query.get("period") or "0")
+        period_s = parse_value(Duration, "period", call.query.get("period") or "0")
         group_by, functions = (
             _query_values(call, "groupby", GROUPS),
             _query_values(call, "aggregate.func", view.FUNCTIONS),
@@ -239,7 +246,9 @@ def _query_values(call: ApiRequest, name: str, allowed: Sequence[str]) -> list[s
     return values
 
 
-def _first_or_404(call: ApiRequest, matches: Sequence[Row], kind: str, name: str) -> Row:
+def _first_or_404(
+    call: ApiRequest, matches: Sequence[JsonObject], kind: str, name: str
+) -> JsonObject:
     """Return the first match, or raise Fault 404 if there is none.
 
     An item that the caller may not see gets the same 404 as an item that does not exist.

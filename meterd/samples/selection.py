@@ -6,7 +6,7 @@ The conditions apply to the cloud's own resources and metrics.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
@@ -23,7 +23,7 @@ METADATA = "metadata."
 END_US = (1 << 63) // 1000 - 1
 LIMIT, LIMIT_MAX = 100, 1000
 FIELD_ALIASES = {name: f"{name}_id" for name in ("resource", "project", "user")}
-COLUMNS: dict[str, sa.ColumnElement[str]] = {
+COLUMNS: dict[str, sa.ColumnElement[Any]] = {
     "resource_id": RESOURCES.c.original_resource_id,
     "project_id": RESOURCES.c.project_id,
     "user_id": RESOURCES.c.user_id,

@@ -1,7 +1,4 @@
-"""Meters, samples and statistics in Ceilometer's response format.
-
-A meter is a resource row with the additional keys `metric_id`, `meter` and `unit`.
-"""
+"""Meters, samples and statistics in Ceilometer's response format."""
 
 from __future__ import annotations
 
@@ -9,16 +6,25 @@ import base64
 import math
 from collections.abc import Sequence
 
-from core.sql.rows import Row
+from core.json_types import JsonObject
 from meterd.alarms.alarms import time_text
 from meterd.collection.meters import TRAFFIC, names_of
 from meterd.samples.messages import PointStatistics
 from meterd.samples.selection import SOURCE
+from meterd.tables.metric import ResourceRow
 
 CUMULATIVE = ("disk.device.read.", "disk.device.write.", "network.", "memory.swap.")
 DEFAULT_FUNCTIONS = ("avg", "count", "max", "min", "sum")
 FUNCTIONS = (*DEFAULT_FUNCTIONS, "stddev")
 SECOND_NS = 1_000_000_000
+
+
+class MeterRow(ResourceRow):
+    """A meter: a resource joined with one of its metrics."""
+
+    metric_id: str
+    meter: str
+    unit: str | None
 
 
 def type_of(name: str) -> str:
@@ -28,13 +34,13 @@ def type_of(name: str) -> str:
     return "cumulative" if name == "cpu" or name.startswith(CUMULATIVE) else "gauge"
 
 
-def owner(row: Row) -> Row:
+def owner(row: MeterRow) -> JsonObject:
     """Return the resource, source, project and user fields common to all responses."""
     names = {"resource_id": row["original_resource_id"], "source": SOURCE}
-    return names | {name: row[name] for name in ("project_id", "user_id")}
+    return names | {"project_id": row["project_id"], "user_id": row["user_id"]}
 
 
-def metadata(row: Row) -> Row:
+def metadata(row: MeterRow) -> JsonObject:
     """Return the current attributes of a resource as strings."""
     return {
         name: time_text(value) if name.endswith("_at") and isinstance(value, int) else str(value)
@@ -43,14 +49,14 @@ def metadata(row: Row) -> Row:
     }
 
 
-def meter(row: Row) -> Row:
+def meter(row: MeterRow) -> JsonObject:
     """Format one meter of one resource."""
     name = base64.encodebytes(f"{row['original_resource_id']}+{row['meter']}".encode()).decode()
     fields = {"name": row["meter"], "type": type_of(row["meter"]), "unit": row["unit"]}
     return owner(row) | fields | {"meter_id": name}
 
 
-def sample(row: Row, time_ns: int, value: float) -> Row:
+def sample(row: MeterRow, time_ns: int, value: float) -> JsonObject:
     """Format one point as a sample."""
     meter_fields = {"meter": row["meter"], "type": type_of(row["meter"]), "unit": row["unit"]}
     times = dict.fromkeys(("timestamp", "recorded_at"), time_text(time_ns // 1000))
@@ -62,7 +68,7 @@ def sample(row: Row, time_ns: int, value: float) -> Row:
     return owner(row) | meter_fields | times | sample_fields
 
 
-def legacy_sample(sample_body: Row) -> Row:
+def legacy_sample(sample_body: JsonObject) -> JsonObject:
     """Rename a sample's fields to the legacy names of `/v2/meters/{name}`."""
     names = {name: f"counter_{name}" for name in ("type", "unit", "volume")}
     names |= {"meter": "counter_name", "id": "message_id", "metadata": "resource_metadata"}
@@ -71,7 +77,7 @@ def legacy_sample(sample_body: Row) -> Row:
 
 def statistics(
     stats: PointStatistics, start_ns: int, period_s: int, functions: Sequence[str]
-) -> Row:
+) -> JsonObject:
     """Format the statistics of one period.
 
     If `period_s` is 0, the period runs from the first sample to the last. The functions in
@@ -84,7 +90,9 @@ def statistics(
     span = stats.first_ns, stats.last_ns
     period = (start_ns, start_ns + period_s * SECOND_NS) if period_s else span
     names = "duration_start", "duration_end", "period_start", "period_end"
-    body: Row = {name: time_text(ns // 1000) for name, ns in zip(names, span + period, strict=True)}
+    body: JsonObject = {
+        name: time_text(ns // 1000) for name, ns in zip(names, span + period, strict=True)
+    }
     body |= {"period": period_s, "duration": (span[1] - span[0]) / SECOND_NS}
     body |= {
         name: aggregates[name]

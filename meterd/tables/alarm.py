@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
@@ -11,12 +11,54 @@ from core.sql.table import Id, Indexed, Name, Text, column, define_table, refere
 from meterd.tables.metadata import metadata
 
 
-class AlarmRow(TypedDict):
-    """A row of `meter_alarm`."""
+class EventCondition(TypedDict):
+    """A comparison of an event's field or trait with a value."""
 
-    # `actions` maps each state to a list of URLs. `due_us` is the time of the next evaluation, or
-    # null
-    # if none is scheduled.
+    field: str
+    op: str
+    value: str
+    type: str  # The type to convert `value` to, or "" to follow the event's value.
+
+
+_Junction = TypedDict("_Junction", {"and": "list[AlarmRule]", "or": "list[AlarmRule]"}, total=False)
+
+
+class AlarmRule(_Junction, total=False):
+    """The rule of an alarm, or a part of a composite rule.
+
+    The alarm type determines the keys: see `meterd.alarms.definition`.
+    """
+
+    type: str  # Stored only for the threshold rules within a composite rule.
+    comparison_operator: str
+    threshold: float
+    aggregation_method: str
+    evaluation_periods: int
+    granularity: int  # In seconds.
+    metric: str
+    metrics: list[str]
+    resource_id: str
+    resource_type: str
+    query: str | list[EventCondition]  # A list in an event rule, otherwise JSON text or PromQL.
+    event_type: str
+    pool_id: str
+    stack_id: str
+    autoscaling_group_id: str
+
+
+class TimeConstraint(TypedDict):
+    """A recurring window in which an alarm is evaluated."""
+
+    name: str
+    description: str
+    start: str  # A cron expression.
+    duration: int  # In seconds.
+    timezone: str  # "" means UTC.
+
+
+class AlarmRow(TypedDict):
+    """An alarm with its definition, state and evaluation schedule."""
+
     id: Id
     project_id: Indexed
     user_id: str
@@ -29,19 +71,19 @@ class AlarmRow(TypedDict):
     state_reason: Text
     state_us: int
     repeat_actions: bool
-    actions: Any
-    rule: Any
-    time_constraints: Any
+    actions: dict[str, list[str]]  # URLs by state.
+    rule: AlarmRule
+    time_constraints: list[TimeConstraint]
     changed_us: int
     evaluated_us: int | None
-    due_us: Annotated[int | None, column(index=True)]
+    due_us: Annotated[int | None, column(index=True)]  # The next evaluation, if scheduled.
 
 
 alarm = define_table("meter_alarm", metadata, AlarmRow)
 
 
 class ChangeRow(TypedDict):
-    """A row of `meter_alarm_change`."""
+    """An entry in an alarm's history."""
 
     id: Id
     alarm_id: Annotated[str, reference("meter_alarm.id")]
@@ -64,7 +106,7 @@ change = define_table(
 
 
 class QuotaRow(TypedDict):
-    """A row of `meter_alarm_quota`."""
+    """A project's limit on alarms, which overrides the default."""
 
     project_id: Id
     alarms_max: int

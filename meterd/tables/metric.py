@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 import sqlalchemy as sa
 
@@ -13,20 +13,41 @@ RESOURCE_NAME_CHARS = 289
 UNIT_CHARS = 31
 
 
+AttributeValues = dict[str, str | int | float | bool | None]  # A date is stored in microseconds.
+
+
+class AttributeSpec(TypedDict):
+    """The definition of one attribute of a resource type; see `meterd.metrics.attributes`."""
+
+    type: str
+    required: bool
+    min_length: NotRequired[int]  # Strings only.
+    max_length: NotRequired[int]
+    min: NotRequired[float | None]  # Numbers only.
+    max: NotRequired[float | None]
+
+
+class CreatorColumns(TypedDict):
+    """The columns that identify the creator of a resource or a metric."""
+
+    creator_user_id: str
+    creator_project_id: str
+
+
 class ArchivePolicyRow(TypedDict):
-    """A row of `meter_archive_policy`."""
+    """An archive policy: the resolutions and aggregation methods of metrics."""
 
     name: Annotated[Name, column(primary_key=True)]
     back_window: int
-    definition: Any  # See `meterd.metrics.archive_policy.Span`.
-    aggregation_methods: Any
+    definition: list[list[int | None]]  # See `meterd.metrics.archive_policy.Span`.
+    aggregation_methods: list[str]
 
 
 archive_policy = define_table("meter_archive_policy", metadata, ArchivePolicyRow)
 
 
 class ArchivePolicyRuleRow(TypedDict):
-    """A row of `meter_archive_policy_rule`."""
+    """A rule that selects the archive policy of new metrics by their name."""
 
     name: Annotated[Name, column(primary_key=True)]
     metric_pattern: Name
@@ -39,39 +60,38 @@ archive_policy_rule = define_table("meter_archive_policy_rule", metadata, Archiv
 
 
 class ResourceTypeRow(TypedDict):
-    """A row of `meter_resource_type`."""
+    """A resource type with the definitions of its attributes."""
 
     name: Annotated[Name, column(primary_key=True)]
-    attributes: Any  # See `meterd.metrics.attributes`.
+    attributes: dict[str, AttributeSpec]
 
 
 resource_type = define_table("meter_resource_type", metadata, ResourceTypeRow)
 
 
 class ResourceRow(TypedDict):
-    """A row of `meter_resource`."""
+    """One revision of a resource. The revision without an end time is the current one."""
 
-    # Each row is one revision of a resource. The revision without an end time is the current one.
     id: Id
     revision: Annotated[int, column(primary_key=True, autoincrement=False)]
     revision_start_us: int
     revision_end_us: int | None
     type: Annotated[Name, column(index=True)]
-    original_resource_id: Annotated[str, column(289)]
+    original_resource_id: Annotated[str, column(RESOURCE_NAME_CHARS)]
     creator_user_id: Name
     creator_project_id: Indexed
     user_id: Name | None
     project_id: Annotated[Name | None, column(index=True)]
     started_us: int
     ended_us: Annotated[int | None, column(index=True)]
-    attributes: Any
+    attributes: AttributeValues
 
 
 resource = define_table("meter_resource", metadata, ResourceRow)
 
 
 class MetricRow(TypedDict):
-    """A row of `meter_metric`."""
+    """A metric. A metric that belongs to a resource always has a name."""
 
     id: Id
     archive_policy_name: Annotated[
@@ -81,7 +101,7 @@ class MetricRow(TypedDict):
     creator_project_id: Indexed
     resource_id: str | None
     name: Name | None
-    unit: Annotated[str | None, column(31)]
+    unit: Annotated[str | None, column(UNIT_CHARS)]
 
 
 metric = define_table(

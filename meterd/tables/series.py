@@ -5,7 +5,7 @@ Points are not stored in SQL: see `meterd.contract`.
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
@@ -14,13 +14,13 @@ from meterd.tables.metadata import metadata
 
 
 class SeriesRow(TypedDict):
-    """A row of `meter_series`."""
+    """A Prometheus series that a client writes to a project."""
 
     id: Id
     project_id: str
     name: Name
     digest: str  # Digest of all labels.
-    labels: Any
+    labels: dict[str, str]
     created_us: int
     seen_us: Annotated[int, column(index=True)]  # Time of the last write, accurate to a day.
 

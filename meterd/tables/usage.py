@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, TypedDict
+from typing import TypedDict
 
 import sqlalchemy as sa
 
@@ -11,11 +11,11 @@ from meterd.tables.metadata import metadata
 
 
 class UsageRow(TypedDict):
-    """A row of `meter_usage`."""
+    """A period in which no billable property of a resource changes.
 
-    # One row covers a period in which no billable property changes. Names are copied as of the
-    # start of
-    # the period, because their owners may be deleted.
+    Names are copied at the start of the period, because their owners may be deleted.
+    """
+
     id: Id
     kind: str  # See `meterd.accounting.billable_resources`.
     resource_id: str
@@ -24,7 +24,7 @@ class UsageRow(TypedDict):
     project_name: Name
     product: Name  # Name of the flavor or volume type.
     quantity: int
-    details: Any
+    details: dict[str, int]  # The sizes of a server's flavor.
     start_us: int
     end_us: int | None  # Null while the period is still open.
 
@@ -40,7 +40,7 @@ usage = define_table(
 
 
 class PeriodicLeaseRow(TypedDict):
-    """A row of `meter_periodic_lease`."""
+    """The time at which a cloud-wide periodic task is next due."""
 
     id: Id
     due_us: int

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Literal
 
 from core.api.body import decode_json
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import any_object
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from meterd.alarms import action, alarms
 from meterd.alarms.api.view import (
     caller_actor,
@@ -19,7 +18,7 @@ from meterd.alarms.api.view import (
     reject_restricted_token,
     restricted_project,
 )
-from meterd.alarms.definition import STATES, parse_alarm
+from meterd.alarms.definition import STATES, AlarmDefinition, parse_alarm
 from meterd.alarms.fault import invalid, not_authorized
 from meterd.alarms.page import page
 from meterd.alarms.query import (
@@ -35,6 +34,7 @@ from meterd.alarms.query import (
 from meterd.alarms.statistics import check_rule
 from meterd.service import Service
 from meterd.settings import shared_settings
+from meterd.tables.alarm import AlarmRow
 
 COLLECTION_PATH = "/v2/alarms"
 ITEM_PATH = COLLECTION_PATH + "/{alarm_id}"
@@ -56,12 +56,12 @@ class Alarms:
         return [
             Route("GET", COLLECTION_PATH, "telemetry:get_alarms", self.index),
             Route(
-                *("POST", COLLECTION_PATH, "telemetry:create_alarm", self.create, 201, any_object),
+                *("POST", COLLECTION_PATH, "telemetry:create_alarm", self.create, 201, JsonObject),
                 body_bytes_max=ALARM_BYTES_MAX,
             ),
             Route("GET", ITEM_PATH, "telemetry:get_alarm", self.show),
             Route(
-                *("PUT", ITEM_PATH, "telemetry:change_alarm", self.replace, 200, any_object),
+                *("PUT", ITEM_PATH, "telemetry:change_alarm", self.replace, 200, JsonObject),
                 body_bytes_max=ALARM_BYTES_MAX,
             ),
             Route("DELETE", ITEM_PATH, "telemetry:delete_alarm", self.delete, 204),
@@ -70,7 +70,7 @@ class Alarms:
             Route("GET", f"{ITEM_PATH}/history", "telemetry:alarm_history", self.history),
         ]
 
-    async def _load_addressed(self, db: Connection, call: ApiRequest) -> Row:
+    async def _load_addressed(self, db: Connection, call: ApiRequest) -> AlarmRow:
         """Return the alarm in the path; raise Fault 404 if missing or another project's."""
         name, project_scope = call.variables["alarm_id"], restricted_project(call)
         row = await rows.by_id(db, alarms.TABLE, name)
@@ -80,7 +80,7 @@ class Alarms:
         call.allow(of={"project_id": row["project_id"], "user_id": row["user_id"]})
         return row
 
-    async def index(self, call: ApiRequest) -> list[Row]:
+    async def index(self, call: ApiRequest) -> list[JsonObject]:
         """List the project's matching alarms. Administrators can request all projects."""
         project = call.identity.project_id
         call.allow(of={"project_id": project})
@@ -122,7 +122,7 @@ class Alarms:
             raise not_authorized("project", project_id)
         return conditions, project_id
 
-    async def _parse_definition(self, call: ApiRequest) -> Row:
+    async def _parse_definition(self, call: ApiRequest) -> AlarmDefinition:
         """Parse the alarm in the body and validate its action URLs, or raise Fault."""
         reject_restricted_token(call)
         definition, webhooks = (
@@ -140,11 +140,10 @@ class Alarms:
         actor = caller_actor(call)
         call.allow(of={"project_id": actor.project_id})
         definition = await self._parse_definition(call)
-        for aspect in ("user", "project"):
-            name, caller = f"{aspect}_id", getattr(actor, f"{aspect}_id")
+        for name, caller in _owner_columns(actor):
             definition[name] = definition[name] or caller
             if definition[name] != caller and restricted_project(call) is not None:
-                raise not_authorized(aspect, definition[name])
+                raise not_authorized(name.removesuffix("_id"), definition[name])
             if not definition[name]:  # The token has domain or system scope.
                 raise bad_request(f"{name} must be set")
         await check_rule(self._service, definition)
@@ -153,23 +152,23 @@ class Alarms:
         headers = (("Location", call.url("v2", "alarms", row["id"])),)
         return ApiResponse(alarms.render_alarm(row), headers=headers)
 
-    async def show(self, call: ApiRequest) -> Row:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Return one alarm."""
         async with self._database.read() as db:
             row = await self._load_addressed(db, call)
-        body: Row = redact_secrets(call, row["project_id"], alarms.render_alarm(row))
+        body: JsonObject = redact_secrets(call, row["project_id"], alarms.render_alarm(row))
         return body
 
-    async def replace(self, call: ApiRequest) -> Row:
+    async def replace(self, call: ApiRequest) -> JsonObject:
         """Replace an alarm's definition. A non-administrator caller becomes its owner."""
         async with self._database.read() as db:
             row = await self._load_addressed(db, call)
         definition, actor = await self._parse_definition(call), caller_actor(call)
-        for name in ("project_id", "user_id"):
+        for name, caller in _owner_columns(actor):
             if restricted_project(call) is None:
                 definition[name] = definition[name] or row[name]
             else:
-                definition[name] = getattr(actor, name)
+                definition[name] = caller
         await check_rule(self._service, definition)
         async with self._database.write() as db:
             row = await self._load_addressed(db, call)
@@ -188,7 +187,7 @@ class Alarms:
     async def state(self, call: ApiRequest) -> str:
         """Return an alarm's state."""
         async with self._database.read() as db:
-            return str((await self._load_addressed(db, call))["state"])
+            return (await self._load_addressed(db, call))["state"]
 
     async def set_state(self, call: ApiRequest) -> str:
         """Set an alarm's state from a JSON string in the body."""
@@ -203,7 +202,7 @@ class Alarms:
             await alarms.set_state(db, self._service, row, state, caller_actor(call))
         return state
 
-    async def history(self, call: ApiRequest) -> list[Row]:
+    async def history(self, call: ApiRequest) -> list[JsonObject]:
         """List an alarm's history, newest first by default."""
         order = parse_sorts(call.query, CHANGE_FIELDS)
         async with self._database.read() as db:
@@ -215,10 +214,14 @@ class Alarms:
             change_rows = await page(
                 db, alarms.CHANGES, conditions, order, CHANGE_FIELDS, **_paging(call)
             )
-        body: list[Row] = redact_secrets(
+        body: list[JsonObject] = redact_secrets(
             call, row["project_id"], [alarms.render_change(change) for change in change_rows]
         )
         return body
+
+
+def _owner_columns(actor: alarms.Actor) -> list[tuple[Literal["user_id", "project_id"], str]]:
+    return [("user_id", actor.user_id), ("project_id", actor.project_id)]
 
 
 def _paging(call: ApiRequest) -> dict[str, Any]:

@@ -2,25 +2,33 @@
 
 from __future__ import annotations
 
+from typing import Annotated, TypedDict
+
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.schema import INTEGER_MAX, any_object
+from core.api.validation import between, length
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
 from meterd.alarms import alarms
-from meterd.alarms.attribute import Attribute, choice, integer, list_of, parse_attributes, string
+from meterd.alarms.attribute import WholeNumber, one_of, parse_attributes
 from meterd.service import Service
 
 COLLECTION_PATH = "/v2/quotas"
-LIMIT = {
-    "resource": Attribute(choice("alarms")),
-    "limit": Attribute(integer(-1, INTEGER_MAX)),
-}
-REQUEST_BODY = {
-    "project_id": Attribute(string(64, 1)),
-    "quotas": Attribute(list_of(lambda name, value: parse_attributes(LIMIT, value, name), 10), []),
-}
+
+
+class QuotaLimit(TypedDict):
+    """The limit on one resource; -1 means unlimited."""
+
+    resource: Annotated[str, one_of("alarms")]
+    limit: Annotated[WholeNumber, between(-1)]
+
+
+class QuotasBody(TypedDict):
+    """The body that sets a project's quota. Each item of `quotas` must be a `QuotaLimit`."""
+
+    project_id: Annotated[str, length(1, 64)]
+    quotas: list[object]
 
 
 class Quotas:
@@ -34,25 +42,26 @@ class Quotas:
         return [
             Route("GET", COLLECTION_PATH, "telemetry:get_quotas", self.show),
             Route(
-                "POST", COLLECTION_PATH, "telemetry:update_quotas", self.replace, 201, any_object
+                "POST", COLLECTION_PATH, "telemetry:update_quotas", self.replace, 201, JsonObject
             ),
             Route("DELETE", project_path, "telemetry:delete_quotas", self.delete, 204),
         ]
 
-    async def show(self, call: ApiRequest) -> Row:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Return the quota of the project in the query, or of the caller's project."""
         project_id = call.query.get("project_id") or call.identity.project_id
         call.allow(of={"project_id": project_id})
         async with self._database.read() as db:
             return _render_quota(project_id, await alarms.alarms_max(db, project_id))
 
-    async def replace(self, call: ApiRequest) -> Row:
+    async def replace(self, call: ApiRequest) -> JsonObject:
         """Set a project's quota."""
         call.allow()
-        params = parse_attributes(REQUEST_BODY, call.body)
+        params = parse_attributes(QuotasBody, call.body, quotas=[])
         if len(params["quotas"]) != 1:
             raise bad_request("quotas must contain exactly one item, for the alarms resource")
-        project_id, limit = params["project_id"], params["quotas"][0]["limit"]
+        project_id = params["project_id"]
+        limit = parse_attributes(QuotaLimit, params["quotas"][0], "quotas")["limit"]
         of_project = alarms.QUOTAS.c.project_id == project_id
         async with self._database.write() as db:
             await rows.delete(db, alarms.QUOTAS, of_project)
@@ -67,5 +76,5 @@ class Quotas:
             await rows.delete(db, alarms.QUOTAS, of_project)
 
 
-def _render_quota(project_id: str, limit: int) -> Row:
+def _render_quota(project_id: str, limit: int) -> JsonObject:
     return {"project_id": project_id, "quotas": [{"resource": "alarms", "limit": limit}]}

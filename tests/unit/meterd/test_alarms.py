@@ -141,7 +141,7 @@ def test_admins_can_list_alarms_of_all_projects(site: TelemetryHarness) -> None:
         (metric_alarm(enabled="bad"), "unambiguous boolean"),
         (metric_alarm(state="bad"), "field/attribute state"),
         (metric_alarm(severity="bad"), "field/attribute severity"),
-        (metric_alarm(ok_actions="http://no.where"), "It should be a list"),
+        (metric_alarm(ok_actions="http://no.where"), "is not of type 'array'"),
         (metric_alarm(ok_actions=["spam://something/ok"]), "Unsupported action spam://"),
         (metric_alarm(ok_actions=["http://10.0.0.1/"]), "not public"),
         (metric_alarm(ok_actions=["http://no.where:22/"]), "the port 22"),
