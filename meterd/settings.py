@@ -126,9 +126,9 @@ def _meters_of(group: Mapping[str, Mapping[str, str]]) -> Check:
 
 
 def _method(value: Any, path: ValuePath) -> str:
-    if value not in archive_policy.METHODS:
+    if not isinstance(value, str) or value not in archive_policy.METHODS:
         raise InputFault(f"unknown aggregation method {str(value)[:80]!r}", path)
-    return str(value)
+    return value
 
 
 class PolicySection(TypedDict):

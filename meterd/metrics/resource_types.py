@@ -42,9 +42,9 @@ BATCH_SIZE = 200
 
 
 def _operation(value: Any, path: tuple[Any, ...]) -> str:
-    if value not in {"add", "remove"}:
+    if not isinstance(value, str) or value not in {"add", "remove"}:
         raise invalid_value("not a valid value", path)
-    return str(value)
+    return value
 
 
 def _attribute(value: Any, path: tuple[Any, ...]) -> str:

@@ -30,6 +30,10 @@ def test_printed_settings_can_be_parsed_again() -> None:
         ("\nmeters: all", "line 2: meters: extra keys not allowed"),
         ("webhooks: {allow: [10.0.0.1/8]}", "line 1: webhooks.allow.0: 10.0.0.1/8 has host bits"),
         ("a: 1\nb: [", "line 2: "),
+        (
+            "archive_policy: {aggregation_methods: [[mean]], definition: []}",
+            "line 1: archive_policy.aggregation_methods.0: unknown aggregation method",
+        ),
         ("servers: {interval: 2026-13-01}", "a value cannot be read: month must be in"),
         ("archive_policy:\n  definition: []", "line 1: archive_policy.aggregation_methods: requ"),
     ],
