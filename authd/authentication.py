@@ -6,8 +6,8 @@ an application credential with access rules is valid only for the requests that 
 
 from __future__ import annotations
 
+from authd.credential import application_credentials
 from authd.service import Service
-from authd.token.tokens import get_access_rules
 from core.api.app import Authenticate
 from core.api.fault import unauthorized
 from core.auth.access_rules import AccessRule, permits
@@ -44,7 +44,7 @@ def authenticator(service: Service, service_type: str, prefix: str) -> Authentic
     async def rules_of(credential: str) -> tuple[AccessRule, ...]:
         if credential not in rules_cache:
             async with service.database.read() as db:
-                rule_rows = await get_access_rules(db, credential)
+                rule_rows = await application_credentials.get_rules(db, credential)
             if len(rules_cache) >= CACHED_CREDENTIALS_MAX:
                 rules_cache.clear()
             rules_cache[credential] = tuple(

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Collection
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
@@ -70,7 +70,7 @@ async def bootstrap(service: Service, plan: BootstrapPlan) -> None:
     async with service.database.write() as db:
         if await _is_bootstrapped(db):
             return
-        await domains.create(db, _project_row(domains.DEFAULT, "Default", "The default domain"))
+        await domains.create(db, domains.new_row(domains.DEFAULT, "Default", "The default domain"))
         role_ids = await _create_roles(service, db)
         admin_id = await _create_user(service, db, plan.admin_name, admin_hash)
         demo_id = await _create_user(service, db, "demo", demo_hash)
@@ -107,11 +107,11 @@ async def add_new_services(service: Service, plan: BootstrapPlan) -> None:
     """
     types_query = sa.select(catalog.service.c.type)
     async with service.database.read() as db:
-        existing_types = set((await db.execute(types_query)).scalars())
+        existing_types = set(await rows.fetch_values(db, types_query))
     if not NEWER_SERVICES - existing_types:
         return
     async with service.database.write() as db:
-        existing_types = set((await db.execute(types_query)).scalars())
+        existing_types = set(await rows.fetch_values(db, types_query))
         for service_type, name, url in _services(plan):
             if service_type in NEWER_SERVICES - existing_types:
                 await _add_service(service, db, plan.region, service_type, name, url)
@@ -129,13 +129,13 @@ async def update_endpoint_address(
     joined = endpoint.join(service, service.c.id == endpoint.c.service_id)
     statement = sa.select(endpoint.c.id, endpoint.c.url, service.c.type).select_from(joined)
     async with identity_service.database.read() as db:
-        endpoint_rows = await rows.fetch_all(
+        endpoints = await rows.fetch_tuples(
             db, statement.where(endpoint.c.region_id == plan.region)
         )
     new_urls = {
-        row["id"]: planned[row["type"]]
-        for row in endpoint_rows
-        if row["type"] in planned and is_at_former_address(row["url"], planned[row["type"]], former)
+        endpoint_id: planned[service_type]
+        for endpoint_id, url, service_type in endpoints
+        if service_type in planned and is_at_former_address(url, planned[service_type], former)
     }
     if new_urls:
         async with identity_service.database.write() as db:
@@ -154,20 +154,8 @@ def is_at_former_address(current: str, planned: str, former: Collection[str]) ->
     return old.path == new.path and old.netloc in former and address_differs
 
 
-def _project_row(project_id: str, name: str, description: str) -> rows.Row:
-    return {
-        "id": project_id,
-        "name": name,
-        "description": description,
-        "enabled": True,
-        "options": {},
-        "extra": {},
-    }
-
-
 async def _add_project(db: Connection, project_id: str, name: str) -> None:
-    hierarchy = {"domain_id": domains.DEFAULT, "parent_id": domains.DEFAULT}
-    await projects.create(db, {**_project_row(project_id, name, ""), **hierarchy})
+    await projects.create(db, projects.new_row(project_id, domains.DEFAULT, name))
 
 
 async def _create_roles(service: Service, db: Connection) -> dict[str, str]:
@@ -196,22 +184,7 @@ async def _create_roles(service: Service, db: Connection) -> dict[str, str]:
 
 async def _create_user(service: Service, db: Connection, name: str, hashed: str) -> str:
     user_id, now_us = service.new_id(), service.now_us()
-    await users.create(
-        db,
-        {
-            "id": user_id,
-            "domain_id": domains.DEFAULT,
-            "name": name,
-            "enabled": True,
-            "default_project_id": None,
-            "options": {},
-            "extra": {},
-            "created_us": now_us,
-            "active_us": now_us,
-            "failed_count": 0,
-            "failed_us": 0,
-        },
-    )
+    await users.create(db, users.new_row(user_id, domains.DEFAULT, name, now_us))
     await users.set_password(db, user_id, hashed, now_us=now_us, self_service=False)
     return user_id
 
@@ -291,7 +264,7 @@ async def _add_service(
         {"id": service_id, "type": service_type, "enabled": True, "extra": {"name": name}},
     )
     for interface in ("public", "internal", "admin"):
-        endpoint: dict[str, Any] = {
+        endpoint: catalog.EndpointRow = {
             "id": service.new_id(),
             "service_id": service_id,
             "region_id": region,

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from authd.tables.revocation import revocation
+from authd.tables.revocation import RevocationRow, revocation
 from core.auth.identity import Identity
 from core.auth.revocation import (
     APPLICATION_CREDENTIAL,
@@ -24,7 +24,7 @@ BATCH_SIZE = 1000
 PER_PARENT_MAX = 1000  # Every service holds each revocation in memory for a day.
 Mark = tuple[str, str]  # The (kind, key) of a revocation; see core/auth/revocation.py.
 SELECT_AFTER = (  # Runs after each transaction.
-    sa.select(*(revocation.c[name] for name in Revocation._fields))
+    sa.select(revocation.c.number, revocation.c.kind, revocation.c.key, revocation.c.until_us)
     .where(revocation.c.number > sa.bindparam("after"))
     .order_by(revocation.c.number)
     .limit(BATCH_SIZE)
@@ -38,7 +38,7 @@ async def add(db: Connection, kind: str, key: str, until_us: int, parent: str = 
     of that attribute. `parent` is for `add_under_parent`.
     """
     assert kind in KINDS
-    row = {"kind": kind, "key": key, "until_us": until_us, "parent": parent}
+    row: RevocationRow = {"kind": kind, "key": key, "until_us": until_us, "parent": parent}
     await rows.insert(db, revocation, row)
 
 
@@ -75,8 +75,8 @@ def parent_mark_of(identity: Identity) -> Mark:
 
 async def list_after(db: Connection, number: int) -> list[Revocation]:
     """Return up to `BATCH_SIZE` events after event `number`, oldest first."""
-    event_rows = await rows.fetch_all(db, SELECT_AFTER, {"after": number})
-    return [Revocation(**row) for row in event_rows]
+    events = await rows.fetch_tuples(db, SELECT_AFTER, {"after": number})
+    return [Revocation(*event) for event in events]
 
 
 async def load_new(database: Database, revoked: RevocationList) -> None:

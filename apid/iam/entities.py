@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
 
 import sqlalchemy as sa
 
@@ -22,10 +21,11 @@ from apid.iam.request import (
 from authd.accounts import members
 from authd.accounts.members import GROUP, ROLE, USER
 from authd.identity import users
-from authd.tables.account import membership
+from authd.tables.account import MemberRow, membership
 from core.errors import Refused
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = members.TABLE
 NAME_PATTERNS = {USER: SHORT_NAME, GROUP: NAME, ROLE: SHORT_NAME}
@@ -33,7 +33,7 @@ DESCRIPTION_CHARS_MAX = 1000
 SESSION_S, SESSION_MAX_S = 3600, 43_200
 
 
-async def get_entity(request: IamRequest, kind: str) -> Row:
+async def get_entity(request: IamRequest, kind: str) -> MemberRow:
     """Return the user, group or role that the request names.
 
     Raises:
@@ -43,10 +43,10 @@ async def get_entity(request: IamRequest, kind: str) -> Row:
     return await members.get(request.db, request.project_id, kind, name)
 
 
-def render_entity(request: IamRequest, row: Row, *, detailed: bool = False) -> dict[str, Any]:
+def render_entity(request: IamRequest, row: MemberRow, *, detailed: bool = False) -> JsonObject:
     """Render a user, group or role for a response. If `detailed` is true, include its tags."""
     kind = row["kind"].capitalize()
-    rendered = {
+    rendered: JsonObject = {
         "Path": row["path"],
         f"{kind}Name": row["name"],
         f"{kind}Id": row["id"],
@@ -62,7 +62,7 @@ def render_entity(request: IamRequest, row: Row, *, detailed: bool = False) -> d
 
 async def create(request: IamRequest, kind: str) -> Result:
     """Handle CreateUser, CreateGroup and CreateRole."""
-    row: Row = {
+    row: members.NewMember = {
         "project_id": request.project_id,
         "kind": kind,
         "name": request.text(f"{kind.capitalize()}Name", NAME_PATTERNS[kind]),
@@ -70,7 +70,7 @@ async def create(request: IamRequest, kind: str) -> Result:
         "tags": merge_tags({}, request.tags()),
     }
     if kind == ROLE:
-        row |= await request.trust("AssumeRolePolicyDocument")
+        row["trust"], row["trusted"] = await request.trust("AssumeRolePolicyDocument")
         row["description"] = request.long_text("Description", DESCRIPTION_CHARS_MAX)
         row["session_max_s"] = _session_max_s(request)
     entity = await members.create(request.db, request.identity_service, row)
@@ -102,7 +102,14 @@ async def show_user(request: IamRequest) -> Result:
         assert caller_row is not None, "the access key belongs to this user"
         return {"User": render_entity(request, caller_row, detailed=True)}
     user = await users.get(request.db, identity.user_id)
-    row = {**user, "kind": USER, "path": "/", "tags": {}}
+    attributes: members.NewMember = {
+        "project_id": request.project_id,
+        "kind": USER,
+        "name": user["name"],
+        "path": "/",
+        "tags": {},
+    }
+    row = members.complete_row(attributes, user["id"], user["created_us"])
     return {"User": render_entity(request, row)}
 
 
@@ -116,7 +123,9 @@ async def list_all(request: IamRequest, kind: str) -> Result:
         sa.func.substr(TABLE.c.path, 1, len(prefix)) == prefix,
     )
     page_query = query.order_by(TABLE.c.lookup).limit(page.size + 1)
-    page_rows, pagination = page.truncate(await rows.fetch_all(request.db, page_query), "lookup")
+    page_rows, pagination = page.truncate(
+        await rows.fetch_all(request.db, page_query), lambda item: item["lookup"]
+    )
     return {
         f"{kind.capitalize()}s": [render_entity(request, row) for row in page_rows],
         **pagination,
@@ -126,7 +135,7 @@ async def list_all(request: IamRequest, kind: str) -> Result:
 async def update(request: IamRequest, kind: str) -> Result:
     """Handle UpdateUser and UpdateGroup."""
     row = await get_entity(request, kind)
-    changes = {}
+    changes: Partial[MemberRow] = {}
     new_name = f"New{kind.capitalize()}Name"
     if new_name in request.parameters:
         changes["name"] = request.text(new_name, NAME_PATTERNS[kind])
@@ -139,7 +148,7 @@ async def update(request: IamRequest, kind: str) -> Result:
 async def update_role(request: IamRequest) -> Result:
     """Handle UpdateRole and UpdateRoleDescription."""
     row = await get_entity(request, ROLE)
-    changes: Row = {}
+    changes: Partial[MemberRow] = {}
     if "Description" in request.parameters:
         changes["description"] = request.long_text("Description", DESCRIPTION_CHARS_MAX)
     if "MaxSessionDuration" in request.parameters:
@@ -154,7 +163,8 @@ async def update_role(request: IamRequest) -> Result:
 
 async def update_trust(request: IamRequest) -> Result:
     """Handle UpdateAssumeRolePolicy."""
-    changes = await request.trust("PolicyDocument")
+    trust, trusted = await request.trust("PolicyDocument")
+    changes: Partial[MemberRow] = {"trust": trust, "trusted": trusted}
     await members.update(
         request.db, request.identity_service, await get_entity(request, ROLE), changes
     )
@@ -190,7 +200,9 @@ async def untag(request: IamRequest, kind: str) -> Result:
 async def list_tags(request: IamRequest, kind: str) -> Result:
     """Handle ListUserTags and ListRoleTags."""
     row = await get_entity(request, kind)
-    page_tags, pagination = request.page().select(render_tags(row["tags"]), "Key")
+    page_tags, pagination = request.page().select(
+        render_tags(row["tags"]), lambda item: item["Key"]
+    )
     return {"Tags": page_tags, **pagination}
 
 
@@ -202,7 +214,7 @@ async def get_group(request: IamRequest) -> Result:
     group = await get_entity(request, GROUP)
     ids = sa.select(membership.c.user_id).where(membership.c.group_id == group["id"])
     member_rows = await rows.fetch_all(request.db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
-    page_rows, pagination = request.page().select(member_rows, "lookup")
+    page_rows, pagination = request.page().select(member_rows, lambda item: item["lookup"])
     return {
         "Group": render_entity(request, group),
         "Users": [render_entity(request, row) for row in page_rows],
@@ -215,7 +227,7 @@ async def list_groups_for_user(request: IamRequest) -> Result:
     user = await get_entity(request, USER)
     ids = sa.select(membership.c.group_id).where(membership.c.user_id == user["id"])
     group_rows = await rows.fetch_all(request.db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
-    page_rows, pagination = request.page().select(group_rows, "lookup")
+    page_rows, pagination = request.page().select(group_rows, lambda item: item["lookup"])
     return {"Groups": [render_entity(request, row) for row in page_rows], **pagination}
 
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import base64
 import re
-from typing import Any
 
 import msgspec
 
@@ -17,9 +16,11 @@ from apid.iam.request import IamRequest, Result, format_time, invalid
 from authd.accounts.members import USER, invalidate_permissions
 from authd.credential import credentials
 from authd.credential.access_keys import STATUS
+from authd.credential.credentials import DecryptedCredential
+from authd.tables.account import MemberRow
 from core.errors import Refused
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
 
 KEYS_PER_USER_MAX = 2
 ACCESS_KEY_ID = re.compile(r"\w{16,128}", re.ASCII)
@@ -27,14 +28,14 @@ STATUSES = re.compile("Active|Inactive")
 ACTIVE = "Active"
 
 
-async def _keys(request: IamRequest, user: Row) -> list[Row]:
+async def _keys(request: IamRequest, user: MemberRow) -> list[DecryptedCredential]:
     """Return the user's EC2 credentials, decrypted."""
     return await credentials.list_for_user(
         request.db, request.identity_service.vault, user["id"], credentials.EC2
     )
 
 
-def _render_key(user: Row, row: Row) -> dict[str, Any]:
+def _render_key(user: MemberRow, row: DecryptedCredential) -> JsonObject:
     return {
         "UserName": user["name"],
         "AccessKeyId": credentials.parse_ec2_blob(row["blob"])["access"],
@@ -43,7 +44,7 @@ def _render_key(user: Row, row: Row) -> dict[str, Any]:
     }
 
 
-async def _user(request: IamRequest) -> Row:
+async def _user(request: IamRequest) -> MemberRow:
     """Return the IAM user that the request names.
 
     Unlike in AWS, `UserName` is required and does not default to the caller. Raises the same errors
@@ -66,7 +67,7 @@ async def create(request: IamRequest) -> Result:
     random = request.identity_service.env.random_bytes
     access = "AKIA" + base64.b32encode(random(10)).decode()
     secret = base64.b64encode(random(30)).decode()
-    row: Row = {
+    row: DecryptedCredential = {
         "id": credentials.ec2_id(access),
         "user_id": user["id"],
         "project_id": request.project_id,
@@ -82,11 +83,11 @@ async def list_all(request: IamRequest) -> Result:
     """Handle ListAccessKeys."""
     user = await _user(request)
     all_keys = [_render_key(user, row) for row in await _keys(request, user)]
-    page_keys, pagination = request.page().select(all_keys, "AccessKeyId")
+    page_keys, pagination = request.page().select(all_keys, lambda item: item["AccessKeyId"])
     return {"AccessKeyMetadata": page_keys, **pagination}
 
 
-async def _get_key(request: IamRequest) -> Row:
+async def _get_key(request: IamRequest) -> DecryptedCredential:
     """Return the access key that the request names, or raise Refused (NoSuchEntity)."""
     user, access = await _user(request), request.text("AccessKeyId", ACCESS_KEY_ID)
     for row in await _keys(request, user):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from core.sql.rows import Row
+from authd.tables.account import MemberRow, PolicyRow
 
 NAME = re.compile(r"[\w+=,.@-]{1,128}", re.ASCII)
 SHORT_NAME = re.compile(r"[\w+=,.@-]{1,64}", re.ASCII)
@@ -26,8 +26,8 @@ class Arn(NamedTuple):
     name: str
 
 
-def arn(account: str, kind: str, row: Row) -> str:
-    """Return the ARN of a row that has a `path` and a `name`."""
+def arn(account: str, kind: str, row: MemberRow | PolicyRow) -> str:
+    """Return the ARN of a user, group, role or policy."""
     return f"arn:aws:iam::{account}:{kind}{row['path']}{row['name']}"
 
 
@@ -37,8 +37,6 @@ def arn_of(text: str) -> Arn | None:
     return None if match is None else Arn(*match.groups())
 
 
-def policy_arn(account: str, row: Row) -> str:
-    """Return the ARN of a policy. AWS managed policies have a name but no path."""
-    if "path" in row:
-        return arn(account, "policy", row)
-    return f"arn:aws:iam::{BUILT_IN}:policy/{row['name']}"
+def policy_arn(account: str, row: PolicyRow) -> str:
+    """Return the ARN of a policy in `account`, or of an AWS managed policy."""
+    return arn(account if row["project_id"] else BUILT_IN, "policy", row)

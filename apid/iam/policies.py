@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 from functools import partial
-from typing import Any
 
 import sqlalchemy as sa
 
@@ -26,9 +25,10 @@ from apid.iam.request import (
 )
 from authd.accounts import policies
 from authd.accounts.members import GROUP, ROLE, USER
+from authd.tables.account import PolicyRow, PolicyVersionRow
 from core.errors import Refused
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
 
 TABLE = policies.TABLE
 SCOPES = re.compile("All|AWS|Local")
@@ -39,14 +39,10 @@ def _no_such_policy(text: str) -> Refused:
     return Refused("NoSuchEntity", f"Policy {text[:300]} does not exist or is not attachable.")
 
 
-def _built_in(name: str) -> Row:
-    return {"id": name, "name": name}
-
-
-async def _get_policy(request: IamRequest) -> Row:
+async def _get_policy(request: IamRequest) -> PolicyRow:
     """Return the policy with the ARN given in the request.
 
-    A built-in policy has only `id` and `name`.
+    A built-in policy has an empty `project_id`.
 
     Raises:
         Refused: The policy does not exist (NoSuchEntity).
@@ -60,7 +56,7 @@ async def _get_policy(request: IamRequest) -> Row:
         and parsed_arn.path == "/"
         and parsed_arn.name in policies.BUILT_IN
     ):
-        return _built_in(parsed_arn.name)
+        return policies.built_in_row(parsed_arn.name)
     if parsed_arn.account != request.account_number:
         raise _no_such_policy(text)
     row = await policies.get(request.db, request.project_id, parsed_arn.name)
@@ -69,41 +65,42 @@ async def _get_policy(request: IamRequest) -> Row:
     return row
 
 
-async def _get_mutable_policy(request: IamRequest) -> Row:
+async def _get_mutable_policy(request: IamRequest) -> PolicyRow:
     """Return the request's policy, rejecting AWS managed ones with AccessDenied."""
     row = await _get_policy(request)
-    if "path" not in row:
+    if not row["project_id"]:
         raise Refused("AccessDenied", "AWS managed policies cannot be modified.")
     return row
 
 
 def _render_policy(
-    request: IamRequest, row: Row, count: int, *, detailed: bool = False
-) -> dict[str, Any]:
+    request: IamRequest, row: PolicyRow, count: int, *, detailed: bool = False
+) -> JsonObject:
     """Render a policy that has `count` attachments.
 
     If `detailed` is true, include its description and tags.
     """
-    is_customer_managed = "path" in row
-    rendered = {
+    rendered: JsonObject = {
         "PolicyName": row["name"],
         "PolicyId": row["id"],
         "Arn": policy_arn(request.account_number, row),
-        "Path": row["path"] if is_customer_managed else "/",
-        "DefaultVersionId": f"v{row['default_version'] if is_customer_managed else 1}",
+        "Path": row["path"],
+        "DefaultVersionId": f"v{row['default_version']}",
         "AttachmentCount": count,
         "PermissionsBoundaryUsageCount": 0,
         "IsAttachable": True,
-        "CreateDate": format_time(row["created_us"] if is_customer_managed else 0),
-        "UpdateDate": format_time(row["updated_us"] if is_customer_managed else 0),
+        "CreateDate": format_time(row["created_us"]),
+        "UpdateDate": format_time(row["updated_us"]),
     }
-    if detailed and is_customer_managed:
+    if detailed and row["project_id"]:
         rendered["Description"] = row["description"] or None
         rendered["Tags"] = render_tags(row["tags"]) or None
     return rendered
 
 
-def _render_version(row: Row, version: Row, *, detailed: bool = False) -> dict[str, Any]:
+def _render_version(
+    row: PolicyRow, version: PolicyVersionRow, *, detailed: bool = False
+) -> JsonObject:
     rendered = {
         "VersionId": f"v{version['number']}",
         "IsDefaultVersion": version["number"] == row["default_version"],
@@ -114,7 +111,7 @@ def _render_version(row: Row, version: Row, *, detailed: bool = False) -> dict[s
 
 async def create(request: IamRequest) -> Result:
     """Handle CreatePolicy."""
-    row: Row = {
+    row: policies.NewPolicy = {
         "project_id": request.project_id,
         "name": request.text("PolicyName", NAME),
         "path": request.text("Path", PATH, "/"),
@@ -136,17 +133,17 @@ async def list_all(request: IamRequest) -> Result:
     """Handle ListPolicies."""
     page, prefix = request.page(), request.text("PathPrefix", PATH_PREFIX, "/")
     scope = request.text("Scope", SCOPES, "All")
-    policy_rows: list[Row] = []
+    policy_rows: list[PolicyRow] = []
     if scope != "AWS":
         query = sa.select(TABLE).where(TABLE.c.project_id == request.project_id)
         matching = query.where(sa.func.substr(TABLE.c.path, 1, len(prefix)) == prefix)
         policy_rows += await rows.fetch_all(request.db, matching)
     if scope != "Local" and prefix == "/":
-        policy_rows += [{**_built_in(name), "lookup": name.lower()} for name in policies.BUILT_IN]
+        policy_rows += [policies.built_in_row(name) for name in policies.BUILT_IN]
     counts = await policies.attachment_counts(request.db, request.project_id)
     if request.flag("OnlyAttached"):
         policy_rows = [row for row in policy_rows if row["id"] in counts]
-    page_rows, pagination = page.select(policy_rows, "lookup")
+    page_rows, pagination = page.select(policy_rows, lambda item: item["lookup"])
     return {
         "Policies": [_render_policy(request, row, counts.get(row["id"], 0)) for row in page_rows],
         **pagination,
@@ -179,7 +176,9 @@ async def untag(request: IamRequest) -> Result:
 async def list_tags(request: IamRequest) -> Result:
     """Handle ListPolicyTags."""
     row = await _get_policy(request)
-    page_tags, pagination = request.page().select(render_tags(row.get("tags", {})), "Key")
+    page_tags, pagination = request.page().select(
+        render_tags(row["tags"]), lambda item: item["Key"]
+    )
     return {"Tags": page_tags, **pagination}
 
 
@@ -197,13 +196,14 @@ async def create_version(request: IamRequest) -> Result:
     return {"PolicyVersion": _render_version(row, version)}
 
 
-async def _versions(request: IamRequest, row: Row) -> list[Row]:
-    if "path" in row:
+async def _versions(request: IamRequest, row: PolicyRow) -> list[PolicyVersionRow]:
+    if row["project_id"]:
         return await policies.list_versions(request.db, row)
-    return [{"number": 1, "created_us": 0, "document": policies.BUILT_IN[row["name"]]}]
+    document = policies.BUILT_IN[row["name"]]
+    return [{"policy_id": row["id"], "number": 1, "created_us": 0, "document": document}]
 
 
-async def _version(request: IamRequest, row: Row) -> Row:
+async def _version(request: IamRequest, row: PolicyRow) -> PolicyVersionRow:
     """Return the version that the request names, or raise Refused (NoSuchEntity)."""
     name = request.text("VersionId", VERSION)
     for version in await _versions(request, row):
@@ -216,12 +216,12 @@ async def show_version(request: IamRequest) -> Result:
     """Handle GetPolicyVersion."""
     row = await _get_policy(request)
     version = await _version(request, row)
-    return {"PolicyVersion": _render_version({"default_version": 1, **row}, version, detailed=True)}
+    return {"PolicyVersion": _render_version(row, version, detailed=True)}
 
 
 async def list_versions(request: IamRequest) -> Result:
     """Handle ListPolicyVersions, newest first. The list is short, so it is not paginated."""
-    row = {"default_version": 1, **await _get_policy(request)}
+    row = await _get_policy(request)
     rendered = [_render_version(row, version) for version in await _versions(request, row)]
     return {"Versions": rendered, "IsTruncated": False}
 
@@ -265,9 +265,9 @@ async def list_attached(request: IamRequest, kind: str) -> Result:
     policy_rows = [
         row
         for row in await policies.list_attached(request.db, entity)
-        if row.get("path", "/").startswith(prefix)
+        if row["path"].startswith(prefix)
     ]
-    page_rows, pagination = request.page().select(policy_rows)
+    page_rows, pagination = request.page().select(policy_rows, lambda item: item["name"])
     rendered = [
         {"PolicyName": row["name"], "PolicyArn": policy_arn(request.account_number, row)}
         for row in page_rows
@@ -284,8 +284,8 @@ async def list_entities(request: IamRequest) -> Result:
     entity_rows = await policies.list_attached_entities(request.db, request.project_id, row["id"])
     if "EntityFilter" in request.parameters:
         entity_rows = [entity for entity in entity_rows if entity["kind"] == entity_filter.lower()]
-    page_rows, pagination = request.page().select(entity_rows, "id")
-    rendered: dict[str, Any] = {}
+    page_rows, pagination = request.page().select(entity_rows, lambda item: item["id"])
+    rendered: JsonObject = {}
     for kind in (GROUP, USER, ROLE):
         noun = kind.capitalize()
         rendered[f"Policy{noun}s"] = [
@@ -318,7 +318,7 @@ async def show_inline(request: IamRequest, kind: str) -> Result:
 async def list_inline(request: IamRequest, kind: str) -> Result:
     """Handle ListUserPolicies, ListGroupPolicies and ListRolePolicies."""
     policy_rows = await policies.list_inline(request.db, await get_entity(request, kind))
-    page_rows, pagination = request.page().select(policy_rows)
+    page_rows, pagination = request.page().select(policy_rows, lambda item: item["name"])
     return {"PolicyNames": [row["name"] for row in page_rows], **pagination}
 
 

@@ -7,17 +7,18 @@ import binascii
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
 from authd import times
 from authd.accounts import policies, principals
 from authd.service import Service
+from authd.tables.account import MemberRow
 from core.api.query_protocol import QueryFault
 from core.auth.identity_wire import KeyReply
 from core.errors import Refused
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
 from proxy.access import policy
 from proxy.access.identity_policy import combine_policies
 
@@ -29,7 +30,8 @@ POLICY_CHARS_MAX = 6144  # Excluding white space.
 TRUST_CHARS_MAX = 2048
 NUMBER = re.compile(r"[0-9]{1,9}")
 
-Result = Mapping[str, Any] | None
+T = TypeVar("T")
+Result = JsonObject | None
 
 
 def invalid(message: str) -> QueryFault:
@@ -48,22 +50,22 @@ class Page(NamedTuple):
     after: str
     size: int
 
-    def select(
-        self, all_rows: Sequence[Row], key: str = "name"
-    ) -> tuple[list[Row], dict[str, Any]]:
+    def select(self, all_rows: Sequence[T], key: Callable[[T], str]) -> tuple[list[T], JsonObject]:
         """Return this page of an unsorted list, and the pagination response elements."""
-        ordered = sorted(all_rows, key=lambda row: str(row[key]))
-        return self.truncate([row for row in ordered if str(row[key]) > self.after], key)
+        ordered = sorted(all_rows, key=key)
+        return self.truncate([row for row in ordered if key(row) > self.after], key)
 
-    def truncate(self, following: Sequence[Row], key: str) -> tuple[list[Row], dict[str, Any]]:
+    def truncate(
+        self, following: Sequence[T], key: Callable[[T], str]
+    ) -> tuple[list[T], JsonObject]:
         """Return the first `size` rows, and the `IsTruncated` and `Marker` response elements.
 
-        `following` holds the rows from the start of this page onward, sorted by the column `key`.
+        `following` holds the rows from the start of this page onward, sorted by `key`.
         """
         rows = list(following[: self.size])
         if len(following) <= self.size:
             return rows, {"IsTruncated": False}
-        marker = base64.urlsafe_b64encode(str(rows[-1][key]).encode()).decode()
+        marker = base64.urlsafe_b64encode(key(rows[-1]).encode()).decode()
         return rows, {"IsTruncated": True, "Marker": marker}
 
 
@@ -154,10 +156,10 @@ class IamRequest(NamedTuple):
         _validate_policy(policy.parse_identity, text)
         return text
 
-    async def trust(self, name: str) -> Row:
-        """Validate the trust policy in parameter `name`, and return the role columns to store.
+    async def trust(self, name: str) -> tuple[str, dict[str, Sequence[str]]]:
+        """Validate the trust policy in parameter `name`, and return `trust` and `trusted`.
 
-        `trust` is the policy text as submitted. `trusted` holds the IDs to which the policy's
+        These role columns hold the policy text as submitted, and the IDs to which the policy's
         principals resolve now. Raises the same errors as `policy`.
         """
         text = self._document(name, TRUST_CHARS_MAX)
@@ -166,7 +168,7 @@ class IamRequest(NamedTuple):
         principal_names = policy.principals_in(text)
         ids = await principals.resolve_ids(self.db, principal_names)
         _validate_policy(partial(policy.check_principals_exist, principal_names), ids)
-        return {"trust": text, "trusted": policy.resolve_principal_ids(principal_names, ids)}
+        return text, policy.resolve_principal_ids(principal_names, ids)
 
     def _document(self, name: str, chars_max: int) -> str:
         text = self.long_text(name, policy.POLICY_BYTES_MAX)
@@ -182,7 +184,7 @@ def _validate_policy(parse: Callable[[Any], Any], value: object) -> None:
         raise QueryFault("MalformedPolicyDocument", error.message) from None
 
 
-async def check_combined_policies(request: IamRequest, entity: Row) -> None:
+async def check_combined_policies(request: IamRequest, entity: MemberRow) -> None:
     """Check that all policies of a user, group or role together stay within the limit.
 
     The limit exists because the combined policies are evaluated on each request.

@@ -7,7 +7,6 @@ by assuming a role.
 from __future__ import annotations
 
 import re
-from typing import Any
 
 import msgspec
 
@@ -16,10 +15,11 @@ from apid.iam.operation import Operation, read_operation
 from apid.iam.request import IamRequest, Result, format_time, invalid
 from authd.accounts import members, numbers, sessions
 from authd.accounts.sessions import IssuedSession
+from authd.tables.account import MemberRow
 from core.api.query_protocol import QueryFault
 from core.errors import Refused
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
 from proxy.access.decision import principal_context
 from proxy.access.identity_policy import may_assume
 from proxy.access.policy import Policy, parse_identity, parse_trust
@@ -64,7 +64,7 @@ async def get_caller_identity(request: IamRequest) -> Result:
     }
 
 
-def _render_credentials(issued: IssuedSession) -> dict[str, Any]:
+def _render_credentials(issued: IssuedSession) -> JsonObject:
     return {
         "AccessKeyId": issued.access,
         "SecretAccessKey": issued.session.secret,
@@ -86,7 +86,7 @@ async def get_session_token(request: IamRequest) -> Result:
     return {"Credentials": _render_credentials(issued)}
 
 
-def _trust(role: Row) -> Policy:
+def _trust(role: MemberRow) -> Policy:
     """Parse a role's trust policy, or raise Refused if it is invalid."""
     return parse_trust(role["trust"], msgspec.json.encode(role["trusted"]).decode())
 
@@ -128,7 +128,7 @@ async def assume_role(request: IamRequest) -> Result:
     return {"Credentials": _render_credentials(issued), "AssumedRoleUser": user}
 
 
-async def _get_role(request: IamRequest, text: str) -> Row | None:
+async def _get_role(request: IamRequest, text: str) -> MemberRow | None:
     """Return the role with the given ARN in any account, or None.
 
     Raises:
@@ -142,8 +142,10 @@ async def _get_role(request: IamRequest, text: str) -> Row | None:
     ):
         raise invalid(f"{text[:300]} is invalid")
     project_id = await numbers.get_project_id(request.db, parsed_arn.account)
-    filters = {"project_id": project_id, "kind": members.ROLE, "lookup": parsed_arn.name.lower()}
-    for row in await rows.filter_by(request.db, members.TABLE, **filters):
+    lookup = parsed_arn.name.lower()
+    for row in await rows.filter_by(
+        request.db, members.TABLE, project_id=project_id, kind=members.ROLE, lookup=lookup
+    ):
         if arn(parsed_arn.account, "role", row) == text:
             return row
     return None

@@ -5,7 +5,9 @@ A change can be staged, planned, applied, throttled and rolled back.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, NotRequired, Required, TypedDict
+
+import msgspec
 
 from apid.operate import ring_change, rules
 from apid.operate.cluster_state import ClusterState, RebalanceProgress
@@ -16,48 +18,59 @@ from apid.operate.service import RingSnapshot, Service
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.schema import Check, ObjectSchema, array, boolean, integer, invalid_field, text
+from core.api.validation import between, closed, length
+from core.json_types import JsonObject
 from ring.goal import Goal, Throttle
 
 RATE_BYTES_S_MAX = 1 << 40
 
-
-def weight(value: Any, where: str) -> None:
-    """Validate a device weight, which is its share of the data; 0 drains the device."""
-    if isinstance(value, bool) or not isinstance(value, int | float):
-        raise invalid_field(where, value, "is not of type 'number'")
-    if not 0 <= value < 1e9:
-        raise invalid_field(where, value, "is not between 0 and 1e9")
+Weight = Annotated[float, msgspec.Meta(ge=0, lt=1e9)]  # A share of the data; 0 drains the device.
 
 
-def _single_key_schema(name: str, check: Check) -> Check:
-    return ObjectSchema({name: check}, required=(name,), more=False)
+@closed
+class _Device(TypedDict, total=False):
+    path: Required[Annotated[str, length(1, 1024)]]
+    node: Annotated[str, length(1, 64)]
+    name: Annotated[str, length(1, 64)]
+    region: Annotated[int, between(0, 65535)]
+    zone: Annotated[int, between(0, 65535)]
+    weight: Weight
 
 
-ADD_SCHEMA = _single_key_schema(
-    "device",
-    ObjectSchema(
-        {
-            "path": text(1, 1024),
-            "node": text(1, 64),
-            "name": text(1, 64),
-            "region": integer(0, 65535),
-            "zone": integer(0, 65535),
-            "weight": weight,
-        },
-        required=("path",),
-        more=False,
-    ),
-)
-WEIGHT_SCHEMA = _single_key_schema(
-    "device", ObjectSchema({"weight": weight}, required=("weight",), more=False)
-)
-REPLACE_SCHEMA = ObjectSchema({"accept_loss": boolean}, more=False)
-APPLY_SCHEMA = ObjectSchema({"staged": array(text())}, more=False)
-THROTTLE_SCHEMA = _single_key_schema(
-    "throttle",
-    ObjectSchema({"paused": boolean, "rate_bytes_s": integer(0, RATE_BYTES_S_MAX)}, more=False),
-)
+@closed
+class _AddBody(TypedDict):
+    device: _Device
+
+
+@closed
+class _DeviceWeight(TypedDict):
+    weight: Weight
+
+
+@closed
+class _WeightBody(TypedDict):
+    device: _DeviceWeight
+
+
+@closed
+class _ReplaceBody(TypedDict):
+    accept_loss: NotRequired[bool]
+
+
+@closed
+class _ApplyBody(TypedDict):
+    staged: NotRequired[list[str]]
+
+
+@closed
+class _Throttle(TypedDict, total=False):
+    paused: bool
+    rate_bytes_s: Annotated[int, between(0, RATE_BYTES_S_MAX)]
+
+
+@closed
+class _ThrottleBody(TypedDict):
+    throttle: _Throttle
 
 
 class RingApi:
@@ -71,18 +84,18 @@ class RingApi:
         stage, apply = rules.STAGE, rules.APPLY
         return [
             Route("GET", base, rules.READ, self.show),
-            Route("POST", f"{base}/devices", stage, self.add, 201, ADD_SCHEMA),
-            Route("PATCH", device, stage, self.set_weight, 204, WEIGHT_SCHEMA),
+            Route("POST", f"{base}/devices", stage, self.add, 201, _AddBody),
+            Route("PATCH", device, stage, self.set_weight, 204, _WeightBody),
             Route("DELETE", device, stage, self.remove, 204),
-            Route("POST", f"{device}/replace", stage, self.replace, 201, REPLACE_SCHEMA),
+            Route("POST", f"{device}/replace", stage, self.replace, 201, _ReplaceBody),
             Route("GET", f"{base}/plan", rules.READ, self.plan),
             Route("DELETE", f"{base}/plan", stage, self.discard_staged, 204),
-            Route("POST", f"{base}/apply", apply, self.apply, 202, APPLY_SCHEMA),
+            Route("POST", f"{base}/apply", apply, self.apply, 202, _ApplyBody),
             Route("POST", f"{base}/abort", apply, self.abort, 202),
-            Route("PUT", f"{base}/throttle", apply, self.throttle, 200, THROTTLE_SCHEMA),
+            Route("PUT", f"{base}/throttle", apply, self.throttle, 200, _ThrottleBody),
         ]
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Return the zones, nodes, devices, missing copies and data movement.
 
         With `slices=N`, also return the placement of copies.
@@ -90,7 +103,7 @@ class RingApi:
         call.allow()
         return {"ring": await self.report(call)}
 
-    async def report(self, call: ApiRequest) -> dict[str, Any]:
+    async def report(self, call: ApiRequest) -> JsonObject:
         """Build the ring report that `show` returns."""
         snapshot: RingSnapshot = await self._service.ring.get()
         throttle = self._service.store.throttle()
@@ -107,14 +120,14 @@ class RingApi:
             body["places"] = placement_map(snapshot.live, snapshot.moving, int(slices))
         return body
 
-    async def add(self, call: ApiRequest) -> dict[str, Any]:
+    async def add(self, call: ApiRequest) -> JsonObject:
         """Stage a new device.
 
         The machine's owner must first create its directory, which must be empty.
         """
         call.allow()
         installation = self._service.installation
-        fields = {"node": installation.config().node, **call.part("device")}
+        fields: _Device = {"node": installation.config().node, **call.body_as(_AddBody)["device"]}
         device = await self._service.change_ring(
             lambda: ring_change.add_device(installation, NewDevice(**fields))
         )
@@ -123,7 +136,8 @@ class RingApi:
     async def set_weight(self, call: ApiRequest) -> None:
         """Stage a new weight for a device."""
         call.allow()
-        device, new = call.variables["device"], float(call.part("device")["weight"])
+        device = call.variables["device"]
+        new = float(call.body_as(_WeightBody)["device"]["weight"])
         await self._service.change_ring(
             lambda: ring_change.set_weight(self._service.installation, device, new)
         )
@@ -136,11 +150,12 @@ class RingApi:
             lambda: ring_change.remove_device(self._service.installation, device)
         )
 
-    async def replace(self, call: ApiRequest) -> dict[str, Any]:
+    async def replace(self, call: ApiRequest) -> JsonObject:
         """Stage an empty device as the replacement for a lost one."""
         call.allow()
         quorum = await quorum_status(self._service.cluster)
-        device, accept_loss = call.variables["device"], bool(call.body.get("accept_loss"))
+        device = call.variables["device"]
+        accept_loss = call.body_as(_ReplaceBody).get("accept_loss", False)
         number = await self._service.change_ring(
             lambda: ring_change.replace_device(
                 self._service.installation, device, quorum, accept_loss=accept_loss
@@ -148,7 +163,7 @@ class RingApi:
         )
         return {"device": {"id": number}}
 
-    async def plan(self, call: ApiRequest) -> dict[str, Any]:
+    async def plan(self, call: ApiRequest) -> JsonObject:
         """Return the data movement that `apply` would cause, and the resulting device list."""
         call.allow()
         live = (await self._service.ring.get()).live
@@ -174,7 +189,7 @@ class RingApi:
             lambda: ring_change.discard_staged(self._service.installation)
         )
 
-    async def apply(self, call: ApiRequest) -> dict[str, Any]:
+    async def apply(self, call: ApiRequest) -> JsonObject:
         """Apply the staged ring changes.
 
         The request body may include `staged`, the list of changes from a plan that the operator
@@ -184,8 +199,9 @@ class RingApi:
         call.allow()
         live: ClusterState = (await self._service.ring.get()).live
         installation, now_us = self._service.installation, self._service.env.wall_us()
+        staged = call.body_as(_ApplyBody).get("staged")
         planned: RingPlan = await self._service.change_ring(
-            lambda: ring_change.apply(installation, live, now_us, call.body.get("staged"))
+            lambda: ring_change.apply(installation, live, now_us, staged)
         )
         return {"plan": planned.to_json() | {"moving": planned.moving}}
 
@@ -197,10 +213,10 @@ class RingApi:
             lambda: ring_change.abort_change(self._service.installation, now_us)
         )
 
-    async def throttle(self, call: ApiRequest) -> dict[str, Any]:
+    async def throttle(self, call: ApiRequest) -> JsonObject:
         """Change the rate limit of data movement, or pause it."""
         call.allow()
-        settings = call.part("throttle")
+        settings = call.body_as(_ThrottleBody)["throttle"]
         updated = await self._service.change_ring(
             lambda: ring_change.set_throttle(self._service.installation, **settings)
         )
@@ -209,7 +225,7 @@ class RingApi:
 
 def render_change(
     goal: Goal | None, progress: RebalanceProgress | None, throttle: Throttle
-) -> dict[str, Any] | None:
+) -> JsonObject | None:
     """Render the progress of a ring change, or return None if there is no change.
 
     A copy is one replica of a partition. Pure.

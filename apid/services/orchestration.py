@@ -72,8 +72,8 @@ async def roles_of(db: Connection, project_id: str, user_id: str) -> frozenset[s
         return MEMBER
     table = grants.TABLE
     scopes = sa.select(table.c.target, table.c.target_id).where(grants.applies_to_user(user_id))
-    for row in await rows.fetch_all(db, scopes.distinct()):
-        if "admin" in await _roles(db, user_id, row["target"], row["target_id"]):
+    for target, target_id in await rows.fetch_tuples(db, scopes.distinct()):
+        if "admin" in await _roles(db, user_id, target, target_id):
             return MEMBER
     return NONE
 

@@ -7,12 +7,15 @@ or disabling that identity user revokes its keys. Every permission change is pub
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import NotRequired, TypedDict
+
 import sqlalchemy as sa
 
 from authd import revocations
 from authd.identity import users
 from authd.service import Service
-from authd.tables.account import attachment, inline_policy, member, membership
+from authd.tables.account import MemberRow, attachment, inline_policy, member, membership
 from authd.tables.credential import credential
 from authd.tables.project import project
 from authd.tables.revocation import revocation
@@ -20,7 +23,7 @@ from core.auth.revocation import ACCOUNT
 from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = member
 USER, GROUP, ROLE = "user", "group", "role"
@@ -29,17 +32,46 @@ GROUPS_PER_USER_MAX = 10
 LOOKUP_GRACE_US = 2_000_000  # Time for any lookup that began before a change to finish.
 
 
+class NewMember(TypedDict):
+    """The columns that a client sets for a new entity. The optional ones are for roles."""
+
+    project_id: str
+    kind: str
+    name: str
+    path: str
+    tags: dict[str, str]
+    description: NotRequired[str]
+    trust: NotRequired[str]
+    trusted: NotRequired[dict[str, Sequence[str]]]
+    session_max_s: NotRequired[int]
+
+
+def complete_row(new: NewMember, member_id: str, created_us: int) -> MemberRow:
+    """Return the row for an entity, with defaults for the columns that `new` lacks."""
+    return {
+        "id": member_id,
+        "user_id": member_id if new["kind"] == USER else None,
+        "lookup": new["name"].lower(),
+        "description": "",
+        "trust": "",
+        "trusted": {},
+        "session_max_s": 0,
+        "created_us": created_us,
+        **new,
+    }
+
+
 def no_such_entity(kind: str, name: str) -> Refused:
     """Return the NoSuchEntity error for a missing entity."""
     return Refused("NoSuchEntity", f"The {kind} with name {name} cannot be found.")
 
 
-def full_name(row: Row) -> str:
+def full_name(row: MemberRow) -> str:
     """Return the entity's path and name as they appear in its ARN."""
     return f"{row['path'][1:]}{row['name']}"
 
 
-async def get(db: Connection, project_id: str, kind: str, name: str) -> Row:
+async def get(db: Connection, project_id: str, kind: str, name: str) -> MemberRow:
     """Return a user, group or role by case-insensitive name.
 
     Raises:
@@ -51,7 +83,7 @@ async def get(db: Connection, project_id: str, kind: str, name: str) -> Row:
     return matches[0]
 
 
-async def create(db: Connection, service: Service, row: Row) -> Row:
+async def create(db: Connection, service: Service, row: NewMember) -> MemberRow:
     """Create an IAM user, group or role, and return its row with the ID and defaults added.
 
     Raises:
@@ -70,68 +102,50 @@ async def create(db: Connection, service: Service, row: Row) -> Row:
         message = f"Cannot exceed quota for {kind.capitalize()}sPerAccount: {PER_ACCOUNT_MAX[kind]}"
         raise Refused("LimitExceeded", message)
     now_us = service.now_us()
-    entity: Row = {
-        "id": service.new_id(),
-        "user_id": None,
-        "lookup": name.lower(),
-        "description": "",
-        "trust": "",
-        "session_max_s": 0,
-        "created_us": now_us,
-        **row,
-    }
+    entity = complete_row(row, service.new_id(), now_us)
     if kind == USER:
-        entity["user_id"] = entity["id"]
         await _create_identity(db, entity, now_us)
     await rows.insert(db, TABLE, entity)
     return entity
 
 
-def _identity_name(row: Row) -> str:
+def _identity_name(row: MemberRow) -> str:
     return f"{row['lookup']}@{row['project_id']}"
 
 
-async def _create_identity(db: Connection, row: Row, now_us: int) -> None:
+async def _create_identity(db: Connection, row: MemberRow, now_us: int) -> None:
     project_row = await rows.by_id(db, project, row["project_id"])
     assert project_row is not None, "the caller is scoped to this project"
-    user_row: Row = {
-        "id": row["id"],
-        "domain_id": project_row["domain_id"] or project_row["id"],
-        "name": _identity_name(row),
-        "enabled": True,
-        "default_project_id": None,
-        "options": {},
-        "extra": {"description": f"IAM user {row['name']} of project {project_row['name']}"},
-        "created_us": now_us,
-        "active_us": now_us,
-        "failed_count": 0,
-        "failed_us": 0,
-    }
+    domain_id = project_row["domain_id"] or project_row["id"]
+    user_row = users.new_row(row["id"], domain_id, _identity_name(row), now_us)
+    user_row["extra"] = {"description": f"IAM user {row['name']} of project {project_row['name']}"}
     await users.create(db, user_row)
 
 
-async def update(db: Connection, service: Service, row: Row, changes: Row) -> Row:
+async def update(
+    db: Connection, service: Service, row: MemberRow, changes: Partial[MemberRow]
+) -> MemberRow:
     """Update an entity.
 
     Raises:
         Refused: The new name is in use (EntityAlreadyExists).
     """
-    new = {**row, **changes}
+    new: MemberRow = {**row, **changes}
     new["lookup"] = new["name"].lower()
     if new["lookup"] != row["lookup"]:
-        unique_key = {name: new[name] for name in ("project_id", "kind", "lookup")}
-        if await rows.filter_by(db, TABLE, **unique_key):
+        if await rows.filter_by(
+            db, TABLE, project_id=new["project_id"], kind=new["kind"], lookup=new["lookup"]
+        ):
             message = f"{row['kind'].capitalize()} with name {new['name']} already exists."
             raise Refused("EntityAlreadyExists", message)
         if row["kind"] == USER:
-            user_changes = {"name": _identity_name(new)}
-            await rows.update(db, users.TABLE, row["id"], user_changes)
+            await rows.update(db, users.TABLE, row["id"], {"name": _identity_name(new)})
     await rows.update(db, TABLE, row["id"], {**changes, "lookup": new["lookup"]})
     await invalidate_permissions(db, row["project_id"], service.now_us())
     return new
 
 
-async def delete(db: Connection, service: Service, row: Row) -> None:
+async def delete(db: Connection, service: Service, row: MemberRow) -> None:
     """Delete an entity that has no keys, policies or group memberships.
 
     Raises:
@@ -168,17 +182,14 @@ async def delete_for_project(db: Connection, project_id: str, now_us: int) -> No
 
     The rest of the account is deleted with the project.
     """
-    query = sa.select(TABLE.c.user_id).where(
-        TABLE.c.project_id == project_id, TABLE.c.user_id.is_not(None)
-    )
-    for row in await rows.fetch_all(db, query):
-        await users.delete(db, await users.get(db, row["user_id"]), now_us)
+    for row in await rows.filter_by(db, TABLE, project_id=project_id, kind=USER):
+        await users.delete(db, await users.get(db, row["id"]), now_us)
 
 
 # -- groups --------------------------------------------------------------------------------------
 
 
-async def add_to_group(db: Connection, service: Service, group: Row, user: Row) -> None:
+async def add_to_group(db: Connection, service: Service, group: MemberRow, user: MemberRow) -> None:
     """Add a user to a group.
 
     The operation is idempotent.
@@ -195,7 +206,9 @@ async def add_to_group(db: Connection, service: Service, group: Row, user: Row) 
     await invalidate_permissions(db, user["project_id"], service.now_us())
 
 
-async def remove_from_group(db: Connection, service: Service, group: Row, user: Row) -> None:
+async def remove_from_group(
+    db: Connection, service: Service, group: MemberRow, user: MemberRow
+) -> None:
     """Remove a user from a group.
 
     Raises:
@@ -208,6 +221,6 @@ async def remove_from_group(db: Connection, service: Service, group: Row, user: 
 
 
 def _membership_conditions(
-    group: Row, user: Row
+    group: MemberRow, user: MemberRow
 ) -> tuple[sa.ColumnElement[bool], sa.ColumnElement[bool]]:
     return membership.c.group_id == group["id"], membership.c.user_id == user["id"]

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
-
 from authd.tables.account import account
 from core.env import Env
 from core.sql import rows
@@ -15,7 +13,7 @@ FIRST, COUNT = 10**11, 9 * 10**11
 async def get_number(db: Connection, project_id: str) -> str:
     """Return a project's account number, or "" if it has none yet."""
     row = await rows.by_id(db, account, project_id)
-    return "" if row is None else str(row["number"])
+    return "" if row is None else row["number"]
 
 
 async def ensure_number(db: Connection, env: Env, project_id: str) -> str:
@@ -30,5 +28,5 @@ async def ensure_number(db: Connection, env: Env, project_id: str) -> str:
 
 async def get_project_id(db: Connection, number: str) -> str:
     """Return the ID of the project with this account number, or ""."""
-    row = await rows.fetch_one(db, sa.select(account.c.id).where(account.c.number == number))
-    return "" if row is None else str(row["id"])
+    matches = await rows.filter_by(db, account, number=number)
+    return matches[0]["id"] if matches else ""

@@ -5,11 +5,17 @@ Documents are plain strings here. The caller must validate them.
 
 from __future__ import annotations
 
+from typing import TypedDict
+
 import sqlalchemy as sa
 
 from authd.accounts import members
 from authd.service import Service
 from authd.tables.account import (
+    InlinePolicyRow,
+    MemberRow,
+    PolicyRow,
+    PolicyVersionRow,
     attachment,
     inline_policy,
     member,
@@ -20,7 +26,7 @@ from authd.tables.account import (
 from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE, VERSIONS = policy, policy_version
 PER_ACCOUNT_MAX = 1500
@@ -41,6 +47,34 @@ BUILT_IN = {
 }
 
 
+class NewPolicy(TypedDict):
+    """The columns that a client sets for a new managed policy."""
+
+    project_id: str
+    name: str
+    path: str
+    description: str
+    tags: dict[str, str]
+
+
+def _complete_row(new: NewPolicy, policy_id: str, created_us: int) -> PolicyRow:
+    return {
+        "id": policy_id,
+        "lookup": new["name"].lower(),
+        "default_version": 1,
+        "last_version": 1,
+        "created_us": created_us,
+        "updated_us": created_us,
+        **new,
+    }
+
+
+def built_in_row(name: str) -> PolicyRow:
+    """Return a row for a built-in policy. Its ID is its name, and its `project_id` is empty."""
+    new: NewPolicy = {"project_id": "", "name": name, "path": "/", "description": "", "tags": {}}
+    return _complete_row(new, name, 0)
+
+
 def _no_such_policy(name: str) -> Refused:
     return Refused("NoSuchEntity", f"Policy {name} does not exist or is not attachable.")
 
@@ -48,7 +82,7 @@ def _no_such_policy(name: str) -> Refused:
 # -- managed policies -----------------------------------------------------------------------------
 
 
-async def get(db: Connection, project_id: str, name: str) -> Row:
+async def get(db: Connection, project_id: str, name: str) -> PolicyRow:
     """Return a managed policy by name, or raise Refused (NoSuchEntity)."""
     matches = await rows.filter_by(db, TABLE, project_id=project_id, lookup=name.lower())
     if not matches:
@@ -56,7 +90,7 @@ async def get(db: Connection, project_id: str, name: str) -> Row:
     return matches[0]
 
 
-async def create(db: Connection, service: Service, row: Row, document: str) -> Row:
+async def create(db: Connection, service: Service, row: NewPolicy, document: str) -> PolicyRow:
     """Create a managed policy with its first version.
 
     Raises:
@@ -70,21 +104,13 @@ async def create(db: Connection, service: Service, row: Row, document: str) -> R
         message = f"Cannot exceed quota for PoliciesPerAccount: {PER_ACCOUNT_MAX}"
         raise Refused("LimitExceeded", message)
     now_us = service.now_us()
-    policy_row: Row = {
-        "id": service.new_id(),
-        "lookup": name.lower(),
-        "default_version": 1,
-        "last_version": 1,
-        "created_us": now_us,
-        "updated_us": now_us,
-        **row,
-    }
+    policy_row = _complete_row(row, service.new_id(), now_us)
     await rows.insert(db, TABLE, policy_row)
     await _add_version(db, policy_row["id"], 1, document, now_us)
     return policy_row
 
 
-async def delete(db: Connection, row: Row) -> None:
+async def delete(db: Connection, row: PolicyRow) -> None:
     """Delete a managed policy and its only version.
 
     Raises:
@@ -101,15 +127,15 @@ async def delete(db: Connection, row: Row) -> None:
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
 
-async def list_versions(db: Connection, row: Row) -> list[Row]:
+async def list_versions(db: Connection, row: PolicyRow) -> list[PolicyVersionRow]:
     """Return all versions of a policy, newest first."""
     query = sa.select(VERSIONS).where(VERSIONS.c.policy_id == row["id"])
     return await rows.fetch_all(db, query.order_by(VERSIONS.c.number.desc()))
 
 
 async def add_version(
-    db: Connection, service: Service, row: Row, document: str, *, is_default: bool
-) -> Row:
+    db: Connection, service: Service, row: PolicyRow, document: str, *, is_default: bool
+) -> PolicyVersionRow:
     """Add a policy version, or raise Refused (LimitExceeded) if there are too many."""
     if len(await list_versions(db, row)) >= VERSIONS_MAX:
         message = (
@@ -127,20 +153,25 @@ async def add_version(
 
 async def _add_version(
     db: Connection, policy_id: str, number: int, document: str, now_us: int
-) -> Row:
-    version = {"policy_id": policy_id, "number": number, "document": document, "created_us": now_us}
+) -> PolicyVersionRow:
+    version: PolicyVersionRow = {
+        "policy_id": policy_id,
+        "number": number,
+        "document": document,
+        "created_us": now_us,
+    }
     await rows.insert(db, VERSIONS, version)
     return version
 
 
-async def set_default(db: Connection, service: Service, row: Row, number: int) -> None:
+async def set_default(db: Connection, service: Service, row: PolicyRow, number: int) -> None:
     """Set the default version of a policy."""
-    changes = {"default_version": number, "updated_us": service.now_us()}
+    changes: Partial[PolicyRow] = {"default_version": number, "updated_us": service.now_us()}
     await rows.update(db, TABLE, row["id"], changes)
     await members.invalidate_permissions(db, row["project_id"], service.now_us())
 
 
-async def delete_version(db: Connection, row: Row, number: int) -> None:
+async def delete_version(db: Connection, row: PolicyRow, number: int) -> None:
     """Delete a policy version.
 
     Raises:
@@ -154,7 +185,7 @@ async def delete_version(db: Connection, row: Row, number: int) -> None:
 # -- attachments ----------------------------------------------------------------------------------
 
 
-async def attach(db: Connection, service: Service, entity: Row, policy_id: str) -> None:
+async def attach(db: Connection, service: Service, entity: MemberRow, policy_id: str) -> None:
     """Attach a managed policy by ID, or a built-in policy by name.
 
     The operation is idempotent.
@@ -174,7 +205,7 @@ async def attach(db: Connection, service: Service, entity: Row, policy_id: str) 
     await members.invalidate_permissions(db, entity["project_id"], service.now_us())
 
 
-async def detach(db: Connection, service: Service, entity: Row, policy_id: str) -> None:
+async def detach(db: Connection, service: Service, entity: MemberRow, policy_id: str) -> None:
     """Detach a policy, or raise Refused (NoSuchEntity) if it is not attached."""
     conditions = (attachment.c.member_id == entity["id"], attachment.c.policy_id == policy_id)
     if not await rows.delete(db, attachment, *conditions):
@@ -195,22 +226,21 @@ async def attachment_counts(db: Connection, project_id: str) -> dict[str, int]:
         .where(member.c.project_id == project_id)
         .group_by(attachment.c.policy_id)
     )
-    return {row["policy_id"]: row["count"] for row in await rows.fetch_all(db, query)}
+    return dict(await rows.fetch_tuples(db, query))
 
 
-async def list_attached(db: Connection, entity: Row) -> list[Row]:
-    """Return an entity's attached policies, sorted by name.
-
-    A built-in policy has only `id` and `name`.
-    """
+async def list_attached(db: Connection, entity: MemberRow) -> list[PolicyRow]:
+    """Return an entity's attached policies, including built-in ones, sorted by name."""
     ids = sa.select(attachment.c.policy_id).where(attachment.c.member_id == entity["id"])
-    names = [row["policy_id"] for row in await rows.fetch_all(db, ids)]
+    names = await rows.fetch_values(db, ids)
     policy_rows = await rows.fetch_all(db, sa.select(TABLE).where(TABLE.c.id.in_(names)))
-    policy_rows += [{"id": name, "name": name} for name in names if name in BUILT_IN]
-    return sorted(policy_rows, key=lambda row: str(row["name"]))
+    policy_rows += [built_in_row(name) for name in names if name in BUILT_IN]
+    return sorted(policy_rows, key=lambda row: row["name"])
 
 
-async def list_attached_entities(db: Connection, project_id: str, policy_id: str) -> list[Row]:
+async def list_attached_entities(
+    db: Connection, project_id: str, policy_id: str
+) -> list[MemberRow]:
     """Return the account's entities that a policy is attached to."""
     ids = sa.select(attachment.c.member_id).where(attachment.c.policy_id == policy_id)
     query = sa.select(member).where(member.c.project_id == project_id, member.c.id.in_(ids))
@@ -220,14 +250,14 @@ async def list_attached_entities(db: Connection, project_id: str, policy_id: str
 # -- inline policies ------------------------------------------------------------------------------
 
 
-async def list_inline(db: Connection, entity: Row) -> list[Row]:
+async def list_inline(db: Connection, entity: MemberRow) -> list[InlinePolicyRow]:
     """Return an entity's inline policies, sorted by name."""
     query = sa.select(inline_policy).where(inline_policy.c.member_id == entity["id"])
     return await rows.fetch_all(db, query.order_by(inline_policy.c.name))
 
 
 async def put_inline(
-    db: Connection, service: Service, entity: Row, name: str, document: str
+    db: Connection, service: Service, entity: MemberRow, name: str, document: str
 ) -> None:
     """Add or replace an inline policy.
 
@@ -247,12 +277,12 @@ async def put_inline(
         raise Refused("LimitExceeded", message)
     conditions = (inline_policy.c.member_id == entity["id"], inline_policy.c.name == name)
     await rows.delete(db, inline_policy, *conditions)
-    row = {"member_id": entity["id"], "name": name, "document": document}
+    row: InlinePolicyRow = {"member_id": entity["id"], "name": name, "document": document}
     await rows.insert(db, inline_policy, row)
     await members.invalidate_permissions(db, entity["project_id"], service.now_us())
 
 
-async def get_inline(db: Connection, entity: Row, name: str) -> Row:
+async def get_inline(db: Connection, entity: MemberRow, name: str) -> InlinePolicyRow:
     """Return an inline policy by name, or raise Refused (NoSuchEntity)."""
     for row in await list_inline(db, entity):
         if row["name"] == name:
@@ -261,7 +291,7 @@ async def get_inline(db: Connection, entity: Row, name: str) -> Row:
     raise Refused("NoSuchEntity", message)
 
 
-async def delete_inline(db: Connection, service: Service, entity: Row, name: str) -> None:
+async def delete_inline(db: Connection, service: Service, entity: MemberRow, name: str) -> None:
     """Delete an inline policy, or raise Refused (NoSuchEntity)."""
     await get_inline(db, entity, name)
     conditions = (inline_policy.c.member_id == entity["id"], inline_policy.c.name == name)
@@ -272,20 +302,20 @@ async def delete_inline(db: Connection, service: Service, entity: Row, name: str
 # -- effective policies ---------------------------------------------------------------------------
 
 
-async def get_documents(db: Connection, entity: Row) -> tuple[str, ...]:
+async def get_documents(db: Connection, entity: MemberRow) -> tuple[str, ...]:
     """Return all policy documents of a user or role, including those of its groups."""
     groups = sa.select(membership.c.group_id).where(membership.c.user_id == entity["id"])
-    member_ids = [entity["id"], *(row["group_id"] for row in await rows.fetch_all(db, groups))]
+    member_ids = [entity["id"], *await rows.fetch_values(db, groups)]
     inline_query = sa.select(inline_policy.c.document).where(
         inline_policy.c.member_id.in_(member_ids)
     )
-    texts = [row["document"] for row in await rows.fetch_all(db, inline_query)]
+    texts = await rows.fetch_values(db, inline_query)
     ids = sa.select(attachment.c.policy_id).where(attachment.c.member_id.in_(member_ids))
-    names = {row["policy_id"] for row in await rows.fetch_all(db, ids)}
+    names = set(await rows.fetch_values(db, ids))
     managed_query = sa.select(VERSIONS.c.document).where(
         VERSIONS.c.policy_id == TABLE.c.id,
         VERSIONS.c.number == TABLE.c.default_version,
         TABLE.c.id.in_(names),
     )
-    texts += [row["document"] for row in await rows.fetch_all(db, managed_query)]
+    texts += await rows.fetch_values(db, managed_query)
     return tuple(sorted({*texts, *(BUILT_IN[name] for name in names if name in BUILT_IN)}))

@@ -12,11 +12,10 @@ import sqlalchemy as sa
 from authd.accounts import members
 from authd.identity import users
 from authd.tables.account import account
-from authd.tables.project import project
+from authd.tables.project import ProjectRow, project
 from core.auth.identity_wire import PrincipalName
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 Ids = dict[tuple[str, str, str], str]  # IDs by (scope of the name, entity type, name).
 
@@ -63,7 +62,7 @@ async def resolve_ids(
 
 
 async def _identity_user_ids(
-    db: Connection, principals: Collection[PrincipalName], projects_by_id: dict[str, Row]
+    db: Connection, principals: Collection[PrincipalName], projects_by_id: dict[str, ProjectRow]
 ) -> Ids:
     """Return the IDs of the Keystone users that `principals` name by ID or by user name.
 
@@ -82,7 +81,7 @@ async def _identity_user_ids(
 
 
 async def _iam_entity_ids(
-    db: Connection, principals: Collection[PrincipalName], projects_by_id: dict[str, Row]
+    db: Connection, principals: Collection[PrincipalName], projects_by_id: dict[str, ProjectRow]
 ) -> Ids:
     """Return the IDs of the matching IAM entities in these projects."""
     table = members.TABLE

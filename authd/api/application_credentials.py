@@ -6,84 +6,73 @@ The paths are `/v3/users/{user_id}/application_credentials` and `/v3/users/{user
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Annotated, Literal, Required, TypedDict
 
+from authd.api.attributes import RequiredText, RoleList, RoleReference
 from authd.assignment import grants, roles
 from authd.credential import application_credentials
 from authd.credential.delegation import reject_for_application_credentials
 from authd.identity import users
 from authd.login.known_addresses import login_source_of
 from authd.service import Service
+from authd.tables.application_credential import AccessRuleRow, ApplicationCredentialRow
+from authd.tables.role import RoleRow
 from authd.times import format_time, parse_time
+from authd.token.tokens import render_access_rule
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, forbidden
-from core.api.listing import collection
+from core.api.fields import Identifier, Name
+from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.schema import (
-    ID,
-    NAME,
-    Attributes,
-    Check,
-    ObjectSchema,
-    array,
-    boolean,
-    choice,
-    nullable,
-    text,
-)
+from core.api.validation import check, closed, length, matches
 from core.auth.random_secret import random_secret
-from core.sql import rows
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 SECRET_BYTES = 64
 RULES_MAX = 1000
-RULE_FIELDS = set(application_credentials.RULE_FIELDS)
-METHODS = ("DELETE", "GET", "HEAD", "PATCH", "POST", "PUT")
-ROLE = ObjectSchema({"id": ID, "name": NAME}, more=False, min_properties=1)
-RULE_ATTRIBUTES: Attributes = {
-    "id": ID,
-    "path": text(0, 225, pattern=r"/[\s\S]*"),
-    "method": choice(*METHODS),
-    "service": text(1, 255),
-}
 
 
-def _validate_rule(value: Any, where: str) -> None:
-    """Validate an access rule: either the ID of an existing rule or a complete rule."""
-    ObjectSchema(RULE_ATTRIBUTES, more=False)(value, where)
-    if "id" not in value:
-        ObjectSchema(RULE_ATTRIBUTES, ["path", "method", "service"])(value, where)
+@closed
+class _AccessRule(TypedDict, total=False):
+    id: Identifier
+    path: Annotated[str, length(0, 225), matches(r"/[\s\S]*")]
+    method: Literal["DELETE", "GET", "HEAD", "PATCH", "POST", "PUT"]
+    service: RequiredText
 
 
-RULE: Check = _validate_rule
-ATTRIBUTES: Attributes = {
-    "id": ID,
-    "name": NAME,
-    "secret": nullable(text(0, 4096)),
-    "description": nullable(text()),
-    "expires_at": nullable(text()),
-    "project_id": nullable(ID),
-    "roles": array(ROLE, maximum=200),
-    "unrestricted": nullable(boolean),
-    "access_rules": array(RULE, maximum=RULES_MAX),
-    "system": nullable(text()),
-}
-CREATE = ObjectSchema(
-    {"application_credential": ObjectSchema(ATTRIBUTES, ["name"], more=False)},
-    ["application_credential"],
-    more=False,
-)
+def _is_complete(rule: _AccessRule) -> bool:
+    return "path" in rule and "method" in rule and "service" in rule
 
 
-def render_rule(call: ApiRequest, row: Row) -> dict[str, Any]:
+def _check_rule(rule: _AccessRule) -> None:
+    if "id" not in rule and not _is_complete(rule):
+        raise ValueError("needs either 'id', or 'path', 'method' and 'service'")
+
+
+@closed
+class _NewCredential(TypedDict, total=False):
+    id: Identifier
+    name: Required[Name]
+    secret: Annotated[str, length(0, 4096)] | None
+    description: str | None
+    expires_at: str | None
+    project_id: Identifier | None
+    roles: RoleList
+    unrestricted: bool | None
+    access_rules: Annotated[list[Annotated[_AccessRule, check(_check_rule)]], length(0, RULES_MAX)]
+    system: str | None
+
+
+@closed
+class _CreateBody(TypedDict):
+    application_credential: _NewCredential
+
+
+def render_rule(call: ApiRequest, row: AccessRuleRow) -> JsonObject:
     """Render an access rule for a response."""
     self_url = call.url("v3", "users", row["user_id"], "access_rules", row["id"])
-    return {**_rule_fields(row), "links": {"self": self_url}}
-
-
-def _rule_fields(row: Row) -> dict[str, Any]:
-    return {name: row[name] for name in ("id", "service", "path", "method")}
+    return {**render_access_rule(row), "links": {"self": self_url}}
 
 
 def parse_expiry(text: str | None, now_us: int) -> int | None:
@@ -118,15 +107,19 @@ class ApplicationCredentials:
         policy_rule = "identity:{}_application_credential"
         return [
             Route("GET", collection_path, policy_rule.format("list") + "s", self.list),
-            Route("POST", collection_path, policy_rule.format("create"), self.create, 201, CREATE),
+            Route(
+                "POST", collection_path, policy_rule.format("create"), self.create, 201, _CreateBody
+            ),
             Route("GET", item_path, policy_rule.format("get"), self.show),
             Route("DELETE", item_path, policy_rule.format("delete"), self.delete, 204),
         ]
 
-    async def _render(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
+    async def _render(
+        self, db: Connection, call: ApiRequest, row: ApplicationCredentialRow
+    ) -> JsonObject:
         """Render an application credential without its secret."""
         self_url = call.url("v3", "users", row["user_id"], "application_credentials", row["id"])
-        body = {
+        body: JsonObject = {
             "id": row["id"],
             "name": row["name"],
             "description": row["description"],
@@ -143,7 +136,7 @@ class ApplicationCredentials:
         }
         if row["limited"]:
             rule_rows = await application_credentials.get_rules(db, row["id"])
-            body["access_rules"] = [_rule_fields(rule) for rule in rule_rows]
+            body["access_rules"] = [render_access_rule(rule) for rule in rule_rows]
         return body
 
     async def _check_delegation(self, db: Connection, call: ApiRequest, *, change: bool) -> None:
@@ -158,16 +151,17 @@ class ApplicationCredentials:
             ]
         reject_for_application_credentials(call.identity, change=change)
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List a user's application credentials."""
         call.allow()
         async with self._database.read() as db:
             await self._check_delegation(db, call, change=False)
-            credential_rows = await rows.filter_by(
+            credential_rows = await filter_by_query(
                 db,
                 application_credentials.TABLE,
+                call.query,
+                "name",
                 user_id=call.variables["user_id"],
-                **call.query.exact("name"),
             )
             rendered = {row["id"]: await self._render(db, call, row) for row in credential_rows}
         return collection(
@@ -178,13 +172,14 @@ class ApplicationCredentials:
             "name",
         )
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create an application credential for the caller, in their token's project.
 
         Only this response contains the secret.
         """
         call.allow()
-        attributes, identity = call.part("application_credential"), call.identity
+        attributes = call.body_as(_CreateBody)["application_credential"]
+        identity = call.identity
         if identity.user_id != call.variables["user_id"]:
             raise forbidden("Cannot create an application credential for another user.")
         if attributes.get("project_id") not in {None, identity.project_id}:
@@ -195,7 +190,7 @@ class ApplicationCredentials:
         secret = attributes.get("secret") or random_secret(
             self._service.env.random_bytes, SECRET_BYTES
         )
-        row: Row = {
+        row: ApplicationCredentialRow = {
             "id": self._service.new_id(),
             "user_id": identity.user_id,
             "project_id": identity.project_id,
@@ -209,8 +204,16 @@ class ApplicationCredentials:
             "created_us": now_us,
             "expires_us": parse_expiry(attributes.get("expires_at"), now_us),
         }
-        rules = [
-            {**rule, "id": self._service.new_id()} if rule.keys() >= RULE_FIELDS else rule
+        rules: Sequence[AccessRuleRow | str] = [
+            {
+                "id": self._service.new_id(),
+                "user_id": identity.user_id,
+                "service": rule["service"],
+                "method": rule["method"],
+                "path": rule["path"],
+            }
+            if _is_complete(rule)
+            else rule["id"]
             for rule in attributes.get("access_rules", [])
         ]
         async with self._database.write() as db:
@@ -227,7 +230,7 @@ class ApplicationCredentials:
         return {"application_credential": {**body, "secret": secret}}
 
     async def _role_ids(
-        self, db: Connection, call: ApiRequest, requested_roles: Sequence[dict[str, str]]
+        self, db: Connection, call: ApiRequest, requested_roles: Sequence[RoleReference]
     ) -> Sequence[str]:
         """Return the role IDs for a new application credential.
 
@@ -257,14 +260,14 @@ class ApplicationCredentials:
             raise bad_request("Cannot create an application credential with unassigned role.")
         return sorted(requested_ids)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show an application credential."""
         async with self._database.read() as db:
             row = await self._get(db, call)
             await self._check_delegation(db, call, change=False)
             return {"application_credential": await self._render(db, call, row)}
 
-    async def _get(self, db: Connection, call: ApiRequest) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> ApplicationCredentialRow:
         """Return the application credential whose ID is in the URL, after enforcing policy.
 
         The policy is checked against the credential's owner, not the user ID in the URL.
@@ -286,7 +289,7 @@ class ApplicationCredentials:
             await application_credentials.delete(db, row, self._service.now_us())
 
 
-async def get_role(db: Connection, role_ref: dict[str, str]) -> Row:
+async def get_role(db: Connection, role_ref: RoleReference) -> RoleRow:
     """Return a role by ID, or a global role by name.
 
     Raises:
@@ -324,20 +327,25 @@ class AccessRules:
         user_id = call.variables["user_id"]
         call.allow(user={"id": user_id})
         reject_for_application_credentials(call.identity, change=False)
-        return str((await users.get(db, user_id))["id"])
+        return (await users.get(db, user_id))["id"]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List a user's access rules."""
         async with self._database.read() as db:
             user_id = await self._user_id(db, call)
-            filters = call.query.exact("service", "path", "method")
-            rule_rows = await rows.filter_by(
-                db, application_credentials.RULES, user_id=user_id, **filters
+            rule_rows = await filter_by_query(
+                db,
+                application_credentials.RULES,
+                call.query,
+                "service",
+                "path",
+                "method",
+                user_id=user_id,
             )
             rule_rows.sort(key=application_credentials.RULE_SORT_KEY)
         return collection(call, "access_rules", rule_rows, render_rule, "service", "path", "method")
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show an access rule."""
         async with self._database.read() as db:
             user_id = await self._user_id(db, call)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import TypedDict
 
 import sqlalchemy as sa
 
@@ -12,13 +12,18 @@ from authd.assignment.assignments import Assignment, AssignmentGraph
 from authd.identity import groups, users
 from authd.resource import projects
 from authd.service import Service
+from authd.tables.group import GroupRow
+from authd.tables.project import ProjectRow
+from authd.tables.role import RoleRow
+from authd.tables.user import UserRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.query import Query
 from core.api.route import Route
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Table
 
 TABLE = grants.TABLE
 INHERITED = "scope.OS-INHERIT:inherited_to"
@@ -40,7 +45,7 @@ class RoleAssignments:
     def routes(self) -> list[Route]:
         return [Route("GET", "/v3/role_assignments", "identity:list_role_assignments", self.list)]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List assignments by filter. A domain-scoped caller sees only those in that domain."""
         query = call.query
         async with self._database.read() as db:
@@ -72,8 +77,8 @@ class RoleAssignments:
             call.allow(domain_id=call.identity.domain_id or None)
             return
         project_id = call.query.get("scope.project.id")
-        row = await projects.get(db, project_id) if project_id else {"domain_id": None}
-        call.allow("identity:list_role_assignments_for_tree", domain_id=row["domain_id"])
+        domain_id = (await projects.get(db, project_id))["domain_id"] if project_id else None
+        call.allow("identity:list_role_assignments_for_tree", domain_id=domain_id)
         if not project_id:
             raise bad_request(
                 "scope.project.id must be specified if include_subtree is also specified"
@@ -152,7 +157,7 @@ async def load_graph(db: Connection, candidates: Sequence[Assignment]) -> Assign
         members,
         descendant_ids,
         implied,
-        frozenset(row["id"] for row in await rows.fetch_all(db, domain_roles)),
+        frozenset(await rows.fetch_values(db, domain_roles)),
     )
 
 
@@ -190,24 +195,29 @@ async def filter_by_domain(
     db: Connection, candidates: Sequence[Assignment], domain_id: str
 ) -> Sequence[Assignment]:
     """Return the assignments on a domain and on its projects."""
-    ids = {
-        row["id"]
-        for row in await rows.fetch_all(
-            db,
-            sa.select(projects.TABLE.c.id).where(
-                (projects.TABLE.c.domain_id == domain_id) | (projects.TABLE.c.id == domain_id)
-            ),
-        )
-    }
+    table = projects.TABLE
+    in_domain = (table.c.domain_id == domain_id) | (table.c.id == domain_id)
+    ids = set(await rows.fetch_values(db, sa.select(table.c.id).where(in_domain)))
     return [assignment for assignment in candidates if assignment.target_id in ids]
 
 
-async def _by_ids(db: Connection, table: sa.Table, ids: set[str]) -> list[Row]:
-    """Fetch rows by ID, in the largest batches that the databases allow."""
+class _Entity(TypedDict):
+    id: str
+    name: str
+    domain_id: str
+
+
+async def _by_ids(
+    db: Connection,
+    table: Table[UserRow] | Table[GroupRow] | Table[RoleRow] | Table[ProjectRow],
+    ids: set[str],
+) -> list[_Entity]:
+    """Fetch entities by ID, in the largest batches that the databases allow."""
+    statement = sa.select(table.c.id, table.c.name, table.c.domain_id)
     results, sorted_ids = [], sorted(ids)
     for start in range(0, len(sorted_ids), users.ID_BATCH_SIZE):
         batch = sorted_ids[start : start + users.ID_BATCH_SIZE]
-        results += await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(batch)))
+        results += await rows.fetch_as(db, _Entity, statement.where(table.c.id.in_(batch)))
     return results
 
 
@@ -215,19 +225,19 @@ class EntityNames:
     """The names of all entities in a list of assignments, each fetched once."""
 
     def __init__(self) -> None:
-        self._rows: dict[tuple[str, str], Row] = {}
+        self._rows: dict[tuple[str, str], _Entity] = {}
 
     @classmethod
     async def of(cls, db: Connection, matches: Sequence[Assignment]) -> EntityNames:
         """Fetch the entities that the assignments refer to, and their domains."""
         names = cls()
-        tables = {
-            "user": users.TABLE,
-            "group": groups.TABLE,
-            "role": roles.TABLE,
-            "project": projects.TABLE,
-            "domain": projects.TABLE,
-        }
+        tables = (
+            ("user", users.TABLE),
+            ("group", groups.TABLE),
+            ("role", roles.TABLE),
+            ("project", projects.TABLE),
+            ("domain", projects.TABLE),
+        )
         references = {(assignment.actor, assignment.actor_id) for assignment in matches}
         references |= {
             (assignment.target, assignment.target_id)
@@ -235,7 +245,7 @@ class EntityNames:
             if assignment.target != "system"
         }
         references |= {("role", assignment.role_id) for assignment in matches}
-        for kind, table in tables.items():
+        for kind, table in tables:
             ids = {name for reference_kind, name in references if reference_kind == kind}
             if kind == "domain":
                 ids |= {row["domain_id"] for row in names._rows.values()} - {""}
@@ -244,25 +254,25 @@ class EntityNames:
             }
         return names
 
-    def render(self, kind: str, name: str) -> dict[str, Any]:
+    def render(self, kind: str, name: str) -> JsonObject:
         """Return the ID, name and domain of an entity."""
         row = self._rows.get((kind, name))
         if row is None:
             return {"id": name}
-        body: dict[str, Any] = {"id": name, "name": row["name"]}
+        body: JsonObject = {"id": name, "name": row["name"]}
         domain_id = row["domain_id"]
         if domain_id and kind != "domain":
             body["domain"] = self.render("domain", domain_id)
         return body
 
 
-def render(call: ApiRequest, assignment: Assignment, names: EntityNames | None) -> dict[str, Any]:
+def render(call: ApiRequest, assignment: Assignment, names: EntityNames | None) -> JsonObject:
     """Render an assignment, with a link to the grant that it derives from."""
 
-    def ref(kind: str, name: str) -> dict[str, Any]:
+    def ref(kind: str, name: str) -> JsonObject:
         return names.render(kind, name) if names else {"id": name}
 
-    scope: dict[str, Any] = {"system": {"all": True}}
+    scope: JsonObject = {"system": {"all": True}}
     if assignment.target != "system":
         scope = {assignment.target: ref(assignment.target, assignment.target_id)}
     if assignment.inherited or assignment.via_target:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any, NotRequired, TypedDict
 
 import msgspec
 
@@ -26,7 +26,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, not_found, unauthorized
 from core.api.listing import collection
 from core.api.route import OWN, PUBLIC, Route
-from core.api.schema import ObjectSchema, any_value, array, text
+from core.api.validation import length
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
 from core.auth.revocation import AUDIT
@@ -38,21 +38,25 @@ from core.auth.token import (
     encrypt_identity,
 )
 from core.errors import Refused
+from core.json_types import JsonObject
 
 RECEIPT_LIFETIME_US = 300_000_000
 RECEIPT = "Openstack-Auth-Receipt"
-LOGIN = ObjectSchema(
-    {
-        "auth": ObjectSchema(
-            {
-                "identity": ObjectSchema({"methods": array(text(1, 64), maximum=16)}, ["methods"]),
-                "scope": any_value,
-            },
-            ["identity"],
-        )
-    },
-    ["auth"],
-)
+
+
+class _Identity(TypedDict):
+    """The names of the methods. Each method reads its payload from the key of its name."""
+
+    methods: Annotated[list[Annotated[str, length(1, 64)]], length(0, 16)]
+
+
+class _Auth(TypedDict):
+    identity: _Identity
+    scope: NotRequired[Any]  # Checked by `parse_scope`.
+
+
+class _LoginBody(TypedDict):
+    auth: _Auth
 
 
 class Auth:
@@ -66,7 +70,7 @@ class Auth:
 
     def routes(self) -> list[Route]:
         return [
-            Route("POST", "/v3/auth/tokens", PUBLIC, self.login, 201, LOGIN),
+            Route("POST", "/v3/auth/tokens", PUBLIC, self.login, 201, _LoginBody),
             Route("GET", "/v3/auth/tokens", "identity:validate_token", self.validate),
             Route("HEAD", "/v3/auth/tokens", "identity:check_token", self.validate),
             Route("DELETE", "/v3/auth/tokens", "identity:revoke_token", self.revoke, 204),
@@ -78,7 +82,7 @@ class Auth:
 
     async def login(self, call: ApiRequest) -> ApiResponse:
         """Authenticate the caller and issue a token for the requested scope."""
-        auth = call.part("auth")
+        auth = call.body_as(_LoginBody)["auth"]
         scope = parse_scope(auth.get("scope"))
         auth_result = await self._authenticate(call, auth["identity"])
         if not mfa_rules.is_satisfied(auth_result.user["options"], auth_result.methods):
@@ -89,7 +93,7 @@ class Auth:
             )
         return await issue_token_response(self._service, call, auth_result, scope)
 
-    async def _authenticate(self, call: ApiRequest, identity: dict[str, Any]) -> AuthResult:
+    async def _authenticate(self, call: ApiRequest, identity: _Identity) -> AuthResult:
         """Run each authentication method in a login request, and return the combined result.
 
         An auth receipt, if sent, adds the methods that succeeded in an earlier request. TOTP runs
@@ -223,13 +227,13 @@ class Auth:
 
     # -- scopes available to the caller -----------------------------------------------------------
 
-    async def catalog(self, call: ApiRequest) -> dict[str, Any]:
+    async def catalog(self, call: ApiRequest) -> JsonObject:
         """Return the service catalog for the caller's token."""
         async with self._database.read() as db:
             entries = await catalog_render.catalog_for(db, call.identity)
         return {"catalog": entries, "links": {"self": call.url("v3", "auth", "catalog")}}
 
-    async def projects(self, call: ApiRequest) -> dict[str, Any]:
+    async def projects(self, call: ApiRequest) -> JsonObject:
         """List the enabled projects on which the caller has a role."""
         async with self._database.read() as db:
             project_rows = await list_available(
@@ -238,7 +242,7 @@ class Auth:
         enabled = [row for row in project_rows if row["enabled"]]
         return collection(call, "projects", enabled, projects_api.render)
 
-    async def domains(self, call: ApiRequest) -> dict[str, Any]:
+    async def domains(self, call: ApiRequest) -> JsonObject:
         """List the enabled domains on which the caller has a role."""
         async with self._database.read() as db:
             domain_rows = await list_available(
@@ -247,7 +251,7 @@ class Auth:
         enabled = [row for row in domain_rows if row["enabled"]]
         return collection(call, "domains", enabled, domains_api.render)
 
-    async def system(self, call: ApiRequest) -> dict[str, Any]:
+    async def system(self, call: ApiRequest) -> JsonObject:
         """Report whether the caller has a system role."""
         async with self._database.read() as db:
             system_roles = await grants.effective_roles(

@@ -2,47 +2,65 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, TypedDict
 
 import msgspec
 
+from authd.api.attributes import RequiredText, extra_attributes
 from authd.credential import credentials
+from authd.credential.credentials import DecryptedCredential
 from authd.credential.delegation import reject_delegated
 from authd.identity import users
 from authd.resource import projects
 from authd.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
+from core.api.fields import NOT_EMPTY, Identifier
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.schema import ID, Attributes, ObjectSchema, nullable, text
+from core.api.validation import closed, length
 from core.cooperative_yield import iterate_cooperatively
-from core.sql import rows
-from core.sql.rows import Row
+from core.json_types import JsonObject
 
-ATTRIBUTES: Attributes = {
-    "blob": text(maximum=65_536),
-    "project_id": nullable(ID),
-    "type": text(1, 255),
-    "user_id": ID,
-}
-CREATE = ObjectSchema(
-    {"credential": ObjectSchema(ATTRIBUTES, ["blob", "type", "user_id"])},
-    ["credential"],
-    more=False,
-)
-UPDATE = ObjectSchema(
-    {"credential": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["credential"], more=False
-)
-EC2_CREATE = ObjectSchema({"tenant_id": ID}, ["tenant_id"])
-COLUMNS = frozenset(ATTRIBUTES)
-UNSETTABLE = frozenset({"id", "links"})
+RESERVED = frozenset({"blob", "project_id", "type", "user_id"})
 EC2 = credentials.EC2
 POLICY_BATCH_SIZE = 50  # Policy checks to run before yielding to other tasks.
 DECRYPT_BATCH_SIZE = 100
 
+Blob = Annotated[str, length(0, 65_536)]
 
-def may_read_secret(call: ApiRequest, row: Row) -> bool:
+
+class _Optional(TypedDict, total=False):
+    project_id: Identifier | None
+
+
+class _NewCredential(_Optional):
+    blob: Blob
+    type: RequiredText
+    user_id: Identifier
+
+
+class _CredentialChanges(_Optional, total=False):
+    blob: Blob
+    type: RequiredText
+    user_id: Identifier
+
+
+@closed
+class _CreateBody(TypedDict):
+    credential: _NewCredential
+
+
+@closed
+class _UpdateBody(TypedDict):
+    credential: Annotated[_CredentialChanges, NOT_EMPTY]
+
+
+class _Ec2CreateBody(TypedDict):
+    tenant_id: Identifier
+
+
+def may_read_secret(call: ApiRequest, row: DecryptedCredential) -> bool:
     """Return True if the caller may read a credential's secret.
 
     System readers may not, because the secret would let them sign as another user.
@@ -50,7 +68,7 @@ def may_read_secret(call: ApiRequest, row: Row) -> bool:
     return call.is_allowed("identity:update_credential", credential={"user_id": row["user_id"]})
 
 
-def render(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: DecryptedCredential) -> JsonObject:
     """Render a credential, with an empty blob unless the caller may read the secret."""
     return {
         **row["extra"],
@@ -63,7 +81,7 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
 
 
-def render_ec2(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_ec2(call: ApiRequest, row: DecryptedCredential) -> JsonObject:
     """Render an EC2 credential for the OS-EC2 API."""
     blob = credentials.parse_ec2_blob(row["blob"])
     access = blob["access"]
@@ -98,13 +116,15 @@ class Credentials:
         collection_path, item_path = "/v3/credentials", "/v3/credentials/{credential_id}"
         return [
             Route("GET", collection_path, "identity:list_credentials", self.list),
-            Route("POST", collection_path, "identity:create_credential", self.create, 201, CREATE),
+            Route(
+                "POST", collection_path, "identity:create_credential", self.create, 201, _CreateBody
+            ),
             Route("GET", item_path, "identity:get_credential", self.show),
-            Route("PATCH", item_path, "identity:update_credential", self.update, 200, UPDATE),
+            Route("PATCH", item_path, "identity:update_credential", self.update, 200, _UpdateBody),
             Route("DELETE", item_path, "identity:delete_credential", self.delete, 204),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the credentials that the caller may see."""
         call.allow(credential={"user_id": call.identity.user_id})
         reject_delegated(call.identity)
@@ -130,17 +150,18 @@ class Credentials:
         ]
         return collection(call, "credentials", visible, render)
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a credential. An EC2 credential's ID is derived from its access key."""
-        attributes = call.part("credential")
+        attributes = call.body_as(_CreateBody)["credential"]
         call.allow(credential={"user_id": attributes["user_id"]})
         reject_delegated(call.identity)
-        columns, extra = rows.split_extra(attributes, COLUMNS)
-        row: Row = {
+        row: DecryptedCredential = {
             "id": self._service.new_id(),
-            "project_id": None,
-            **columns,
-            "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
+            "user_id": attributes["user_id"],
+            "project_id": attributes.get("project_id"),
+            "type": attributes["type"],
+            "blob": attributes["blob"],
+            "extra": extra_attributes(attributes, RESERVED),
         }
         if row["type"].lower() == EC2:
             if row["project_id"] is None:
@@ -157,7 +178,7 @@ class Credentials:
             await credentials.create(db, self._vault, row)
         return {"credential": render(call, row)}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a credential."""
         async with self._database.read() as db:
             row = await credentials.get(db, self._vault, call.variables["credential_id"])
@@ -165,42 +186,44 @@ class Credentials:
         reject_delegated(call.identity)
         return {"credential": render(call, row)}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update a credential. The caller must also be authorized for any new owner."""
-        attributes = call.part("credential")
-        changes, extra = rows.split_extra(attributes, COLUMNS)
+        attributes = call.body_as(_UpdateBody)["credential"]
         async with self._database.write() as db:
             row = await credentials.get(db, self._vault, call.variables["credential_id"])
             call.allow(credential={"user_id": row["user_id"]})
             reject_delegated(call.identity)
-            if "user_id" in changes:
-                call.allow(credential={"user_id": changes["user_id"]})
-                await users.get(db, changes["user_id"])
-            self._check_ec2_changes(row, changes)
-            if row["type"].lower() == EC2 and "project_id" in changes:
-                check_project(call, changes["project_id"])
-            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **new_extra}
-            await credentials.update(db, self._vault, row, changes, self._service.now_us())
-        return {"credential": render(call, {**row, **changes})}
+            if "user_id" in attributes:
+                call.allow(credential={"user_id": attributes["user_id"]})
+                await users.get(db, attributes["user_id"])
+            updated: DecryptedCredential = {
+                "id": row["id"],
+                "user_id": attributes.get("user_id", row["user_id"]),
+                "project_id": attributes.get("project_id", row["project_id"]),
+                "type": attributes.get("type", row["type"]),
+                "blob": attributes.get("blob", row["blob"]),
+                "extra": row["extra"] | extra_attributes(attributes, RESERVED),
+            }
+            self._check_ec2_changes(row, updated)
+            if row["type"].lower() == EC2 and "project_id" in attributes:
+                check_project(call, attributes["project_id"])
+            await credentials.update(db, self._vault, row, updated, self._service.now_us())
+        return {"credential": render(call, updated)}
 
-    def _check_ec2_changes(self, row: Row, changes: Row) -> None:
+    def _check_ec2_changes(self, row: DecryptedCredential, updated: DecryptedCredential) -> None:
         """Raise a 400 Fault if an update changes a protected part of an EC2 credential.
 
         The type cannot change to or from EC2. The blob's `DELEGATION_FIELDS`, such as the trust
         that created the credential, cannot change either. The access key and the secret may change.
         """
-        was_ec2, will_be_ec2 = (
-            row["type"].lower() == EC2,
-            str(changes.get("type", row["type"])).lower() == EC2,
-        )
+        was_ec2, will_be_ec2 = row["type"].lower() == EC2, updated["type"].lower() == EC2
         if was_ec2 != will_be_ec2:
             raise bad_request("A credential's type cannot be changed to or from EC2.")
-        if not was_ec2 or "blob" not in changes:
+        if not was_ec2:
             return
         old, new = (
             credentials.parse_ec2_blob(row["blob"]),
-            credentials.parse_ec2_blob(changes["blob"]),
+            credentials.parse_ec2_blob(updated["blob"]),
         )
         for name in credentials.DELEGATION_FIELDS:
             if old.get(name) != new.get(name):
@@ -234,13 +257,13 @@ class Ec2Credentials:
                 "identity:ec2_create_credential",
                 self.create,
                 201,
-                EC2_CREATE,
+                _Ec2CreateBody,
             ),
             Route("GET", item_path, "identity:ec2_get_credential", self.show),
             Route("DELETE", item_path, "identity:ec2_delete_credential", self.delete, 204),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List a user's EC2 credentials."""
         call.allow()
         reject_delegated(call.identity)
@@ -250,19 +273,19 @@ class Ec2Credentials:
             credential_rows = await credentials.list_for_user(db, self._vault, user_id, EC2)
         return collection(call, "credentials", credential_rows, render_ec2)
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create an access key and a secret for a user in a project."""
-        user_id, project_id = call.variables["user_id"], call.body["tenant_id"]
+        user_id, project_id = call.variables["user_id"], call.body_as(_Ec2CreateBody)["tenant_id"]
         call.allow(credential={"user_id": user_id})
         reject_delegated(call.identity)
         check_project(call, project_id)
-        blob = {
+        blob: credentials.Ec2Blob = {
             "access": self._service.new_id(),
             "secret": self._service.new_id(),
             "trust_id": None,
         }
-        row: Row = {
-            "id": credentials.ec2_id(blob["access"] or ""),
+        row: DecryptedCredential = {
+            "id": credentials.ec2_id(blob["access"]),
             "user_id": user_id,
             "project_id": project_id,
             "type": EC2,
@@ -275,7 +298,7 @@ class Ec2Credentials:
             await credentials.create(db, self._vault, row)
         return {"credential": render_ec2(call, row)}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show an EC2 credential by its access key."""
         # Access keys are random, so a 404 does not help guess them.
         call.not_found_is_public = True
@@ -284,7 +307,7 @@ class Ec2Credentials:
         self._authorize(call, row)
         return {"credential": render_ec2(call, row)}
 
-    def _authorize(self, call: ApiRequest, row: Row) -> None:
+    def _authorize(self, call: ApiRequest, row: DecryptedCredential) -> None:
         call.allow(credential={"user_id": row["user_id"]})
         reject_delegated(call.identity)
 

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from core.api.call import ApiRequest, ApiResponse
 from core.api.route import PUBLIC, Route
+from core.json_types import JsonObject
 
 UPDATED = "2020-04-07T00:00:00Z"
 RELEASE = "v3.14"
@@ -15,7 +14,7 @@ RELATION = "https://docs.openstack.org/api/openstack-identity/3/rel/"
 PARAMETER = "https://docs.openstack.org/api/openstack-identity/3/param/"
 
 
-def version(call: ApiRequest) -> dict[str, Any]:
+def version(call: ApiRequest) -> JsonObject:
     """Return the description of v3, the only API version."""
     return {
         "id": RELEASE,
@@ -69,9 +68,9 @@ def accepts_json_home(call: ApiRequest) -> bool:
     return JSON_HOME_TYPE in media_types and "application/json" not in media_types
 
 
-def json_home_resources(routes: list[Route]) -> dict[str, dict[str, Any]]:
+def json_home_resources(routes: list[Route]) -> dict[str, JsonObject]:
     """Return the JSON Home resources, one for each path under /v3."""
-    resources: dict[str, dict[str, Any]] = {}
+    resources: dict[str, JsonObject] = {}
     for route in routes:
         path = route.path.removeprefix("/v3")
         segments = path.strip("/").split("/")
@@ -81,7 +80,7 @@ def json_home_resources(routes: list[Route]) -> dict[str, dict[str, Any]]:
         if segments[-1].startswith("{"):
             name = singular(name)
         if variables:
-            resource: dict[str, Any] = {
+            resource: JsonObject = {
                 "href-template": path,
                 "href-vars": {variable: PARAMETER + variable for variable in variables},
             }

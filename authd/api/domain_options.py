@@ -5,18 +5,23 @@ It also serves the password rules, which all users may read.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TypedDict
 
 from authd.identity import domain_options
 from authd.resource import domains
 from authd.service import Service
 from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Route
-from core.api.schema import ObjectSchema, any_object
+from core.api.validation import closed
+from core.json_types import JsonObject
 from core.sql.database import Connection
 
-BODY = ObjectSchema({"config": any_object}, ["config"], more=False)
 COMPLIANCE = ("password_regex", "password_regex_description")
+
+
+@closed
+class _Body(TypedDict):
+    config: JsonObject
 
 
 class DomainOptions:
@@ -29,11 +34,13 @@ class DomainOptions:
     def routes(self) -> list[Route]:
         config_path, default = "/v3/domains/{domain_id}/config", "/v3/domains/config"
         rule = "identity:{}_domain_config"
-        route_list = [Route("PUT", config_path, rule.format("create"), self.replace, 201, BODY)]
+        route_list = [Route("PUT", config_path, rule.format("create"), self.replace, 201, _Body)]
         for suffix in ("", "/{group}", "/{group}/{option}"):
             route_list += [
                 Route("GET", config_path + suffix, rule.format("get"), self.show),
-                Route("PATCH", config_path + suffix, rule.format("update"), self.update, 200, BODY),
+                Route(
+                    "PATCH", config_path + suffix, rule.format("update"), self.update, 200, _Body
+                ),
                 Route("DELETE", config_path + suffix, rule.format("delete"), self.delete, 204),
                 Route(
                     "GET",
@@ -53,13 +60,13 @@ class DomainOptions:
 
     async def _domain_id(self, db: Connection, call: ApiRequest) -> str:
         call.allow()
-        return str((await domains.get(db, call.variables["domain_id"]))["id"])
+        return (await domains.get(db, call.variables["domain_id"]))["id"]
 
     async def replace(self, call: ApiRequest) -> ApiResponse:
         """Replace all options of a domain."""
         async with self._database.write() as db:
             domain_id = await self._domain_id(db, call)
-            config = call.part("config")
+            config = call.body_as(_Body)["config"]
             domain_options.check(config)
             before = await domain_options.get_options(db, domain_id)
             await domain_options.remove(db, domain_id)
@@ -67,19 +74,19 @@ class DomainOptions:
             stored = await domain_options.get_options(db, domain_id)
         return ApiResponse({"config": stored}, 200 if before else 201)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show all options of a domain, one group of options, or a single option."""
         async with self._database.read() as db:
             config = await domain_options.get_options(db, await self._domain_id(db, call))
         section, option = call.variables.get("group"), call.variables.get("option")
         return {"config": domain_options.select_options(config, section, option)}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update a domain's options, limited to the group or option in the path."""
         section, option = call.variables.get("group"), call.variables.get("option")
         async with self._database.write() as db:
             domain_id = await self._domain_id(db, call)
-            config = call.part("config")
+            config = call.body_as(_Body)["config"]
             if section is not None:
                 domain_options.check_name(section, option)
                 config = expand_config(config, section, option)
@@ -102,13 +109,13 @@ class DomainOptions:
                 )
             await domain_options.remove(db, domain_id, section, option)
 
-    async def default(self, call: ApiRequest) -> dict[str, Any]:
+    async def default(self, call: ApiRequest) -> JsonObject:
         """Show all defaults, those of one group, or a single default."""
         call.allow()
         section, option = call.variables.get("group"), call.variables.get("option")
         return {"config": domain_options.select_options(domain_options.DEFAULTS, section, option)}
 
-    async def compliance(self, call: ApiRequest) -> dict[str, Any]:
+    async def compliance(self, call: ApiRequest) -> JsonObject:
         """Show the password requirements, which apply to all domains."""
         option = call.variables.get("option")
         async with self._database.read() as db:
@@ -127,7 +134,7 @@ class DomainOptions:
         return {"config": {option: requirements[option]}}
 
 
-def expand_config(body: dict[str, Any], section: str, option: str | None) -> dict[str, Any]:
+def expand_config(body: JsonObject, section: str, option: str | None) -> JsonObject:
     """Expand a request body for one group or option into a full configuration.
 
     Raises:

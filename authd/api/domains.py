@@ -2,45 +2,54 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
+from typing import Annotated, TypedDict
 
 from authd.api import immutable
+from authd.api.attributes import TagList, extra_attributes
 from authd.resource import domains, tags
 from authd.service import Service
+from authd.tables.project import ProjectRow
 from core.api.call import ApiRequest
-from core.api.listing import collection
+from core.api.fields import NOT_EMPTY, Identifier, ShortName
+from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.schema import (
-    DESCRIPTION,
-    ID,
-    SHORT_NAME,
-    Attributes,
-    ObjectSchema,
-    array,
-    boolean,
-    nullable,
-    text,
+from core.api.validation import closed
+from core.json_types import JsonObject
+from core.sql.table import Partial
+
+RESERVED = frozenset(
+    {"name", "description", "enabled", "options", "tags", "is_domain", "explicit_domain_id"}
 )
-from core.sql import rows
-from core.sql.rows import Row
-
-ATTRIBUTES: Attributes = {
-    "name": SHORT_NAME,
-    "description": nullable(DESCRIPTION),
-    "enabled": boolean,
-    "options": immutable.OPTIONS,
-    "tags": array(text(1, 255, pattern="[^,/]*"), maximum=80, unique=True),
-    "explicit_domain_id": ID,
-}
-CREATE = ObjectSchema({"domain": ObjectSchema(ATTRIBUTES, ["name"])}, ["domain"], more=False)
-UPDATE = ObjectSchema(
-    {"domain": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["domain"], more=False
-)
-COLUMNS = frozenset({"name", "description", "enabled", "options"})
-UNSETTABLE = frozenset({"id", "links", "tags", "is_domain", "explicit_domain_id"})
 
 
-def render(call: ApiRequest, row: Row) -> dict[str, Any]:
+class _Optional(TypedDict, total=False):
+    description: str | None
+    enabled: bool
+    options: immutable.OptionChanges
+    tags: TagList
+    explicit_domain_id: Identifier
+
+
+class _NewDomain(_Optional):
+    name: ShortName
+
+
+class _DomainChanges(_Optional, total=False):
+    name: ShortName
+
+
+@closed
+class _CreateBody(TypedDict):
+    domain: _NewDomain
+
+
+@closed
+class _UpdateBody(TypedDict):
+    domain: Annotated[_DomainChanges, NOT_EMPTY]
+
+
+def render(call: ApiRequest, row: ProjectRow, tag_names: Sequence[str] = ()) -> JsonObject:
     """Render a domain for a response."""
     return {
         **row["extra"],
@@ -48,7 +57,7 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
         "name": row["name"],
         "description": row["description"],
         "enabled": row["enabled"],
-        "tags": row.get("tags", []),
+        "tags": list(tag_names),
         "options": row["options"],
         "links": {"self": call.url("v3", "domains", row["id"])},
     }
@@ -65,74 +74,79 @@ class Domains:
         item_path = "/v3/domains/{domain_id}"
         return [
             Route("GET", "/v3/domains", "identity:list_domains", self.list),
-            Route("POST", "/v3/domains", "identity:create_domain", self.create, 201, CREATE),
+            Route("POST", "/v3/domains", "identity:create_domain", self.create, 201, _CreateBody),
             Route("GET", item_path, "identity:get_domain", self.show),
-            Route("PATCH", item_path, "identity:update_domain", self.update, 200, UPDATE),
+            Route("PATCH", item_path, "identity:update_domain", self.update, 200, _UpdateBody),
             Route("DELETE", item_path, "identity:delete_domain", self.delete, 204),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List domains. A domain-scoped caller sees only that domain."""
         scope_domain_id = call.identity.domain_id
         call.allow(domain={"id": scope_domain_id})
-        filters: Row = dict(call.query.exact("name"))
-        if "enabled" in call.query:
-            filters["enabled"] = call.query.flag("enabled")
+        filters: Partial[ProjectRow] = {"is_domain": True}
         if scope_domain_id:
             filters["id"] = scope_domain_id
         async with self._database.read() as db:
-            domain_rows = await rows.filter_by(db, domains.TABLE, is_domain=True, **filters)
-            domain_rows = await tags.with_tags(db, domain_rows)
-        return collection(call, "domains", domain_rows, render, "name", "description")
+            domain_rows = await filter_by_query(
+                db, domains.TABLE, call.query, "name", "enabled", **filters
+            )
+            tagged = await tags.with_tags(db, domain_rows)
+        return collection(
+            call,
+            "domains",
+            tagged,
+            lambda _, row: render(call, row, row["tags"]),
+            "name",
+            "description",
+        )
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a domain."""
         call.allow()
-        attributes = call.part("domain")
-        columns, extra = rows.split_extra(attributes, COLUMNS)
-        row: Row = {
-            "id": attributes.get("explicit_domain_id") or self._service.new_id(),
-            "name": columns["name"],
-            "description": columns.get("description") or "",
-            "enabled": columns.get("enabled", True),
-            "options": immutable.merge_options({}, columns.get("options", {})),
-            "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
+        attributes = call.body_as(_CreateBody)["domain"]
+        domain_id = attributes.get("explicit_domain_id") or self._service.new_id()
+        row: ProjectRow = {
+            **domains.new_row(domain_id, attributes["name"], attributes.get("description") or ""),
+            "enabled": attributes.get("enabled", True),
+            "options": immutable.merge_options({}, attributes.get("options", {})),
+            "extra": extra_attributes(attributes, RESERVED),
         }
         async with self._database.write() as db:
             await domains.create(db, row)
             await tags.replace(db, row["id"], attributes.get("tags", []))
-            row["tags"] = await tags.get_tags(db, row["id"])
-        return {"domain": render(call, row)}
+            tag_names = await tags.get_tags(db, row["id"])
+        return {"domain": render(call, row, tag_names)}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a domain."""
         async with self._database.read() as db:
             row = await domains.get(db, call.variables["domain_id"])
-            row["tags"] = await tags.get_tags(db, row["id"])
-        call.allow(domain=row)
-        return {"domain": render(call, row)}
+            tag_names = await tags.get_tags(db, row["id"])
+        call.allow(domain={**row, "tags": tag_names})
+        return {"domain": render(call, row, tag_names)}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update a domain."""
-        attributes = call.part("domain")
-        changes, extra = rows.split_extra(attributes, COLUMNS)
+        attributes = call.body_as(_UpdateBody)["domain"]
         # As in Keystone, this operation returns 404 to any caller.
         call.not_found_is_public = True
         async with self._database.write() as db:
             row = await domains.get(db, call.variables["domain_id"])
             call.allow(domain=row)
             immutable.check_update("domain", row, attributes)
-            if "description" in changes:
-                changes["description"] = changes["description"] or ""
-            if "options" in changes:
-                changes["options"] = immutable.merge_options(row["options"], changes["options"])
-            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **new_extra}
+            changes: Partial[ProjectRow] = {
+                "name": attributes.get("name", row["name"]),
+                "description": attributes.get("description", row["description"]) or "",
+                "enabled": attributes.get("enabled", row["enabled"]),
+                "options": immutable.merge_options(row["options"], attributes.get("options", {})),
+                "extra": row["extra"] | extra_attributes(attributes, RESERVED),
+            }
             await domains.update(db, row, changes, self._service.now_us())
             if "tags" in attributes:
                 await tags.replace(db, row["id"], attributes["tags"])
-            changes["tags"] = await tags.get_tags(db, row["id"])
-        return {"domain": render(call, {**row, **changes})}
+            tag_names = await tags.get_tags(db, row["id"])
+        return {"domain": render(call, {**row, **changes}, tag_names)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a disabled domain and everything in it."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, TypedDict
 
 from authd.api import endpoints as endpoint_api
 from authd.api import projects as project_api
@@ -10,36 +10,51 @@ from authd.catalog import endpoint_filters, endpoints
 from authd.catalog.endpoint_filters import ENDPOINT_LINKS, GROUP_LINKS, GROUPS
 from authd.resource import projects
 from authd.service import Service
+from authd.tables.endpoint_filter import (
+    EndpointFilters,
+    EndpointGroupRow,
+    ProjectEndpointGroupRow,
+    ProjectEndpointRow,
+)
 from core.api.call import ApiRequest
 from core.api.fault import not_found
-from core.api.listing import collection
+from core.api.fields import NOT_EMPTY, Name
+from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.schema import NAME, Attributes, ObjectSchema, choice, nullable, text
+from core.api.validation import closed
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
-FILTERS = ObjectSchema(
-    {
-        "service_id": text(1, 64),
-        "region_id": text(1, 255),
-        "interface": choice("admin", "internal", "public"),
-    },
-    more=False,
-)
-ATTRIBUTES: Attributes = {"name": NAME, "description": nullable(text()), "filters": FILTERS}
-CREATE = ObjectSchema(
-    {"endpoint_group": ObjectSchema(ATTRIBUTES, ["name", "filters"])},
-    ["endpoint_group"],
-    more=False,
-)
-UPDATE = ObjectSchema(
-    {"endpoint_group": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["endpoint_group"], more=False
-)
 BASE_PATH = "/v3/OS-EP-FILTER"
 
 
-def render(call: ApiRequest, row: Row) -> dict[str, Any]:
+class _Optional(TypedDict, total=False):
+    description: str | None
+
+
+class _NewEndpointGroup(_Optional):
+    name: Name
+    filters: EndpointFilters
+
+
+class _EndpointGroupChanges(_Optional, total=False):
+    name: Name
+    filters: EndpointFilters
+
+
+@closed
+class _CreateBody(TypedDict):
+    endpoint_group: _NewEndpointGroup
+
+
+@closed
+class _UpdateBody(TypedDict):
+    endpoint_group: Annotated[_EndpointGroupChanges, NOT_EMPTY]
+
+
+def render(call: ApiRequest, row: EndpointGroupRow) -> JsonObject:
     """Render an endpoint group for a response."""
     self_url = call.url("v3", "OS-EP-FILTER", "endpoint_groups", row["id"])
     return {**row, "links": {"self": self_url}}
@@ -62,10 +77,17 @@ class EndpointGroups:
         return [
             Route("GET", collection_path, "identity:list_endpoint_groups", self.list),
             Route(
-                "POST", collection_path, "identity:create_endpoint_group", self.create, 201, CREATE
+                "POST",
+                collection_path,
+                "identity:create_endpoint_group",
+                self.create,
+                201,
+                _CreateBody,
             ),
             Route("GET", item_path, "identity:get_endpoint_group", self.show),
-            Route("PATCH", item_path, "identity:update_endpoint_group", self.update, 200, UPDATE),
+            Route(
+                "PATCH", item_path, "identity:update_endpoint_group", self.update, 200, _UpdateBody
+            ),
             Route("DELETE", item_path, "identity:delete_endpoint_group", self.delete, 204),
             Route(
                 "GET",
@@ -96,18 +118,18 @@ class EndpointGroups:
             ),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List endpoint groups."""
         call.allow()
         async with self._database.read() as db:
-            group_rows = await rows.filter_by(db, GROUPS, **call.query.exact("name"))
+            group_rows = await filter_by_query(db, GROUPS, call.query, "name")
         return collection(call, "endpoint_groups", group_rows, render, "name")
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create an endpoint group."""
         call.allow()
-        attributes = call.part("endpoint_group")
-        row: Row = {
+        attributes = call.body_as(_CreateBody)["endpoint_group"]
+        row: EndpointGroupRow = {
             "id": self._service.new_id(),
             "name": attributes["name"],
             "description": attributes.get("description"),
@@ -117,21 +139,25 @@ class EndpointGroups:
             await rows.insert(db, GROUPS, row)
         return {"endpoint_group": render(call, row)}
 
-    async def _get(self, db: Connection, call: ApiRequest) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> EndpointGroupRow:
         call.allow()
         return await endpoint_filters.get_group(db, call.variables["endpoint_group_id"])
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show an endpoint group."""
         async with self._database.read() as db:
             return {"endpoint_group": render(call, await self._get(db, call))}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update an endpoint group."""
-        attributes = call.part("endpoint_group")
-        changes = {name: attributes[name] for name in ATTRIBUTES if name in attributes}
+        attributes = call.body_as(_UpdateBody)["endpoint_group"]
         async with self._database.write() as db:
             row = await self._get(db, call)
+            changes: Partial[EndpointGroupRow] = {
+                "name": attributes.get("name", row["name"]),
+                "description": attributes.get("description", row["description"]),
+                "filters": attributes.get("filters", row["filters"]),
+            }
             await rows.update(db, GROUPS, row["id"], changes)
         return {"endpoint_group": render(call, {**row, **changes})}
 
@@ -141,16 +167,16 @@ class EndpointGroups:
             row = await self._get(db, call)
             await rows.delete(db, GROUPS, GROUPS.c.id == row["id"])
 
-    async def projects(self, call: ApiRequest) -> dict[str, Any]:
+    async def projects(self, call: ApiRequest) -> JsonObject:
         """List the projects associated with an endpoint group."""
         async with self._database.read() as db:
             row = await self._get(db, call)
             project_rows = await endpoint_filters.get_projects(
-                db, GROUP_LINKS, endpoint_group_id=row["id"]
+                db, GROUP_LINKS, GROUP_LINKS.c.endpoint_group_id == row["id"]
             )
         return collection(call, "projects", project_rows, project_api.render, "name")
 
-    async def endpoints(self, call: ApiRequest) -> dict[str, Any]:
+    async def endpoints(self, call: ApiRequest) -> JsonObject:
         """List the endpoints in an endpoint group."""
         async with self._database.read() as db:
             endpoint_rows = await endpoint_filters.get_group_endpoints(
@@ -158,7 +184,7 @@ class EndpointGroups:
             )
         return collection(call, "endpoints", endpoint_rows, endpoint_api.render)
 
-    async def _association_key(self, db: Connection, call: ApiRequest) -> dict[str, str]:
+    async def _association_key(self, db: Connection, call: ApiRequest) -> ProjectEndpointGroupRow:
         """Return the endpoint group ID and project ID in the path, or raise a 404 Fault."""
         row = await self._get(db, call)
         project = await projects.get(db, call.variables["project_id"])
@@ -167,22 +193,22 @@ class EndpointGroups:
     async def add(self, call: ApiRequest) -> None:
         """Associate an endpoint group with a project."""
         async with self._database.write() as db:
-            await endpoint_filters.link(db, GROUP_LINKS, **await self._association_key(db, call))
+            await endpoint_filters.link(db, GROUP_LINKS, await self._association_key(db, call))
 
-    async def check(self, call: ApiRequest) -> dict[str, Any]:
+    async def check(self, call: ApiRequest) -> JsonObject:
         """Check that an endpoint group is associated with a project."""
         async with self._database.read() as db:
             pair = await self._association_key(db, call)
-            if not await endpoint_filters.is_linked(db, GROUP_LINKS, **pair):
-                raise not_found("project association", "/".join(pair.values()))
+            if not await endpoint_filters.is_linked(db, GROUP_LINKS, pair):
+                raise not_found("project association", "/".join(map(str, pair.values())))
         return {"project_endpoint_group": pair}
 
     async def remove(self, call: ApiRequest) -> None:
         """Remove the association between an endpoint group and a project."""
         async with self._database.write() as db:
-            await endpoint_filters.unlink(db, GROUP_LINKS, **await self._association_key(db, call))
+            await endpoint_filters.unlink(db, GROUP_LINKS, await self._association_key(db, call))
 
-    async def list_for_project(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_for_project(self, call: ApiRequest) -> JsonObject:
         """List the endpoint groups of a project."""
         call.allow()
         async with self._database.read() as db:
@@ -217,7 +243,7 @@ class ProjectEndpoints:
             ),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the endpoints of a project."""
         call.allow()
         async with self._database.read() as db:
@@ -225,7 +251,7 @@ class ProjectEndpoints:
             endpoint_rows = await endpoint_filters.get_project_endpoints(db, project["id"])
         return collection(call, "endpoints", endpoint_rows, endpoint_api.render)
 
-    async def _association_key(self, db: Connection, call: ApiRequest) -> dict[str, str]:
+    async def _association_key(self, db: Connection, call: ApiRequest) -> ProjectEndpointRow:
         call.allow()
         endpoint = await endpoints.get(db, call.variables["endpoint_id"])
         project = await projects.get(db, call.variables["project_id"])
@@ -234,28 +260,26 @@ class ProjectEndpoints:
     async def add(self, call: ApiRequest) -> None:
         """Associate an endpoint with a project."""
         async with self._database.write() as db:
-            await endpoint_filters.link(db, ENDPOINT_LINKS, **await self._association_key(db, call))
+            await endpoint_filters.link(db, ENDPOINT_LINKS, await self._association_key(db, call))
 
     async def check(self, call: ApiRequest) -> None:
         """Check that an endpoint is associated with a project."""
         async with self._database.read() as db:
             pair = await self._association_key(db, call)
-            if not await endpoint_filters.is_linked(db, ENDPOINT_LINKS, **pair):
-                raise not_found("project association", "/".join(pair.values()))
+            if not await endpoint_filters.is_linked(db, ENDPOINT_LINKS, pair):
+                raise not_found("project association", "/".join(map(str, pair.values())))
 
     async def remove(self, call: ApiRequest) -> None:
         """Remove the association between an endpoint and a project."""
         async with self._database.write() as db:
-            await endpoint_filters.unlink(
-                db, ENDPOINT_LINKS, **await self._association_key(db, call)
-            )
+            await endpoint_filters.unlink(db, ENDPOINT_LINKS, await self._association_key(db, call))
 
-    async def projects(self, call: ApiRequest) -> dict[str, Any]:
+    async def projects(self, call: ApiRequest) -> JsonObject:
         """List the projects that an endpoint is associated with."""
         call.allow()
         async with self._database.read() as db:
             row = await endpoints.get(db, call.variables["endpoint_id"])
             project_rows = await endpoint_filters.get_projects(
-                db, ENDPOINT_LINKS, endpoint_id=row["id"]
+                db, ENDPOINT_LINKS, ENDPOINT_LINKS.c.endpoint_id == row["id"]
             )
         return collection(call, "projects", project_rows, project_api.render, "name")

@@ -2,41 +2,55 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, TypedDict
 
+from authd.api.attributes import IdText, Interface, extra_attributes
 from authd.catalog import endpoints, regions
 from authd.service import Service
+from authd.tables.catalog import EndpointRow, RegionRow
 from core.api.call import ApiRequest
-from core.api.listing import collection
+from core.api.fields import NOT_EMPTY, ShortText, Url
+from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.schema import URL, Attributes, ObjectSchema, boolean, choice, nullable, text
+from core.api.validation import closed
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
-ATTRIBUTES: Attributes = {
-    "service_id": text(1, 64),
-    "interface": choice("admin", "internal", "public"),
-    "url": URL,
-    "region": nullable(text(0, 255)),
-    "region_id": nullable(text(0, 255)),
-    "enabled": boolean,
-    "name": nullable(text(0, 255)),
-    "description": nullable(text()),
-}
-CREATE = ObjectSchema(
-    {"endpoint": ObjectSchema(ATTRIBUTES, ["service_id", "interface", "url"])},
-    ["endpoint"],
-    more=False,
-)
-UPDATE = ObjectSchema(
-    {"endpoint": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["endpoint"], more=False
-)
-COLUMNS = frozenset({"service_id", "interface", "url", "region_id", "enabled"})
-UNSETTABLE = frozenset({"id", "links", "region"})
+RESERVED = frozenset({"service_id", "interface", "url", "region", "region_id", "enabled"})
 
 
-def render(call: ApiRequest, row: Row) -> dict[str, Any]:
+class _Optional(TypedDict, total=False):
+    region: ShortText | None
+    region_id: ShortText | None
+    enabled: bool
+    name: ShortText | None
+    description: str | None
+
+
+class _NewEndpoint(_Optional):
+    service_id: IdText
+    interface: Interface
+    url: Url
+
+
+class _EndpointChanges(_Optional, total=False):
+    service_id: IdText
+    interface: Interface
+    url: Url
+
+
+@closed
+class _CreateBody(TypedDict):
+    endpoint: _NewEndpoint
+
+
+@closed
+class _UpdateBody(TypedDict):
+    endpoint: Annotated[_EndpointChanges, NOT_EMPTY]
+
+
+def render(call: ApiRequest, row: EndpointRow) -> JsonObject:
     """Render an endpoint for a response. `region` is the legacy name of `region_id`."""
     return {
         **row["extra"],
@@ -62,31 +76,35 @@ class Endpoints:
         collection_path, item_path = "/v3/endpoints", "/v3/endpoints/{endpoint_id}"
         return [
             Route("GET", collection_path, "identity:list_endpoints", self.list),
-            Route("POST", collection_path, "identity:create_endpoint", self.create, 201, CREATE),
+            Route(
+                "POST", collection_path, "identity:create_endpoint", self.create, 201, _CreateBody
+            ),
             Route("GET", item_path, "identity:get_endpoint", self.show),
-            Route("PATCH", item_path, "identity:update_endpoint", self.update, 200, UPDATE),
+            Route("PATCH", item_path, "identity:update_endpoint", self.update, 200, _UpdateBody),
             Route("DELETE", item_path, "identity:delete_endpoint", self.delete, 204),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List endpoints."""
         call.allow()
-        filters = call.query.exact("interface", "service_id", "region_id")
         async with self._database.read() as db:
-            endpoint_rows = await rows.filter_by(db, endpoints.TABLE, **filters)
+            endpoint_rows = await filter_by_query(
+                db, endpoints.TABLE, call.query, "interface", "service_id", "region_id"
+            )
         return collection(call, "endpoints", endpoint_rows, render, "url")
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create an endpoint."""
         call.allow()
-        attributes = call.part("endpoint")
-        columns, extra = rows.split_extra(attributes, COLUMNS)
-        row: Row = {
-            "region_id": None,
-            "enabled": True,
-            **columns,
+        attributes = call.body_as(_CreateBody)["endpoint"]
+        row: EndpointRow = {
             "id": self._service.new_id(),
-            "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
+            "service_id": attributes["service_id"],
+            "region_id": attributes.get("region_id"),
+            "interface": attributes["interface"],
+            "url": attributes["url"],
+            "enabled": attributes.get("enabled", True),
+            "extra": extra_attributes(attributes, RESERVED),
         }
         endpoints.check_url(row["url"])
         async with self._database.write() as db:
@@ -95,38 +113,46 @@ class Endpoints:
             await rows.insert(db, endpoints.TABLE, row)
         return {"endpoint": render(call, row)}
 
-    async def _apply_legacy_region(self, db: Connection, attributes: Row, row: Row) -> None:
+    async def _apply_legacy_region(
+        self, db: Connection, attributes: _Optional, row: EndpointRow
+    ) -> None:
         """Apply the legacy v2 `region` attribute, creating the region if it is missing."""
         name = attributes.get("region")
         if not name or attributes.get("region_id"):
             return
         row["region_id"] = name
         if await rows.by_id(db, regions.TABLE, name) is None:
-            new = {"id": name, "description": "", "parent_region_id": None, "extra": {}}
+            new: RegionRow = {"id": name, "description": "", "parent_region_id": None, "extra": {}}
             await regions.create(db, new)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show an endpoint."""
         call.allow()
         async with self._database.read() as db:
             row = await endpoints.get(db, call.variables["endpoint_id"])
         return {"endpoint": render(call, row)}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update an endpoint."""
         call.allow()
-        attributes = call.part("endpoint")
-        changes, extra = rows.split_extra(attributes, COLUMNS)
-        if "url" in changes:
-            endpoints.check_url(changes["url"])
+        attributes = call.body_as(_UpdateBody)["endpoint"]
+        if "url" in attributes:
+            endpoints.check_url(attributes["url"])
         async with self._database.write() as db:
             row = await endpoints.get(db, call.variables["endpoint_id"])
-            await self._apply_legacy_region(db, attributes, changes)
-            await endpoints.check_references(db, changes)
-            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **new_extra}
-            await rows.update(db, endpoints.TABLE, row["id"], changes)
-        return {"endpoint": render(call, {**row, **changes})}
+            updated: EndpointRow = {
+                "id": row["id"],
+                "service_id": attributes.get("service_id", row["service_id"]),
+                "region_id": attributes.get("region_id", row["region_id"]),
+                "interface": attributes.get("interface", row["interface"]),
+                "url": attributes.get("url", row["url"]),
+                "enabled": attributes.get("enabled", row["enabled"]),
+                "extra": row["extra"] | extra_attributes(attributes, RESERVED),
+            }
+            await self._apply_legacy_region(db, attributes, updated)
+            await endpoints.check_references(db, updated)
+            await rows.update(db, endpoints.TABLE, row["id"], updated)
+        return {"endpoint": render(call, updated)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an endpoint."""

@@ -5,11 +5,8 @@ It covers identity providers, protocols, mappings, service providers and federat
 
 from __future__ import annotations
 
-from typing import Any
-
-import sqlalchemy as sa
-
 from authd import revocations
+from authd.api import federation_bodies as bodies
 from authd.api.auth import federated_group_ids, issue_token_response
 from authd.api.domains import render as render_domain
 from authd.api.projects import render as render_project
@@ -18,99 +15,41 @@ from authd.federation import mapping, users
 from authd.login.scope import Scope
 from authd.resource import domains
 from authd.service import Service
+from authd.tables.federation import IdentityProviderRow, MappingRow, ProtocolRow, ServiceProviderRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, conflict, not_found, unauthorized
-from core.api.listing import collection
+from core.api.listing import collection, filter_by_query
 from core.api.route import OWN, PUBLIC, Route
-from core.api.schema import (
-    DESCRIPTION,
-    ID,
-    URL,
-    Attributes,
-    ObjectSchema,
-    array,
-    boolean,
-    integer,
-    nullable,
-    text,
-)
+from core.api.validation import validate
 from core.auth.revocation import PROVIDER
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial, R, Table
 
 BASE = "/v3/OS-FEDERATION"
 IDP, MAPPING, SP = "identity_provider", "mapping", "service_provider"
-MINUTES_MAX = 60 * 24 * 365
-IDP_ATTRIBUTES: Attributes = {
-    "id": text(1, 64),  # Some clients repeat the ID from the path.
-    "description": nullable(DESCRIPTION),
-    "enabled": boolean,
-    "domain_id": nullable(ID),
-    "remote_ids": nullable(array(text(1, 255), maximum=100, unique=True)),
-    "authorization_ttl": nullable(integer(0, MINUTES_MAX)),
-}
-IDP_BODY = ObjectSchema({IDP: ObjectSchema(IDP_ATTRIBUTES, more=False)}, [IDP], more=False)
-MAPPING_ATTRIBUTES: Attributes = {
-    "id": text(1, 64),
-    "rules": mapping.RULES,
-    "schema_version": nullable(text(1, 5)),
-}
-MAPPING_BODY = ObjectSchema(
-    {MAPPING: ObjectSchema(MAPPING_ATTRIBUTES, ["rules"], more=False)}, [MAPPING], more=False
-)
-PROTOCOL_ATTRIBUTES: Attributes = {
-    "id": text(1, 64),
-    "mapping_id": text(1, 64),
-    "remote_id_attribute": nullable(text(1, 64)),
-}
-PROTOCOL_BODY = ObjectSchema(
-    {"protocol": ObjectSchema(PROTOCOL_ATTRIBUTES, ["mapping_id"], more=False)},
-    ["protocol"],
-    more=False,
-)
-PROTOCOL_UPDATE = ObjectSchema(
-    {"protocol": ObjectSchema(PROTOCOL_ATTRIBUTES, more=False, min_properties=1)},
-    ["protocol"],
-    more=False,
-)
-SP_ATTRIBUTES: Attributes = {
-    "id": text(1, 64),
-    "auth_url": URL,
-    "sp_url": URL,
-    "description": nullable(DESCRIPTION),
-    "enabled": boolean,
-    "relay_state_prefix": nullable(text(0, 256)),
-}
-SP_BODY = ObjectSchema(
-    {SP: ObjectSchema(SP_ATTRIBUTES, ["auth_url", "sp_url"], more=False)},
-    [SP],
-    more=False,
-)
-SP_UPDATE = ObjectSchema(
-    {SP: ObjectSchema(SP_ATTRIBUTES, more=False, min_properties=1)}, [SP], more=False
-)
 RELAY_STATE = "ss:mem:"
 
 
-def render_idp(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_idp(call: ApiRequest, row: IdentityProviderRow) -> JsonObject:
     """Render an identity provider for a response."""
     self_url = call.url("v3", "OS-FEDERATION", "identity_providers", row["id"])
     return {**row, "links": {"self": self_url, "protocols": f"{self_url}/protocols"}}
 
 
-def render_mapping(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_mapping(call: ApiRequest, row: MappingRow) -> JsonObject:
     """Render a mapping for a response."""
     return {**row, "links": {"self": call.url("v3", "OS-FEDERATION", "mappings", row["id"])}}
 
 
-def render_service_provider(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_service_provider(call: ApiRequest, row: ServiceProviderRow) -> JsonObject:
     """Render a service provider for a response."""
     self_url = call.url("v3", "OS-FEDERATION", "service_providers", row["id"])
     return {**row, "links": {"self": self_url}}
 
 
-def render_protocol(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_protocol(call: ApiRequest, row: ProtocolRow) -> JsonObject:
     """Render a protocol for a response."""
     provider = call.url("v3", "OS-FEDERATION", "identity_providers", row["idp_id"])
     return {
@@ -128,7 +67,7 @@ class _ClientNamedResource:
         self._service = service
         self._database = service.database
 
-    async def _get_row(self, call: ApiRequest, table: sa.Table, kind: str) -> Row:
+    async def _get_row(self, call: ApiRequest, table: Table[R], kind: str) -> R:
         name = call.variables[f"{kind}_id"]
         async with self._database.read() as db:
             row = await rows.by_id(db, table, name)
@@ -137,7 +76,9 @@ class _ClientNamedResource:
             raise not_found(kind.replace("_", " "), name)
         return row
 
-    async def _remove(self, call: ApiRequest, table: sa.Table, kind: str) -> None:
+    async def _remove(
+        self, call: ApiRequest, table: Table[MappingRow] | Table[ServiceProviderRow], kind: str
+    ) -> None:
         call.allow()
         name = call.variables[f"{kind}_id"]
         async with self._database.write() as db:
@@ -157,9 +98,9 @@ class IdentityProviders(_ClientNamedResource):
         rule = "identity:{}_identity_provider".format
         return [
             Route("GET", collection_path, "identity:list_identity_providers", self.list),
-            Route("PUT", item_path, rule("create"), self.create, 201, IDP_BODY),
+            Route("PUT", item_path, rule("create"), self.create, 201, bodies.IdpBody),
             Route("GET", item_path, rule("get"), self.show),
-            Route("PATCH", item_path, rule("update"), self.update, 200, IDP_BODY),
+            Route("PATCH", item_path, rule("update"), self.update, 200, bodies.IdpBody),
             Route("DELETE", item_path, rule("delete"), self.delete, 204),
             Route("GET", protocols, "identity:list_protocols", self.list_protocols),
             Route(
@@ -168,7 +109,7 @@ class IdentityProviders(_ClientNamedResource):
                 "identity:create_protocol",
                 self.create_protocol,
                 201,
-                PROTOCOL_BODY,
+                bodies.CreateProtocolBody,
             ),
             Route("GET", protocol, "identity:get_protocol", self.show_protocol),
             Route(
@@ -177,26 +118,23 @@ class IdentityProviders(_ClientNamedResource):
                 "identity:update_protocol",
                 self.update_protocol,
                 200,
-                PROTOCOL_UPDATE,
+                bodies.UpdateProtocolBody,
             ),
             Route("DELETE", protocol, "identity:delete_protocol", self.delete_protocol, 204),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List identity providers."""
         call.allow()
-        filters: Row = dict(call.query.exact("id"))
-        if "enabled" in call.query:
-            filters["enabled"] = call.query.flag("enabled")
         async with self._database.read() as db:
-            provider_rows = await rows.filter_by(db, users.PROVIDERS, **filters)
+            provider_rows = await filter_by_query(db, users.PROVIDERS, call.query, "id", "enabled")
         return collection(call, "identity_providers", provider_rows, render_idp)
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create an identity provider, and a domain for it if none is given."""
         call.allow()
-        attributes = call.part(IDP)
-        row: Row = {
+        attributes = call.body_as(bodies.IdpBody)["identity_provider"]
+        row: IdentityProviderRow = {
             "id": validate_id(call.variables["idp_id"]),
             "domain_id": attributes.get("domain_id") or "",
             "enabled": attributes.get("enabled", False),
@@ -217,24 +155,23 @@ class IdentityProviders(_ClientNamedResource):
 
     async def _create_domain(self, db: Connection, idp_id: str) -> str:
         domain_id = self._service.new_id()
-        domain = {"id": domain_id, "name": domain_id, "enabled": True, "options": {}, "extra": {}}
         description = f"Auto generated federated domain for Identity Provider: {idp_id}"
-        await domains.create(db, {**domain, "description": description})
+        await domains.create(db, domains.new_row(domain_id, domain_id, description))
         return domain_id
 
-    async def _check_remote_ids(self, db: Connection, row: Row) -> None:
+    async def _check_remote_ids(self, db: Connection, row: IdentityProviderRow) -> None:
         for other in await rows.filter_by(db, users.PROVIDERS):
             if other["id"] != row["id"] and set(other["remote_ids"]) & set(row["remote_ids"]):
                 raise conflict("A remote id belongs to another identity provider.")
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show an identity provider."""
         return {IDP: render_idp(call, await self._get_row(call, users.PROVIDERS, "idp"))}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update an identity provider. Disabling it revokes the tokens issued through it."""
         call.allow()
-        attributes = without_id(call.part(IDP))
+        attributes = call.body_as(bodies.IdpBody)["identity_provider"]
         name = call.variables["idp_id"]
         async with self._database.write() as db:
             row = await rows.by_id(db, users.PROVIDERS, name)
@@ -242,10 +179,12 @@ class IdentityProviders(_ClientNamedResource):
                 raise not_found("identity provider", name)
             if "domain_id" in attributes and attributes["domain_id"] != row["domain_id"]:
                 raise bad_request("Cannot change Domain ID.")
-            changed = {
+            changed: IdentityProviderRow = {
                 **row,
-                **attributes,
+                "enabled": attributes.get("enabled", row["enabled"]),
+                "description": attributes.get("description", row["description"]),
                 "remote_ids": attributes.get("remote_ids", row["remote_ids"]) or [],
+                "authorization_ttl": attributes.get("authorization_ttl", row["authorization_ttl"]),
             }
             await self._check_remote_ids(db, changed)
             await rows.update(db, users.PROVIDERS, name, changed)
@@ -265,7 +204,7 @@ class IdentityProviders(_ClientNamedResource):
                 raise not_found("identity provider", name)
             await self._revoke(db, name)
 
-    async def list_protocols(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_protocols(self, call: ApiRequest) -> JsonObject:
         """List the protocols of an identity provider."""
         call.allow()
         async with self._database.read() as db:
@@ -274,18 +213,18 @@ class IdentityProviders(_ClientNamedResource):
             )
         return collection(call, "protocols", protocol_rows, render_protocol)
 
-    async def _protocol(self, db: Connection, call: ApiRequest) -> Row:
+    async def _protocol(self, db: Connection, call: ApiRequest) -> ProtocolRow:
         idp_id, name = call.variables["idp_id"], call.variables["protocol_id"]
         matches = await rows.filter_by(db, users.PROTOCOLS, idp_id=idp_id, id=name)
         if not matches:
             raise not_found("federation protocol", name)
         return matches[0]
 
-    async def create_protocol(self, call: ApiRequest) -> dict[str, Any]:
+    async def create_protocol(self, call: ApiRequest) -> JsonObject:
         """Add a protocol to an identity provider."""
         call.allow()
-        attributes = call.part("protocol")
-        row: Row = {
+        attributes = call.body_as(bodies.CreateProtocolBody)["protocol"]
+        row: ProtocolRow = {
             "id": validate_id(call.variables["protocol_id"]),
             "idp_id": call.variables["idp_id"],
             "mapping_id": attributes["mapping_id"],
@@ -295,31 +234,35 @@ class IdentityProviders(_ClientNamedResource):
             if await rows.by_id(db, users.PROVIDERS, row["idp_id"]) is None:
                 raise not_found("identity provider", row["idp_id"])
             await check_mapping(db, row["mapping_id"])
-            primary_key = {"idp_id": row["idp_id"], "id": row["id"]}
-            if await rows.filter_by(db, users.PROTOCOLS, **primary_key):
+            if await rows.filter_by(db, users.PROTOCOLS, idp_id=row["idp_id"], id=row["id"]):
                 raise conflict(f"The protocol {row['id']} already exists.")
             await rows.insert(db, users.PROTOCOLS, row)
         return {"protocol": render_protocol(call, row)}
 
-    async def show_protocol(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_protocol(self, call: ApiRequest) -> JsonObject:
         """Show a protocol."""
         call.allow()
         async with self._database.read() as db:
             return {"protocol": render_protocol(call, await self._protocol(db, call))}
 
-    async def update_protocol(self, call: ApiRequest) -> dict[str, Any]:
+    async def update_protocol(self, call: ApiRequest) -> JsonObject:
         """Update a protocol."""
         call.allow()
         table = users.PROTOCOLS
         async with self._database.write() as db:
             row = await self._protocol(db, call)
-            attributes = without_id(call.part("protocol"))
+            attributes = call.body_as(bodies.UpdateProtocolBody)["protocol"]
             if "mapping_id" in attributes:
                 await check_mapping(db, attributes["mapping_id"])
             where = (table.c.id == row["id"]) & (table.c.idp_id == row["idp_id"])
-            if attributes:
-                await rows.update_where(db, table, attributes, where)
-        return {"protocol": render_protocol(call, {**row, **attributes})}
+            changes: Partial[ProtocolRow] = {
+                "mapping_id": attributes.get("mapping_id", row["mapping_id"]),
+                "remote_id_attribute": attributes.get(
+                    "remote_id_attribute", row["remote_id_attribute"]
+                ),
+            }
+            await rows.update_where(db, table, changes, where)
+        return {"protocol": render_protocol(call, {**row, **changes})}
 
     async def delete_protocol(self, call: ApiRequest) -> None:
         """Delete a protocol."""
@@ -337,21 +280,25 @@ class Mappings(_ClientNamedResource):
         collection_path, item_path = f"{BASE}/mappings", f"{BASE}/mappings/{{mapping_id}}"
         return [
             Route("GET", collection_path, "identity:list_mappings", self.list),
-            Route("PUT", item_path, "identity:create_mapping", self.create, 201, MAPPING_BODY),
+            Route(
+                "PUT", item_path, "identity:create_mapping", self.create, 201, bodies.MappingBody
+            ),
             Route("GET", item_path, "identity:get_mapping", self.show),
-            Route("PATCH", item_path, "identity:update_mapping", self.update, 200, MAPPING_BODY),
+            Route(
+                "PATCH", item_path, "identity:update_mapping", self.update, 200, bodies.MappingBody
+            ),
             Route("DELETE", item_path, "identity:delete_mapping", self.delete, 204),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List mappings."""
         call.allow()
         async with self._database.read() as db:
             mapping_rows = await rows.filter_by(db, users.MAPPINGS)
         return collection(call, "mappings", mapping_rows, render_mapping)
 
-    def _row(self, call: ApiRequest) -> Row:
-        attributes = call.part(MAPPING)
+    def _row(self, call: ApiRequest) -> MappingRow:
+        attributes = call.body_as(bodies.MappingBody)["mapping"]
         mapping.check_rules(attributes["rules"])
         name = validate_id(call.variables["mapping_id"])
         return {
@@ -360,7 +307,7 @@ class Mappings(_ClientNamedResource):
             "schema_version": attributes.get("schema_version") or "1.0",
         }
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a mapping."""
         call.allow()
         row = self._row(call)
@@ -370,11 +317,11 @@ class Mappings(_ClientNamedResource):
             await rows.insert(db, users.MAPPINGS, row)
         return {MAPPING: render_mapping(call, row)}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a mapping."""
         return {MAPPING: render_mapping(call, await self._get_row(call, users.MAPPINGS, MAPPING))}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Replace a mapping's rules."""
         await self._get_row(call, users.MAPPINGS, MAPPING)
         row = self._row(call)
@@ -398,27 +345,26 @@ class ServiceProviders(_ClientNamedResource):
         rule = "identity:{}_service_provider".format
         return [
             Route("GET", collection_path, "identity:list_service_providers", self.list),
-            Route("PUT", item_path, rule("create"), self.create, 201, SP_BODY),
+            Route("PUT", item_path, rule("create"), self.create, 201, bodies.CreateSpBody),
             Route("GET", item_path, rule("get"), self.show),
-            Route("PATCH", item_path, rule("update"), self.update, 200, SP_UPDATE),
+            Route("PATCH", item_path, rule("update"), self.update, 200, bodies.UpdateSpBody),
             Route("DELETE", item_path, rule("delete"), self.delete, 204),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List service providers."""
         call.allow()
-        filters: Row = dict(call.query.exact("id"))
-        if "enabled" in call.query:
-            filters["enabled"] = call.query.flag("enabled")
         async with self._database.read() as db:
-            provider_rows = await rows.filter_by(db, users.SERVICE_PROVIDERS, **filters)
+            provider_rows = await filter_by_query(
+                db, users.SERVICE_PROVIDERS, call.query, "id", "enabled"
+            )
         return collection(call, "service_providers", provider_rows, render_service_provider)
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a service provider."""
         call.allow()
-        attributes = call.part(SP)
-        row: Row = {
+        attributes = call.body_as(bodies.CreateSpBody)["service_provider"]
+        row: ServiceProviderRow = {
             "id": validate_id(call.variables["service_provider_id"]),
             "auth_url": attributes["auth_url"],
             "sp_url": attributes["sp_url"],
@@ -432,7 +378,7 @@ class ServiceProviders(_ClientNamedResource):
             await rows.insert(db, users.SERVICE_PROVIDERS, row)
         return {SP: render_service_provider(call, row)}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a service provider."""
         return {
             SP: render_service_provider(
@@ -440,15 +386,19 @@ class ServiceProviders(_ClientNamedResource):
             )
         }
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update a service provider."""
         row = await self._get_row(call, users.SERVICE_PROVIDERS, SP)
-        attributes = without_id(call.part(SP))
+        attributes = call.body_as(bodies.UpdateSpBody)["service_provider"]
+        changes: Partial[ServiceProviderRow] = {}
+        for name in ("auth_url", "sp_url", "description", "enabled"):
+            if name in attributes:
+                changes[name] = attributes[name]
         if "relay_state_prefix" in attributes:
-            attributes["relay_state_prefix"] = attributes["relay_state_prefix"] or RELAY_STATE
+            changes["relay_state_prefix"] = attributes["relay_state_prefix"] or RELAY_STATE
         async with self._database.write() as db:
-            await rows.update(db, users.SERVICE_PROVIDERS, row["id"], attributes)
-        return {SP: render_service_provider(call, {**row, **attributes})}
+            await rows.update(db, users.SERVICE_PROVIDERS, row["id"], changes)
+        return {SP: render_service_provider(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a service provider."""
@@ -480,15 +430,15 @@ class FederatedLogin:
         auth_result = await users.authenticate(self._service, idp_id, protocol_id, claims)
         return await issue_token_response(self._service, call, auth_result, Scope("unscoped"))
 
-    async def projects(self, call: ApiRequest) -> dict[str, Any]:
+    async def projects(self, call: ApiRequest) -> JsonObject:
         """List the projects that the caller may scope to."""
         return await self._list_scopes(call, "project")
 
-    async def domains(self, call: ApiRequest) -> dict[str, Any]:
+    async def domains(self, call: ApiRequest) -> JsonObject:
         """List the domains that the caller may scope to."""
         return await self._list_scopes(call, "domain")
 
-    async def _list_scopes(self, call: ApiRequest, kind: str) -> dict[str, Any]:
+    async def _list_scopes(self, call: ApiRequest, kind: str) -> JsonObject:
         async with self._service.database.read() as db:
             scope_rows = await list_available(
                 db, call.identity.user_id, kind, federated_group_ids(call.identity)
@@ -503,12 +453,6 @@ async def check_mapping(db: Connection, mapping_id: str) -> None:
         raise bad_request(f"Could not find mapping: {mapping_id}.")
 
 
-def without_id(attributes: dict[str, Any]) -> dict[str, Any]:
-    """Return the attributes without `id`, which is immutable."""
-    return {name: value for name, value in attributes.items() if name != "id"}
-
-
 def validate_id(name: str) -> str:
     """Validate and return a client-chosen ID, or raise a 400 Fault."""
-    text(1, 64, pattern=r"[A-Za-z0-9_.-]+")(name, "id")
-    return name
+    return validate(name, bodies.ClientId, "id")

@@ -8,7 +8,7 @@ The paths are `/v3/{projects,domains}/{id}/{users,groups}/{id}/roles[/{role_id}]
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from authd.api import roles as role_api
 from authd.assignment import grants, roles
@@ -16,12 +16,13 @@ from authd.credential import application_credentials
 from authd.identity import groups, users
 from authd.resource import domains, projects
 from authd.service import Service
+from authd.tables.role import RoleRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
 from core.api.listing import collection
 from core.api.route import Handler, Route
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 ACTORS = ("user", "group")
 
@@ -32,13 +33,13 @@ class GrantRef(NamedTuple):
     actor: grants.Actor
     target: grants.Target
     target_domain_id: str
-    role: Row | None
+    role: RoleRow | None
 
     @property
     def role_id(self) -> str:
         """The role's ID."""
         assert self.role is not None
-        return str(self.role["id"])
+        return self.role["id"]
 
 
 class Grants:
@@ -98,7 +99,7 @@ class Grants:
             Fault: The policy denies access (403) or an entity is missing (404).
         """
         names = call.variables
-        policy_targets: dict[str, Any] = {}
+        policy_targets: JsonObject = {}
         if "user_id" in names:
             actor = ("user", names["user_id"])
             policy_targets["user"] = {"domain_id": (await users.get(db, actor[1]))["domain_id"]}
@@ -123,7 +124,7 @@ class Grants:
     def _inherited(self, call: ApiRequest) -> bool:
         return call.route.path.startswith("/v3/OS-INHERIT/")
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the roles granted directly to the actor on the target."""
         async with self._database.read() as db:
             grant_ref = await self._resolve_grant(db, call)

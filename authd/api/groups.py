@@ -3,38 +3,54 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Annotated, TypedDict
 
 from authd.api import users as user_api
+from authd.api.attributes import extra_attributes
 from authd.api.projects import default_domain_id
 from authd.assignment import escalation
 from authd.credential import application_credentials
 from authd.identity import groups, users
 from authd.resource import domains
 from authd.service import Service
+from authd.tables.group import GroupRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, not_found
-from core.api.listing import collection
+from core.api.fields import NOT_EMPTY, Identifier, Name, ShortName
+from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.schema import DESCRIPTION, ID, NAME, SHORT_NAME, Attributes, ObjectSchema, nullable
-from core.sql import rows
+from core.api.validation import closed
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
-ATTRIBUTES: Attributes = {
-    "name": SHORT_NAME,
-    "description": nullable(DESCRIPTION),
-    "domain_id": ID,
-}
-CREATE = ObjectSchema({"group": ObjectSchema(ATTRIBUTES, ["name"])}, ["group"], more=False)
-UPDATE = ObjectSchema(
-    {"group": ObjectSchema({**ATTRIBUTES, "name": NAME}, min_properties=1)}, ["group"], more=False
-)
-COLUMNS = frozenset({"name", "description"})
-UNSETTABLE = frozenset({"id", "links", "domain_id"})
+RESERVED = frozenset({"name", "description", "domain_id"})
 
 
-def render(call: ApiRequest, row: Row) -> dict[str, Any]:
+class _Optional(TypedDict, total=False):
+    description: str | None
+    domain_id: Identifier
+
+
+class _NewGroup(_Optional):
+    name: ShortName
+
+
+class _GroupChanges(_Optional, total=False):
+    name: Name
+
+
+@closed
+class _CreateBody(TypedDict):
+    group: _NewGroup
+
+
+@closed
+class _UpdateBody(TypedDict):
+    group: Annotated[_GroupChanges, NOT_EMPTY]
+
+
+def render(call: ApiRequest, row: GroupRow) -> JsonObject:
     """Render a group for a response."""
     return {
         **row["extra"],
@@ -46,12 +62,12 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
 
 
-def render_membership(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_membership(call: ApiRequest, row: GroupRow) -> JsonObject:
     """Render a group in a user's group list. Memberships created through the API do not expire."""
     return {**render(call, row), "membership_expires_at": None}
 
 
-def policy_target(row: Row) -> dict[str, Any]:
+def policy_target(row: GroupRow) -> JsonObject:
     """Return a group's attributes for policy checks."""
     return {"id": row["id"], "name": row["name"], "domain_id": row["domain_id"]}
 
@@ -68,9 +84,9 @@ class Groups:
         member_path, check_rule = item_path + "/users/{user_id}", "identity:check_user_in_group"
         return [
             Route("GET", collection_path, "identity:list_groups", self.list),
-            Route("POST", collection_path, "identity:create_group", self.create, 201, CREATE),
+            Route("POST", collection_path, "identity:create_group", self.create, 201, _CreateBody),
             Route("GET", item_path, "identity:get_group", self.show),
-            Route("PATCH", item_path, "identity:update_group", self.update, 200, UPDATE),
+            Route("PATCH", item_path, "identity:update_group", self.update, 200, _UpdateBody),
             Route("DELETE", item_path, "identity:delete_group", self.delete, 204),
             Route("GET", f"{item_path}/users", "identity:list_users_in_group", self.members),
             Route("PUT", member_path, "identity:add_user_to_group", self.add, 204),
@@ -85,27 +101,26 @@ class Groups:
             ),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List groups. A domain-scoped caller sees only those in that domain."""
         scope_domain_id = call.identity.domain_id
         call.allow(group={"domain_id": scope_domain_id or None})
-        filters: Row = dict(call.query.exact("name", "domain_id"))
-        if scope_domain_id:
-            filters["domain_id"] = scope_domain_id
+        scope: Partial[GroupRow] = {"domain_id": scope_domain_id} if scope_domain_id else {}
         async with self._database.read() as db:
-            group_rows = await rows.filter_by(db, groups.TABLE, **filters)
+            group_rows = await filter_by_query(
+                db, groups.TABLE, call.query, "name", "domain_id", **scope
+            )
         return collection(call, "groups", group_rows, render, "name")
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a group."""
-        attributes = call.part("group")
-        columns, extra = rows.split_extra(attributes, COLUMNS)
-        row: Row = {
+        attributes = call.body_as(_CreateBody)["group"]
+        row: GroupRow = {
             "id": self._service.new_id(),
             "domain_id": attributes.get("domain_id") or default_domain_id(call.identity),
-            "name": columns["name"],
-            "description": columns.get("description") or "",
-            "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
+            "name": attributes["name"],
+            "description": attributes.get("description") or "",
+            "extra": extra_attributes(attributes, RESERVED),
         }
         call.allow(group=policy_target(row))
         async with self._database.write() as db:
@@ -113,27 +128,27 @@ class Groups:
             await groups.create(db, row)
         return {"group": render(call, row)}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a group."""
         async with self._database.read() as db:
             row = await groups.get(db, call.variables["group_id"])
         call.allow(group=policy_target(row))
         return {"group": render(call, row)}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update a group."""
-        attributes = call.part("group")
-        changes, extra = rows.split_extra(attributes, COLUMNS)
+        attributes = call.body_as(_UpdateBody)["group"]
         async with self._database.write() as db:
             row = await groups.get(db, call.variables["group_id"])
             call.allow(group=policy_target(row))
             await escalation.check_group(db, call, row)
             if "domain_id" in attributes and attributes["domain_id"] != row["domain_id"]:
                 raise bad_request("Cannot change Domain ID.")
-            if "description" in changes:
-                changes["description"] = changes["description"] or ""
-            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **new_extra}
+            changes: Partial[GroupRow] = {
+                "name": attributes.get("name", row["name"]),
+                "description": attributes.get("description", row["description"]) or "",
+                "extra": row["extra"] | extra_attributes(attributes, RESERVED),
+            }
             await groups.update(db, row, changes)
         return {"group": render(call, {**row, **changes})}
 
@@ -149,7 +164,7 @@ class Groups:
             await groups.delete(db, row, self._service.now_us())
             await self._delete_dependent_credentials(db, members)
 
-    async def members(self, call: ApiRequest) -> dict[str, Any]:
+    async def members(self, call: ApiRequest) -> JsonObject:
         """List a group's members. A domain-scoped caller sees only the users in that domain."""
         async with self._database.read() as db:
             row = await groups.get(db, call.variables["group_id"])
@@ -161,7 +176,7 @@ class Groups:
             user_rows = [
                 user
                 for user in await users.with_expiry(db, await groups.members(db, row["id"]))
-                if all(user[name] == value for name, value in filters.items())
+                if all(user.get(name) == value for name, value in filters.items())
                 and expiry(user["expires_us"])
             ]
         return collection(call, "users", user_rows, user_api.render, "name")
@@ -211,7 +226,7 @@ class Groups:
                 db, user_id, self._service.now_us()
             )
 
-    async def list_for_user(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_for_user(self, call: ApiRequest) -> JsonObject:
         """List the groups of a user."""
         async with self._database.read() as db:
             user = await users.get(db, call.variables["user_id"])

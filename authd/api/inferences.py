@@ -5,19 +5,18 @@ The paths are `/v3/roles/{prior_role_id}/implies` and `/v3/role_inferences`.
 
 from __future__ import annotations
 
-from typing import Any
-
 from authd.assignment import roles
 from authd.service import Service
+from authd.tables.role import RoleRow
 from core.api.call import ApiRequest
 from core.api.fault import not_found
 from core.api.route import Route
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 
-def render(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: RoleRow) -> JsonObject:
     """Render a role for use in an inference rule."""
     links = {"self": call.url("v3", "roles", row["id"])}
     return {"id": row["id"], "name": row["name"], "links": links}
@@ -44,7 +43,7 @@ class Inferences:
             ),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the roles that a role implies directly."""
         call.allow()
         async with self._database.read() as db:
@@ -59,26 +58,26 @@ class Inferences:
             "links": {"self": call.url("v3", "roles", prior["id"], "implies")},
         }
 
-    async def _get_roles(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
+    async def _get_roles(self, db: Connection, call: ApiRequest) -> tuple[RoleRow, RoleRow]:
         call.allow()
         prior = await roles.get(db, call.variables["prior_role_id"])
         return prior, await roles.get(db, call.variables["implied_role_id"])
 
-    def _render_inference(self, call: ApiRequest, prior: Row, implied: Row) -> dict[str, Any]:
+    def _render_inference(self, call: ApiRequest, prior: RoleRow, implied: RoleRow) -> JsonObject:
         self_url = call.url("v3", "roles", prior["id"], "implies", implied["id"])
         return {
             "role_inference": {"prior_role": render(call, prior), "implies": render(call, implied)},
             "links": {"self": self_url},
         }
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a rule that one role implies another."""
         async with self._database.write() as db:
             prior, implied = await self._get_roles(db, call)
             await roles.add_inference(db, prior, implied)
         return self._render_inference(call, prior, implied)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show an inference rule."""
         async with self._database.read() as db:
             prior, implied = await self._get_roles(db, call)
@@ -96,13 +95,13 @@ class Inferences:
             prior, implied = await self._get_roles(db, call)
             await roles.delete_inference(db, prior, implied, self._service.now_us())
 
-    async def list_all(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_all(self, call: ApiRequest) -> JsonObject:
         """List all inference rules, grouped by prior role."""
         call.allow()
         async with self._database.read() as db:
             roles_by_id = {row["id"]: row for row in await rows.filter_by(db, roles.TABLE)}
             pairs = await rows.fetch_all(db, roles.IMPLIED.select())
-        implied: dict[str, list[dict[str, Any]]] = {}
+        implied: dict[str, list[JsonObject]] = {}
         for pair in sorted(pairs, key=lambda p: (p["prior_role_id"], p["implied_role_id"])):
             row = roles_by_id[pair["implied_role_id"]]
             implied.setdefault(pair["prior_role_id"], []).append(render(call, row))

@@ -2,73 +2,81 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, NotRequired, TypedDict
 
+from authd.api.attributes import IdText, RequiredText
 from authd.resource import limit_models, limits
 from authd.service import Service
+from authd.tables.limit import LimitRow, RegisteredLimitRow
 from core.api.call import ApiRequest
-from core.api.fault import bad_request
-from core.api.listing import collection
+from core.api.fault import bad_request, forbidden
+from core.api.fields import NOT_EMPTY, Identifier, ShortText
+from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.schema import ID, Attributes, ObjectSchema, array, integer, nullable, text
+from core.api.validation import between, closed, length
 from core.auth.identity import Identity
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
+from core.sql.table import Partial
 
-LIMIT = integer(-1, 2**31 - 1)
-SCOPE_ATTRIBUTES: Attributes = {
-    "service_id": text(1, 64),
-    "region_id": nullable(text(0, 255)),
-    "resource_name": text(1, 255),
-    "description": nullable(text()),
-}
-REGISTERED: Attributes = {**SCOPE_ATTRIBUTES, "default_limit": LIMIT}
-REQUIRED = ["service_id", "resource_name"]
-REGISTER = ObjectSchema(
-    {
-        "registered_limits": array(
-            ObjectSchema(REGISTERED, [*REQUIRED, "default_limit"], more=False),
-            minimum=1,
-            maximum=1000,
-        )
-    },
-    ["registered_limits"],
-    more=False,
-)
-UPDATE_REGISTERED = ObjectSchema(
-    {"registered_limit": ObjectSchema(REGISTERED, more=False, min_properties=1)},
-    ["registered_limit"],
-    more=False,
-)
-OWNER_ATTRIBUTES: Attributes = {
-    **SCOPE_ATTRIBUTES,
-    "resource_limit": LIMIT,
-    "project_id": nullable(ID),
-    "domain_id": nullable(ID),
-}
-CREATE = ObjectSchema(
-    {
-        "limits": array(
-            ObjectSchema(OWNER_ATTRIBUTES, [*REQUIRED, "resource_limit"], more=False),
-            minimum=1,
-            maximum=1000,
-        )
-    },
-    ["limits"],
-    more=False,
-)
-UPDATE = ObjectSchema(
-    {
-        "limit": ObjectSchema(
-            {"resource_limit": LIMIT, "description": nullable(text())}, more=False, min_properties=1
-        )
-    },
-    ["limit"],
-    more=False,
-)
+LimitValue = Annotated[int, between(-1, 2**31 - 1)]
 
 
-def render_registered(call: ApiRequest, row: Row) -> dict[str, Any]:
+class _Resource(TypedDict):
+    service_id: IdText
+    region_id: NotRequired[ShortText | None]
+    resource_name: RequiredText
+    description: NotRequired[str | None]
+
+
+@closed
+class _NewRegisteredLimit(_Resource):
+    default_limit: LimitValue
+
+
+@closed
+class _RegisteredLimitChanges(TypedDict, total=False):
+    service_id: IdText
+    region_id: ShortText | None
+    resource_name: RequiredText
+    description: str | None
+    default_limit: LimitValue
+
+
+@closed
+class _NewLimit(_Resource):
+    resource_limit: LimitValue
+    project_id: NotRequired[Identifier | None]
+    domain_id: NotRequired[Identifier | None]
+
+
+@closed
+class _LimitChanges(TypedDict, total=False):
+    resource_limit: LimitValue
+    description: str | None
+
+
+@closed
+class _RegisterBody(TypedDict):
+    registered_limits: Annotated[list[_NewRegisteredLimit], length(1, 1000)]
+
+
+@closed
+class _UpdateRegisteredBody(TypedDict):
+    registered_limit: Annotated[_RegisteredLimitChanges, NOT_EMPTY]
+
+
+@closed
+class _CreateBody(TypedDict):
+    limits: Annotated[list[_NewLimit], length(1, 1000)]
+
+
+@closed
+class _UpdateBody(TypedDict):
+    limit: Annotated[_LimitChanges, NOT_EMPTY]
+
+
+def render_registered(call: ApiRequest, row: RegisteredLimitRow) -> JsonObject:
     """Render a registered limit for a response."""
     return {
         **row,
@@ -77,7 +85,7 @@ def render_registered(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
 
 
-def render(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: limits.LimitDetails) -> JsonObject:
     """Render a limit for a response."""
     hidden = {"registered_limit_id", "project_domain_id"}
     return {
@@ -104,53 +112,71 @@ class RegisteredLimits:
         rule = "identity:{}_registered_limit"
         return [
             Route("GET", collection_path, rule.format("list") + "s", self.list),
-            Route("POST", collection_path, rule.format("create") + "s", self.create, 201, REGISTER),
+            Route(
+                "POST",
+                collection_path,
+                rule.format("create") + "s",
+                self.create,
+                201,
+                _RegisterBody,
+            ),
             Route("GET", item_path, rule.format("get"), self.show),
-            Route("PATCH", item_path, rule.format("update"), self.update, 200, UPDATE_REGISTERED),
+            Route(
+                "PATCH", item_path, rule.format("update"), self.update, 200, _UpdateRegisteredBody
+            ),
             Route("DELETE", item_path, rule.format("delete"), self.delete, 204),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List registered limits."""
         call.allow()
-        filters = call.query.exact("service_id", "region_id", "resource_name")
         async with self._database.read() as db:
-            limit_rows = await rows.filter_by(db, limits.REGISTERED, **filters)
+            limit_rows = await filter_by_query(
+                db, limits.REGISTERED, call.query, "service_id", "region_id", "resource_name"
+            )
         return collection(call, "registered_limits", limit_rows, render_registered, "resource_name")
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create registered limits atomically."""
         call.allow()
         created = []
         async with self._database.write() as db:
-            for attributes in call.body["registered_limits"]:
-                row: Row = {
-                    "description": None,
-                    **attributes,
+            for attributes in call.body_as(_RegisterBody)["registered_limits"]:
+                row: RegisteredLimitRow = {
                     "id": self._service.new_id(),
+                    "service_id": attributes["service_id"],
                     "region_id": attributes.get("region_id") or "",
+                    "resource_name": attributes["resource_name"],
+                    "default_limit": attributes["default_limit"],
+                    "description": attributes.get("description"),
                 }
                 await limits.register(db, row)
                 created.append(render_registered(call, row))
         return {"registered_limits": created}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a registered limit."""
         call.allow()
         async with self._database.read() as db:
             row = await limits.get_registered(db, call.variables["registered_limit_id"])
         return {"registered_limit": render_registered(call, row)}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update a registered limit."""
         call.allow()
-        changes = dict(call.part("registered_limit"))
-        if "region_id" in changes:
-            changes["region_id"] = changes["region_id"] or ""
+        attributes = call.body_as(_UpdateRegisteredBody)["registered_limit"]
         async with self._database.write() as db:
             row = await limits.get_registered(db, call.variables["registered_limit_id"])
-            await limits.update_registered(db, row, changes)
-        return {"registered_limit": render_registered(call, {**row, **changes})}
+            updated: RegisteredLimitRow = {
+                "id": row["id"],
+                "service_id": attributes.get("service_id", row["service_id"]),
+                "region_id": attributes.get("region_id", row["region_id"]) or "",
+                "resource_name": attributes.get("resource_name", row["resource_name"]),
+                "default_limit": attributes.get("default_limit", row["default_limit"]),
+                "description": attributes.get("description", row["description"]),
+            }
+            await limits.update_registered(db, updated)
+        return {"registered_limit": render_registered(call, updated)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a registered limit."""
@@ -172,14 +198,14 @@ class Limits:
         collection_path, item_path = "/v3/limits", "/v3/limits/{limit_id}"
         return [
             Route("GET", collection_path, "identity:list_limits", self.list),
-            Route("POST", collection_path, "identity:create_limits", self.create, 201, CREATE),
+            Route("POST", collection_path, "identity:create_limits", self.create, 201, _CreateBody),
             Route("GET", "/v3/limits/model", "identity:get_limit_model", self.model),
             Route("GET", item_path, "identity:get_limit", self.show),
-            Route("PATCH", item_path, "identity:update_limit", self.update, 200, UPDATE),
+            Route("PATCH", item_path, "identity:update_limit", self.update, 200, _UpdateBody),
             Route("DELETE", item_path, "identity:delete_limit", self.delete, 204),
         ]
 
-    async def model(self, call: ApiRequest) -> dict[str, Any]:
+    async def model(self, call: ApiRequest) -> JsonObject:
         """Show the limit enforcement model."""
         call.allow()
         return {
@@ -189,7 +215,7 @@ class Limits:
             }
         }
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List limits.
 
         Administrators and services see all; other callers see those in their scope.
@@ -202,23 +228,33 @@ class Limits:
                 row
                 for row in await limits.list_all(db)
                 if is_visible(call.identity, row)
-                and all(row[name] == value for name, value in filters.items())
+                and all(row.get(name) == value for name, value in filters.items())
             ]
         return collection(call, "limits", limit_rows, render, "resource_name")
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create limits atomically."""
         call.allow()
         created = []
         async with self._database.write() as db:
-            for attributes in call.body["limits"]:
+            for attributes in call.body_as(_CreateBody)["limits"]:
                 if bool(attributes.get("project_id")) == bool(attributes.get("domain_id")):
                     raise bad_request("A limit must have exactly one of project_id and domain_id.")
-                row: Row = {
-                    "description": None,
-                    **attributes,
+                registered = await limits.find_registered(
+                    db,
+                    attributes["service_id"],
+                    attributes.get("region_id") or "",
+                    attributes["resource_name"],
+                )
+                if registered is None:
+                    raise forbidden(
+                        "Unable to create a limit that has no corresponding registered limit."
+                    )
+                row: LimitRow = {
                     "id": self._service.new_id(),
-                    "region_id": attributes.get("region_id") or "",
+                    "registered_limit_id": registered["id"],
+                    "resource_limit": attributes["resource_limit"],
+                    "description": attributes.get("description"),
                     "project_id": attributes.get("project_id") or "",
                     "domain_id": attributes.get("domain_id") or "",
                 }
@@ -226,11 +262,11 @@ class Limits:
                 created.append(render(call, await limits.get(db, row["id"])))
         return {"limits": created}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a limit."""
         async with self._database.read() as db:
             row = await limits.get(db, call.variables["limit_id"])
-        target: dict[str, Any] = {"project_id": row["project_id"] or None}
+        target: JsonObject = {"project_id": row["project_id"] or None}
         if row["domain_id"]:
             target["domain"] = {"id": row["domain_id"]}
         else:
@@ -238,14 +274,15 @@ class Limits:
         call.allow(limit=target)
         return {"limit": render(call, row)}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update a limit."""
         call.allow()
-        changes = call.part("limit")
+        changes: Partial[LimitRow] = {**call.body_as(_UpdateBody)["limit"]}
         async with self._database.write() as db:
             row = await limits.get(db, call.variables["limit_id"])
             await limits.update(db, row, changes, self._model)
-        return {"limit": render(call, {**row, **changes})}
+        row.update(changes)
+        return {"limit": render(call, row)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a limit."""
@@ -255,7 +292,7 @@ class Limits:
             await rows.delete(db, limits.LIMITS, limits.LIMITS.c.id == row["id"])
 
 
-def is_visible(identity: Identity, row: Row) -> bool:
+def is_visible(identity: Identity, row: limits.LimitDetails) -> bool:
     """Return True if a limit is visible to the caller in a listing."""
     if identity.system or {"admin", "service"} & set(identity.roles):
         return True

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import base64
 import binascii
-from typing import Any
 from urllib.parse import parse_qsl, unquote
 
 from authd.login import methods
@@ -19,6 +18,7 @@ from authd.token import tokens
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault
 from core.api.route import PUBLIC, Route
+from core.json_types import JsonObject
 
 NO_STORE = (("Cache-Control", "no-store"), ("Pragma", "no-cache"))
 CHALLENGE = ("WWW-Authenticate", 'Basic realm="identity"')
@@ -56,7 +56,7 @@ class OAuth2:
             return error_response(
                 400, "unsupported_grant_type", "Only client_credentials is supported."
             )
-        credential: dict[str, Any] = {"id": client[0], "secret": client[1]}
+        credential: JsonObject = {"id": client[0], "secret": client[1]}
         try:
             attempt = methods.LoginAttempt(call.request.peer)
             auth_result = await methods.application_credential(self._service, credential, attempt)

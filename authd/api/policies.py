@@ -2,38 +2,56 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, TypedDict
 
 from authd.api import endpoints as endpoint_api
+from authd.api.attributes import RequiredText, extra_attributes
 from authd.catalog import endpoints, policies, regions, services
 from authd.catalog.policies import AssociationTarget
 from authd.service import Service
+from authd.tables.policy import PolicyRow
 from core.api.call import ApiRequest
 from core.api.fault import not_found
-from core.api.listing import collection
+from core.api.fields import NOT_EMPTY
+from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.schema import Attributes, ObjectSchema, text
+from core.api.validation import closed, length
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
-ATTRIBUTES: Attributes = {"blob": text(maximum=65_536), "type": text(1, 255)}
-CREATE = ObjectSchema(
-    {"policy": ObjectSchema(ATTRIBUTES, ["blob", "type"])}, ["policy"], more=False
-)
-UPDATE = ObjectSchema(
-    {"policy": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["policy"], more=False
-)
-COLUMNS = frozenset(ATTRIBUTES)
-UNSETTABLE = frozenset({"id", "links"})
+RESERVED = frozenset({"blob", "type"})
 ASSOCIATION_TARGETS = {
     "endpoint": "endpoints/{endpoint_id}",
     "service": "services/{service_id}",
     "region_and_service": "services/{service_id}/regions/{region_id}",
 }
 
+Blob = Annotated[str, length(0, 65_536)]
 
-def render(call: ApiRequest, row: Row) -> dict[str, Any]:
+
+class _NewPolicy(TypedDict):
+    blob: Blob
+    type: RequiredText
+
+
+class _PolicyChanges(TypedDict, total=False):
+    blob: Blob
+    type: RequiredText
+
+
+@closed
+class _CreateBody(TypedDict):
+    policy: _NewPolicy
+
+
+@closed
+class _UpdateBody(TypedDict):
+    policy: Annotated[_PolicyChanges, NOT_EMPTY]
+
+
+def render(call: ApiRequest, row: PolicyRow) -> JsonObject:
     """Render a policy for a response."""
     return {
         **row["extra"],
@@ -55,46 +73,50 @@ class Policies:
         base_path, item_path = "/v3/policies", "/v3/policies/{policy_id}"
         return [
             Route("GET", base_path, "identity:list_policies", self.list),
-            Route("POST", base_path, "identity:create_policy", self.create, 201, CREATE),
+            Route("POST", base_path, "identity:create_policy", self.create, 201, _CreateBody),
             Route("GET", item_path, "identity:get_policy", self.show),
-            Route("PATCH", item_path, "identity:update_policy", self.update, 200, UPDATE),
+            Route("PATCH", item_path, "identity:update_policy", self.update, 200, _UpdateBody),
             Route("DELETE", item_path, "identity:delete_policy", self.delete, 204),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List policies."""
         call.allow()
         async with self._database.read() as db:
-            policy_rows = await rows.filter_by(db, policies.TABLE, **call.query.exact("type"))
+            policy_rows = await filter_by_query(db, policies.TABLE, call.query, "type")
         return collection(call, "policies", policy_rows, render, "type")
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a policy."""
         call.allow()
-        columns, extra = rows.split_extra(call.part("policy"), COLUMNS)
-        row: Row = {
-            **columns,
+        attributes = call.body_as(_CreateBody)["policy"]
+        row: PolicyRow = {
             "id": self._service.new_id(),
-            "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
+            "type": attributes["type"],
+            "blob": attributes["blob"],
+            "extra": extra_attributes(attributes, RESERVED),
         }
         async with self._database.write() as db:
             await rows.insert(db, policies.TABLE, row)
         return {"policy": render(call, row)}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a policy."""
         call.allow()
         async with self._database.read() as db:
             return {"policy": render(call, await policies.get(db, call.variables["policy_id"]))}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update a policy."""
         call.allow()
-        changes, extra = rows.split_extra(call.part("policy"), COLUMNS)
+        attributes = call.body_as(_UpdateBody)["policy"]
         async with self._database.write() as db:
             row = await policies.get(db, call.variables["policy_id"])
-            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **new_extra}
+            changes: Partial[PolicyRow] = {
+                "type": attributes.get("type", row["type"]),
+                "blob": attributes.get("blob", row["blob"]),
+                "extra": row["extra"] | extra_attributes(attributes, RESERVED),
+            }
             await rows.update(db, policies.TABLE, row["id"], changes)
         return {"policy": render(call, {**row, **changes})}
 
@@ -145,14 +167,13 @@ class EndpointPolicies:
         """Return the policy ID and association target in the path, or raise a 404 Fault."""
         call.allow()
         row = await policies.get(db, call.variables["policy_id"])
-        target = {"endpoint_id": "", "service_id": "", "region_id": ""}
-        for name, get in (
-            ("endpoint_id", endpoints.get),
-            ("service_id", services.get),
-            ("region_id", regions.get),
-        ):
-            if name in call.variables:
-                target[name] = (await get(db, call.variables[name]))["id"]
+        target: AssociationTarget = {"endpoint_id": "", "service_id": "", "region_id": ""}
+        if "endpoint_id" in call.variables:
+            target["endpoint_id"] = (await endpoints.get(db, call.variables["endpoint_id"]))["id"]
+        if "service_id" in call.variables:
+            target["service_id"] = (await services.get(db, call.variables["service_id"]))["id"]
+        if "region_id" in call.variables:
+            target["region_id"] = (await regions.get(db, call.variables["region_id"]))["id"]
         return row["id"], target
 
     async def link(self, call: ApiRequest) -> None:
@@ -170,7 +191,7 @@ class EndpointPolicies:
         async with self._database.write() as db:
             await policies.unlink(db, *await self._policy_and_target(db, call))
 
-    async def endpoints(self, call: ApiRequest) -> dict[str, Any]:
+    async def endpoints(self, call: ApiRequest) -> JsonObject:
         """List the endpoints that a policy applies to."""
         call.allow()
         async with self._database.read() as db:
@@ -178,7 +199,7 @@ class EndpointPolicies:
             endpoint_rows = await policies.get_endpoints(db, row["id"])
         return collection(call, "endpoints", endpoint_rows, endpoint_api.render)
 
-    async def policy(self, call: ApiRequest) -> dict[str, Any]:
+    async def policy(self, call: ApiRequest) -> JsonObject:
         """Show the effective policy of an endpoint."""
         call.allow()
         async with self._database.read() as db:

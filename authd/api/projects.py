@@ -2,52 +2,71 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
+from typing import Annotated, TypedDict
 
 from authd.api import immutable
+from authd.api.attributes import TagList, extra_attributes
 from authd.assignment import escalation
 from authd.assignment.available_scopes import list_available
 from authd.resource import domains, projects, tags
 from authd.service import Service
+from authd.tables.project import ProjectRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
-from core.api.listing import collection
+from core.api.fields import NOT_EMPTY, Identifier, ShortName
+from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.schema import (
-    DESCRIPTION,
-    ID,
-    SHORT_NAME,
-    Attributes,
-    ObjectSchema,
-    array,
-    boolean,
-    nullable,
-    text,
-)
+from core.api.validation import closed
 from core.auth.identity import Identity
-from core.sql import rows
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
-ATTRIBUTES: Attributes = {
-    "name": SHORT_NAME,
-    "description": nullable(DESCRIPTION),
-    "domain_id": nullable(ID),
-    "parent_id": nullable(ID),
-    "enabled": boolean,
-    "is_domain": boolean,
-    "options": immutable.OPTIONS,
-    "tags": array(text(1, 255, pattern="[^,/]*"), maximum=80, unique=True),
-}
-CREATE = ObjectSchema({"project": ObjectSchema(ATTRIBUTES, ["name"])}, ["project"], more=False)
-UPDATE = ObjectSchema(
-    {"project": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["project"], more=False
+RESERVED = frozenset(
+    {
+        "name",
+        "description",
+        "enabled",
+        "options",
+        "tags",
+        "is_domain",
+        "domain_id",
+        "parent_id",
+        "parents",
+    }
 )
-COLUMNS = frozenset({"name", "description", "enabled", "options"})
-UNSETTABLE = frozenset({"id", "links", "tags", "is_domain", "domain_id", "parent_id", "parents"})
 
 
-def render(call: ApiRequest, row: Row) -> dict[str, Any]:
+class _Optional(TypedDict, total=False):
+    description: str | None
+    domain_id: Identifier | None
+    parent_id: Identifier | None
+    enabled: bool
+    is_domain: bool
+    options: immutable.OptionChanges
+    tags: TagList
+
+
+class _NewProject(_Optional):
+    name: ShortName
+
+
+class _ProjectChanges(_Optional, total=False):
+    name: ShortName
+
+
+@closed
+class _CreateBody(TypedDict):
+    project: _NewProject
+
+
+@closed
+class _UpdateBody(TypedDict):
+    project: Annotated[_ProjectChanges, NOT_EMPTY]
+
+
+def render(call: ApiRequest, row: ProjectRow, tag_names: Sequence[str] = ()) -> JsonObject:
     """Render a project for a response."""
     return {
         **row["extra"],
@@ -58,13 +77,18 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
         "enabled": row["enabled"],
         "parent_id": row["parent_id"] or None,
         "is_domain": row["is_domain"],
-        "tags": row.get("tags", []),
+        "tags": list(tag_names),
         "options": row["options"],
         "links": {"self": call.url("v3", "projects", row["id"])},
     }
 
 
-def policy_target(row: Row) -> dict[str, Any]:
+def render_tagged(call: ApiRequest, row: tags.TaggedProject) -> JsonObject:
+    """Render a project whose tags have been loaded."""
+    return render(call, row, row["tags"])
+
+
+def policy_target(row: ProjectRow) -> JsonObject:
     """Return a project's attributes for policy checks.
 
     For a domain, `domain_id` is None and not an empty string.
@@ -99,33 +123,38 @@ class Projects:
         item_path = "/v3/projects/{project_id}"
         return [
             Route("GET", "/v3/projects", "identity:list_projects", self.list),
-            Route("POST", "/v3/projects", "identity:create_project", self.create, 201, CREATE),
+            Route("POST", "/v3/projects", "identity:create_project", self.create, 201, _CreateBody),
             Route("GET", item_path, "identity:get_project", self.show),
-            Route("PATCH", item_path, "identity:update_project", self.update, 200, UPDATE),
+            Route("PATCH", item_path, "identity:update_project", self.update, 200, _UpdateBody),
             Route("DELETE", item_path, "identity:delete_project", self.delete, 204),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List projects. A domain-scoped caller sees only those in that domain."""
         query, scope_domain_id = call.query, call.identity.domain_id
         call.allow(domain_id=scope_domain_id or None)
-        column_filters: Row = dict(query.exact("name", "parent_id", "domain_id"))
-        column_filters["is_domain"] = query.flag("is_domain")
-        if "enabled" in query:
-            column_filters["enabled"] = query.flag("enabled")
+        column_filters: Partial[ProjectRow] = {"is_domain": query.flag("is_domain")}
         if scope_domain_id:
             column_filters["domain_id"] = scope_domain_id
         async with self._database.read() as db:
-            project_rows = await tags.with_tags(
-                db, await rows.filter_by(db, projects.TABLE, **column_filters)
+            project_rows = await filter_by_query(
+                db,
+                projects.TABLE,
+                query,
+                "name",
+                "parent_id",
+                "domain_id",
+                "enabled",
+                **column_filters,
             )
+            tagged = await tags.with_tags(db, project_rows)
         filters = query.exact(*tags.FILTERS)
-        project_rows = [row for row in project_rows if tags.matches_filters(row["tags"], filters)]
-        return collection(call, "projects", project_rows, render, "name", "description")
+        tagged = [row for row in tagged if tags.matches_filters(row["tags"], filters)]
+        return collection(call, "projects", tagged, render_tagged, "name", "description")
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a project, or a domain if `is_domain` is set."""
-        attributes = call.part("project")
+        attributes = call.body_as(_CreateBody)["project"]
         row = self._new_row(call, attributes)
         call.allow(project=policy_target(row))
         async with self._database.write() as db:
@@ -134,11 +163,10 @@ class Projects:
             else:
                 await projects.create(db, row)
             await tags.replace(db, row["id"], attributes.get("tags", []))
-            row["tags"] = await tags.get_tags(db, row["id"])
-        return {"project": render(call, row)}
+            tag_names = await tags.get_tags(db, row["id"])
+        return {"project": render(call, row, tag_names)}
 
-    def _new_row(self, call: ApiRequest, attributes: dict[str, Any]) -> Row:
-        columns, extra = rows.split_extra(attributes, COLUMNS)
+    def _new_row(self, call: ApiRequest, attributes: _NewProject) -> ProjectRow:
         is_domain = attributes.get("is_domain", False)
         domain_id = attributes.get("domain_id") or ""
         if is_domain:
@@ -152,15 +180,15 @@ class Projects:
             "id": self._service.new_id(),
             "domain_id": domain_id,
             "parent_id": attributes.get("parent_id") or domain_id,
-            "name": columns["name"],
-            "description": columns.get("description") or "",
-            "enabled": columns.get("enabled", True),
+            "name": attributes["name"],
+            "description": attributes.get("description") or "",
+            "enabled": attributes.get("enabled", True),
             "is_domain": is_domain,
-            "options": immutable.merge_options({}, columns.get("options", {})),
-            "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
+            "options": immutable.merge_options({}, attributes.get("options", {})),
+            "extra": extra_attributes(attributes, RESERVED),
         }
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a project, optionally with its parents and subtree.
 
         As in Keystone, the `*_as_list` forms include only projects on which the caller has a role.
@@ -168,7 +196,7 @@ class Projects:
         async with self._database.read() as db:
             row = await projects.get(db, call.variables["project_id"])
             call.allow(project=policy_target(row))
-            body = render(call, {**row, "tags": await tags.get_tags(db, row["id"])})
+            body = render(call, row, await tags.get_tags(db, row["id"]))
             query = call.query
             for field in ("parents", "subtree"):
                 as_list, as_ids = query.flag(f"{field}_as_list"), query.flag(f"{field}_as_ids")
@@ -181,7 +209,7 @@ class Projects:
                 if as_list:
                     visible_ids = await _project_ids_with_role(db, call.identity)
                     body[field] = [
-                        {"project": render(call, relative)}
+                        {"project": render_tagged(call, relative)}
                         for relative in relatives
                         if not relative["is_domain"] and relative["id"] in visible_ids
                     ]
@@ -189,10 +217,9 @@ class Projects:
                     body[field] = nested_ids(row["id"], relatives, field)
         return {"project": body}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update a project."""
-        attributes = call.part("project")
-        changes, extra = rows.split_extra(attributes, COLUMNS)
+        attributes = call.body_as(_UpdateBody)["project"]
         async with self._database.write() as db:
             row = await projects.get(db, call.variables["project_id"])
             call.allow(project=policy_target(row))
@@ -200,20 +227,21 @@ class Projects:
                 await escalation.check_project(db, call, row)
             immutable.check_update("project", row, attributes)
             check_hierarchy_unchanged(row, attributes)
-            if "description" in changes:
-                changes["description"] = changes["description"] or ""
-            if "options" in changes:
-                changes["options"] = immutable.merge_options(row["options"], changes["options"])
-            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **new_extra}
+            changes: Partial[ProjectRow] = {
+                "name": attributes.get("name", row["name"]),
+                "description": attributes.get("description", row["description"]) or "",
+                "enabled": attributes.get("enabled", row["enabled"]),
+                "options": immutable.merge_options(row["options"], attributes.get("options", {})),
+                "extra": row["extra"] | extra_attributes(attributes, RESERVED),
+            }
             if row["is_domain"]:
                 await domains.update(db, row, changes, self._service.now_us())
             else:
                 await projects.update(db, row, changes, self._service.now_us())
             if "tags" in attributes:
                 await tags.replace(db, row["id"], attributes["tags"])
-            changes["tags"] = await tags.get_tags(db, row["id"])
-        return {"project": render(call, {**row, **changes})}
+            tag_names = await tags.get_tags(db, row["id"])
+        return {"project": render(call, {**row, **changes}, tag_names)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a project."""
@@ -228,7 +256,7 @@ class Projects:
                 await projects.delete(db, row, self._service.now_us())
 
 
-def check_hierarchy_unchanged(row: Row, attributes: dict[str, Any]) -> None:
+def check_hierarchy_unchanged(row: ProjectRow, attributes: _ProjectChanges) -> None:
     """Reject changes to a project's position in the hierarchy.
 
     Raises:
@@ -247,10 +275,10 @@ async def _project_ids_with_role(db: Connection, identity: Identity) -> set[str]
     return {row["id"] for row in await list_available(db, identity.user_id, "project", group_ids)}
 
 
-def nested_ids(project_id: str, relatives: list[Row], field: str) -> dict[str, Any] | None:
+def nested_ids(project_id: str, relatives: Sequence[ProjectRow], field: str) -> JsonObject | None:
     """Return parent or subtree IDs as nested dictionaries, with None at the leaves."""
     if field == "parents":
-        chain: dict[str, Any] | None = None
+        chain: JsonObject | None = None
         for row in reversed(relatives):
             chain = {row["id"]: chain}
         return chain

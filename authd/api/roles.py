@@ -2,33 +2,51 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, TypedDict
 
 from authd.api import immutable
+from authd.api.attributes import extra_attributes
 from authd.assignment import roles
 from authd.resource import domains
 from authd.service import Service
+from authd.tables.role import RoleRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
-from core.api.listing import collection
+from core.api.fields import NOT_EMPTY, Identifier, Name
+from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.schema import DESCRIPTION, ID, NAME, Attributes, ObjectSchema, nullable
-from core.sql import rows
-from core.sql.rows import Row
+from core.api.validation import closed
+from core.json_types import JsonObject
+from core.sql.table import Partial
 
-ATTRIBUTES: Attributes = {
-    "name": NAME,
-    "description": nullable(DESCRIPTION),
-    "domain_id": nullable(ID),
-    "options": immutable.OPTIONS,
-}
-CREATE = ObjectSchema({"role": ObjectSchema(ATTRIBUTES, ["name"])}, ["role"], more=False)
-UPDATE = ObjectSchema({"role": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["role"], more=False)
-COLUMNS = frozenset({"name", "description", "options"})
-UNSETTABLE = frozenset({"id", "links", "domain_id"})
+RESERVED = frozenset({"name", "description", "options", "domain_id"})
 
 
-def render(call: ApiRequest, row: Row) -> dict[str, Any]:
+class _Optional(TypedDict, total=False):
+    description: str | None
+    domain_id: Identifier | None
+    options: immutable.OptionChanges
+
+
+class _NewRole(_Optional):
+    name: Name
+
+
+class _RoleChanges(_Optional, total=False):
+    name: Name
+
+
+@closed
+class _CreateBody(TypedDict):
+    role: _NewRole
+
+
+@closed
+class _UpdateBody(TypedDict):
+    role: Annotated[_RoleChanges, NOT_EMPTY]
+
+
+def render(call: ApiRequest, row: RoleRow) -> JsonObject:
     """Render a role for a response."""
     return {
         **row["extra"],
@@ -41,7 +59,7 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
 
 
-def authorize(call: ApiRequest, row: Row) -> None:
+def authorize(call: ApiRequest, row: RoleRow | Partial[RoleRow]) -> None:
     """Enforce the route's policy rule, or its variant for domain-specific roles."""
     rule = call.route.rule
     if row["domain_id"]:
@@ -60,32 +78,32 @@ class Roles:
         item_path = "/v3/roles/{role_id}"
         return [
             Route("GET", "/v3/roles", "identity:list_roles", self.list),
-            Route("POST", "/v3/roles", "identity:create_role", self.create, 201, CREATE),
+            Route("POST", "/v3/roles", "identity:create_role", self.create, 201, _CreateBody),
             Route("GET", item_path, "identity:get_role", self.show),
-            Route("PATCH", item_path, "identity:update_role", self.update, 200, UPDATE),
+            Route("PATCH", item_path, "identity:update_role", self.update, 200, _UpdateBody),
             Route("DELETE", item_path, "identity:delete_role", self.delete, 204),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the global roles, or a domain's roles if `domain_id` is given."""
         domain_id = call.query.get("domain_id") or ""
         authorize(call, {"domain_id": domain_id})
-        filters = call.query.exact("name")
         async with self._database.read() as db:
-            role_rows = await rows.filter_by(db, roles.TABLE, domain_id=domain_id, **filters)
+            role_rows = await filter_by_query(
+                db, roles.TABLE, call.query, "name", domain_id=domain_id
+            )
         return collection(call, "roles", role_rows, render, "name")
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a role."""
-        attributes = call.part("role")
-        columns, extra = rows.split_extra(attributes, COLUMNS)
-        row: Row = {
+        attributes = call.body_as(_CreateBody)["role"]
+        row: RoleRow = {
             "id": self._service.new_id(),
             "domain_id": attributes.get("domain_id") or "",
-            "name": columns["name"],
-            "description": columns.get("description"),
-            "options": immutable.merge_options({}, columns.get("options", {})),
-            "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
+            "name": attributes["name"],
+            "description": attributes.get("description"),
+            "options": immutable.merge_options({}, attributes.get("options", {})),
+            "extra": extra_attributes(attributes, RESERVED),
         }
         authorize(call, row)
         async with self._database.write() as db:
@@ -94,7 +112,7 @@ class Roles:
             await roles.create(db, row)
         return {"role": render(call, row)}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a role."""
         call.not_found_is_public = True
         async with self._database.read() as db:
@@ -102,23 +120,24 @@ class Roles:
         authorize(call, row)
         return {"role": render(call, row)}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update a role."""
         call.not_found_is_public = (
             True  # The policy rule depends on whether the role is global or domain-specific.
         )
-        attributes = call.part("role")
-        changes, extra = rows.split_extra(attributes, COLUMNS)
+        attributes = call.body_as(_UpdateBody)["role"]
         async with self._database.write() as db:
             row = await roles.get(db, call.variables["role_id"])
             authorize(call, row)
             immutable.check_update("role", row, attributes)
             if "domain_id" in attributes and (attributes["domain_id"] or "") != row["domain_id"]:
                 raise bad_request("Cannot change Domain ID.")
-            if "options" in changes:
-                changes["options"] = immutable.merge_options(row["options"], changes["options"])
-            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **new_extra}
+            changes: Partial[RoleRow] = {
+                "name": attributes.get("name", row["name"]),
+                "description": attributes.get("description", row["description"]),
+                "options": immutable.merge_options(row["options"], attributes.get("options", {})),
+                "extra": row["extra"] | extra_attributes(attributes, RESERVED),
+            }
             await roles.update(db, row, changes, self._service.now_us())
         return {"role": render(call, {**row, **changes})}
 

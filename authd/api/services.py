@@ -2,32 +2,49 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, TypedDict
 
+from authd.api.attributes import RequiredText, extra_attributes
 from authd.catalog import services
 from authd.service import Service
+from authd.tables.catalog import ServiceRow
 from core.api.call import ApiRequest
-from core.api.listing import collection
+from core.api.fields import NOT_EMPTY, ShortText
+from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.schema import Attributes, ObjectSchema, boolean, nullable, text
+from core.api.validation import closed
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
+from core.sql.table import Partial
 
-ATTRIBUTES: Attributes = {
-    "type": text(1, 255),
-    "name": text(0, 255),
-    "description": nullable(text()),
-    "enabled": boolean,
-}
-CREATE = ObjectSchema({"service": ObjectSchema(ATTRIBUTES, ["type"])}, ["service"], more=False)
-UPDATE = ObjectSchema(
-    {"service": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["service"], more=False
-)
-COLUMNS = frozenset({"type", "enabled"})
-UNSETTABLE = frozenset({"id", "links"})
+RESERVED = frozenset({"type", "enabled"})
 
 
-def render(call: ApiRequest, row: Row) -> dict[str, Any]:
+class _Optional(TypedDict, total=False):
+    name: ShortText
+    description: str | None
+    enabled: bool
+
+
+class _NewService(_Optional):
+    type: RequiredText
+
+
+class _ServiceChanges(_Optional, total=False):
+    type: RequiredText
+
+
+@closed
+class _CreateBody(TypedDict):
+    service: _NewService
+
+
+@closed
+class _UpdateBody(TypedDict):
+    service: Annotated[_ServiceChanges, NOT_EMPTY]
+
+
+def render(call: ApiRequest, row: ServiceRow) -> JsonObject:
     """Render a service for a response."""
     return {
         "name": "",
@@ -50,52 +67,56 @@ class Services:
         collection_path, item_path = "/v3/services", "/v3/services/{service_id}"
         return [
             Route("GET", collection_path, "identity:list_services", self.list),
-            Route("POST", collection_path, "identity:create_service", self.create, 201, CREATE),
+            Route(
+                "POST", collection_path, "identity:create_service", self.create, 201, _CreateBody
+            ),
             Route("GET", item_path, "identity:get_service", self.show),
-            Route("PATCH", item_path, "identity:update_service", self.update, 200, UPDATE),
+            Route("PATCH", item_path, "identity:update_service", self.update, 200, _UpdateBody),
             Route("DELETE", item_path, "identity:delete_service", self.delete, 204),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List services."""
         call.allow()
-        filters = call.query.exact("type")
         name = call.query.get("name")
         async with self._database.read() as db:
-            service_rows = await rows.filter_by(db, services.TABLE, **filters)
+            service_rows = await filter_by_query(db, services.TABLE, call.query, "type")
         if name is not None:
             service_rows = [row for row in service_rows if row["extra"].get("name", "") == name]
         return collection(call, "services", service_rows, render, "type")
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a service."""
         call.allow()
-        columns, extra = rows.split_extra(call.part("service"), COLUMNS)
-        row: Row = {
+        attributes = call.body_as(_CreateBody)["service"]
+        row: ServiceRow = {
             "id": self._service.new_id(),
-            "type": columns["type"],
-            "enabled": columns.get("enabled", True),
-            "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
+            "type": attributes["type"],
+            "enabled": attributes.get("enabled", True),
+            "extra": extra_attributes(attributes, RESERVED),
         }
         async with self._database.write() as db:
             await rows.insert(db, services.TABLE, row)
         return {"service": render(call, row)}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a service."""
         call.allow()
         async with self._database.read() as db:
             row = await services.get(db, call.variables["service_id"])
         return {"service": render(call, row)}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update a service."""
         call.allow()
-        changes, extra = rows.split_extra(call.part("service"), COLUMNS)
+        attributes = call.body_as(_UpdateBody)["service"]
         async with self._database.write() as db:
             row = await services.get(db, call.variables["service_id"])
-            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **new_extra}
+            changes: Partial[ServiceRow] = {
+                "type": attributes.get("type", row["type"]),
+                "enabled": attributes.get("enabled", row["enabled"]),
+                "extra": row["extra"] | extra_attributes(attributes, RESERVED),
+            }
             await rows.update(db, services.TABLE, row["id"], changes)
         return {"service": render(call, {**row, **changes})}
 

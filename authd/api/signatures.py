@@ -8,43 +8,52 @@ from __future__ import annotations
 
 import base64
 import binascii
-from typing import Any
+from typing import Annotated, TypedDict
 
+from authd.api.attributes import RequiredText
 from authd.credential.access_keys import get_signer
 from authd.service import Service
 from authd.token import tokens
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, unauthorized
+from core.api.fields import NOT_EMPTY
 from core.api.route import Route
-from core.api.schema import ObjectSchema, any_object, text
+from core.api.validation import length
 from core.auth import ec2_signature
 from core.auth.ec2_signature import SignedRequest
 from core.auth.identity import Identity
 from core.errors import Refused
+from core.json_types import JsonObject
 
-S3 = ObjectSchema(
-    {
-        "credentials": ObjectSchema(
-            {"access": text(1, 255), "token": text(1, 65536), "signature": text(1, 512)},
-            ["access", "token", "signature"],
-        )
-    },
-    ["credentials"],
-)
-REQUEST = ObjectSchema(
-    {
-        "access": text(1, 255),
-        "signature": text(1, 512),
-        "host": text(0, 512),
-        "verb": text(0, 16),
-        "path": text(0, 8192),
-        "body_hash": text(0, 128),
-        "params": any_object,
-        "headers": any_object,
-    },
-    ["access", "signature"],
-)
-EC2 = ObjectSchema({"ec2Credentials": REQUEST, "credentials": REQUEST}, min_properties=1)
+
+class _Signature(TypedDict):
+    access: RequiredText
+    signature: Annotated[str, length(1, 512)]
+
+
+class _S3Signature(_Signature):
+    token: Annotated[str, length(1, 65536)]
+
+
+class _Ec2Signature(_Signature, total=False):
+    host: Annotated[str, length(0, 512)]
+    verb: Annotated[str, length(0, 16)]
+    path: Annotated[str, length(0, 8192)]
+    body_hash: Annotated[str, length(0, 128)]
+    params: JsonObject
+    headers: JsonObject
+
+
+class _S3Body(TypedDict):
+    credentials: _S3Signature
+
+
+class _Ec2Keys(TypedDict, total=False):
+    ec2Credentials: _Ec2Signature
+    credentials: _Ec2Signature
+
+
+_Ec2Body = Annotated[_Ec2Keys, NOT_EMPTY]
 
 
 class Signatures:
@@ -55,14 +64,14 @@ class Signatures:
 
     def routes(self) -> list[Route]:
         return [
-            Route("POST", "/v3/s3tokens", "identity:s3tokens_validate", self.s3, 200, S3),
-            Route("POST", "/v3/ec2tokens", "identity:ec2tokens_validate", self.ec2, 200, EC2),
+            Route("POST", "/v3/s3tokens", "identity:s3tokens_validate", self.s3, 200, _S3Body),
+            Route("POST", "/v3/ec2tokens", "identity:ec2tokens_validate", self.ec2, 200, _Ec2Body),
         ]
 
-    async def s3(self, call: ApiRequest) -> dict[str, Any]:
+    async def s3(self, call: ApiRequest) -> JsonObject:
         """Verify an S3 signature against its string to sign, and return the signer."""
         call.allow()
-        fields = call.part("credentials")
+        fields = call.body_as(_S3Body)["credentials"]
         try:
             raw = base64.urlsafe_b64decode(fields["token"])
         except (binascii.Error, ValueError):
@@ -77,7 +86,8 @@ class Signatures:
     async def ec2(self, call: ApiRequest) -> ApiResponse:
         """Verify a signed EC2 request and issue a token for the signer."""
         call.allow()
-        fields = call.body.get("ec2Credentials") or call.body.get("credentials")
+        keys = call.body_as(_Ec2Body)
+        fields = keys.get("ec2Credentials") or keys.get("credentials")
         if fields is None:
             raise bad_request("Expecting to find ec2Credentials in the request body.")
         request = parse_signed_request(fields)
@@ -102,14 +112,14 @@ class Signatures:
             return self._service.env.random_bytes(16).hex(), None
         return signer
 
-    async def _render(self, call: ApiRequest, identity: Identity | None) -> dict[str, Any]:
+    async def _render(self, call: ApiRequest, identity: Identity | None) -> JsonObject:
         if identity is None:
             raise unauthorized()
         async with self._service.database.read() as db:
             return await tokens.render(db, identity, with_catalog=not call.query.flag("nocatalog"))
 
 
-def parse_signed_request(fields: dict[str, Any]) -> SignedRequest:
+def parse_signed_request(fields: _Ec2Signature) -> SignedRequest:
     """Build a SignedRequest from a request body, or raise a 400 Fault."""
     params, headers = fields.get("params", {}), fields.get("headers", {})
     for section in (params, headers):

@@ -3,24 +3,28 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from collections.abc import Sequence
+from typing import TypedDict
 
 from authd.api import immutable
+from authd.api.attributes import TagList
 from authd.api.projects import policy_target
 from authd.resource import projects, tags
 from authd.service import Service
+from authd.tables.project import ProjectRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, not_found
 from core.api.route import Route
-from core.api.schema import ObjectSchema, array, text
+from core.api.validation import closed
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 NAME = re.compile(r"[^,/]{1,255}")
-TAG = text(1, 255, pattern=r"[^,/]*")
-REPLACE = ObjectSchema(
-    {"tags": array(TAG, maximum=tags.COUNT_MAX, unique=True)}, ["tags"], more=False
-)
+
+
+@closed
+class _ReplaceBody(TypedDict):
+    tags: TagList
 
 
 class Tags:
@@ -35,7 +39,12 @@ class Tags:
         return [
             Route("GET", collection_path, "identity:list_project_tags", self.list),
             Route(
-                "PUT", collection_path, "identity:update_project_tags", self.replace, 200, REPLACE
+                "PUT",
+                collection_path,
+                "identity:update_project_tags",
+                self.replace,
+                200,
+                _ReplaceBody,
             ),
             Route("DELETE", collection_path, "identity:delete_project_tags", self.clear, 204),
             Route("GET", item_path, "identity:get_project_tag", self.check, 204),
@@ -44,28 +53,28 @@ class Tags:
             Route("DELETE", item_path, "identity:delete_project_tag", self.remove, 204),
         ]
 
-    async def _get(self, db: Connection, call: ApiRequest, *, change: bool = True) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest, *, change: bool = True) -> ProjectRow:
         row = await projects.get(db, call.variables["project_id"])
         call.allow(project=policy_target(row))
         if change:
-            immutable.check_update("project", row, {"tags": []})
+            immutable.check_update("project", row, {})
         return row
 
-    def _body(self, call: ApiRequest, names: Any) -> dict[str, Any]:
+    def _body(self, call: ApiRequest, names: Sequence[str]) -> JsonObject:
         self_url = call.url("v3", "projects", call.variables["project_id"], "tags")
         return {"tags": names, "links": {"self": self_url, "next": None, "previous": None}}
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the tags of a project."""
         async with self._database.read() as db:
             row = await self._get(db, call, change=False)
             return self._body(call, await tags.get_tags(db, row["id"]))
 
-    async def replace(self, call: ApiRequest) -> dict[str, Any]:
+    async def replace(self, call: ApiRequest) -> JsonObject:
         """Replace all tags of a project."""
         async with self._database.write() as db:
             row = await self._get(db, call)
-            await tags.replace(db, row["id"], call.body["tags"])
+            await tags.replace(db, row["id"], call.body_as(_ReplaceBody)["tags"])
             return self._body(call, await tags.get_tags(db, row["id"]))
 
     async def clear(self, call: ApiRequest) -> None:

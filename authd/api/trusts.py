@@ -3,60 +3,46 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any
+from typing import NotRequired, TypedDict
 
 from authd.api import roles as role_api
 from authd.api.application_credentials import get_role, parse_expiry
+from authd.api.attributes import IdText, RoleList, extra_attributes
 from authd.assignment import grants
 from authd.credential import redelegation, trusts
 from authd.credential.delegation import reject_for_trusts, reject_other_trusts
 from authd.identity import users
 from authd.resource import projects
 from authd.service import Service
+from authd.tables.trust import TrustRow
 from authd.times import format_optional_time
 from core.api.call import ApiRequest
 from core.api.fault import forbidden, not_found
-from core.api.listing import collection
+from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.schema import (
-    ID,
-    NAME,
-    Attributes,
-    ObjectSchema,
-    array,
-    boolean,
-    integer,
-    nullable,
-    text,
-)
-from core.sql import rows
+from core.api.validation import closed
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
 
-ROLE = ObjectSchema({"id": ID, "name": NAME}, more=False, min_properties=1)
-ATTRIBUTES: Attributes = {
-    "trustor_user_id": text(1, 64),
-    "trustee_user_id": text(1, 64),
-    "impersonation": boolean,
-    "project_id": nullable(ID),
-    "remaining_uses": nullable(integer(1, 2**31 - 1)),
-    "expires_at": nullable(text()),
-    "allow_redelegation": nullable(boolean),
-    "redelegation_count": nullable(integer(0, 2**31 - 1)),
-    "roles": array(ROLE, maximum=200),
-}
-CREATE = ObjectSchema(
-    {"trust": ObjectSchema(ATTRIBUTES, ["trustor_user_id", "trustee_user_id", "impersonation"])},
-    ["trust"],
-    more=False,
-)
-COLUMNS = frozenset(ATTRIBUTES)
-UNSETTABLE = frozenset(
-    {"id", "links", "roles_links", "deleted_at", "redelegated_trust_id", "created_at"}
+
+class _NewTrust(redelegation.TrustTerms):
+    trustor_user_id: IdText
+    trustee_user_id: IdText
+    expires_at: NotRequired[str | None]
+    roles: NotRequired[RoleList]
+
+
+@closed
+class _CreateBody(TypedDict):
+    trust: _NewTrust
+
+
+RESERVED = frozenset(
+    {*_NewTrust.__annotations__, "roles_links", "deleted_at", "redelegated_trust_id", "created_at"}
 )
 
 
-def render(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: TrustRow) -> JsonObject:
     """Render a trust without its roles, as in a listing."""
     return {
         **row["extra"],
@@ -85,7 +71,7 @@ class Trusts:
         collection_path, item_path = "/v3/OS-TRUST/trusts", "/v3/OS-TRUST/trusts/{trust_id}"
         return [
             Route("GET", collection_path, "identity:list_trusts", self.list),
-            Route("POST", collection_path, "identity:create_trust", self.create, 201, CREATE),
+            Route("POST", collection_path, "identity:create_trust", self.create, 201, _CreateBody),
             Route("GET", item_path, "identity:get_trust", self.show),
             Route("DELETE", item_path, "identity:delete_trust", self.delete, 204),
             Route("GET", f"{item_path}/roles", "identity:list_roles_for_trust", self.roles),
@@ -94,7 +80,7 @@ class Trusts:
             ),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List trusts: all of them, or those of a trustor or trustee."""
         filters = call.query.exact("trustor_user_id", "trustee_user_id")
         if "trustor_user_id" in filters:
@@ -105,15 +91,17 @@ class Trusts:
             call.allow()
         reject_for_trusts(call.identity)
         async with self._database.read() as db:
-            trust_rows = await rows.filter_by(db, trusts.TABLE, **filters)
+            trust_rows = await filter_by_query(
+                db, trusts.TABLE, call.query, "trustor_user_id", "trustee_user_id"
+            )
         return collection(call, "trusts", trust_rows, render)
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a trust that delegates some of the caller's roles.
 
         A caller with a trust-scoped token redelegates that trust.
         """
-        attributes, identity = call.part("trust"), call.identity
+        attributes, identity = call.body_as(_CreateBody)["trust"], call.identity
         call.allow(trust={"trustor_user_id": attributes["trustor_user_id"]})
         reject_for_trusts(identity)
         if identity.user_id != attributes["trustor_user_id"]:
@@ -121,8 +109,7 @@ class Trusts:
         if attributes.get("project_id") and not attributes.get("roles"):
             raise forbidden("At least one role should be specified")
         now_us = self._service.now_us()
-        extra = {name: attributes[name] for name in attributes if name not in COLUMNS | UNSETTABLE}
-        row: Row = {
+        row: TrustRow = {
             "id": self._service.new_id(),
             "trustor_user_id": attributes["trustor_user_id"],
             "trustee_user_id": attributes["trustee_user_id"],
@@ -133,7 +120,7 @@ class Trusts:
             "redelegated_trust_id": None,
             "created_us": now_us,
             "expires_us": parse_expiry(attributes.get("expires_at"), now_us),
-            "extra": extra,
+            "extra": extra_attributes(attributes, RESERVED),
         }
         async with self._database.write() as db:
             await users.get(db, row["trustee_user_id"])
@@ -150,8 +137,13 @@ class Trusts:
             return {"trust": await self._render_with_roles(db, call, row)}
 
     async def _link_to_parent(
-        self, db: Connection, parent_id: str, attributes: Row, row: Row, role_ids: Collection[str]
-    ) -> Row:
+        self,
+        db: Connection,
+        parent_id: str,
+        attributes: _NewTrust,
+        row: TrustRow,
+        role_ids: Collection[str],
+    ) -> TrustRow:
         """Link a redelegated trust to its parent, and return the root of the chain."""
         parent = await trusts.get(db, parent_id, self._service.now_us())
         parent_role_ids = {role["id"] for role in await trusts.get_roles(db, parent_id)}
@@ -166,7 +158,11 @@ class Trusts:
         return parent
 
     async def _check_trustor_roles(
-        self, db: Connection, root_trust: Row, project_id: str | None, role_ids: Collection[str]
+        self,
+        db: Connection,
+        root_trust: TrustRow,
+        project_id: str | None,
+        role_ids: Collection[str],
     ) -> None:
         """Raise a 404 Fault for roles that the original trustor lacks on the project."""
         if not project_id:
@@ -180,8 +176,8 @@ class Trusts:
             raise not_found("role", ", ".join(sorted(missing)))
 
     async def _render_with_roles(
-        self, db: Connection, call: ApiRequest, row: Row
-    ) -> dict[str, Any]:
+        self, db: Connection, call: ApiRequest, row: TrustRow
+    ) -> JsonObject:
         """Render a trust with its roles."""
         role_rows = await trusts.get_roles(db, row["id"])
         roles_url = call.url("v3", "OS-TRUST", "trusts", row["id"], "roles")
@@ -191,15 +187,18 @@ class Trusts:
             "roles_links": {"self": roles_url, "next": None, "previous": None},
         }
 
-    async def _get(self, db: Connection, call: ApiRequest) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> TrustRow:
         call.not_found_is_public = True  # An exhausted trust returns 404 to its trustee.
         row = await trusts.get(db, call.variables["trust_id"], self._service.now_us())
-        parties = {name: row[name] for name in ("trustor_user_id", "trustee_user_id")}
+        parties = {
+            "trustor_user_id": row["trustor_user_id"],
+            "trustee_user_id": row["trustee_user_id"],
+        }
         call.allow(trust=parties)
         reject_for_trusts(call.identity)
         return row
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a trust."""
         async with self._database.read() as db:
             return {"trust": await self._render_with_roles(db, call, await self._get(db, call))}
@@ -211,14 +210,14 @@ class Trusts:
             reject_other_trusts(call.identity, row["redelegated_trust_id"])
             await trusts.delete(db, row["id"], self._service.now_us())
 
-    async def roles(self, call: ApiRequest) -> dict[str, Any]:
+    async def roles(self, call: ApiRequest) -> JsonObject:
         """List the roles that a trust delegates."""
         async with self._database.read() as db:
             row = await self._get(db, call)
             role_rows = await trusts.get_roles(db, row["id"])
         return collection(call, "roles", role_rows, role_api.render)
 
-    async def role(self, call: ApiRequest) -> dict[str, Any]:
+    async def role(self, call: ApiRequest) -> JsonObject:
         """Show one role that a trust delegates."""
         role_id = call.variables["role_id"]
         async with self._database.read() as db:

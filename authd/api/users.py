@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable
-from typing import Any
+from typing import Annotated, TypedDict, cast
 
 from authd.api import projects as project_api
+from authd.api.attributes import extra_attributes
 from authd.api.projects import default_domain_id
 from authd.assignment import escalation
 from authd.assignment.available_scopes import list_available
@@ -17,74 +18,85 @@ from authd.login import logins
 from authd.login.known_addresses import LoginSource, login_source_of
 from authd.resource import domains, projects, tags
 from authd.service import Service
+from authd.tables.user import UserOptions, UserRow
 from authd.times import format_optional_time, parse_time
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, unauthorized
-from core.api.listing import collection
+from core.api.fields import NOT_EMPTY, Identifier, Name
+from core.api.listing import collection, filter_by_query
 from core.api.query import Query
 from core.api.route import PUBLIC, Route
-from core.api.schema import (
-    ID,
-    NAME,
-    Attributes,
-    ObjectSchema,
-    any_object,
-    array,
-    boolean,
-    nullable,
-    text,
-)
+from core.api.validation import closed, length
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 PASSWORD_CHARS_MAX = 4096
-OPTIONS = ObjectSchema(
+RESERVED = frozenset(
     {
-        "ignore_change_password_upon_first_use": nullable(boolean),
-        "ignore_password_expiry": nullable(boolean),
-        "ignore_lockout_failure_attempts": nullable(boolean),
-        "ignore_user_inactivity": nullable(boolean),
-        "lock_password": nullable(boolean),
-        "multi_factor_auth_enabled": nullable(boolean),
-        "multi_factor_auth_rules": nullable(array(array(text(1, 64), minimum=1, unique=True))),
-    },
-    more=False,
+        "name",
+        "enabled",
+        "default_project_id",
+        "options",
+        "password",
+        "domain_id",
+        "password_expires_at",
+        "federated",
+    }
 )
-ATTRIBUTES: Attributes = {
-    "name": NAME,
-    "domain_id": ID,
-    "default_project_id": nullable(ID),
-    "description": nullable(text()),
-    "enabled": boolean,
-    "password": nullable(text(0, PASSWORD_CHARS_MAX)),
-    "federated": array(any_object),
-    "options": OPTIONS,
-}
-CREATE = ObjectSchema({"user": ObjectSchema(ATTRIBUTES, ["name"])}, ["user"], more=False)
-UPDATE = ObjectSchema({"user": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["user"], more=False)
-CHECK_PASSWORD = ObjectSchema(
-    {"user": ObjectSchema({"password": text(0, PASSWORD_CHARS_MAX)}, ["password"], more=False)},
-    ["user"],
-)
-CHANGE_PASSWORD = ObjectSchema(
-    {
-        "user": ObjectSchema(
-            {
-                "original_password": text(0, PASSWORD_CHARS_MAX),
-                "password": text(0, PASSWORD_CHARS_MAX),
-            },
-            ["original_password", "password"],
-        )
-    },
-    ["user"],
-    more=False,
-)
-COLUMNS = frozenset({"name", "enabled", "default_project_id", "options"})
-UNSETTABLE = frozenset({"id", "links", "password", "domain_id", "password_expires_at", "federated"})
+
+Password = Annotated[str, length(0, PASSWORD_CHARS_MAX)]
 
 
-def render(call: ApiRequest, row: Row) -> dict[str, Any]:
+class _Optional(TypedDict, total=False):
+    domain_id: Identifier
+    default_project_id: Identifier | None
+    description: str | None
+    enabled: bool
+    password: Password | None
+    federated: list[JsonObject]
+    options: UserOptions
+
+
+class _NewUser(_Optional):
+    name: Name
+
+
+class _UserChanges(_Optional, total=False):
+    name: Name
+
+
+@closed
+class _CreateBody(TypedDict):
+    user: _NewUser
+
+
+@closed
+class _UpdateBody(TypedDict):
+    user: Annotated[_UserChanges, NOT_EMPTY]
+
+
+@closed
+class _PasswordCheck(TypedDict):
+    password: Password
+
+
+class _CheckPasswordBody(TypedDict):
+    user: _PasswordCheck
+
+
+class _PasswordChange(TypedDict):
+    original_password: Password
+    password: Password
+
+
+@closed
+class _ChangePasswordBody(TypedDict):
+    user: _PasswordChange
+
+
+def render(call: ApiRequest, row: users.UserWithExpiry) -> JsonObject:
     """Render a user for a response. The only password data included is its expiry."""
     body = {
         **row["extra"],
@@ -92,7 +104,7 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
         "name": row["name"],
         "domain_id": row["domain_id"],
         "enabled": row["enabled"],
-        "password_expires_at": format_optional_time(row.get("expires_us")),
+        "password_expires_at": format_optional_time(row["expires_us"]),
         "options": row["options"],
         "links": {"self": call.url("v3", "users", row["id"])},
     }
@@ -112,12 +124,17 @@ class Users:
         item_path = "/v3/users/{user_id}"
         return [
             Route("GET", "/v3/users", "identity:list_users", self.list),
-            Route("POST", "/v3/users", "identity:create_user", self.create, 201, CREATE),
+            Route("POST", "/v3/users", "identity:create_user", self.create, 201, _CreateBody),
             Route("GET", item_path, "identity:get_user", self.show),
-            Route("PATCH", item_path, "identity:update_user", self.update, 200, UPDATE),
+            Route("PATCH", item_path, "identity:update_user", self.update, 200, _UpdateBody),
             Route("DELETE", item_path, "identity:delete_user", self.delete, 204),
             Route(
-                "POST", f"{item_path}/password", PUBLIC, self.change_password, 204, CHANGE_PASSWORD
+                "POST",
+                f"{item_path}/password",
+                PUBLIC,
+                self.change_password,
+                204,
+                _ChangePasswordBody,
             ),
             Route(
                 "POST",
@@ -125,7 +142,7 @@ class Users:
                 "identity:check_password",
                 self.check_password,
                 200,
-                CHECK_PASSWORD,
+                _CheckPasswordBody,
             ),
             Route(
                 "DELETE", f"{item_path}/tokens", "identity:revoke_tokens_for_user", self.revoke, 204
@@ -133,40 +150,31 @@ class Users:
             Route("GET", f"{item_path}/projects", "identity:list_user_projects", self.projects),
         ]
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List users. A domain-scoped caller sees only those in that domain."""
         scope_domain_id = call.identity.domain_id
         call.allow(domain_id=scope_domain_id or None)
-        filters: Row = dict(call.query.exact("name", "domain_id"))
-        if "enabled" in call.query:
-            filters["enabled"] = call.query.flag("enabled")
-        if scope_domain_id:
-            filters["domain_id"] = scope_domain_id
+        scope: Partial[UserRow] = {"domain_id": scope_domain_id} if scope_domain_id else {}
         async with self._database.read() as db:
-            user_rows = await rows.filter_by(db, users.TABLE, **filters)
-            user_rows = await users.with_expiry(db, user_rows)
+            matching = await filter_by_query(
+                db, users.TABLE, call.query, "name", "domain_id", "enabled", **scope
+            )
+            user_rows = await users.with_expiry(db, matching)
         expiry = expiry_filter(call.query)
         user_rows = [row for row in user_rows if expiry(row["expires_us"])]
         return collection(call, "users", user_rows, render, "name")
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a user."""
-        attributes = call.part("user")
+        attributes = call.body_as(_CreateBody)["user"]
         domain_id = attributes.get("domain_id") or default_domain_id(call.identity)
-        columns, extra = rows.split_extra(attributes, COLUMNS)
         now_us = self._service.now_us()
-        row: Row = {
-            "id": self._service.new_id(),
-            "domain_id": domain_id,
-            "name": columns["name"],
-            "enabled": columns.get("enabled", True),
-            "default_project_id": columns.get("default_project_id"),
-            "options": without_nulls(columns.get("options", {})),
-            "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
-            "created_us": now_us,
-            "active_us": now_us,
-            "failed_count": 0,
-            "failed_us": 0,
+        row: UserRow = {
+            **users.new_row(self._service.new_id(), domain_id, attributes["name"], now_us),
+            "enabled": attributes.get("enabled", True),
+            "default_project_id": attributes.get("default_project_id"),
+            "options": without_nulls(attributes.get("options", {})),
+            "extra": extra_attributes(attributes, RESERVED),
         }
         # The policy requires a domain manager to name the domain. An omitted one counts as no
         # domain.
@@ -176,11 +184,10 @@ class Users:
             await domains.get(db, domain_id)
             await users.create(db, row)
             await check_default_project(db, row["default_project_id"])
-            if hashed is not None:
-                await self._set_password(db, row, hashed)
-        return {"user": render(call, row)}
+            expires_us = None if hashed is None else await self._set_password(db, row, hashed)
+        return {"user": render(call, {**row, "expires_us": expires_us})}
 
-    async def _hash(self, call: ApiRequest, attributes: dict[str, Any]) -> str | None:
+    async def _hash(self, call: ApiRequest, attributes: _Optional) -> str | None:
         password = attributes.get("password")
         if password is None:
             return None
@@ -188,22 +195,21 @@ class Users:
         source = login_source_of(call.request.peer, call.identity.user_id)
         return await self._service.hasher.hash(password, source)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a user."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         call.allow(user=policy_target(row))
         return {"user": render(call, row)}
 
-    async def _get(self, db: Connection, call: ApiRequest) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> users.UserWithExpiry:
         row = await users.get(db, call.variables["user_id"])
         password = await users.current_password(db, row["id"])
         return {**row, "expires_us": password["expires_us"] if password else None}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update a user."""
-        attributes = call.part("user")
-        changes, extra = rows.split_extra(attributes, COLUMNS)
+        attributes = call.body_as(_UpdateBody)["user"]
         async with self._database.read() as db:
             row = await self._get(db, call)
             call.allow(user=policy_target(row))
@@ -215,15 +221,18 @@ class Users:
             await escalation.check_user(db, call, row)
             if "domain_id" in attributes and attributes["domain_id"] != row["domain_id"]:
                 raise bad_request("Cannot change Domain ID.")
-            if "options" in changes:
-                changes["options"] = without_nulls({**row["options"], **changes["options"]})
-            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **new_extra}
+            changes: Partial[UserRow] = {
+                "options": without_nulls({**row["options"], **attributes.get("options", {})}),
+                "extra": row["extra"] | extra_attributes(attributes, RESERVED),
+            }
+            for name in ("name", "enabled", "default_project_id"):
+                if name in attributes:
+                    changes[name] = attributes[name]
             await check_default_project(db, changes.get("default_project_id"))
             await users.update(db, row, changes, self._service.now_us())
-            row |= changes
+            row = {**row, **changes}
             if hashed is not None:
-                await self._set_password(db, row, hashed)
+                row["expires_us"] = await self._set_password(db, row, hashed)
         return {"user": render(call, row)}
 
     async def delete(self, call: ApiRequest) -> None:
@@ -236,7 +245,7 @@ class Users:
 
     async def change_password(self, call: ApiRequest) -> None:
         """Change the user's password, authenticated by the old one instead of a token."""
-        attributes = call.part("user")
+        attributes = call.body_as(_ChangePasswordBody)["user"]
         user_id = call.variables["user_id"]
         source = login_source_of(call.request.peer, user_id)
         self._service.hasher.check_capacity(source)
@@ -261,7 +270,7 @@ class Users:
                 raise unauthorized()
             await self._set_password(db, await users.get(db, user_id), hashed, self_service=True)
 
-    async def check_password(self, call: ApiRequest) -> dict[str, Any]:
+    async def check_password(self, call: ApiRequest) -> JsonObject:
         """Report whether a given password is the user's current one, without logging in.
 
         This lets a node test whether its stored copy of a password is still valid. The result is
@@ -271,7 +280,7 @@ class Users:
         async with self._database.read() as db:
             row = await users.get(db, call.variables["user_id"])
             stored = await users.current_password(db, row["id"])
-        password = call.part("user")["password"]
+        password = call.body_as(_CheckPasswordBody)["user"]["password"]
         source = login_source_of(call.request.peer, call.identity.user_id)
         if stored is None or not await self._service.hasher.verify(
             password, stored["hash"], source
@@ -284,11 +293,11 @@ class Users:
         return {"password": "expired" if is_expired else "right"}
 
     async def _set_password(
-        self, db: Connection, row: Row, hashed: str, *, self_service: bool = False
-    ) -> None:
-        """Store a new password according to the password rules, and set its expiry in `row`."""
+        self, db: Connection, row: UserRow, hashed: str, *, self_service: bool = False
+    ) -> int | None:
+        """Store a new password according to the password rules, and return its expiry."""
         settings, now_us = self._service.settings, self._service.now_us()
-        row["expires_us"] = password_rules.expires_us(
+        expires_us = password_rules.expires_us(
             settings, row["options"], now_us, self_service=self_service
         )
         await users.set_password(
@@ -297,9 +306,10 @@ class Users:
             hashed,
             now_us=now_us,
             self_service=self_service,
-            expires_us=row["expires_us"],
+            expires_us=expires_us,
             history_size=settings.unique_last_password_count,
         )
+        return expires_us
 
     async def _check_history(self, source: LoginSource, password: str) -> None:
         """Raise a 400 Fault if the password was used recently."""
@@ -320,9 +330,9 @@ class Users:
                 reject_delegated(call.identity)
             await trusts.revoke_for_user(db, row["id"], self._service.now_us())
 
-    async def projects(self, call: ApiRequest) -> dict[str, Any]:
+    async def projects(self, call: ApiRequest) -> JsonObject:
         """List the projects on which a user has a role."""
-        filters: Row = dict(call.query.exact("name", "domain_id"))
+        filters: dict[str, str | bool] = dict(call.query.exact("name", "domain_id"))
         if "enabled" in call.query:
             filters["enabled"] = call.query.flag("enabled")
         async with self._database.read() as db:
@@ -332,9 +342,9 @@ class Users:
         project_rows = [
             project_row
             for project_row in project_rows
-            if all(project_row[name] == filters[name] for name in filters)
+            if all(project_row.get(name) == filters[name] for name in filters)
         ]
-        return collection(call, "projects", project_rows, project_api.render, "name")
+        return collection(call, "projects", project_rows, project_api.render_tagged, "name")
 
 
 async def check_default_project(db: Connection, project_id: str | None) -> None:
@@ -377,11 +387,12 @@ def expiry_filter(query: Query) -> Callable[[int | None], bool]:
     return lambda us: us is not None and compare(us, threshold_us)
 
 
-def policy_target(row: Row) -> dict[str, Any]:
+def policy_target(row: UserRow) -> JsonObject:
     """Return a user's attributes for policy checks."""
     return {"id": row["id"], "name": row["name"], "domain_id": row["domain_id"]}
 
 
-def without_nulls(options: dict[str, Any]) -> dict[str, Any]:
+def without_nulls(options: UserOptions) -> UserOptions:
     """Return the options without null values, which mark removed options."""
-    return {name: value for name, value in options.items() if value is not None}
+    remaining = {name: value for name, value in options.items() if value is not None}
+    return cast("UserOptions", remaining)

@@ -10,18 +10,21 @@ grants, group grants and roles delegated by trusts.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TypedDict
 
 import sqlalchemy as sa
 
 from authd.assignment import grants
 from authd.resource import projects
 from authd.tables import role, trust
+from authd.tables.group import GroupRow
+from authd.tables.project import ProjectRow
+from authd.tables.user import UserRow
 from core.api.call import ApiRequest
 from core.api.fault import forbidden
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 RULE = "identity:change_holder"
 GRANTED_ROLES = sa.select(
@@ -39,39 +42,46 @@ DELEGATED_ROLES = (
 )
 
 
-async def check_user(db: Connection, call: ApiRequest, user: Row) -> None:
+class _RoleGrant(TypedDict):
+    target: str
+    target_id: str
+    name: str  # The role's name.
+    domain_id: str  # The role's domain.
+
+
+async def check_user(db: Connection, call: ApiRequest, user: UserRow) -> None:
     """Raise a 403 Fault if the user has a role that the caller may not grant."""
-    granted = await rows.fetch_all(
-        db, GRANTED_ROLES.where(grants.applies_to_user(user["id"])).distinct()
+    granted = await rows.fetch_as(
+        db, _RoleGrant, GRANTED_ROLES.where(grants.applies_to_user(user["id"])).distinct()
     )
     is_trustee = (trust.trust.c.trustee_user_id == user["id"]) & trust.trust.c.project_id.is_not(
         None
     )
-    delegated = await rows.fetch_all(db, DELEGATED_ROLES.where(is_trustee).distinct())
+    delegated = await rows.fetch_as(db, _RoleGrant, DELEGATED_ROLES.where(is_trustee).distinct())
     await _check_grantable(
         db, call, {"user": {"domain_id": user["domain_id"]}}, granted + delegated
     )
 
 
-async def check_group(db: Connection, call: ApiRequest, group: Row) -> None:
+async def check_group(db: Connection, call: ApiRequest, group: GroupRow) -> None:
     """Raise a 403 Fault if the group has a role that the caller may not grant."""
     of_group = (grants.TABLE.c.actor == "group") & (grants.TABLE.c.actor_id == group["id"])
-    granted = await rows.fetch_all(db, GRANTED_ROLES.where(of_group).distinct())
+    granted = await rows.fetch_as(db, _RoleGrant, GRANTED_ROLES.where(of_group).distinct())
     await _check_grantable(db, call, {"group": {"domain_id": group["domain_id"]}}, granted)
 
 
-async def check_project(db: Connection, call: ApiRequest, project: Row) -> None:
+async def check_project(db: Connection, call: ApiRequest, project: ProjectRow) -> None:
     """Raise a 403 Fault unless the caller may grant every role that is assigned on the project.
 
     This check guards disabling and deleting a project.
     """
     on_project = (grants.TABLE.c.target == "project") & (grants.TABLE.c.target_id == project["id"])
-    granted = await rows.fetch_all(db, GRANTED_ROLES.where(on_project).distinct())
+    granted = await rows.fetch_as(db, _RoleGrant, GRANTED_ROLES.where(on_project).distinct())
     await _check_grantable(db, call, {"user": {"domain_id": project["domain_id"]}}, granted)
 
 
 async def _check_grantable(
-    db: Connection, call: ApiRequest, actor_target: dict[str, Any], role_grants: list[Row]
+    db: Connection, call: ApiRequest, actor_target: JsonObject, role_grants: list[_RoleGrant]
 ) -> None:
     if call.is_allowed("admin_required"):
         return

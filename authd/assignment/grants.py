@@ -14,21 +14,29 @@ import sqlalchemy as sa
 from authd import revocations
 from authd.resource import projects
 from authd.tables import assignment, group, project, role
+from authd.tables.assignment import AssignmentRow
+from authd.tables.role import RoleRow
 from core.api.fault import not_found
 from core.auth.revocation import GRANT, USER
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 TABLE = assignment.assignment
 MEMBERSHIP = group.membership
 SYSTEM = ("system", "system")
+SELECT_IMPLIED = sa.select(role.implied_role.c.prior_role_id, role.role).join(
+    role.role, role.implied_role.c.implied_role_id == role.role.c.id
+)
 
 Actor = tuple[str, str]  # "user" or "group", and the ID.
 Target = tuple[str, str]  # "project", "domain" or "system", and the ID.
 
 
-def _row(actor: Actor, target: Target, role_id: str, *, inherited: bool) -> Row:
+class _ImpliedRole(RoleRow):
+    prior_role_id: str
+
+
+def _row(actor: Actor, target: Target, role_id: str, *, inherited: bool) -> AssignmentRow:
     return {
         "actor": actor[0],
         "actor_id": actor[1],
@@ -39,7 +47,7 @@ def _row(actor: Actor, target: Target, role_id: str, *, inherited: bool) -> Row:
     }
 
 
-def _conditions(row: Row) -> list[sa.ColumnElement[bool]]:
+def _conditions(row: AssignmentRow) -> list[sa.ColumnElement[bool]]:
     return [TABLE.c[name] == value for name, value in row.items()]
 
 
@@ -63,7 +71,7 @@ async def check(
 
 async def direct_roles(
     db: Connection, actor: Actor, target: Target, *, inherited: bool
-) -> list[Row]:
+) -> list[RoleRow]:
     """Return the roles granted directly to this actor on this target."""
     conditions = _conditions(_row(actor, target, "", inherited=inherited))
     del conditions[4]
@@ -105,7 +113,7 @@ async def get_user_ids(db: Connection, actor: Actor) -> list[str]:
     if actor[0] == "user":
         return [actor[1]]
     statement = sa.select(MEMBERSHIP.c.user_id).where(MEMBERSHIP.c.group_id == actor[1])
-    return [row["user_id"] for row in await rows.fetch_all(db, statement)]
+    return await rows.fetch_values(db, statement)
 
 
 def applies_to_user(user_id: str, group_ids: Collection[str] = ()) -> sa.ColumnElement[bool]:
@@ -146,7 +154,7 @@ async def effective_roles(
     target_id: str,
     *,
     group_ids: Collection[str] = (),
-) -> list[Row]:
+) -> list[RoleRow]:
     """Return a user's effective roles on a target, including implied ones, sorted by name.
 
     `group_ids` lists additional temporary groups, such as those of a federated login.
@@ -160,16 +168,12 @@ async def effective_roles(
     return await with_implied(db, direct)
 
 
-async def with_implied(db: Connection, roles_by_id: dict[str, Row]) -> list[Row]:
+async def with_implied(db: Connection, roles_by_id: dict[str, RoleRow]) -> list[RoleRow]:
     """Return the roles and all that they imply, omitting domain-specific roles."""
-    implied = role.implied_role
-    implies: dict[str, list[Row]] = {}
+    implies: dict[str, list[RoleRow]] = {}
     if roles_by_id:  # There are few inference rules, so read them all in one query.
-        statement = sa.select(implied.c.prior_role_id, role.role).join(
-            role.role, implied.c.implied_role_id == role.role.c.id
-        )
-        for row in await rows.fetch_all(db, statement):
-            implies.setdefault(row.pop("prior_role_id"), []).append(row)
+        for row in await rows.fetch_as(db, _ImpliedRole, SELECT_IMPLIED):
+            implies.setdefault(row["prior_role_id"], []).append(row)
     level = list(roles_by_id)
     while level:
         new = {row["id"]: row for prior in level for row in implies.get(prior, ())}

@@ -7,11 +7,12 @@ import sqlalchemy as sa
 from authd import revocations
 from authd.credential import trusts
 from authd.tables import role
+from authd.tables.role import RoleRow
 from core.api.fault import conflict, forbidden, not_found
 from core.auth.revocation import ROLE
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = role.role
 IMPLIED = role.implied_role
@@ -19,7 +20,7 @@ IMPLIED = role.implied_role
 NEVER_IMPLIED = frozenset({"admin"})
 
 
-async def get(db: Connection, role_id: str) -> Row:
+async def get(db: Connection, role_id: str) -> RoleRow:
     """Return a role by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, role_id)
     if row is None:
@@ -27,13 +28,13 @@ async def get(db: Connection, role_id: str) -> Row:
     return row
 
 
-async def get_by_name(db: Connection, domain_id: str, name: str) -> Row | None:
+async def get_by_name(db: Connection, domain_id: str, name: str) -> RoleRow | None:
     """Return the role with this name, or None. `domain_id` is "" for global roles."""
     matches = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
     return matches[0] if matches else None
 
 
-async def create(db: Connection, row: Row) -> None:
+async def create(db: Connection, row: RoleRow) -> None:
     """Create a role, or raise a 409 Fault if the name is in use."""
     await _check_name(db, row["domain_id"], row["name"], row["id"])
     await rows.insert(db, TABLE, row)
@@ -47,7 +48,7 @@ async def _check_name(db: Connection, domain_id: str, name: str, role_id: str) -
         )
 
 
-async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
+async def update(db: Connection, old: RoleRow, changes: Partial[RoleRow], now_us: int) -> None:
     """Update a role. Tokens carry role names, so a rename revokes the tokens with the old name."""
     if "name" in changes:
         await _check_name(db, old["domain_id"], changes["name"], old["id"])
@@ -56,14 +57,14 @@ async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
     await rows.update(db, TABLE, old["id"], changes)
 
 
-async def delete(db: Connection, row: Row, now_us: int) -> None:
+async def delete(db: Connection, row: RoleRow, now_us: int) -> None:
     """Delete a role with its grants and trusts, and revoke the tokens that carry it."""
     await trusts.delete_for_role(db, row["id"], now_us)
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     await revocations.add(db, ROLE, row["name"], now_us)
 
 
-async def get_implied(db: Connection, prior_id: str) -> list[Row]:
+async def get_implied(db: Connection, prior_id: str) -> list[RoleRow]:
     """Return the roles that a role implies directly, ordered by ID."""
     statement = (
         sa.select(TABLE)
@@ -74,7 +75,7 @@ async def get_implied(db: Connection, prior_id: str) -> list[Row]:
     return await rows.fetch_all(db, statement)
 
 
-async def add_inference(db: Connection, prior: Row, implied: Row) -> None:
+async def add_inference(db: Connection, prior: RoleRow, implied: RoleRow) -> None:
     """Add a rule that one role implies another.
 
     Raises:
@@ -108,7 +109,7 @@ async def implied_closure(db: Connection, role_id: str) -> set[str]:
     return role_ids
 
 
-async def delete_inference(db: Connection, prior: Row, implied: Row, now_us: int) -> None:
+async def delete_inference(db: Connection, prior: RoleRow, implied: RoleRow, now_us: int) -> None:
     """Delete an inference rule and revoke the tokens that carry the implied role.
 
     Raises:

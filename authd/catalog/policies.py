@@ -2,23 +2,31 @@
 
 from __future__ import annotations
 
+from typing import TypedDict
+
 import sqlalchemy as sa
 
 from authd.catalog import regions
 from authd.tables import catalog, policy
+from authd.tables.catalog import EndpointRow
+from authd.tables.policy import PolicyRow
 from core.api.fault import not_found
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 TABLE = policy.policy
 LINKS = policy.policy_association
 
-# `endpoint_id`, `service_id` and `region_id`; "" where a key does not apply.
-AssociationTarget = dict[str, str]
+
+class AssociationTarget(TypedDict):
+    """An endpoint, a service, or a service in a region. Unused keys are empty."""
+
+    endpoint_id: str
+    service_id: str
+    region_id: str
 
 
-async def get(db: Connection, policy_id: str) -> Row:
+async def get(db: Connection, policy_id: str) -> PolicyRow:
     """Return a policy by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, policy_id)
     if row is None:
@@ -51,7 +59,7 @@ async def unlink(db: Connection, policy_id: str, target: AssociationTarget) -> N
         raise not_found("policy association", policy_id)
 
 
-async def get_endpoints(db: Connection, policy_id: str) -> list[Row]:
+async def get_endpoints(db: Connection, policy_id: str) -> list[EndpointRow]:
     """Return the endpoints that a policy applies to.
 
     The most specific association of each endpoint takes precedence.
@@ -63,23 +71,23 @@ async def get_endpoints(db: Connection, policy_id: str) -> list[Row]:
     ]
 
 
-async def get_effective_policy_id(db: Connection, endpoint: Row) -> str | None:
+async def get_effective_policy_id(db: Connection, endpoint: EndpointRow) -> str | None:
     """Return the ID of an endpoint's effective policy, or None.
 
     The search order is the endpoint, its service in its region or an ancestor region, then its
     service.
     """
     service_id, region_id = endpoint["service_id"], endpoint["region_id"]
-    targets = [{"endpoint_id": endpoint["id"], "service_id": "", "region_id": ""}]
+    targets: list[AssociationTarget] = [
+        {"endpoint_id": endpoint["id"], "service_id": "", "region_id": ""}
+    ]
     while region_id:
         targets.append({"endpoint_id": "", "service_id": service_id, "region_id": region_id})
         region = await rows.by_id(db, regions.TABLE, region_id)
         region_id = region["parent_region_id"] if region else None
     targets.append({"endpoint_id": "", "service_id": service_id, "region_id": ""})
     for target in targets:
-        association = await rows.fetch_one(
-            db, sa.select(LINKS.c.policy_id).where(*_target_conditions(target))
-        )
+        association = await rows.fetch_one(db, sa.select(LINKS).where(*_target_conditions(target)))
         if association is not None:
-            return str(association["policy_id"])
+            return association["policy_id"]
     return None

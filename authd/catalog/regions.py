@@ -5,15 +5,16 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.tables import catalog, limit
+from authd.tables.catalog import RegionRow
 from core.api.fault import bad_request, conflict, forbidden, not_found
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = catalog.region
 
 
-async def get(db: Connection, region_id: str) -> Row:
+async def get(db: Connection, region_id: str) -> RegionRow:
     """Return a region by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, region_id)
     if row is None:
@@ -21,7 +22,7 @@ async def get(db: Connection, region_id: str) -> Row:
     return row
 
 
-async def create(db: Connection, row: Row) -> None:
+async def create(db: Connection, row: RegionRow) -> None:
     """Create a region.
 
     Raises:
@@ -34,7 +35,7 @@ async def create(db: Connection, row: Row) -> None:
     await rows.insert(db, TABLE, row)
 
 
-async def update(db: Connection, old: Row, changes: Row) -> None:
+async def update(db: Connection, old: RegionRow, changes: Partial[RegionRow]) -> None:
     """Update a region.
 
     Raises:
@@ -56,13 +57,13 @@ async def subtree_ids(db: Connection, region_id: str) -> list[str]:
     while level:
         statement = sa.select(TABLE.c.id).where(TABLE.c.parent_region_id.in_(level))
         level = [
-            row["id"] for row in await rows.fetch_all(db, statement) if row["id"] not in region_ids
+            child for child in await rows.fetch_values(db, statement) if child not in region_ids
         ]
         region_ids += level
     return region_ids
 
 
-async def delete(db: Connection, row: Row) -> None:
+async def delete(db: Connection, row: RegionRow) -> None:
     """Delete a region and its descendants.
 
     Raises:
@@ -71,8 +72,7 @@ async def delete(db: Connection, row: Row) -> None:
     ids = await subtree_ids(db, row["id"])
     endpoint, registered = catalog.endpoint, limit.registered_limit
     for table in (endpoint, registered):
-        used = sa.select(table.c.id).where(table.c.region_id.in_(ids))
-        if await rows.fetch_one(db, used) is not None:
+        if await rows.count(db, table, table.c.region_id.in_(ids)):
             raise forbidden(
                 f"Unable to delete region {row['id']} because it or its child regions have "
                 "associated endpoints or limits."

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import re
-from typing import Any
 
 from authd.catalog import endpoint_filters
 from authd.tables import catalog
 from core.auth.identity import Identity
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 
 VARIABLE = re.compile(r"[$%]\(([a-z_]+)\)s")
 
 
-async def catalog_for(db: Connection, identity: Identity) -> list[dict[str, Any]]:
+async def catalog_for(db: Connection, identity: Identity) -> list[JsonObject]:
     """Return the enabled services and endpoints that the identity's project sees.
 
     Endpoints that need a project ID are omitted if the identity has no project.
@@ -22,7 +22,7 @@ async def catalog_for(db: Connection, identity: Identity) -> list[dict[str, Any]
     values = {"user_id": identity.user_id}
     if identity.project_id:
         values |= {"project_id": identity.project_id, "tenant_id": identity.project_id}
-    endpoints: dict[str, list[dict[str, Any]]] = {}
+    endpoints: dict[str, list[JsonObject]] = {}
     for row in await endpoint_filters.get_visible_endpoints(db, identity.project_id):
         url = expand_url(row["url"], values)
         if row["enabled"] and url is not None:

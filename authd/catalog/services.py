@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from authd.tables import catalog, limit, policy
+from authd.tables.catalog import ServiceRow
 from core.api.fault import forbidden, not_found
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 TABLE = catalog.service
 
 
-async def get(db: Connection, service_id: str) -> Row:
+async def get(db: Connection, service_id: str) -> ServiceRow:
     """Return a service by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, service_id)
     if row is None:
@@ -19,7 +19,7 @@ async def get(db: Connection, service_id: str) -> Row:
     return row
 
 
-async def delete(db: Connection, row: Row) -> None:
+async def delete(db: Connection, row: ServiceRow) -> None:
     """Delete a service and its endpoints.
 
     Raises:

@@ -15,6 +15,7 @@ from authd.login import methods
 from authd.login.auth_result import AuthResult
 from authd.login.scope import EntityRef, Scope
 from authd.service import TOKEN_LIFETIME_S, Service
+from authd.tables.account import MemberRow
 from authd.tables.application_credential import application_credential
 from authd.tables.project import project
 from authd.token import tokens
@@ -23,7 +24,6 @@ from core.auth.identity import Identity
 from core.auth.identity_wire import KeyReply
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 INACTIVE = "Inactive"
 STATUS = "status"  # Key in a credential's `extra`. Any value but INACTIVE means active.
@@ -37,7 +37,7 @@ async def get_signer(service: Service, access: str) -> tuple[str, Identity] | No
     """
     async with service.database.read() as db:
         key = await credentials.get_ec2(db, service.vault, access)
-        if key is None or not key["project_id"] or key[STATUS] == INACTIVE:
+        if key is None or not key["project_id"] or key["status"] == INACTIVE:
             return None
         user = await methods.find_user(db, EntityRef(id=key["user_id"]))
         if user is None:
@@ -50,10 +50,10 @@ async def get_signer(service: Service, access: str) -> tuple[str, Identity] | No
                 return None
             auth_result = auth_result._replace(application_credential=row)
         elif key["trust_id"]:
-            row = await rows.by_id(db, trusts.TABLE, key["trust_id"])
-            if row is None or trusts.has_ended(row, service.now_us()):
+            trust = await rows.by_id(db, trusts.TABLE, key["trust_id"])
+            if trust is None or trusts.has_ended(trust, service.now_us()):
                 return None
-            auth_result = auth_result._replace(trust=row)
+            auth_result = auth_result._replace(trust=trust)
         scope = Scope("project", EntityRef(id=key["project_id"]))
         try:
             identity = await tokens.identity_for(service, db, auth_result, scope)
@@ -86,7 +86,7 @@ async def get_key_holder(service: Service, access: str, token: str = "") -> KeyR
 async def _lookup_access_key(service: Service, access: str) -> KeyReply | None:
     async with service.database.read() as db:
         key = await credentials.get_ec2(db, service.vault, access)
-        if key is None or not key["project_id"] or key[STATUS] == INACTIVE:
+        if key is None or not key["project_id"] or key["status"] == INACTIVE:
             return None
         number = await numbers.get_number(db, key["project_id"])
         user = await rows.by_id(db, members.TABLE, key["user_id"])
@@ -129,7 +129,7 @@ async def _lookup_role_session(
 
 
 async def _iam_identity(
-    service: Service, db: Connection, member: Row, name: str
+    service: Service, db: Connection, member: MemberRow, name: str
 ) -> Identity | None:
     """Return the Identity of an IAM user or role. It carries no Keystone roles.
 

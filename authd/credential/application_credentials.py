@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from operator import itemgetter
-from typing import Any
 
 import sqlalchemy as sa
 
@@ -12,12 +11,18 @@ from authd import revocations
 from authd.assignment import grants
 from authd.tables import application_credential as tables
 from authd.tables import role
+from authd.tables.application_credential import (
+    AccessRuleRow,
+    ApplicationCredentialRoleRow,
+    ApplicationCredentialRow,
+    ApplicationCredentialRuleRow,
+)
+from authd.tables.role import RoleRow
 from core.api.fault import conflict, forbidden, not_found
 from core.auth.access_rules import type_of
 from core.auth.revocation import APPLICATION_CREDENTIAL, USER
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 TABLE = tables.application_credential
 ROLES = tables.application_credential_role
@@ -26,10 +31,9 @@ RULE_SORT_KEY = itemgetter("service", "path", "method", "id")
 RULE_LINKS = tables.application_credential_rule
 PER_USER_MAX = 500
 RULES_PER_USER_MAX = 5000  # Rules remain after their credential is deleted.
-RULE_FIELDS = ("service", "method", "path")
 
 
-async def get(db: Connection, credential_id: str) -> Row:
+async def get(db: Connection, credential_id: str) -> ApplicationCredentialRow:
     """Return an application credential by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, credential_id)
     if row is None:
@@ -37,13 +41,13 @@ async def get(db: Connection, credential_id: str) -> Row:
     return row
 
 
-async def get_by_name(db: Connection, user_id: str, name: str) -> Row | None:
+async def get_by_name(db: Connection, user_id: str, name: str) -> ApplicationCredentialRow | None:
     """Return the user's application credential with this name, or None."""
     matches = await rows.filter_by(db, TABLE, user_id=user_id, name=name)
     return matches[0] if matches else None
 
 
-async def get_roles(db: Connection, credential_id: str) -> list[Row]:
+async def get_roles(db: Connection, credential_id: str) -> list[RoleRow]:
     """Return a credential's roles, ordered by ID."""
     statement = (
         sa.select(role.role)
@@ -54,27 +58,27 @@ async def get_roles(db: Connection, credential_id: str) -> list[Row]:
     return await rows.fetch_all(db, statement)
 
 
-async def get_rules(db: Connection, credential_id: str) -> list[Row]:
+async def get_rules(db: Connection, credential_id: str) -> list[AccessRuleRow]:
     """Return a credential's access rules in their original order."""
     statement = (
         sa.select(RULES)
         .join(RULE_LINKS, RULE_LINKS.c.access_rule_id == RULES.c.id)
         .where(RULE_LINKS.c.credential_id == credential_id)
-        .order_by(RULE_LINKS.c.position, *(RULES.c[name] for name in RULE_FIELDS))
+        .order_by(RULE_LINKS.c.position, RULES.c.service, RULES.c.method, RULES.c.path)
     )
     return await rows.fetch_all(db, statement)
 
 
 async def create(
     db: Connection,
-    row: Row,
+    row: ApplicationCredentialRow,
     role_ids: Sequence[str],
-    rules: Sequence[dict[str, Any]],
-    parent: Row | None = None,
+    rules: Sequence[AccessRuleRow | str],
+    parent: ApplicationCredentialRow | None = None,
 ) -> None:
     """Create an application credential.
 
-    Each entry of `rules` is the `id` of an existing rule or a complete new rule. A credential
+    Each entry of `rules` is the ID of an existing rule or a complete new rule. A credential
     created by another one (`parent`) may not outlive it or allow additional requests.
 
     Raises:
@@ -94,10 +98,12 @@ async def create(
             "already exceeded for user."
         )
     await rows.insert(db, TABLE, row)
-    role_links = [{"credential_id": row["id"], "role_id": role_id} for role_id in role_ids]
+    role_links: list[ApplicationCredentialRoleRow] = [
+        {"credential_id": row["id"], "role_id": role_id} for role_id in role_ids
+    ]
     await rows.insert_all(db, ROLES, role_links)
     rule_ids = await _rule_ids(db, row["user_id"], rules)
-    links = [
+    links: list[ApplicationCredentialRuleRow] = [
         {"credential_id": row["id"], "access_rule_id": rule_id, "position": position}
         for position, rule_id in enumerate(rule_ids)
     ]
@@ -106,7 +112,7 @@ async def create(
         await _check_rules_within_parent(db, row, parent)
 
 
-def _limit_expiry(row: Row, parent: Row) -> None:
+def _limit_expiry(row: ApplicationCredentialRow, parent: ApplicationCredentialRow) -> None:
     """Default the expiry to that of `parent`, and raise a 403 Fault if it is later."""
     if row["expires_us"] is None:
         row["expires_us"] = parent["expires_us"]
@@ -116,7 +122,9 @@ def _limit_expiry(row: Row, parent: Row) -> None:
         )
 
 
-async def _check_rules_within_parent(db: Connection, row: Row, parent: Row) -> None:
+async def _check_rules_within_parent(
+    db: Connection, row: ApplicationCredentialRow, parent: ApplicationCredentialRow
+) -> None:
     """Raise a 403 Fault unless the credential's rules are a subset of `parent`'s."""
     parent_rules, child_rules = [
         {
@@ -132,7 +140,9 @@ async def _check_rules_within_parent(db: Connection, row: Row, parent: Row) -> N
         )
 
 
-async def _rule_ids(db: Connection, user_id: str, rules: Sequence[dict[str, Any]]) -> list[str]:
+async def _rule_ids(
+    db: Connection, user_id: str, rules: Sequence[AccessRuleRow | str]
+) -> list[str]:
     """Return the IDs of the access rules, without duplicates, and store any new rules.
 
     Raises:
@@ -140,21 +150,19 @@ async def _rule_ids(db: Connection, user_id: str, rules: Sequence[dict[str, Any]
     """
     existing = await rows.filter_by(db, RULES, user_id=user_id)
     existing_ids = {row["id"] for row in existing}
-    ids_by_parts = {tuple(row[name] for name in RULE_FIELDS): row["id"] for row in existing}
+    ids_by_parts = {(row["service"], row["method"], row["path"]): row["id"] for row in existing}
     rule_ids: dict[str, None] = {}
-    new_rules: list[Row] = []
+    new_rules: list[AccessRuleRow] = []
     for rule in rules:
-        parts = tuple(rule.get(name) for name in RULE_FIELDS)
-        if None in parts:
-            if rule["id"] not in existing_ids:
-                raise not_found("access rule", rule["id"])
-            rule_ids[rule["id"]] = None
+        if isinstance(rule, str):
+            if rule not in existing_ids:
+                raise not_found("access rule", rule)
+            rule_ids[rule] = None
             continue
+        parts = (rule["service"], rule["method"], rule["path"])
         if parts not in ids_by_parts:
             ids_by_parts[parts] = rule["id"]
-            new_rules.append(
-                {"id": rule["id"], "user_id": user_id, **dict(zip(RULE_FIELDS, parts, strict=True))}
-            )
+            new_rules.append(rule)
         rule_ids[ids_by_parts[parts]] = None
     if len(existing) + len(new_rules) > RULES_PER_USER_MAX:
         raise forbidden(
@@ -165,7 +173,7 @@ async def _rule_ids(db: Connection, user_id: str, rules: Sequence[dict[str, Any]
     return list(rule_ids)
 
 
-async def delete(db: Connection, row: Row, now_us: int) -> None:
+async def delete(db: Connection, row: ApplicationCredentialRow, now_us: int) -> None:
     """Delete a credential and revoke its tokens. Its access rules remain."""
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     parent_key = (USER, row["user_id"])
@@ -181,7 +189,7 @@ async def delete_with_lost_roles(db: Connection, user_id: str, now_us: int) -> N
             await delete(db, row, now_us)
 
 
-async def get_rule(db: Connection, user_id: str, rule_id: str) -> Row:
+async def get_rule(db: Connection, user_id: str, rule_id: str) -> AccessRuleRow:
     """Return a user's access rule by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, RULES, rule_id)
     if row is None or row["user_id"] != user_id:
@@ -189,7 +197,7 @@ async def get_rule(db: Connection, user_id: str, rule_id: str) -> Row:
     return row
 
 
-async def delete_rule(db: Connection, row: Row) -> None:
+async def delete_rule(db: Connection, row: AccessRuleRow) -> None:
     """Delete an access rule, or raise a 403 Fault if a credential uses it."""
     statement = sa.select(RULE_LINKS).where(RULE_LINKS.c.access_rule_id == row["id"])
     if await rows.fetch_one(db, statement) is not None:

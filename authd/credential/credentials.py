@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
-from typing import Any
+from typing import NotRequired, TypedDict, cast
 
 import msgspec
 import sqlalchemy as sa
 
 from authd import revocations
 from authd.tables import credential
+from authd.tables.credential import CredentialRow
 from authd.vault import Vault
 from core.api.fault import bad_request, conflict, forbidden, not_found
 from core.auth.revocation import CREDENTIAL, USER
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 TABLE = credential.credential
 PER_USER_MAX = 500
@@ -26,12 +27,44 @@ EC2 = "ec2"
 DELEGATION_FIELDS = ("trust_id", "app_cred_id", "access_token_id", "access_id")
 
 
+class DecryptedCredential(TypedDict):
+    """A credential with its secret in the plaintext `blob`."""
+
+    id: str
+    user_id: str
+    project_id: str | None
+    type: str
+    blob: str
+    extra: JsonObject
+
+
+class Ec2Blob(TypedDict):
+    """The keys that the service reads from the blob of an EC2 credential."""
+
+    access: str
+    secret: NotRequired[str | None]
+    trust_id: NotRequired[str | None]
+    app_cred_id: NotRequired[str | None]
+
+
+class Ec2Key(TypedDict):
+    """An access key's secret and owner, and the delegation that created the key, if any."""
+
+    access: str
+    secret: str
+    user_id: str
+    project_id: str | None
+    trust_id: str | None
+    application_credential_id: str | None
+    status: str | None
+
+
 def ec2_id(access: str) -> str:
     """Return the credential ID for an access key."""
     return hashlib.sha256(access.encode()).hexdigest()
 
 
-def parse_ec2_blob(blob: str) -> dict[str, Any]:
+def parse_ec2_blob(blob: str) -> Ec2Blob:
     """Parse an EC2 credential's JSON blob.
 
     Raises:
@@ -47,10 +80,10 @@ def parse_ec2_blob(blob: str) -> dict[str, Any]:
         value = fields.get(name)
         if (value is None and name == "access") or not isinstance(value, str | None):
             raise bad_request(f"Expecting to find {name} in credential.")
-    return fields
+    return cast("Ec2Blob", fields)
 
 
-async def get(db: Connection, vault: Vault, credential_id: str) -> Row:
+async def get(db: Connection, vault: Vault, credential_id: str) -> DecryptedCredential:
     """Return a credential with its `blob` decrypted, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, credential_id)
     if row is None:
@@ -58,31 +91,31 @@ async def get(db: Connection, vault: Vault, credential_id: str) -> Row:
     return decrypt_row(vault, row)
 
 
-def decrypt_row(vault: Vault, row: Row) -> Row:
+def decrypt_row(vault: Vault, row: CredentialRow) -> DecryptedCredential:
     """Return the row with a decrypted `blob` instead of `encrypted_blob`."""
-    blob = vault.decrypt(row["id"], row["encrypted_blob"])
     return {
-        **{name: row[name] for name in row if name not in {"encrypted_blob", "lookup"}},
-        "blob": blob,
+        "id": row["id"],
+        "user_id": row["user_id"],
+        "project_id": row["project_id"],
+        "type": row["type"],
+        "blob": vault.decrypt(row["id"], row["encrypted_blob"]),
+        "extra": row["extra"],
     }
 
 
-async def get_ec2(db: Connection, vault: Vault, access: str) -> Row | None:
-    """Return the secret and owner of an EC2 access key, or None if it is unknown or has no secret.
-
-    The result has `access`, `secret`, `user_id`, `project_id` and `status`. Its `trust_id` or
-    `application_credential_id` is set if the key was created through one of those.
-    """
+async def get_ec2(db: Connection, vault: Vault, access: str) -> Ec2Key | None:
+    """Return an EC2 access key, or None if it is unknown or has no secret."""
     matches = await rows.filter_by(db, TABLE, lookup=ec2_id(access))
     if not matches:
         return None
     row = decrypt_row(vault, matches[0])
     blob = parse_ec2_blob(row["blob"])
-    if not blob.get("secret"):
+    secret = blob.get("secret")
+    if not secret:
         return None
     return {
         "access": blob["access"],
-        "secret": blob["secret"],
+        "secret": secret,
         "user_id": row["user_id"],
         "project_id": row["project_id"],
         "trust_id": blob.get("trust_id"),
@@ -93,7 +126,7 @@ async def get_ec2(db: Connection, vault: Vault, access: str) -> Row | None:
 
 async def list_for_user(
     db: Connection, vault: Vault, user_id: str, credential_type: str
-) -> list[Row]:
+) -> list[DecryptedCredential]:
     """Return a user's decrypted credentials of one type, such as `ec2` or `totp`."""
     credential_rows = await rows.filter_by(db, TABLE, user_id=user_id, type=credential_type)
     return [decrypt_row(vault, row) for row in credential_rows]
@@ -101,15 +134,15 @@ async def list_for_user(
 
 async def list_user_ids(db: Connection) -> list[str]:
     """Return the IDs of all users that have a credential."""
-    result = await db.execute(sa.select(TABLE.c.user_id).distinct().order_by(TABLE.c.user_id))
-    return [str(name) for name in result.scalars()]
+    statement = sa.select(TABLE.c.user_id).distinct().order_by(TABLE.c.user_id)
+    return await rows.fetch_values(db, statement)
 
 
 async def list_for_users(
     db: Connection, user_ids: Sequence[str], credential_type: str | None
-) -> list[Row]:
+) -> list[CredentialRow]:
     """Return the users' encrypted credentials, sorted by ID, optionally of one type only."""
-    credential_rows: list[Row] = []
+    credential_rows: list[CredentialRow] = []
     for start in range(0, len(user_ids), USER_BATCH_SIZE):
         statement = sa.select(TABLE).where(
             TABLE.c.user_id.in_(user_ids[start : start + USER_BATCH_SIZE])
@@ -117,10 +150,10 @@ async def list_for_users(
         if credential_type is not None:
             statement = statement.where(TABLE.c.type == credential_type)
         credential_rows += await rows.fetch_all(db, statement)
-    return sorted(credential_rows, key=lambda row: str(row["id"]))
+    return sorted(credential_rows, key=lambda row: row["id"])
 
 
-async def create(db: Connection, vault: Vault, row: Row) -> None:
+async def create(db: Connection, vault: Vault, row: DecryptedCredential) -> None:
     """Encrypt and store a credential that has a plaintext `blob`.
 
     Raises:
@@ -139,7 +172,7 @@ async def create(db: Connection, vault: Vault, row: Row) -> None:
     await rows.insert(db, TABLE, encrypted)
 
 
-async def _encrypt_row(db: Connection, vault: Vault, row: Row) -> Row:
+async def _encrypt_row(db: Connection, vault: Vault, row: DecryptedCredential) -> CredentialRow:
     """Return the row encrypted for storage.
 
     Raises:
@@ -153,11 +186,18 @@ async def _encrypt_row(db: Connection, vault: Vault, row: Row) -> Row:
                 raise conflict(
                     "Conflict occurred attempting to store credential - Duplicate entry."
                 )
-    columns = {name: value for name, value in row.items() if name != "blob"}
-    return {**columns, "encrypted_blob": vault.encrypt(row["id"], row["blob"]), "lookup": lookup}
+    return {
+        "id": row["id"],
+        "user_id": row["user_id"],
+        "project_id": row["project_id"],
+        "type": row["type"],
+        "lookup": lookup,
+        "encrypted_blob": vault.encrypt(row["id"], row["blob"]),
+        "extra": row["extra"],
+    }
 
 
-async def get_by_access(db: Connection, vault: Vault, access: str) -> Row:
+async def get_by_access(db: Connection, vault: Vault, access: str) -> DecryptedCredential:
     """Return the EC2 credential with this access key, or raise a 404 Fault."""
     matches = await rows.filter_by(db, TABLE, lookup=ec2_id(access))
     if not matches:
@@ -165,20 +205,21 @@ async def get_by_access(db: Connection, vault: Vault, access: str) -> Row:
     return decrypt_row(vault, matches[0])
 
 
-async def update(db: Connection, vault: Vault, old: Row, changes: Row, now_us: int) -> None:
+async def update(
+    db: Connection, vault: Vault, old: DecryptedCredential, new: DecryptedCredential, now_us: int
+) -> None:
     """Update a credential. For an EC2 credential, revoke the previous key."""
-    row = {**old, **changes}
-    await rows.update(db, TABLE, old["id"], await _encrypt_row(db, vault, row))
+    await rows.update(db, TABLE, old["id"], await _encrypt_row(db, vault, new))
     await _revoke(db, old, now_us)
 
 
-async def delete(db: Connection, row: Row, now_us: int) -> None:
+async def delete(db: Connection, row: DecryptedCredential, now_us: int) -> None:
     """Delete a credential."""
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     await _revoke(db, row, now_us)
 
 
-async def _revoke(db: Connection, row: Row, now_us: int) -> None:
+async def _revoke(db: Connection, row: DecryptedCredential, now_us: int) -> None:
     if row["type"].lower() == EC2:
         access = parse_ec2_blob(row["blob"])["access"]
         await revocations.add_under_parent(db, (USER, row["user_id"]), CREDENTIAL, access, now_us)

@@ -7,14 +7,27 @@ redelegation depth (OpenStack Identity API, "Trusts", redelegation).
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any
+from typing import Annotated, NotRequired, TypedDict
 
+from authd.tables.trust import TrustRow
 from core.api.fault import bad_request, forbidden
+from core.api.fields import Identifier
+from core.api.validation import between
 
 REDELEGATION_MAX = 3
 
 
-def depth_of(attributes: dict[str, Any]) -> int:
+class TrustTerms(TypedDict):
+    """The attributes of a request for a trust that the redelegation rules restrict."""
+
+    impersonation: bool
+    project_id: NotRequired[Identifier | None]
+    remaining_uses: NotRequired[Annotated[int, between(1, 2**31 - 1)] | None]
+    allow_redelegation: NotRequired[bool | None]
+    redelegation_count: NotRequired[Annotated[int, between(0, 2**31 - 1)] | None]
+
+
+def depth_of(attributes: TrustTerms) -> int:
     """Return how many times a new trust may be redelegated.
 
     Raises:
@@ -30,10 +43,10 @@ def depth_of(attributes: dict[str, Any]) -> int:
         )
     if attributes.get("remaining_uses") is not None:
         raise bad_request("remaining_uses must not be set if redelegation is allowed")
-    return REDELEGATION_MAX if requested_depth is None else int(requested_depth)
+    return REDELEGATION_MAX if requested_depth is None else requested_depth
 
 
-def child_depth(parent_depth: int, attributes: dict[str, Any]) -> int:
+def child_depth(parent_depth: int, attributes: TrustTerms) -> int:
     """Return the redelegation depth of a trust created with another trust's token."""
     if not 0 < parent_depth <= REDELEGATION_MAX:
         raise forbidden(
@@ -65,8 +78,8 @@ def child_expiry(parent_us: int | None, requested_us: int | None) -> int | None:
 
 
 def check_child(
-    parent: dict[str, Any],
-    attributes: dict[str, Any],
+    parent: TrustRow,
+    attributes: TrustTerms,
     *,
     parent_roles: Collection[str],
     roles: Collection[str],

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
-
 from authd.login.auth_result import AuthResult
 from authd.service import Service
 from authd.tables.trust import trust
@@ -31,6 +29,5 @@ async def consume_trust(service: Service, auth_result: AuthResult, trust_id: str
         if remaining_uses is not None:
             if remaining_uses <= 0:
                 raise forbidden("The trust has no remaining uses.")
-            changes = {"remaining_uses": remaining_uses - 1}
-            await db.execute(sa.update(trust).where(trust.c.id == trust_id).values(changes))
+            await rows.update(db, trust, trust_id, {"remaining_uses": remaining_uses - 1})
     return auth_result._replace(trust=row)

@@ -8,18 +8,19 @@ import sqlalchemy as sa
 
 from authd import revocations
 from authd.tables import role, trust, user
+from authd.tables.role import RoleRow
+from authd.tables.trust import TrustRow
 from core.api.fault import forbidden, not_found
 from core.auth.revocation import TRUST, USER
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 TABLE = trust.trust
 ROLES = trust.trust_role
 PER_USER_MAX = 1000
 
 
-async def get(db: Connection, trust_id: str, now_us: int) -> Row:
+async def get(db: Connection, trust_id: str, now_us: int) -> TrustRow:
     """Return a trust, or raise a 404 Fault if it is missing, expired or exhausted."""
     row = await rows.by_id(db, TABLE, trust_id)
     if row is None or has_ended(row, now_us):
@@ -27,12 +28,12 @@ async def get(db: Connection, trust_id: str, now_us: int) -> Row:
     return row
 
 
-def has_ended(row: Row, now_us: int) -> bool:
+def has_ended(row: TrustRow, now_us: int) -> bool:
     """Return True if the trust is expired or has no uses left."""
     return row["remaining_uses"] == 0 or (row["expires_us"] or now_us + 1) <= now_us
 
 
-async def get_roles(db: Connection, trust_id: str) -> list[Row]:
+async def get_roles(db: Connection, trust_id: str) -> list[RoleRow]:
     """Return the roles that a trust delegates, ordered by ID."""
     statement = (
         sa.select(role.role)
@@ -43,7 +44,7 @@ async def get_roles(db: Connection, trust_id: str) -> list[Row]:
     return await rows.fetch_all(db, statement)
 
 
-async def create(db: Connection, row: Row, role_ids: Collection[str]) -> None:
+async def create(db: Connection, row: TrustRow, role_ids: Collection[str]) -> None:
     """Create a trust.
 
     The number of trusts per user is limited, because deleting a trustee deletes all their trusts in
@@ -98,8 +99,8 @@ async def delete_for_role(db: Connection, role_id: str, now_us: int) -> None:
 
 
 async def _delete_where(db: Connection, condition: sa.ColumnElement[bool], now_us: int) -> None:
-    for row in await rows.fetch_all(db, sa.select(TABLE.c.id).where(condition)):
-        await delete(db, row["id"], now_us)
+    for trust_id in await rows.fetch_values(db, sa.select(TABLE.c.id).where(condition)):
+        await delete(db, trust_id, now_us)
 
 
 async def revoke_for_domain(db: Connection, domain_id: str, now_us: int) -> None:
@@ -124,5 +125,5 @@ async def revoke_for_user(db: Connection, user_id: str, now_us: int) -> None:
 
 
 async def _revoke_where(db: Connection, condition: sa.ColumnElement[bool], now_us: int) -> None:
-    for row in await rows.fetch_all(db, sa.select(TABLE.c.id).where(condition)):
-        await revocations.add(db, TRUST, row["id"], now_us)
+    for trust_id in await rows.fetch_values(db, sa.select(TABLE.c.id).where(condition)):
+        await revocations.add(db, TRUST, trust_id, now_us)

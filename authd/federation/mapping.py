@@ -10,60 +10,23 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from authd.tables.mapping_rule import (
+    DomainReference,
+    LocalRule,
+    MappingRule,
+    MappingRules,
+    RemoteRule,
+)
 from core.api.fault import bad_request, unauthorized
-from core.api.schema import ObjectSchema, array, boolean, choice, text
+from core.api.validation import validate
+from core.json_types import JsonObject
 
 PLACEHOLDER = re.compile(r"\{(\d{1,2})\}")
-PATTERN_CHARS_MAX = 512
 VALUE_CHARS_MAX = 1024  # Patterns match only this many characters of a value.
 
-_DOMAIN = ObjectSchema({"id": text(1), "name": text(1)}, more=False, min_properties=1)
-_ROLE = ObjectSchema({"name": text(1, 255)}, ["name"], more=False)
-_LOCAL = ObjectSchema(
-    {
-        "user": ObjectSchema(
-            {
-                "id": text(1),
-                "name": text(1),
-                "email": text(),
-                "domain": _DOMAIN,
-                "type": choice("ephemeral", "local"),
-            },
-            more=False,
-        ),
-        "group": ObjectSchema(
-            {"id": text(1), "name": text(1), "domain": _DOMAIN}, more=False, min_properties=1
-        ),
-        "groups": text(1),
-        "group_ids": text(1),
-        "domain": _DOMAIN,
-        "projects": array(
-            ObjectSchema(
-                {"name": text(1), "roles": array(_ROLE, minimum=1)}, ["name", "roles"], more=False
-            )
-        ),
-    },
-    more=False,
-)
-_REMOTE = ObjectSchema(
-    {
-        "type": text(1),
-        "any_one_of": array(text(0, PATTERN_CHARS_MAX)),
-        "not_any_of": array(text(0, PATTERN_CHARS_MAX)),
-        "blacklist": array(text(0, PATTERN_CHARS_MAX)),
-        "whitelist": array(text(0, PATTERN_CHARS_MAX)),
-        "regex": boolean,
-    },
-    ["type"],
-    more=False,
-)
-_RULE = ObjectSchema(
-    {"local": array(_LOCAL), "remote": array(_REMOTE, minimum=1)}, ["local", "remote"], more=False
-)
-RULES = array(_RULE, minimum=1, maximum=1000)
-CONDITION_KEYS = ("any_one_of", "not_any_of", "blacklist", "whitelist")
+CONDITION_KEYS: Final = ("any_one_of", "not_any_of", "blacklist", "whitelist")
 
 Values = Sequence[Sequence[str]]
 
@@ -78,7 +41,7 @@ class MappedUser(NamedTuple):
     id: str
     name: str
     email: str
-    domain: Mapping[str, str]
+    domain: DomainReference
 
 
 class MappingResult(NamedTuple):
@@ -86,14 +49,13 @@ class MappingResult(NamedTuple):
 
     user: MappedUser
     group_ids: tuple[str, ...]
-    groups: tuple[tuple[str, Mapping[str, str]], ...]  # Name and domain.
+    groups: tuple[tuple[str, DomainReference], ...]  # Name and domain.
     projects: tuple[tuple[str, tuple[str, ...]], ...]  # Project name and role names.
 
 
-def check_rules(rules: Any) -> None:
+def check_rules(rules: object) -> None:
     """Raise a 400 Fault if the mapping rules are invalid."""
-    RULES(rules, "mapping.rules")
-    for rule in rules:
+    for rule in validate(rules, MappingRules, "mapping.rules"):
         value_count = 0
         for remote in rule["remote"]:
             kinds = [kind for kind in CONDITION_KEYS if kind in remote]
@@ -118,7 +80,7 @@ def _check_patterns(patterns: list[str]) -> None:
             raise bad_request("The mapping contains an invalid regular expression.") from None
 
 
-def claims_of(document: Mapping[str, Any]) -> dict[str, list[str]]:
+def claims_of(document: JsonObject) -> dict[str, list[str]]:
     """Convert claims to lists of strings.
 
     Values that are not strings, numbers, booleans or lists of these are dropped.
@@ -136,15 +98,14 @@ def _text(value: str | float) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def map_claims(
-    rules: Sequence[Mapping[str, Any]], claims: Mapping[str, list[str]]
-) -> MappingResult:
+def map_claims(rules: Sequence[MappingRule], claims: Mapping[str, list[str]]) -> MappingResult:
     """Apply the mapping rules to claims.
 
     Raises:
         Fault: No rule matches, or the matching rules name no user (401).
     """
-    parts: list[dict[str, Any]] = []
+    # After substitution, a string in these parts may be a list; see `_single` and `_as_list`.
+    parts: list[LocalRule] = []
     for rule in rules:
         values = match_requirements(rule["remote"], claims)
         if values is not None:
@@ -175,7 +136,7 @@ def map_claims(
 
 
 def match_requirements(
-    remote: Sequence[Mapping[str, Any]], claims: Mapping[str, list[str]]
+    remote: Sequence[RemoteRule], claims: Mapping[str, list[str]]
 ) -> Values | None:
     """Match claims against a mapping rule's `remote` requirements. Return None if any fails.
 
@@ -232,7 +193,7 @@ def _substitute(local: Any, values: Values) -> Any:
     return PLACEHOLDER.sub(lambda match: ";".join(values[int(match[1])]), local)
 
 
-def _single(value: Any) -> str:
+def _single(value: str | list[str]) -> str:
     """Return a mapped value as one string, unwrapping a one-item list.
 
     An empty list gives "". A longer list raises a 401 Fault.
@@ -240,15 +201,15 @@ def _single(value: Any) -> str:
     if isinstance(value, list):
         if len(value) > 1:
             raise unauthorized("The mapping produces several values where exactly one is required.")
-        return str(value[0]) if value else ""
-    return str(value)
+        return value[0] if value else ""
+    return value
 
 
-def _as_list(value: Any) -> list[str]:
-    return [str(item) for item in value] if isinstance(value, list) else [str(value)]
+def _as_list(value: str | list[str]) -> list[str]:
+    return value if isinstance(value, list) else [value]
 
 
-def _group_ids(parts: Sequence[Mapping[str, Any]]) -> list[str]:
+def _group_ids(parts: Sequence[LocalRule]) -> list[str]:
     group_ids: list[str] = []
     for part in parts:
         group_ids += _as_list(part.get("group_ids", []))
@@ -258,8 +219,8 @@ def _group_ids(parts: Sequence[Mapping[str, Any]]) -> list[str]:
     return [name for name in group_ids if name]
 
 
-def _groups(parts: Sequence[Mapping[str, Any]]) -> list[tuple[str, Mapping[str, str]]]:
-    group_refs: list[tuple[str, Mapping[str, str]]] = []
+def _groups(parts: Sequence[LocalRule]) -> list[tuple[str, DomainReference]]:
+    group_refs: list[tuple[str, DomainReference]] = []
     for part in parts:
         if "groups" in part:
             group_refs += [(name, part.get("domain", {})) for name in _as_list(part["groups"])]

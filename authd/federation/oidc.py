@@ -23,6 +23,7 @@ from core.api.fault import Fault, unauthorized
 from core.env import Env
 from core.errors import Corrupt, Unavailable
 from core.http.external_client import ExternalClient
+from core.json_types import JsonObject
 
 if TYPE_CHECKING:
     import jwt  # Imported on first use, because most clouds have no provider.
@@ -60,7 +61,7 @@ class _Providers(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class _ProviderMetadata(NamedTuple):
     """A provider's discovery document and keys, and when they were fetched."""
 
-    document: dict[str, Any]
+    document: JsonObject
     keys: jwt.PyJWKSet
     fetched_us: int
 
@@ -94,7 +95,7 @@ class OpenIdConnect:
             raise unauthorized("The identity provider is not configured.")
         return provider
 
-    async def claims(self, idp_id: str, token: str) -> dict[str, Any]:
+    async def claims(self, idp_id: str, token: str) -> JsonObject:
         """Verify a token and return its claims, including `iss`.
 
         Raises:
@@ -117,7 +118,7 @@ class OpenIdConnect:
 
     async def _verify_jwt(
         self, provider: Provider, metadata: _ProviderMetadata, token: str
-    ) -> dict[str, Any]:
+    ) -> JsonObject:
         import jwt
 
         try:
@@ -127,7 +128,7 @@ class OpenIdConnect:
                 key = _find_key((await self._get_metadata(provider, refresh=True)).keys, kid)
             if key is None:
                 raise unauthorized()
-            claims: dict[str, Any] = jwt.decode(
+            claims: JsonObject = jwt.decode(
                 token,
                 key.key,
                 algorithms=list(ALGORITHMS.get(str(key.key_type), ())),
@@ -150,7 +151,7 @@ class OpenIdConnect:
 
     async def _introspect(
         self, provider: Provider, metadata: _ProviderMetadata, token: str
-    ) -> dict[str, Any]:
+    ) -> JsonObject:
         endpoint = metadata.document.get("introspection_endpoint")
         if not endpoint or not provider.client_secret:
             raise unauthorized("Opaque tokens need an introspection endpoint and a client secret.")
@@ -167,7 +168,7 @@ class OpenIdConnect:
             raise unauthorized()
         return claims
 
-    async def _userinfo(self, endpoint: str, token: str) -> dict[str, Any]:
+    async def _userinfo(self, endpoint: str, token: str) -> JsonObject:
         try:
             return await self._fetch(endpoint, {"Authorization": f"Bearer {token}"})
         except Fault:
@@ -202,7 +203,7 @@ class OpenIdConnect:
 
     async def _fetch(
         self, url: str, headers: Mapping[str, str], body: bytes | None = None
-    ) -> dict[str, Any]:
+    ) -> JsonObject:
         """Fetch a JSON object from a URL, or raise a 503 Fault."""
         parts = urlsplit(url)
         if parts.scheme != "https" and not (parts.scheme == "http" and parts.hostname in LOOPBACK):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from authd.assignment import grants, roles
 from authd.federation.mapping import MappedUser, MappingResult, claims_of, map_claims
 from authd.identity import users
@@ -11,11 +9,14 @@ from authd.login.auth_result import AuthResult
 from authd.resource import domains, projects
 from authd.service import Service
 from authd.tables import federation
+from authd.tables.federation import FederatedUserRow, IdentityProviderRow, MappingRow, ProtocolRow
 from authd.tables.group import group
+from authd.tables.mapping_rule import DomainReference
+from authd.tables.user import UserRow
 from core.api.fault import not_found, unauthorized
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 PROVIDERS = federation.identity_provider
 PROTOCOLS = federation.protocol
@@ -25,7 +26,9 @@ SERVICE_PROVIDERS = federation.service_provider
 UNIQUE_CHARS_MAX = 255
 
 
-async def get_protocol(db: Connection, idp_id: str, protocol_id: str) -> tuple[Row, Row, Row]:
+async def get_protocol(
+    db: Connection, idp_id: str, protocol_id: str
+) -> tuple[IdentityProviderRow, ProtocolRow, MappingRow]:
     """Return the provider, protocol and mapping rows, or raise a 404 Fault."""
     provider = await rows.by_id(db, PROVIDERS, idp_id)
     protocol_rows = await rows.filter_by(db, PROTOCOLS, idp_id=idp_id, id=protocol_id)
@@ -38,7 +41,7 @@ async def get_protocol(db: Connection, idp_id: str, protocol_id: str) -> tuple[R
 
 
 async def authenticate(
-    service: Service, idp_id: str, protocol_id: str, claims: dict[str, Any]
+    service: Service, idp_id: str, protocol_id: str, claims: JsonObject
 ) -> AuthResult:
     """Map verified claims to a local user and return the authentication result.
 
@@ -68,7 +71,7 @@ async def authenticate(
     )
 
 
-async def _domain_id(db: Connection, domain_ref: Any, default_domain_id: str) -> str:
+async def _domain_id(db: Connection, domain_ref: DomainReference, default_domain_id: str) -> str:
     if domain_ref.get("id"):
         return str(domain_ref["id"])
     if domain_ref.get("name"):
@@ -77,7 +80,7 @@ async def _domain_id(db: Connection, domain_ref: Any, default_domain_id: str) ->
     return default_domain_id
 
 
-async def _local_user(db: Connection, mapped_user: MappedUser, default_domain_id: str) -> Row:
+async def _local_user(db: Connection, mapped_user: MappedUser, default_domain_id: str) -> UserRow:
     """Return an existing local user, or raise a 401 Fault."""
     if mapped_user.id:
         row = await rows.by_id(db, users.TABLE, mapped_user.id)
@@ -91,36 +94,33 @@ async def _local_user(db: Connection, mapped_user: MappedUser, default_domain_id
 
 
 async def _shadow_user(
-    service: Service, db: Connection, federated_id: tuple[Row, str, str], mapped_user: MappedUser
-) -> Row:
+    service: Service,
+    db: Connection,
+    federated_id: tuple[IdentityProviderRow, str, str],
+    mapped_user: MappedUser,
+) -> UserRow:
     """Return the shadow user for a federated identity, creating it on first login."""
     provider, protocol_id, subject = federated_id
-    key = {"idp_id": provider["id"], "protocol_id": protocol_id}
-    key["unique_id"] = subject[:UNIQUE_CHARS_MAX]
-    conditions = [FEDERATED_USERS.c[name] == value for name, value in key.items()]
-    link = await rows.fetch_one(db, FEDERATED_USERS.select().where(*conditions))
-    if link is not None:
-        return await users.get(db, link["user_id"])
+    unique_id = subject[:UNIQUE_CHARS_MAX]
+    links = await rows.filter_by(
+        db, FEDERATED_USERS, idp_id=provider["id"], protocol_id=protocol_id, unique_id=unique_id
+    )
+    if links:
+        return await users.get(db, links[0]["user_id"])
     domain_id = provider["domain_id"]
     name = mapped_user.name
     if await users.get_by_name(db, domain_id, name) is not None:
         name = f"{name} ({provider['id']}/{protocol_id}/{subject})"[:255]
-    now_us = service.now_us()
-    row: Row = {
-        "id": service.new_id(),
-        "domain_id": domain_id,
-        "name": name,
-        "enabled": True,
-        "default_project_id": None,
-        "options": {},
-        "extra": {"email": mapped_user.email} if mapped_user.email else {},
-        "created_us": now_us,
-        "active_us": now_us,
-        "failed_count": 0,
-        "failed_us": 0,
-    }
+    row = users.new_row(service.new_id(), domain_id, name, service.now_us())
+    row["extra"] = {"email": mapped_user.email} if mapped_user.email else {}
     await users.create(db, row)
-    await rows.insert(db, FEDERATED_USERS, {**key, "user_id": row["id"]})
+    link: FederatedUserRow = {
+        "user_id": row["id"],
+        "idp_id": provider["id"],
+        "protocol_id": protocol_id,
+        "unique_id": unique_id,
+    }
+    await rows.insert(db, FEDERATED_USERS, link)
     return row
 
 
@@ -140,22 +140,13 @@ async def _groups(db: Connection, mapped: MappingResult, default_domain_id: str)
 
 
 async def _provision(
-    service: Service, db: Connection, domain_id: str, user: Row, mapped: MappingResult
+    service: Service, db: Connection, domain_id: str, user: UserRow, mapped: MappingResult
 ) -> None:
     """Create any missing mapped projects, and grant the user the mapped roles."""
     for name, role_names in mapped.projects:
         project = await projects.get_by_name(db, domain_id, name)
         if project is None:
-            project = {
-                "id": service.new_id(),
-                "domain_id": domain_id,
-                "parent_id": domain_id,
-                "name": name,
-                "description": "",
-                "enabled": True,
-                "options": {},
-                "extra": {},
-            }
+            project = projects.new_row(service.new_id(), domain_id, name)
             await projects.create(db, project)
         for role_name in role_names:
             role = await roles.get_by_name(db, "", role_name)

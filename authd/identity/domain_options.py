@@ -15,11 +15,12 @@ import sqlalchemy as sa
 from authd.tables.domain_option import domain_option
 from authd.vault import Vault
 from core.api.fault import forbidden, not_found
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 
 TABLE = domain_option
-Options = dict[str, dict[str, Any]]
+Options = dict[str, JsonObject]
 
 # Sections and their options, with the defaults from the API reference.
 DEFAULTS: Mapping[str, Mapping[str, Any]] = {
@@ -119,7 +120,7 @@ async def get_options(db: Connection, domain_id: str) -> Options:
 
 def select_options(
     config: Mapping[str, Any], section: str | None, option: str | None
-) -> dict[str, Any]:
+) -> JsonObject:
     """Return the whole configuration, one section or one option.
 
     Raises:

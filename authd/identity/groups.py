@@ -6,17 +6,19 @@ import sqlalchemy as sa
 
 from authd import revocations
 from authd.tables import assignment, group, user
+from authd.tables.group import GroupRow
+from authd.tables.user import UserRow
 from core.api.fault import conflict, not_found
 from core.auth.revocation import USER
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = group.group
 MEMBERSHIP = group.membership
 
 
-async def get(db: Connection, group_id: str) -> Row:
+async def get(db: Connection, group_id: str) -> GroupRow:
     """Return a group by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, group_id)
     if row is None:
@@ -24,13 +26,13 @@ async def get(db: Connection, group_id: str) -> Row:
     return row
 
 
-async def get_by_name(db: Connection, domain_id: str, name: str) -> Row | None:
+async def get_by_name(db: Connection, domain_id: str, name: str) -> GroupRow | None:
     """Return the group with this name in a domain, or None."""
     matches = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
     return matches[0] if matches else None
 
 
-async def create(db: Connection, row: Row) -> None:
+async def create(db: Connection, row: GroupRow) -> None:
     """Create a group, or raise a 409 Fault if the name is in use."""
     await _check_name(db, row["domain_id"], row["name"], row["id"])
     await rows.insert(db, TABLE, row)
@@ -44,14 +46,14 @@ async def _check_name(db: Connection, domain_id: str, name: str, group_id: str) 
         )
 
 
-async def update(db: Connection, old: Row, changes: Row) -> None:
+async def update(db: Connection, old: GroupRow, changes: Partial[GroupRow]) -> None:
     """Update a group, or raise a 409 Fault if the new name is in use."""
     if "name" in changes:
         await _check_name(db, old["domain_id"], changes["name"], old["id"])
     await rows.update(db, TABLE, old["id"], changes)
 
 
-async def delete(db: Connection, row: Row, now_us: int) -> None:
+async def delete(db: Connection, row: GroupRow, now_us: int) -> None:
     """Delete a group and its grants, and revoke its members' tokens."""
     await revoke_members(db, row["id"], now_us)
     grants = assignment.assignment
@@ -67,13 +69,11 @@ async def revoke_members(db: Connection, group_id: str, now_us: int) -> None:
 
 async def member_ids(db: Connection, group_id: str) -> list[str]:
     """Return the user IDs of a group's members."""
-    membership_rows = await rows.fetch_all(
-        db, sa.select(MEMBERSHIP.c.user_id).where(MEMBERSHIP.c.group_id == group_id)
-    )
-    return [row["user_id"] for row in membership_rows]
+    statement = sa.select(MEMBERSHIP.c.user_id).where(MEMBERSHIP.c.group_id == group_id)
+    return await rows.fetch_values(db, statement)
 
 
-async def members(db: Connection, group_id: str) -> list[Row]:
+async def members(db: Connection, group_id: str) -> list[UserRow]:
     """Return the users in a group, ordered by ID."""
     users = user.user
     statement = (
@@ -85,7 +85,7 @@ async def members(db: Connection, group_id: str) -> list[Row]:
     return await rows.fetch_all(db, statement)
 
 
-async def list_for_user(db: Connection, user_id: str) -> list[Row]:
+async def list_for_user(db: Connection, user_id: str) -> list[GroupRow]:
     """Return a user's groups, ordered by ID."""
     statement = (
         sa.select(TABLE)

@@ -7,9 +7,9 @@ grant exemptions. Times are microseconds since 1970 UTC.
 from __future__ import annotations
 
 import re
-from typing import Any
 
 from authd.settings import Settings
+from authd.tables.user import PasswordRow, UserOptions, UserRow
 from core.api.fault import bad_request
 
 DAY_US = 86_400_000_000
@@ -27,7 +27,7 @@ def check_strength(settings: Settings, password: str) -> None:
 
 
 def expires_us(
-    settings: Settings, options: dict[str, Any], now_us: int, *, self_service: bool
+    settings: Settings, options: UserOptions, now_us: int, *, self_service: bool
 ) -> int | None:
     """Return when a password set now expires, or None if it never does.
 
@@ -41,12 +41,12 @@ def expires_us(
     return now_us + settings.password_expires_days * DAY_US
 
 
-def is_expired(options: dict[str, Any], until_us: int | None, now_us: int) -> bool:
+def is_expired(options: UserOptions, until_us: int | None, now_us: int) -> bool:
     """Return True if a password has expired. Its user may still change it."""
     return until_us is not None and until_us <= now_us and not options.get("ignore_password_expiry")
 
 
-def is_locked(settings: Settings, user: dict[str, Any], now_us: int) -> bool:
+def is_locked(settings: Settings, user: UserRow, now_us: int) -> bool:
     """Return True if the user is locked out after too many recent failures."""
     if not settings.lockout_failure_attempts:
         return False
@@ -54,10 +54,10 @@ def is_locked(settings: Settings, user: dict[str, Any], now_us: int) -> bool:
         return False
     if user["failed_count"] < settings.lockout_failure_attempts:
         return False
-    return bool(now_us < user["failed_us"] + settings.lockout_duration_s * SECOND_US)
+    return now_us < user["failed_us"] + settings.lockout_duration_s * SECOND_US
 
 
-def next_failure_count(settings: Settings, user: dict[str, Any], now_us: int) -> int:
+def next_failure_count(settings: Settings, user: UserRow, now_us: int) -> int:
     """Return the user's count of failed logins after one more failure.
 
     The count restarts at 1 if the user was locked out and that lockout has expired.
@@ -65,18 +65,18 @@ def next_failure_count(settings: Settings, user: dict[str, Any], now_us: int) ->
     lockout_expired = now_us >= user["failed_us"] + settings.lockout_duration_s * SECOND_US
     if user["failed_count"] >= settings.lockout_failure_attempts and lockout_expired:
         return 1
-    return int(user["failed_count"]) + 1
+    return user["failed_count"] + 1
 
 
-def is_inactive(settings: Settings, user: dict[str, Any], now_us: int) -> bool:
+def is_inactive(settings: Settings, user: UserRow, now_us: int) -> bool:
     """Return True if the user counts as disabled because of inactivity."""
     days = settings.disable_user_account_days_inactive
     if not days or user["options"].get("ignore_user_inactivity"):
         return False
-    return bool(user["active_us"] + days * DAY_US <= now_us)
+    return user["active_us"] + days * DAY_US <= now_us
 
 
-def check_age(settings: Settings, current: dict[str, Any], now_us: int) -> None:
+def check_age(settings: Settings, current: PasswordRow, now_us: int) -> None:
     """Raise a 400 Fault if the user last changed the password too recently."""
     if not settings.minimum_password_age_days or not current["self_service"]:
         return
@@ -91,7 +91,7 @@ def check_age(settings: Settings, current: dict[str, Any], now_us: int) -> None:
         )
 
 
-def check_changeable(options: dict[str, Any]) -> None:
+def check_changeable(options: UserOptions) -> None:
     """Raise a 400 Fault if an administrator has locked the password."""
     if options.get("lock_password"):
         raise bad_request(

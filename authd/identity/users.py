@@ -8,18 +8,42 @@ from authd import revocations
 from authd.credential import trusts
 from authd.login import passcodes
 from authd.tables import assignment, user
+from authd.tables.user import PasswordRow, UserRow
 from core.api.fault import conflict, not_found
 from core.auth.revocation import USER
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = user.user
 PASSWORDS = user.password
 ID_BATCH_SIZE = 500  # IDs per SQL statement; databases limit the number of parameters.
 
 
-async def get(db: Connection, user_id: str) -> Row:
+class UserWithExpiry(UserRow):
+    """A user, with the expiry of the newest password."""
+
+    expires_us: int | None
+
+
+def new_row(user_id: str, domain_id: str, name: str, now_us: int) -> UserRow:
+    """Return the row for a new, enabled user that has no options."""
+    return {
+        "id": user_id,
+        "domain_id": domain_id,
+        "name": name,
+        "enabled": True,
+        "default_project_id": None,
+        "options": {},
+        "extra": {},
+        "created_us": now_us,
+        "active_us": now_us,
+        "failed_count": 0,
+        "failed_us": 0,
+    }
+
+
+async def get(db: Connection, user_id: str) -> UserRow:
     """Return a user by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, user_id)
     if row is None:
@@ -27,13 +51,13 @@ async def get(db: Connection, user_id: str) -> Row:
     return row
 
 
-async def get_by_name(db: Connection, domain_id: str, name: str) -> Row | None:
+async def get_by_name(db: Connection, domain_id: str, name: str) -> UserRow | None:
     """Return the user with this name in a domain, or None."""
     matches = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
     return matches[0] if matches else None
 
 
-async def create(db: Connection, row: Row) -> None:
+async def create(db: Connection, row: UserRow) -> None:
     """Create a user, or raise a 409 Fault if the name is in use in the domain."""
     await _check_name(db, row["domain_id"], row["name"], row["id"])
     await rows.insert(db, TABLE, row)
@@ -47,7 +71,7 @@ async def _check_name(db: Connection, domain_id: str, name: str, user_id: str) -
         )
 
 
-async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
+async def update(db: Connection, old: UserRow, changes: Partial[UserRow], now_us: int) -> None:
     """Update a user. Disabling revokes all the user's tokens, and enabling clears a lockout."""
     if "name" in changes:
         await _check_name(db, old["domain_id"], changes["name"], old["id"])
@@ -59,7 +83,7 @@ async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
         await trusts.revoke_for_user(db, old["id"], now_us)
 
 
-async def delete(db: Connection, row: Row, now_us: int) -> None:
+async def delete(db: Connection, row: UserRow, now_us: int) -> None:
     """Delete a user with their grants and trusts, and revoke their tokens."""
     grants = assignment.assignment
     await rows.delete(db, grants, grants.c.actor == "user", grants.c.actor_id == row["id"])
@@ -68,13 +92,13 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
     await revocations.add(db, USER, row["id"], now_us)
 
 
-async def current_password(db: Connection, user_id: str) -> Row | None:
+async def current_password(db: Connection, user_id: str) -> PasswordRow | None:
     """Return the user's newest password row, or None if there is none."""
     newest = sa.select(PASSWORDS).where(PASSWORDS.c.user_id == user_id)
     return await rows.fetch_one(db, newest.order_by(PASSWORDS.c.id.desc()).limit(1))
 
 
-async def with_expiry(db: Connection, user_rows: list[Row]) -> list[Row]:
+async def with_expiry(db: Connection, user_rows: list[UserRow]) -> list[UserWithExpiry]:
     """Return the user rows with `expires_us`, the expiry of the newest password."""
     newest = sa.select(sa.func.max(PASSWORDS.c.id)).group_by(PASSWORDS.c.user_id)
     if len(user_rows) <= ID_BATCH_SIZE:
@@ -82,9 +106,7 @@ async def with_expiry(db: Connection, user_rows: list[Row]) -> list[Row]:
     statement = sa.select(PASSWORDS.c.user_id, PASSWORDS.c.expires_us).where(
         PASSWORDS.c.id.in_(newest)
     )
-    expiry_by_user = {
-        row["user_id"]: row["expires_us"] for row in await rows.fetch_all(db, statement)
-    }
+    expiry_by_user = dict(await rows.fetch_tuples(db, statement))
     return [{**row, "expires_us": expiry_by_user.get(row["id"])} for row in user_rows]
 
 
@@ -121,7 +143,7 @@ async def set_password(
     await trusts.revoke_for_user(db, user_id, now_us)
 
 
-async def password_history(db: Connection, user_id: str) -> list[Row]:
+async def password_history(db: Connection, user_id: str) -> list[PasswordRow]:
     """Return a user's password history, newest first."""
     statement = sa.select(PASSWORDS).where(PASSWORDS.c.user_id == user_id)
     return await rows.fetch_all(db, statement.order_by(PASSWORDS.c.id.desc()))

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from authd.tables.application_credential import ApplicationCredentialRow
+from authd.tables.trust import TrustRow
+from authd.tables.user import UserRow
 from core.api.fault import unauthorized
-from core.sql.rows import Row
 
 
 class AuthResult(NamedTuple):
@@ -20,13 +22,13 @@ class AuthResult(NamedTuple):
             the verification then also applies to the new token.
     """
 
-    user: Row
+    user: UserRow
     methods: tuple[str, ...]
     expires_us: int | None = None
     chain_id: str = ""
     federation: tuple[str, str, tuple[str, ...]] | None = None
-    application_credential: Row | None = None
-    trust: Row | None = None
+    application_credential: ApplicationCredentialRow | None = None
+    trust: TrustRow | None = None
     thumbprint: str = ""
     read_us: int = 0
 

@@ -8,9 +8,7 @@ memory, so after a restart every address is unknown until its next login.
 from __future__ import annotations
 
 from ipaddress import IPv6Address, IPv6Network
-from typing import NamedTuple
-
-from core.sql.rows import Row
+from typing import NamedTuple, TypedDict
 
 SOURCES_MAX = 10_000
 IPV6_PREFIX_BITS = 64
@@ -21,6 +19,13 @@ class LoginSource(NamedTuple):
 
     address: str
     name: str
+
+
+class Failures(TypedDict):
+    """The count and last time of a source's failed logins, named as the columns of a user."""
+
+    failed_count: int
+    failed_us: int
 
 
 def login_source_of(address: str, name: str) -> LoginSource:
@@ -39,7 +44,7 @@ class KnownAddresses:
     """The sources that have logged in successfully, most recent last."""
 
     def __init__(self) -> None:
-        self._failures: dict[LoginSource, Row] = {}
+        self._failures: dict[LoginSource, Failures] = {}
 
     def record_success(self, source: LoginSource) -> None:
         """Record a successful login and reset the source's failure count."""
@@ -51,7 +56,7 @@ class KnownAddresses:
     def __contains__(self, source: LoginSource) -> bool:
         return source in self._failures
 
-    def failures(self, source: LoginSource) -> Row | None:
+    def failures(self, source: LoginSource) -> Failures | None:
         """Return the source's failures since its last login, or None if it is unknown.
 
         The caller may modify the returned `failed_count` and `failed_us`.

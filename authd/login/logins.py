@@ -11,25 +11,25 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.identity import password_rules, users
-from authd.login.known_addresses import LoginSource
+from authd.login.known_addresses import Failures, LoginSource
 from authd.resource.domains import DEFAULT
 from authd.service import Service
 from authd.settings import Settings
 from authd.tables.project import project
+from authd.tables.user import PasswordRow, UserRow
 from core.api.fault import unauthorized
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 
 async def check_password(
     service: Service,
-    user: Row | None,
+    user: UserRow | None,
     password: str,
     source: LoginSource,
     *,
     allow_expired: bool = False,
-) -> Row:
+) -> PasswordRow:
     """Verify a password and return the user's current password row.
 
     `user` is None for an unknown or disabled user. `source` holds the client address and the name
@@ -65,7 +65,11 @@ async def check_password(
 
 
 async def _record_attempt(
-    service: Service, user: Row | None, address_failures: Row | None, *, password_matches: bool
+    service: Service,
+    user: UserRow | None,
+    address_failures: Failures | None,
+    *,
+    password_matches: bool,
 ) -> bool:
     """Update the failure counts, and return whether the login may proceed.
 
@@ -83,9 +87,9 @@ async def _record_attempt(
                 settings, current, address_failures, now_us
             )
             if address_failures is not None and current is not None and not password_matches:
-                address_state = {**current, **address_failures}
+                address_state: UserRow = {**current, **address_failures}
                 count = password_rules.next_failure_count(settings, address_state, now_us)
-                address_failures.update(failed_count=count, failed_us=now_us)
+                address_failures.update({"failed_count": count, "failed_us": now_us})
             if current is None or password_rules.is_locked(settings, current, now_us):
                 await _dummy_write(db)
                 return password_matches and exempt
@@ -104,7 +108,7 @@ async def _record_attempt(
 
 
 def _is_exempt_from_lockout(
-    settings: Settings, user: Row, address_failures: Row | None, now_us: int
+    settings: Settings, user: UserRow, address_failures: Failures | None, now_us: int
 ) -> bool:
     """Return True if the user may log in from this client address despite an account lockout.
 
@@ -124,7 +128,7 @@ async def _dummy_write(db: Connection) -> None:
     await db.execute(no_op_update)
 
 
-async def _record_activity(service: Service, user: Row, now_us: int) -> None:
+async def _record_activity(service: Service, user: UserRow, now_us: int) -> None:
     """Record that a user is active, at most once a day."""
     if user["active_us"] + password_rules.DAY_US <= now_us:
         async with service.database.write() as db:

@@ -7,7 +7,7 @@ exist.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from authd.credential import credentials
 from authd.identity import users
@@ -18,13 +18,15 @@ from authd.login.scope import EntityRef, parse_reference
 from authd.resource import domains
 from authd.service import Service
 from authd.tables import application_credential as application_credential_tables
+from authd.tables.application_credential import ApplicationCredentialRow
+from authd.tables.user import UserRow
 from core.api.fault import bad_request, forbidden, not_found, unauthorized
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
 from core.errors import Refused
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 PASSWORD_CHARS_MAX = 4096
 
@@ -38,10 +40,10 @@ class LoginAttempt(NamedTuple):
     previous: AuthResult | None = None
 
 
-Method = Callable[[Service, dict[str, Any], LoginAttempt], Awaitable[AuthResult]]
+Method = Callable[[Service, JsonObject, LoginAttempt], Awaitable[AuthResult]]
 
 
-async def find_user(db: Connection, name: EntityRef) -> Row | None:
+async def find_user(db: Connection, name: EntityRef) -> UserRow | None:
     """Return the named user, or None unless the user and their domain are enabled."""
     if name.id:
         row = await rows.by_id(db, users.TABLE, name.id)
@@ -57,7 +59,7 @@ async def find_user(db: Connection, name: EntityRef) -> Row | None:
     return row if domain is not None and domain["enabled"] else None
 
 
-async def password(service: Service, payload: dict[str, Any], attempt: LoginAttempt) -> AuthResult:
+async def password(service: Service, payload: JsonObject, attempt: LoginAttempt) -> AuthResult:
     """Authenticate with a password.
 
     The payload is `{"user": {"id" | "name" + "domain", "password"}}`.
@@ -78,7 +80,7 @@ async def password(service: Service, payload: dict[str, Any], attempt: LoginAtte
     return AuthResult(row, ("password",), read_us=read_us)
 
 
-async def token(service: Service, payload: dict[str, Any], attempt: LoginAttempt) -> AuthResult:
+async def token(service: Service, payload: JsonObject, attempt: LoginAttempt) -> AuthResult:
     """Authenticate with an existing token, given as `{"id": "<token>"}`.
 
     The new token never outlives the old one or exceeds its delegation.
@@ -125,7 +127,7 @@ async def result_for_identity(service: Service, identity: Identity) -> AuthResul
     )
 
 
-async def totp(service: Service, payload: dict[str, Any], attempt: LoginAttempt) -> AuthResult:
+async def totp(service: Service, payload: JsonObject, attempt: LoginAttempt) -> AuthResult:
     """Authenticate with a TOTP passcode (see `authd.login.passcodes`).
 
     The payload is `{"user": {"id" | "name" + "domain", "passcode"}}`. The passcode is checked only
@@ -151,19 +153,19 @@ async def totp(service: Service, payload: dict[str, Any], attempt: LoginAttempt)
     return AuthResult(row, ("totp",))
 
 
-def _is_totp_allowed(user: Row, previous: AuthResult | None) -> bool:
+def _is_totp_allowed(user: UserRow, previous: AuthResult | None) -> bool:
     """Return True if this login may check a TOTP passcode for `user`.
 
     If an earlier method has succeeded (`previous`), it must have authenticated the same user. If
     none has, one of the user's MFA rules must allow TOTP alone.
     """
     if previous is not None:
-        return bool(previous.user["id"] == user["id"])
+        return previous.user["id"] == user["id"]
     return frozenset({"totp"}) in mfa_rules.rules_of(user["options"])
 
 
 async def application_credential(
-    service: Service, payload: dict[str, Any], attempt: LoginAttempt
+    service: Service, payload: JsonObject, attempt: LoginAttempt
 ) -> AuthResult:
     """Authenticate with an application credential.
 
@@ -193,7 +195,7 @@ async def application_credential(
     return AuthResult(row, methods, expires_us, application_credential=credential, read_us=read_us)
 
 
-def _credential_reference(payload: dict[str, Any]) -> str:
+def _credential_reference(payload: JsonObject) -> str:
     """Return the ID or qualified name that the payload uses, or raise a 400 Fault."""
     if payload.get("id") is not None:
         return parse_reference(payload, "application_credential").id
@@ -204,7 +206,9 @@ def _credential_reference(payload: dict[str, Any]) -> str:
     )
 
 
-async def _find_application_credential(db: Connection, payload: dict[str, Any]) -> Row | None:
+async def _find_application_credential(
+    db: Connection, payload: JsonObject
+) -> ApplicationCredentialRow | None:
     if payload.get("id") is not None:
         name = parse_reference(payload, "application_credential")
         return await rows.by_id(db, APPLICATION_CREDENTIALS, name.id)

@@ -10,14 +10,15 @@ lock all users out.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
-from typing import Any
+from collections.abc import Collection
+
+from authd.tables.user import UserOptions
 
 METHODS = frozenset({"password", "token", "totp", "application_credential", "mapped"})
 SIGNATURE_METHODS = frozenset({"ec2credential", "s3"})  # The methods of access key signatures.
 
 
-def rules_of(options: Mapping[str, Any]) -> list[frozenset[str]]:
+def rules_of(options: UserOptions) -> list[frozenset[str]]:
     """Return a user's MFA rules, each a set of required methods, or [] if MFA is disabled.
 
     Unsupported methods are dropped, and so are rules that are then empty.
@@ -34,7 +35,7 @@ def satisfies_any_rule(rules: Collection[frozenset[str]], passed_methods: Collec
     return not rules or any(rule.issubset(passed_methods) for rule in rules)
 
 
-def is_satisfied(options: Mapping[str, Any], passed_methods: Collection[str]) -> bool:
+def is_satisfied(options: UserOptions, passed_methods: Collection[str]) -> bool:
     """Return True if the methods that a login passed satisfy the user's MFA options.
 
     A request signed with an access key always satisfies them, because the user needed a complete

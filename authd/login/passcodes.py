@@ -15,10 +15,10 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from authd.login.totp import matching_window
-from authd.tables.passcode import passcode
+from authd.tables.passcode import PasscodeRow, passcode
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = passcode
 FAILURES_BEFORE_WAIT = 5
@@ -27,14 +27,12 @@ WAIT_US_MAX = 3_600_000_000
 DOUBLINGS_MAX = 10
 
 
-def blocked_until_us(record: Row) -> int:
+def blocked_until_us(record: PasscodeRow) -> int:
     """Return the time until which the user's codes are rejected, or 0 if not blocked."""
-    excess_failures = int(record["failed_count"]) - FAILURES_BEFORE_WAIT
+    excess_failures = record["failed_count"] - FAILURES_BEFORE_WAIT
     if excess_failures < 0:
         return 0
-    return int(record["failed_us"]) + min(
-        WAIT_US << min(excess_failures, DOUBLINGS_MAX), WAIT_US_MAX
-    )
+    return record["failed_us"] + min(WAIT_US << min(excess_failures, DOUBLINGS_MAX), WAIT_US_MAX)
 
 
 async def consume(
@@ -46,14 +44,22 @@ async def consume(
     wrong codes. A replayed correct code does not count as a failed guess.
     """
     stored = await rows.by_id(db, TABLE, user_id)
-    record = stored or {"id": user_id, "used_window": -1, "failed_count": 0, "failed_us": 0}
+    record: PasscodeRow = stored or {
+        "id": user_id,
+        "used_window": -1,
+        "failed_count": 0,
+        "failed_us": 0,
+    }
     if now_us < blocked_until_us(record):
         return False
     window = matching_window(secrets, code, now_us // 1_000_000)
     if window is not None and window <= record["used_window"]:
         return False
     if window is None:
-        changes: Row = {"failed_count": record["failed_count"] + 1, "failed_us": now_us}
+        changes: Partial[PasscodeRow] = {
+            "failed_count": record["failed_count"] + 1,
+            "failed_us": now_us,
+        }
     else:
         changes = {"failed_count": 0, "used_window": window}
     if stored is None:

@@ -7,17 +7,33 @@ import sqlalchemy as sa
 from authd import revocations
 from authd.credential import trusts as trust_store
 from authd.tables import assignment, credential, group, limit, project, role, trust, user
+from authd.tables.project import ProjectRow
 from core.api.fault import conflict, forbidden, not_found
 from core.auth.revocation import DOMAIN
 from core.sql import rows
 from core.sql.database import Connection, changed
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 DEFAULT = "default"
 TABLE = project.project
 
 
-async def get(db: Connection, domain_id: str) -> Row:
+def new_row(domain_id: str, name: str, description: str) -> ProjectRow:
+    """Return the row for a new, enabled domain."""
+    return {
+        "id": domain_id,
+        "domain_id": "",
+        "parent_id": "",
+        "name": name,
+        "description": description,
+        "enabled": True,
+        "is_domain": True,
+        "options": {},
+        "extra": {},
+    }
+
+
+async def get(db: Connection, domain_id: str) -> ProjectRow:
     """Return a domain by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, domain_id)
     if row is None or not row["is_domain"]:
@@ -25,13 +41,13 @@ async def get(db: Connection, domain_id: str) -> Row:
     return row
 
 
-async def get_by_name(db: Connection, name: str) -> Row | None:
+async def get_by_name(db: Connection, name: str) -> ProjectRow | None:
     """Return the domain with this name, or None."""
     matches = await rows.filter_by(db, TABLE, is_domain=True, name=name)
     return matches[0] if matches else None
 
 
-async def create(db: Connection, row: Row) -> None:
+async def create(db: Connection, row: ProjectRow) -> None:
     """Create a domain, or raise a 409 Fault if its name or ID is in use."""
     existing = await get_by_name(db, row["name"]) or await rows.by_id(db, TABLE, row["id"])
     if existing is not None:
@@ -39,12 +55,14 @@ async def create(db: Connection, row: Row) -> None:
             "Conflict occurred attempting to store domain - it is not permitted to have two "
             f"domains with the same name or id: {row['name']}."
         )
-    await rows.insert(db, TABLE, {**row, "is_domain": True, "domain_id": "", "parent_id": ""})
+    await rows.insert(db, TABLE, row)
 
 
-async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
+async def update(
+    db: Connection, old: ProjectRow, changes: Partial[ProjectRow], now_us: int
+) -> None:
     """Update a domain. Disabling it revokes its users' tokens and the tokens scoped to it."""
-    name = str(changes.get("name", old["name"]))
+    name = changes.get("name", old["name"])
     other = await get_by_name(db, name)
     if other is not None and other["id"] != old["id"]:
         raise conflict(f"Conflict occurred attempting to store domain - Duplicate entry: {name}.")
@@ -54,7 +72,7 @@ async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
         await revocations.add(db, DOMAIN, old["id"], now_us)
 
 
-async def delete(db: Connection, row: Row, now_us: int) -> None:
+async def delete(db: Connection, row: ProjectRow, now_us: int) -> None:
     """Delete a domain and everything in it, or raise a 403 Fault if it is enabled."""
     if row["enabled"]:
         raise forbidden("Cannot delete a domain that is enabled, please disable it first.")
@@ -83,7 +101,7 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
     await rows.delete(db, group.group, group.group.c.domain_id == domain_id)
     await rows.delete(db, user.user, user.user.c.domain_id == domain_id)
     await rows.delete(db, role.role, role.role.c.domain_id == domain_id)
-    changed(db, "project", *(await db.execute(projects)).scalars())
+    changed(db, "project", *await rows.fetch_values(db, projects))
     await rows.delete(db, TABLE, TABLE.c.domain_id == domain_id)
     await rows.delete(db, TABLE, TABLE.c.id == domain_id)
     await revocations.add(db, DOMAIN, domain_id, now_us)

@@ -6,17 +6,38 @@ import sqlalchemy as sa
 
 from authd.resource import limit_models
 from authd.tables import catalog, limit, project
+from authd.tables.limit import LimitRow, RegisteredLimitRow
 from core.api.fault import bad_request, conflict, forbidden, not_found
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 REGISTERED = limit.registered_limit
 LIMITS = limit.limit
 PROJECTS = project.project
+SELECT_DETAILS = (
+    sa.select(
+        LIMITS,
+        REGISTERED.c.service_id,
+        REGISTERED.c.region_id,
+        REGISTERED.c.resource_name,
+        PROJECTS.c.domain_id.label("project_domain_id"),
+    )
+    .join(REGISTERED, REGISTERED.c.id == LIMITS.c.registered_limit_id)
+    .outerjoin(PROJECTS, PROJECTS.c.id == LIMITS.c.project_id)
+)
 
 
-async def get_registered(db: Connection, limit_id: str) -> Row:
+class LimitDetails(LimitRow):
+    """A limit, with the resource of its registered limit and the domain of its project."""
+
+    service_id: str
+    region_id: str
+    resource_name: str
+    project_domain_id: str | None  # None for a domain's limit.
+
+
+async def get_registered(db: Connection, limit_id: str) -> RegisteredLimitRow:
     """Return a registered limit by ID, or raise a 404 Fault."""
     row = await rows.by_id(db, REGISTERED, limit_id)
     if row is None:
@@ -24,20 +45,27 @@ async def get_registered(db: Connection, limit_id: str) -> Row:
     return row
 
 
-async def _check_registered(db: Connection, row: Row) -> None:
+async def find_registered(
+    db: Connection, service_id: str, region_id: str, resource_name: str
+) -> RegisteredLimitRow | None:
+    """Return the registered limit of a resource, or None. `region_id` is "" for no region."""
+    matches = await rows.filter_by(
+        db, REGISTERED, service_id=service_id, region_id=region_id, resource_name=resource_name
+    )
+    return matches[0] if matches else None
+
+
+async def _check_registered(db: Connection, row: RegisteredLimitRow) -> None:
     if await rows.by_id(db, catalog.service, row["service_id"]) is None:
         raise bad_request(f"Expecting to find service_id {row['service_id']} in the services.")
     if row["region_id"] and await rows.by_id(db, catalog.region, row["region_id"]) is None:
         raise bad_request(f"Expecting to find region_id {row['region_id']} in the regions.")
-    key = {name: row[name] for name in ("service_id", "region_id", "resource_name")}
-    for other in await rows.filter_by(db, REGISTERED, **key):
-        if other["id"] != row["id"]:
-            raise conflict(
-                "Conflict occurred attempting to store registered_limit - Duplicate entry."
-            )
+    other = await find_registered(db, row["service_id"], row["region_id"], row["resource_name"])
+    if other is not None and other["id"] != row["id"]:
+        raise conflict("Conflict occurred attempting to store registered_limit - Duplicate entry.")
 
 
-async def register(db: Connection, row: Row) -> None:
+async def register(db: Connection, row: RegisteredLimitRow) -> None:
     """Create a registered limit.
 
     Raises:
@@ -47,25 +75,25 @@ async def register(db: Connection, row: Row) -> None:
     await rows.insert(db, REGISTERED, row)
 
 
-async def update_registered(db: Connection, old: Row, changes: Row) -> None:
+async def update_registered(db: Connection, new: RegisteredLimitRow) -> None:
     """Update a registered limit.
 
     Raises:
         Fault: The service or region is unknown (400), a limit refers to it (403), or it would be a
             duplicate (409).
     """
-    await _check_unused(db, old)
-    await _check_registered(db, {**old, **changes})
-    await rows.update(db, REGISTERED, old["id"], changes)
+    await _check_unused(db, new)
+    await _check_registered(db, new)
+    await rows.update(db, REGISTERED, new["id"], new)
 
 
-async def delete_registered(db: Connection, row: Row) -> None:
+async def delete_registered(db: Connection, row: RegisteredLimitRow) -> None:
     """Delete a registered limit, or raise a 403 Fault if a limit refers to it."""
     await _check_unused(db, row)
     await rows.delete(db, REGISTERED, REGISTERED.c.id == row["id"])
 
 
-async def _check_unused(db: Connection, row: Row) -> None:
+async def _check_unused(db: Connection, row: RegisteredLimitRow) -> None:
     if await rows.filter_by(db, LIMITS, registered_limit_id=row["id"]):
         raise forbidden(
             f"Unable to update or delete registered limit {row['id']} because there are "
@@ -73,32 +101,17 @@ async def _check_unused(db: Connection, row: Row) -> None:
         )
 
 
-def _select_limits() -> sa.Select[tuple[object, ...]]:
-    """Return a query for limits with their registered limit and project's domain."""
-    return (
-        sa.select(
-            LIMITS,
-            REGISTERED.c.service_id,
-            REGISTERED.c.region_id,
-            REGISTERED.c.resource_name,
-            PROJECTS.c.domain_id.label("project_domain_id"),
-        )
-        .join(REGISTERED, REGISTERED.c.id == LIMITS.c.registered_limit_id)
-        .outerjoin(PROJECTS, PROJECTS.c.id == LIMITS.c.project_id)
-    )
-
-
-async def get(db: Connection, limit_id: str) -> Row:
+async def get(db: Connection, limit_id: str) -> LimitDetails:
     """Return a limit by ID, or raise a 404 Fault."""
-    row = await rows.fetch_one(db, _select_limits().where(LIMITS.c.id == limit_id))
-    if row is None:
+    matches = await rows.fetch_as(db, LimitDetails, SELECT_DETAILS.where(LIMITS.c.id == limit_id))
+    if not matches:
         raise not_found("limit", limit_id)
-    return row
+    return matches[0]
 
 
-async def list_all(db: Connection) -> list[Row]:
+async def list_all(db: Connection) -> list[LimitDetails]:
     """Return all limits, ordered by ID."""
-    return await rows.fetch_all(db, _select_limits().order_by(LIMITS.c.id))
+    return await rows.fetch_as(db, LimitDetails, SELECT_DETAILS.order_by(LIMITS.c.id))
 
 
 async def get_project_limits(db: Connection, service_type: str, project_id: str) -> dict[str, int]:
@@ -123,29 +136,29 @@ async def get_project_limits(db: Connection, service_type: str, project_id: str)
     }
 
 
-async def create(db: Connection, row: Row, model: str) -> None:
+async def create(db: Connection, row: LimitRow, model: str) -> None:
     """Create a limit.
 
     Raises:
-        Fault: The project or domain is unknown (400), the registered limit is missing or the model
-            is violated (403), or the limit exists (409).
+        Fault: The project or domain is unknown (400), the model is violated (403), or the limit
+            exists (409).
     """
-    registered_key = {name: row.pop(name) for name in ("service_id", "region_id", "resource_name")}
-    matches = await rows.filter_by(db, REGISTERED, **registered_key)
-    if not matches:
-        raise forbidden("Unable to create a limit that has no corresponding registered limit.")
-    row["registered_limit_id"] = matches[0]["id"]
     owner = await rows.by_id(db, PROJECTS, row["project_id"] or row["domain_id"])
     if owner is None or owner["is_domain"] != bool(row["domain_id"]):
         raise bad_request("The limit's project or domain does not exist.")
-    key = {name: row[name] for name in ("registered_limit_id", "project_id", "domain_id")}
-    if await rows.filter_by(db, LIMITS, **key):
+    if await rows.filter_by(
+        db,
+        LIMITS,
+        registered_limit_id=row["registered_limit_id"],
+        project_id=row["project_id"],
+        domain_id=row["domain_id"],
+    ):
         raise conflict("Conflict occurred attempting to store limit - Duplicate entry.")
     await rows.insert(db, LIMITS, row)
     await check(db, row["id"], model)
 
 
-async def update(db: Connection, row: Row, changes: Row, model: str) -> None:
+async def update(db: Connection, row: LimitRow, changes: Partial[LimitRow], model: str) -> None:
     """Update a limit, or raise a 403 Fault if the new value violates the enforcement `model`."""
     await rows.update(db, LIMITS, row["id"], changes)
     await check(db, row["id"], model)

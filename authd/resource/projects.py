@@ -13,16 +13,23 @@ from authd.credential import credentials, trusts
 from authd.resource import domains, limits
 from authd.service import TREE_DEPTH_MAX
 from authd.tables import assignment, project, user
+from authd.tables.project import ProjectRow
 from core.api.fault import bad_request, conflict, forbidden, not_found
 from core.auth.revocation import PROJECT
 from core.sql import rows
 from core.sql.database import Connection, changed
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = project.project
 
 
-async def get(db: Connection, project_id: str) -> Row:
+def new_row(project_id: str, domain_id: str, name: str) -> ProjectRow:
+    """Return the row for a new, enabled project directly under a domain."""
+    row = domains.new_row(project_id, name, "")
+    return {**row, "domain_id": domain_id, "parent_id": domain_id, "is_domain": False}
+
+
+async def get(db: Connection, project_id: str) -> ProjectRow:
     """Return a project or a domain acting as one, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, project_id)
     if row is None:
@@ -30,15 +37,15 @@ async def get(db: Connection, project_id: str) -> Row:
     return row
 
 
-async def get_by_name(db: Connection, domain_id: str, name: str) -> Row | None:
+async def get_by_name(db: Connection, domain_id: str, name: str) -> ProjectRow | None:
     """Return the project with this name in a domain, or None."""
     matches = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name, is_domain=False)
     return matches[0] if matches else None
 
 
-async def parents(db: Connection, row: Row) -> list[Row]:
+async def parents(db: Connection, row: ProjectRow) -> list[ProjectRow]:
     """Return a project's ancestors, nearest first and ending with its domain."""
-    ancestors: list[Row] = []
+    ancestors: list[ProjectRow] = []
     while row["parent_id"]:
         parent = await rows.by_id(db, TABLE, row["parent_id"])
         if parent is None:
@@ -48,9 +55,9 @@ async def parents(db: Connection, row: Row) -> list[Row]:
     return ancestors
 
 
-async def subtree(db: Connection, row: Row) -> list[Row]:
+async def subtree(db: Connection, row: ProjectRow) -> list[ProjectRow]:
     """Return all descendants of a project, nearest first."""
-    descendants: list[Row] = []
+    descendants: list[ProjectRow] = []
     level = [row["id"]]
     while level:
         statement = sa.select(TABLE).where(TABLE.c.parent_id.in_(level)).order_by(TABLE.c.id)
@@ -60,7 +67,7 @@ async def subtree(db: Connection, row: Row) -> list[Row]:
     return descendants
 
 
-async def create(db: Connection, row: Row) -> None:
+async def create(db: Connection, row: ProjectRow) -> None:
     """Create a project under its parent.
 
     Raises:
@@ -79,7 +86,7 @@ async def create(db: Connection, row: Row) -> None:
     if len(ancestors) > TREE_DEPTH_MAX:
         raise forbidden(f"Max hierarchy depth reached for the branch of {parent['id']}.")
     await _check_name(db, row["domain_id"], row["name"], row["id"])
-    await rows.insert(db, TABLE, {**row, "is_domain": False})
+    await rows.insert(db, TABLE, row)
 
 
 async def _check_name(db: Connection, domain_id: str, name: str, project_id: str) -> None:
@@ -91,7 +98,9 @@ async def _check_name(db: Connection, domain_id: str, name: str, project_id: str
         )
 
 
-async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
+async def update(
+    db: Connection, old: ProjectRow, changes: Partial[ProjectRow], now_us: int
+) -> None:
     """Update a project.
 
     Raises:
@@ -112,7 +121,7 @@ async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
     await rows.update(db, TABLE, old["id"], changes)
 
 
-async def delete(db: Connection, row: Row, now_us: int) -> None:
+async def delete(db: Connection, row: ProjectRow, now_us: int) -> None:
     """Delete a project and its grants, or raise a 403 Fault if it has children."""
     if await subtree(db, row):
         raise forbidden(
@@ -125,10 +134,8 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
     await trusts.delete_for_project(db, row["id"], now_us)
     await members.delete_for_project(db, row["id"], now_us)
     users = user.user
-    await db.execute(
-        sa.update(users)
-        .where(users.c.default_project_id == row["id"])
-        .values(default_project_id=None)
+    await rows.update_where(
+        db, users, {"default_project_id": None}, users.c.default_project_id == row["id"]
     )
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     changed(db, "project", row["id"])

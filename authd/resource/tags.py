@@ -7,10 +7,10 @@ from collections.abc import Collection, Mapping, Sequence
 import sqlalchemy as sa
 
 from authd.tables import project
+from authd.tables.project import ProjectRow
 from core.api.fault import bad_request, not_found
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 TABLE = project.project_tag
 COUNT_MAX = 80
@@ -18,13 +18,19 @@ COUNT_MAX = 80
 FILTERS = ("tags", "tags-any", "not-tags", "not-tags-any")
 
 
+class TaggedProject(ProjectRow):
+    """A project or domain, with its sorted tags."""
+
+    tags: list[str]
+
+
 async def get_tags(db: Connection, project_id: str) -> list[str]:
     """Return a project's tags, sorted."""
     statement = sa.select(TABLE.c.name).where(TABLE.c.project_id == project_id)
-    return sorted(row["name"] for row in await rows.fetch_all(db, statement))
+    return sorted(await rows.fetch_values(db, statement))
 
 
-async def with_tags(db: Connection, project_rows: Sequence[Row]) -> list[Row]:
+async def with_tags(db: Connection, project_rows: Sequence[ProjectRow]) -> list[TaggedProject]:
     """Return the project rows with their `tags` added."""
     by_project: dict[str, list[str]] = {}
     statement = sa.select(TABLE)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from collections.abc import Sequence
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
@@ -11,7 +12,7 @@ from core.sql.table import Id, Name, Text, column, define_table, reference
 
 
 class AccountRow(TypedDict):
-    """A row of `identity_account`."""
+    """The AWS account number of a project."""
 
     id: Annotated[str, reference("identity_project.id", primary_key=True)]
     number: Annotated[str, column(12, unique=True)]
@@ -21,11 +22,10 @@ account = define_table("identity_account", metadata, AccountRow)
 
 
 class MemberRow(TypedDict):
-    """A row of `identity_account_member`."""
+    """An IAM user, group or role."""
 
     # `kind` is "user", "group" or "role". A user shares its ID with an identity user that has no
-    # other
-    # permissions.
+    # other permissions.
     id: Id
     user_id: Annotated[str | None, reference("identity_user.id", index=True)]
     project_id: Annotated[str, reference("identity_project.id")]
@@ -36,9 +36,9 @@ class MemberRow(TypedDict):
     description: Annotated[str, column(1000)]
     trust: Text  # A role's trust policy.
     # IDs of the trust policy's principals, keyed by their text.
-    trusted: Annotated[Any, column(server_default="{}")]
+    trusted: Annotated[dict[str, Sequence[str]], column(server_default="{}")]
     session_max_s: int
-    tags: Any
+    tags: dict[str, str]
     created_us: int
 
 
@@ -51,7 +51,7 @@ member = define_table(
 
 
 class MembershipRow(TypedDict):
-    """A row of `identity_account_membership`."""
+    """The membership of an IAM user in an IAM group."""
 
     group_id: Annotated[str, reference("identity_account_member.id", primary_key=True)]
     user_id: Annotated[str, reference("identity_account_member.id", primary_key=True, index=True)]
@@ -61,7 +61,7 @@ membership = define_table("identity_account_membership", metadata, MembershipRow
 
 
 class InlinePolicyRow(TypedDict):
-    """A row of `identity_account_inline_policy`."""
+    """A policy that is embedded in an IAM user, group or role."""
 
     member_id: Annotated[str, reference("identity_account_member.id", primary_key=True)]
     name: Annotated[Name, column(primary_key=True)]
@@ -72,7 +72,7 @@ inline_policy = define_table("identity_account_inline_policy", metadata, InlineP
 
 
 class PolicyRow(TypedDict):
-    """A row of `identity_account_policy`."""
+    """A managed IAM policy. Its documents are in its versions."""
 
     id: Id
     project_id: Annotated[str, reference("identity_project.id")]
@@ -82,7 +82,7 @@ class PolicyRow(TypedDict):
     description: Annotated[str, column(1000)]
     default_version: int
     last_version: int
-    tags: Any
+    tags: dict[str, str]
     created_us: int
     updated_us: int
 
@@ -96,7 +96,7 @@ policy = define_table(
 
 
 class PolicyVersionRow(TypedDict):
-    """A row of `identity_account_policy_version`."""
+    """One version of a managed policy's document."""
 
     policy_id: Annotated[str, reference("identity_account_policy.id", primary_key=True)]
     number: Annotated[int, column(primary_key=True, autoincrement=False)]
@@ -108,7 +108,7 @@ policy_version = define_table("identity_account_policy_version", metadata, Polic
 
 
 class AttachmentRow(TypedDict):
-    """A row of `identity_account_attachment`."""
+    """The attachment of a managed policy to an IAM user, group or role."""
 
     member_id: Annotated[str, reference("identity_account_member.id", primary_key=True)]
     # Or the name of a built-in policy.

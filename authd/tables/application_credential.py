@@ -14,7 +14,7 @@ from core.sql.table import Id, Name, Text, column, define_table, reference
 
 
 class ApplicationCredentialRow(TypedDict):
-    """A row of `identity_application_credential`."""
+    """An application credential, with the hash of its secret."""
 
     id: Id
     user_id: Annotated[str, reference("identity_user.id")]
@@ -37,7 +37,7 @@ application_credential = define_table(
 
 
 class ApplicationCredentialRoleRow(TypedDict):
-    """A row of `identity_application_credential_role`."""
+    """A role that an application credential delegates."""
 
     credential_id: Annotated[str, reference("identity_application_credential.id", primary_key=True)]
     role_id: Annotated[str, reference("identity_role.id", primary_key=True)]
@@ -49,7 +49,7 @@ application_credential_role = define_table(
 
 
 class AccessRuleRow(TypedDict):
-    """A row of `identity_access_rule`."""
+    """A service, method and path that a user's application credentials can be limited to."""
 
     id: Id
     user_id: Annotated[str, reference("identity_user.id")]
@@ -67,7 +67,7 @@ access_rule = define_table(
 
 
 class ApplicationCredentialRuleRow(TypedDict):
-    """A row of `identity_application_credential_rule`."""
+    """An access rule that limits an application credential."""
 
     credential_id: Annotated[str, reference("identity_application_credential.id", primary_key=True)]
     access_rule_id: Annotated[str, reference("identity_access_rule.id", primary_key=True)]

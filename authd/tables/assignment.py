@@ -14,7 +14,7 @@ from core.sql.table import Id, column, define_table, reference
 
 
 class AssignmentRow(TypedDict):
-    """A row of `identity_assignment`."""
+    """The grant of a role to a user or group on a project, a domain or the system."""
 
     # actor: "user" or "group"; target: "project", "domain" or "system" (target_id "system").
     actor: Annotated[str, column(8, primary_key=True)]

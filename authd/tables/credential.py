@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 from authd.tables.metadata import metadata
+from core.json_types import JsonObject
 from core.sql.table import Id, Indexed, Name, column, define_table, reference
 
 
 class CredentialRow(TypedDict):
-    """A row of `identity_credential`."""
+    """An encrypted secret of a user."""
 
     # An EC2 credential's ID is the SHA-256 of its first access key; `lookup` is the SHA-256 of its
     # current one.
@@ -19,7 +20,7 @@ class CredentialRow(TypedDict):
     type: Name
     lookup: Annotated[str | None, column(unique=True)]
     encrypted_blob: bytes
-    extra: Any
+    extra: JsonObject
 
 
 credential = define_table("identity_credential", metadata, CredentialRow)

@@ -9,12 +9,12 @@ from core.sql.table import Name, column, define_table, reference
 
 
 class DomainOptionRow(TypedDict):
-    """A row of `identity_domain_option`."""
+    """One configuration option of a domain."""
 
     domain_id: Annotated[str, reference("identity_project.id", primary_key=True)]
     section: Annotated[Name, column(primary_key=True)]
     option: Annotated[Name, column(primary_key=True)]
-    value: Any
+    value: Any  # Any JSON value that the client sent, including null.
 
 
 domain_option = define_table("identity_domain_option", metadata, DomainOptionRow)

@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
+from authd.tables.mapping_rule import MappingRule
 from authd.tables.metadata import metadata
 from core.sql.table import Id, Name, Text, column, define_table, reference
 
 
 class IdentityProviderRow(TypedDict):
-    """A row of `identity_provider`."""
+    """An external identity provider whose users may log in."""
 
     id: Id
     domain_id: Annotated[str, reference("identity_project.id")]
     enabled: bool
     description: Text | None
-    remote_ids: Any
+    remote_ids: list[str]
     authorization_ttl: Annotated[int | None, column(sa.Integer())]  # minutes
 
 
@@ -25,10 +26,10 @@ identity_provider = define_table("identity_provider", metadata, IdentityProvider
 
 
 class MappingRow(TypedDict):
-    """A row of `identity_mapping`."""
+    """Rules that map an identity provider's claims to a user, groups and projects."""
 
     id: Id
-    rules: Any
+    rules: list[MappingRule]
     schema_version: Annotated[str, column(5)]
 
 
@@ -36,7 +37,7 @@ mapping = define_table("identity_mapping", metadata, MappingRow)
 
 
 class ProtocolRow(TypedDict):
-    """A row of `identity_protocol`."""
+    """A login protocol of an identity provider, and the mapping that it uses."""
 
     id: Id
     idp_id: Annotated[str, reference("identity_provider.id", primary_key=True)]
@@ -48,7 +49,7 @@ protocol = define_table("identity_protocol", metadata, ProtocolRow)
 
 
 class ServiceProviderRow(TypedDict):
-    """A row of `identity_service_provider`."""
+    """Another cloud that trusts this one as an identity provider."""
 
     id: Id
     auth_url: Annotated[str, column(256)]
@@ -62,7 +63,7 @@ service_provider = define_table("identity_service_provider", metadata, ServicePr
 
 
 class FederatedUserRow(TypedDict):
-    """A row of `identity_federated_user`."""
+    """The link from an identity provider's subject to its shadow user."""
 
     user_id: Annotated[str, reference("identity_user.id", index=True)]
     idp_id: Id

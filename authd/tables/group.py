@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
+from core.json_types import JsonObject
 from core.sql.table import Id, Indexed, Name, Text, define_table, reference
 
 
 class GroupRow(TypedDict):
-    """A row of `identity_group`."""
+    """A group of users in a domain."""
 
     id: Id
     domain_id: Indexed
     name: Name
     description: Text
-    extra: Any
+    extra: JsonObject
 
 
 group = define_table(
@@ -29,7 +30,7 @@ group = define_table(
 
 
 class MembershipRow(TypedDict):
-    """A row of `identity_membership`."""
+    """The membership of a user in a group."""
 
     group_id: Annotated[str, reference("identity_group.id", primary_key=True)]
     user_id: Annotated[str, reference("identity_user.id", primary_key=True, index=True)]

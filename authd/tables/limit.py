@@ -11,7 +11,7 @@ from core.sql.table import Id, Indexed, Name, Text, define_table, reference
 
 
 class RegisteredLimitRow(TypedDict):
-    """A row of `identity_registered_limit`."""
+    """The default limit of a service's resource."""
 
     # An absent region, project or domain is stored as "", so that the unique constraints apply.
     id: Id
@@ -31,7 +31,7 @@ registered_limit = define_table(
 
 
 class LimitRow(TypedDict):
-    """A row of `identity_limit`."""
+    """A project's or domain's override of a registered limit."""
 
     id: Id
     registered_limit_id: Annotated[str, reference("identity_registered_limit.id")]

@@ -9,7 +9,7 @@ from core.sql.table import define_table, reference
 
 
 class PasscodeRow(TypedDict):
-    """A row of `identity_passcode`."""
+    """The TOTP replay and throttling state of a user."""
 
     id: Annotated[str, reference("identity_user.id", primary_key=True)]
     used_window: int

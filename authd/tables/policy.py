@@ -2,26 +2,27 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 from authd.tables.metadata import metadata
+from core.json_types import JsonObject
 from core.sql.table import Id, Name, Text, column, define_table, reference
 
 
 class PolicyRow(TypedDict):
-    """A row of `identity_policy`."""
+    """A policy document that another service can fetch."""
 
     id: Id
     type: Name
     blob: Text
-    extra: Any
+    extra: JsonObject
 
 
 policy = define_table("identity_policy", metadata, PolicyRow)
 
 
 class PolicyAssociationRow(TypedDict):
-    """A row of `identity_policy_association`."""
+    """The association of a policy with an endpoint, a service or a service in a region."""
 
     # An association names an endpoint, a service, or a service in a region. Unused columns are "".
     endpoint_id: Id

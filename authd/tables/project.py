@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
+from core.json_types import JsonObject
 from core.sql.table import Id, Indexed, Name, Text, column, define_table, reference
 
 
+class ResourceOptions(TypedDict, total=False):
+    """The options of a project, domain or role."""
+
+    immutable: bool
+
+
 class ProjectRow(TypedDict):
-    """A row of `identity_project`."""
+    """A project or a domain."""
 
     # A domain has "" as its domain and parent, which makes its name unique among domains.
     id: Id
@@ -21,8 +28,8 @@ class ProjectRow(TypedDict):
     description: Text
     enabled: bool
     is_domain: bool
-    options: Any
-    extra: Any
+    options: ResourceOptions
+    extra: JsonObject
 
 
 project = define_table(
@@ -34,7 +41,7 @@ project = define_table(
 
 
 class ProjectTagRow(TypedDict):
-    """A row of `identity_project_tag`."""
+    """A tag of a project or domain."""
 
     project_id: Annotated[str, reference("identity_project.id", primary_key=True)]
     name: Annotated[Name, column(primary_key=True)]

@@ -11,7 +11,7 @@ from core.sql.table import Name, column, define_table
 
 
 class RevocationRow(TypedDict):
-    """A row of `identity_revocation`."""
+    """An event that revokes the matching tokens issued up to `until_us`."""
 
     number: NotRequired[Annotated[int, column(sa.Integer(), primary_key=True, autoincrement=True)]]
     kind: Annotated[str, column(32)]

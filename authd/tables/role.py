@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
+from authd.tables.project import ResourceOptions
+from core.json_types import JsonObject
 from core.sql.table import Id, Name, Text, define_table, reference
 
 
 class RoleRow(TypedDict):
-    """A row of `identity_role`."""
+    """A global or domain-specific role."""
 
     id: Id
     domain_id: str
     name: Name
     description: Text | None
-    options: Any
-    extra: Any
+    options: ResourceOptions
+    extra: JsonObject
 
 
 role = define_table(
@@ -30,7 +32,7 @@ role = define_table(
 
 
 class ImpliedRoleRow(TypedDict):
-    """A row of `identity_implied_role`."""
+    """An inference rule: the prior role implies another role."""
 
     prior_role_id: Annotated[str, reference("identity_role.id", primary_key=True)]
     implied_role_id: Annotated[str, reference("identity_role.id", primary_key=True)]

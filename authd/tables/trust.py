@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
+from core.json_types import JsonObject
 from core.sql.table import Id, Indexed, column, define_table, reference
 
 
 class TrustRow(TypedDict):
-    """A row of `identity_trust`."""
+    """A delegation from a trustor to a trustee."""
 
     id: Id
     trustor_user_id: Annotated[str, reference("identity_user.id", index=True)]
@@ -23,14 +24,14 @@ class TrustRow(TypedDict):
     redelegated_trust_id: Annotated[str | None, reference("identity_trust.id", index=True)]
     created_us: int
     expires_us: int | None
-    extra: Any
+    extra: JsonObject
 
 
 trust = define_table("identity_trust", metadata, TrustRow)
 
 
 class TrustRoleRow(TypedDict):
-    """A row of `identity_trust_role`."""
+    """A role that a trust delegates."""
 
     trust_id: Annotated[str, reference("identity_trust.id", primary_key=True)]
     role_id: Annotated[str, reference("identity_role.id", primary_key=True)]

@@ -5,24 +5,42 @@ Only the newest password is valid; older ones serve the password history rule.
 
 from __future__ import annotations
 
-from typing import Annotated, Any, NotRequired, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
+from core.api.fields import UNIQUE
+from core.api.validation import closed, length
+from core.json_types import JsonObject
 from core.sql.table import Id, Indexed, Name, column, define_table, reference
+
+MfaRule = Annotated[list[Annotated[str, length(1, 64)]], length(1), UNIQUE]  # Method names.
+
+
+@closed
+class UserOptions(TypedDict, total=False):
+    """The options of a user. None appears only in requests, where it removes an option."""
+
+    ignore_change_password_upon_first_use: bool | None
+    ignore_password_expiry: bool | None
+    ignore_lockout_failure_attempts: bool | None
+    ignore_user_inactivity: bool | None
+    lock_password: bool | None
+    multi_factor_auth_enabled: bool | None
+    multi_factor_auth_rules: list[MfaRule] | None
 
 
 class UserRow(TypedDict):
-    """A row of `identity_user`."""
+    """A user, with the state of the lockout and inactivity rules."""
 
     id: Id
     domain_id: Indexed
     name: Name
     enabled: bool
     default_project_id: str | None
-    options: Any
-    extra: Any
+    options: UserOptions
+    extra: JsonObject
     created_us: int
     active_us: int
     failed_count: Annotated[int, column(sa.Integer())]
@@ -38,7 +56,7 @@ user = define_table(
 
 
 class PasswordRow(TypedDict):
-    """A row of `identity_password`."""
+    """The hash of a user's current or earlier password."""
 
     id: NotRequired[Annotated[int, column(sa.Integer(), primary_key=True, autoincrement=True)]]
     user_id: Annotated[str, reference("identity_user.id", index=True)]

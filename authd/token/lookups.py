@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from authd.accounts import numbers, principals
+from authd.credential import application_credentials
 from authd.credential.access_keys import get_key_holder
 from authd.login import methods
 from authd.login.scope import EntityRef, Scope
@@ -47,7 +48,7 @@ class Lookups:
         """Return the access rules of an application credential."""
         call = msgspec.msgpack.decode(head, type=wire.RulesCall)
         async with self._service.database.read() as db:
-            rules = await tokens.get_access_rules(db, call.application_credential_id)
+            rules = await application_credentials.get_rules(db, call.application_credential_id)
         return wire.RulesReply(tuple((r["service"], r["method"], r["path"]) for r in rules))
 
     async def project(self, head: bytes) -> wire.ProjectReply | None:

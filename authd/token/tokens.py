@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TypedDict
 
 import sqlalchemy as sa
 
@@ -16,18 +16,39 @@ from authd.login.scope import EntityRef, Scope
 from authd.resource import domains, projects
 from authd.service import TOKEN_LIFETIME_S, Service
 from authd.tables.application_credential import (
+    AccessRuleRow,
+    ApplicationCredentialRow,
     application_credential,
     application_credential_role,
 )
 from authd.tables.federation import service_provider
-from authd.tables.trust import trust, trust_role
+from authd.tables.project import ProjectRow
+from authd.tables.trust import TrustRow, trust, trust_role
 from authd.times import format_optional_time, format_time
 from core.api.fault import forbidden, not_found, unauthorized
 from core.auth.identity import Identity
 from core.auth.token import NONCE_BYTES, audit_text, encrypt_identity
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+
+
+class _ScopeAttributes(TypedDict, total=False):
+    """The attributes of an Identity that depend on its scope or delegation."""
+
+    user_id: str
+    user_name: str
+    user_domain_id: str
+    project_id: str
+    project_name: str
+    project_domain_id: str
+    domain_id: str
+    system: bool
+    roles: tuple[str, ...]
+    trust_id: str
+    trustor_id: str
+    application_credential_id: str
+    access_limited: bool
 
 
 async def identity_for(
@@ -56,23 +77,26 @@ async def identity_for(
         expires_us = expires_us if trust_expires_us is None else min(expires_us, trust_expires_us)
     else:
         target = await _requested_scope(db, auth_result, scope)
-    attributes = {
+    attributes: _ScopeAttributes = {
         "user_id": auth_result.user["id"],
         "user_name": auth_result.user["name"],
         "user_domain_id": auth_result.user["domain_id"],
-        "methods": auth_result.methods,
-        "issued_us": auth_result.read_us or now_us,
-        "expires_us": expires_us,
-        "audit_ids": tuple(audit_ids),
-        "federation": auth_result.federation,
-        "thumbprint": auth_result.thumbprint,
+        **target,
     }
-    return Identity(**{**attributes, **target})
+    return Identity(
+        methods=auth_result.methods,
+        issued_us=auth_result.read_us or now_us,
+        expires_us=expires_us,
+        audit_ids=tuple(audit_ids),
+        federation=auth_result.federation,
+        thumbprint=auth_result.thumbprint,
+        **attributes,
+    )
 
 
 async def _application_credential_scope(
-    db: Connection, credential: Row, scope: Scope
-) -> dict[str, Any]:
+    db: Connection, credential: ApplicationCredentialRow, scope: Scope
+) -> _ScopeAttributes:
     """Return the project and roles for an application credential's token, as Identity attributes.
 
     The roles are those of the credential that its user still has on the project.
@@ -83,10 +107,8 @@ async def _application_credential_scope(
     project = await _get_enabled_project(db, Scope("project", EntityRef(id=project_id)))
     user_roles = await grants.effective_roles(db, credential["user_id"], "project", project_id)
     link = application_credential_role
-    link_rows = await rows.fetch_all(
-        db, sa.select(link.c.role_id).where(link.c.credential_id == credential["id"])
-    )
-    role_ids = {row["role_id"] for row in link_rows}
+    statement = sa.select(link.c.role_id).where(link.c.credential_id == credential["id"])
+    role_ids = set(await rows.fetch_values(db, statement))
     names = tuple(role["name"] for role in user_roles if role["id"] in role_ids)
     if not names:
         raise unauthorized()
@@ -98,7 +120,7 @@ async def _application_credential_scope(
     }
 
 
-async def _trust_scope(db: Connection, trust_row: Row) -> dict[str, Any]:
+async def _trust_scope(db: Connection, trust_row: TrustRow) -> _ScopeAttributes:
     """Return a trust's project, if any, and its roles.
 
     The trustor must still have all of the roles.
@@ -107,7 +129,7 @@ async def _trust_scope(db: Connection, trust_row: Row) -> dict[str, Any]:
     domain = await rows.by_id(db, domains.TABLE, trustor["domain_id"]) if trustor else None
     if trustor is None or domain is None or not (trustor["enabled"] and domain["enabled"]):
         raise forbidden("The trustor is disabled.")
-    target: dict[str, Any] = {"trust_id": trust_row["id"], "trustor_id": trustor["id"]}
+    target: _ScopeAttributes = {"trust_id": trust_row["id"], "trustor_id": trustor["id"]}
     if trust_row["impersonation"]:
         target["user_id"] = trustor["id"]
         target["user_name"] = trustor["name"]
@@ -119,10 +141,8 @@ async def _trust_scope(db: Connection, trust_row: Row) -> dict[str, Any]:
     )
     trustor_roles = await grants.effective_roles(db, trustor["id"], "project", project["id"])
     link = trust_role
-    link_rows = await rows.fetch_all(
-        db, sa.select(link.c.role_id).where(link.c.trust_id == trust_row["id"])
-    )
-    role_ids = {row["role_id"] for row in link_rows}
+    statement = sa.select(link.c.role_id).where(link.c.trust_id == trust_row["id"])
+    role_ids = set(await rows.fetch_values(db, statement))
     if not role_ids.issubset({role["id"] for role in trustor_roles}):
         raise forbidden("The trustor no longer has the roles of the trust.")
     delegated_roles = await grants.with_implied(
@@ -132,7 +152,7 @@ async def _trust_scope(db: Connection, trust_row: Row) -> dict[str, Any]:
     return {**target, **_project_attributes(project), "roles": names}
 
 
-def _project_attributes(project: Row) -> dict[str, Any]:
+def _project_attributes(project: ProjectRow) -> _ScopeAttributes:
     return {
         "project_id": project["id"],
         "project_name": project["name"],
@@ -140,7 +160,9 @@ def _project_attributes(project: Row) -> dict[str, Any]:
     }
 
 
-async def _requested_scope(db: Connection, auth_result: AuthResult, scope: Scope) -> dict[str, Any]:
+async def _requested_scope(
+    db: Connection, auth_result: AuthResult, scope: Scope
+) -> _ScopeAttributes:
     """Return the scope and roles as Identity attributes."""
     if scope.kind == "":
         return await _default_scope(db, auth_result)
@@ -162,7 +184,7 @@ async def _requested_scope(db: Connection, auth_result: AuthResult, scope: Scope
     return {}
 
 
-async def _default_scope(db: Connection, auth_result: AuthResult) -> dict[str, Any]:
+async def _default_scope(db: Connection, auth_result: AuthResult) -> _ScopeAttributes:
     """Return the user's default project and roles on it, as Identity attributes.
 
     Return {} if the project or its domain is missing or disabled, or if the user has no role on the
@@ -201,7 +223,7 @@ async def _require_role_names(
     return tuple(role["name"] for role in role_rows)
 
 
-async def _get_enabled_domain(db: Connection, domain_id: str, name: str) -> Row:
+async def _get_enabled_domain(db: Connection, domain_id: str, name: str) -> ProjectRow:
     if domain_id:
         row = await rows.by_id(db, domains.TABLE, domain_id)
     else:
@@ -211,7 +233,7 @@ async def _get_enabled_domain(db: Connection, domain_id: str, name: str) -> Row:
     return row
 
 
-async def _get_enabled_project(db: Connection, scope: Scope) -> Row:
+async def _get_enabled_project(db: Connection, scope: Scope) -> ProjectRow:
     name = scope.name
     if name.id:
         row = await rows.by_id(db, projects.TABLE, name.id)
@@ -232,14 +254,14 @@ def encrypt_token(service: Service, identity: Identity) -> str:
     return encrypt_identity(key, service.env.random_bytes(NONCE_BYTES), identity)
 
 
-async def render(db: Connection, identity: Identity, *, with_catalog: bool) -> dict[str, Any]:
+async def render(db: Connection, identity: Identity, *, with_catalog: bool) -> JsonObject:
     """Return a token's response body, `{"token": …}`."""
     user = await users.get(db, identity.user_id)
     names = await _domain_names(
         db, user["domain_id"], identity.project_domain_id, identity.domain_id
     )
     password = await users.current_password(db, user["id"])
-    token: dict[str, Any] = {
+    token: JsonObject = {
         "methods": list(identity.methods),
         "user": {
             "id": user["id"],
@@ -278,14 +300,15 @@ async def render(db: Connection, identity: Identity, *, with_catalog: bool) -> d
     return {"token": token}
 
 
-async def _service_providers(db: Connection) -> list[Row]:
+async def _service_providers(db: Connection) -> list[JsonObject]:
     """Return the enabled federation service providers: other clouds that trust this one."""
-    table = service_provider
-    statement = sa.select(table.c.id, table.c.auth_url, table.c.sp_url)
-    return await rows.fetch_all(db, statement.where(table.c.enabled).order_by(table.c.id))
+    providers = await rows.filter_by(db, service_provider, enabled=True)
+    return [
+        {"id": row["id"], "auth_url": row["auth_url"], "sp_url": row["sp_url"]} for row in providers
+    ]
 
 
-async def _render_delegation(db: Connection, identity: Identity, token: dict[str, Any]) -> None:
+async def _render_delegation(db: Connection, identity: Identity, token: JsonObject) -> None:
     """Add the federation, application credential or trust details to a token body."""
     if identity.federation is not None:
         provider, protocol, groups = identity.federation
@@ -303,43 +326,48 @@ async def _render_delegation(db: Connection, identity: Identity, token: dict[str
                 "restricted": not row["unrestricted"],
             }
             if row["limited"]:
-                rules = await get_access_rules(db, row["id"])
-                token["application_credential"]["access_rules"] = rules
+                rules = await application_credentials.get_rules(db, row["id"])
+                token["application_credential"]["access_rules"] = [
+                    render_access_rule(rule) for rule in rules
+                ]
     if identity.trust_id:
-        row = await rows.by_id(db, trust, identity.trust_id)
-        if row is not None:
+        trust_row = await rows.by_id(db, trust, identity.trust_id)
+        if trust_row is not None:
             token["OS-TRUST:trust"] = {
-                "id": row["id"],
-                "trustor_user": {"id": row["trustor_user_id"]},
-                "trustee_user": {"id": row["trustee_user_id"]},
-                "impersonation": row["impersonation"],
+                "id": trust_row["id"],
+                "trustor_user": {"id": trust_row["trustor_user_id"]},
+                "trustee_user": {"id": trust_row["trustee_user_id"]},
+                "impersonation": trust_row["impersonation"],
             }
     if identity.thumbprint:
         token["oauth2_credential"] = {"x5t#S256": identity.thumbprint}
 
 
-async def get_access_rules(db: Connection, credential_id: str) -> list[Row]:
-    """Return the access rules of an application credential."""
-    rule_rows = await application_credentials.get_rules(db, credential_id)
-    return [{name: row[name] for name in ("id", "service", "method", "path")} for row in rule_rows]
+def render_access_rule(row: AccessRuleRow) -> JsonObject:
+    """Render an access rule as part of a token or an application credential."""
+    return {
+        "id": row["id"],
+        "service": row["service"],
+        "method": row["method"],
+        "path": row["path"],
+    }
 
 
 async def _domain_names(db: Connection, *ids: str) -> dict[str, str]:
     """Return domain names by ID, or raise a 404 Fault for a deleted domain."""
     table = domains.TABLE
-    domain_rows = await rows.fetch_all(
-        db, sa.select(table.c.id, table.c.name).where(table.c.id.in_(ids))
-    )
-    names = {row["id"]: row["name"] for row in domain_rows}
+    statement = sa.select(table.c.id, table.c.name).where(table.c.id.in_(ids))
+    names = dict(await rows.fetch_tuples(db, statement))
     for domain_id in ids:
         if domain_id and domain_id not in names:
             raise not_found("domain", domain_id)
     return names
 
 
-async def _render_roles(db: Connection, names: tuple[str, ...]) -> list[dict[str, Any]]:
+async def _render_roles(db: Connection, names: tuple[str, ...]) -> list[JsonObject]:
     table = roles.TABLE
     statement = sa.select(table.c.id, table.c.name).where(
         table.c.domain_id == "", table.c.name.in_(names)
     )
-    return await rows.fetch_all(db, statement.order_by(table.c.name))
+    pairs = await rows.fetch_tuples(db, statement.order_by(table.c.name))
+    return [{"id": role_id, "name": name} for role_id, name in pairs]

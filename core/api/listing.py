@@ -5,13 +5,33 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from urllib.parse import urlencode
 
+import sqlalchemy as sa
+
 from core.api.call import ApiRequest
-from core.api.query import R, page_of
+from core.api.query import Query, R, page_of
 from core.json_types import JsonObject
+from core.sql.database import Connection
+from core.sql.rows import filter_by
+from core.sql.table import Table
 
 PAGE_ROWS_MAX = 10_000
 
 Render = Callable[[ApiRequest, R], JsonObject]
+
+
+async def filter_by_query(
+    db: Connection, table: Table[R], query: Query, *column: str, **filters: object
+) -> list[R]:
+    """Return the rows that match the query's exact filters on each `column`, ordered by ID.
+
+    `filters` holds further column values, which override those in the query.
+    """
+    requested = {
+        name: query.flag(name) if isinstance(table.c[name].type, sa.Boolean) else value
+        for name, value in query.exact(*column).items()
+    }
+    values: dict[str, object] = {**requested, **filters}
+    return await filter_by(db, table, **values)
 
 
 def collection(

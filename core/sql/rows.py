@@ -180,12 +180,4 @@ async def delete(db: Connection, table: sa.Table, *conditions: Condition) -> int
     return int((await db.execute(sa.delete(table).where(*conditions))).rowcount)
 
 
-def split_extra(
-    attributes: Mapping[str, Any], columns: frozenset[str]
-) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Split attributes into those that have a column and the rest."""
-    column_values = {name: value for name, value in attributes.items() if name in columns}
-    return column_values, {name: value for name, value in attributes.items() if name not in columns}
-
-
 Row = dict[str, Any]  # Transitional: deleted once no package imports it.

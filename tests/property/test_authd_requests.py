@@ -10,9 +10,10 @@ from urllib.parse import quote, urlencode
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from msgspec import inspect
 
 from core.api.route import Route
-from core.api.schema import ObjectSchema
+from tests.support.body_types import fields_of
 from tests.support.identity_harness import ADMIN_PROJECT, IdentityHarness
 
 LEAVES = st.one_of(
@@ -50,12 +51,13 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdentityHarness]:
     harness.close()
 
 
-def bodies_for_schema(body_schema: Any) -> st.SearchStrategy[Any]:
-    """Return a strategy for bodies with a schema's attributes and arbitrary values."""
-    if not isinstance(body_schema, ObjectSchema):
+def bodies_for_type(body_type: inspect.Type) -> st.SearchStrategy[Any]:
+    """Return a strategy for bodies with a type's attributes and arbitrary values."""
+    fields = fields_of(body_type)
+    if not fields:
         return VALUES
-    attributes = {name: bodies_for_schema(check) for name, check in body_schema.attributes.items()}
-    required = {name: attributes.pop(name) for name in body_schema.required if name in attributes}
+    attributes = {field.name: bodies_for_type(field.type) for field in fields}
+    required = {field.name: attributes.pop(field.name) for field in fields if field.required}
     objects = st.fixed_dictionaries(required, optional=attributes)
     return st.one_of(objects, objects, VALUES)
 
@@ -77,7 +79,8 @@ def test_no_request_causes_internal_error(site: IdentityHarness, data: st.DataOb
     route = data.draw(st.sampled_from(routes))
     path = draw_path(data, route)
     query = urlencode(data.draw(st.dictionaries(NAMES, st.text(max_size=40), max_size=3)))
-    body = json.dumps(data.draw(bodies_for_schema(route.body))).encode() if route.body else None
+    bodies = bodies_for_type(inspect.type_info(route.body))
+    body = json.dumps(data.draw(bodies)).encode() if route.body else None
     reply = site.call(route.method, f"{path}?{query}", raw=body, token=site.token("system"))
     if reply.status == 401:  # The example revoked its own token.
         site._tokens.clear()

@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec import inspect
 
 from core.api.route import Route
-from core.api.schema import ObjectSchema
+from tests.support.body_types import fields_of
 from tests.support.identity_harness import ADMIN_PROJECT, IdentityHarness
 
 OVER_LONG = "x" * 5000
@@ -28,14 +29,11 @@ REQUIRED_ATTRIBUTES: dict[str, dict[str, Any]] = {
 
 
 def attributes_of(route: Route) -> list[tuple[str, str]]:
-    """Return (body key, attribute) pairs for a route's schema."""
-    if not isinstance(route.body, ObjectSchema):
-        return []
+    """Return (body key, attribute) pairs for a route's body type."""
     return [
-        (key, name)
-        for key, inner in route.body.attributes.items()
-        if isinstance(inner, ObjectSchema)
-        for name in inner.attributes
+        (outer.name, inner.name)
+        for outer in fields_of(inspect.type_info(route.body))
+        for inner in fields_of(outer.type)
     ]
 
 

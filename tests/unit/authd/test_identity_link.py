@@ -18,7 +18,6 @@ from core.auth.identity_wire import PrincipalName
 from core.auth.keyring import Keyring
 from core.auth.revocation import CREDENTIAL, USER
 from core.errors import Refused, Unavailable
-from core.sql.rows import Row
 from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentityHarness
 
 KEY = b"k" * 32
@@ -189,7 +188,7 @@ def test_project_domain_and_account_number_are_looked_up(fresh: IdentityHarness)
 def test_policy_principals_are_resolved_to_ids(fresh: IdentityHarness) -> None:
     """This covers projects, users by name or ID, and IAM roles."""
     user_id = get_user_id(fresh, fresh.token("demo"))
-    role: Row = {"kind": "role", "name": "backup", "path": "/nightly/", "tags": {}}
+    role = {"kind": "role", "name": "backup", "path": "/nightly/", "tags": {}}
 
     async def play() -> None:
         async with fresh.database.write() as db:
