@@ -6,27 +6,40 @@ All other callers get a 404.
 from __future__ import annotations
 
 import re
-
-import sqlalchemy as sa
+from typing import TypedDict, TypeVar
 
 from blockd.fault import resource_not_found
 from core.api.context import RequestContext
 from core.api.fault import Fault
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Table
 
 PROJECT_ID_PATTERN = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
 
-def policy_target(row: Row) -> dict[str, str]:
+class OwnedRow(TypedDict):
+    """The columns of every resource that belongs to a project."""
+
+    id: str
+    project_id: str
+
+
+Owned = TypeVar("Owned", bound=OwnedRow)
+
+
+def policy_target(row: OwnedRow) -> dict[str, str]:
     """Return a row's attributes for policy checks."""
-    return {"project_id": row["project_id"], "user_id": row.get("user_id") or ""}
+    return {"project_id": row["project_id"], "user_id": str(row.get("user_id") or "")}
 
 
 async def get_visible_row(
-    db: Connection, context: RequestContext, table: sa.Table, resource_id: str, resource_type: str
-) -> Row:
+    db: Connection,
+    context: RequestContext,
+    table: Table[Owned],
+    resource_id: str,
+    resource_type: str,
+) -> Owned:
     """Return a row that the caller may see.
 
     Raises:
@@ -40,15 +53,19 @@ async def get_visible_row(
 
 
 async def get_authorized_row(
-    db: Connection, context: RequestContext, table: sa.Table, resource_id: str, resource_type: str
-) -> Row:
+    db: Connection,
+    context: RequestContext,
+    table: Table[Owned],
+    resource_id: str,
+    resource_type: str,
+) -> Owned:
     """Return a visible row like `get_visible_row`, and enforce the route's policy rule on it."""
     row = await get_visible_row(db, context, table, resource_id, resource_type)
     context.allow(of=policy_target(row))
     return row
 
 
-def is_visible(context: RequestContext, row: Row) -> bool:
+def is_visible(context: RequestContext, row: OwnedRow) -> bool:
     """Return True if the caller is in the row's project or is an administrator."""
     return row["project_id"] == context.identity.project_id or context.is_allowed(
         "context_is_admin"

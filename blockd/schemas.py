@@ -1,112 +1,91 @@
-"""Schemas shared by Block Storage API request bodies. Pure.
-
-Like Cinder, they accept several spellings of a boolean, and numbers given as strings.
-"""
+"""Types shared by the request bodies of the Block Storage API. Pure."""
 
 from __future__ import annotations
 
-import re
-from typing import Any
+from typing import Annotated, TypedDict
 
-from core.api.fault import bad_request
-from core.api.schema import (
-    Check,
-    ObjectSchema,
-    any_object,
-    any_value,
-    invalid_field,
-    nullable,
-    text,
-)
+from core.api.fields import Flag, Name, ShortText
+from core.api.validation import closed, coerce, length, matches
 
-UUID = re.compile(r"[0-9a-fA-F]{8}-?([0-9a-fA-F]{4}-?){3}[0-9a-fA-F]{12}")
-TRUE = frozenset({True, "1", "true", "True", "TRUE", "on", "ON", "t", "T", "yes", "YES", "y"})
-FALSE = frozenset({False, "0", "false", "False", "FALSE", "off", "OFF", "f", "F", "no", "NO", "n"})
-METADATA_MAX = 128
-
-NAME = nullable(text(0, 255))
-DESCRIPTION = nullable(text(0, 255))
-FULL_NAME = text(1, 255, pattern=r"[\s\S]*\S[\s\S]*")
-LONG_TEXT = nullable(text(0, 4096))
+Metadata = Annotated[dict[Name, ShortText], length(0, 128)]
+Specs = dict[Annotated[str, length(1, 255), matches(r"[A-Za-z0-9 :_.-]+")], ShortText | None]
+RequiredText = Annotated[str, length(1, 255)]
+NULL_AS_EMPTY = coerce(lambda value: {} if value is None else value)  # For a TypedDict.
 
 
-def uuid(value: Any, where: str) -> None:
-    """Validate a UUID, with or without dashes."""
-    if not isinstance(value, str) or not UUID.fullmatch(value):
-        raise invalid_field(where, value, "is not a 'uuid'")
+@closed
+class Naming(TypedDict, total=False):
+    """The name and description of a resource."""
+
+    name: ShortText | None
+    description: ShortText | None
 
 
-def flag(value: Any, where: str) -> None:
-    """Validate a boolean, or a string or integer that is listed in `TRUE` or `FALSE`."""
-    if isinstance(value, (bool, int, str)) and (value in TRUE or value in FALSE):
-        return
-    raise invalid_field(where, value, "is not a boolean")
+@closed
+class LegacyNaming(Naming, total=False):
+    """The name and description, which API v1 prefixed with `display_`."""
+
+    display_name: ShortText | None
+    display_description: ShortText | None
 
 
-def as_bool(value: Any) -> bool:
-    """Convert a validated flag to a bool. A missing value is False."""
-    return value in TRUE
+@closed
+class CommonFields(LegacyNaming, total=False):
+    """The attributes that volumes and snapshots share."""
+
+    metadata: Metadata | None
 
 
-def integer(minimum: int, maximum: int) -> Check:
-    """Return a validator for an integer in a range, also accepted as a string."""
+class VolumeFields(CommonFields, total=False):
+    """The attributes of a new volume."""
 
-    def check(value: Any, where: str) -> None:
-        parse_integer(value, where, minimum, maximum)
-
-    return check
-
-
-def parse_integer(value: Any, where: str, minimum: int, maximum: int) -> int:
-    """Parse an integer or numeric string and check that it is within the range.
-
-    Raises:
-        Fault: 400 if the value is not an integer or is out of range.
-    """
-    if isinstance(value, str) and re.fullmatch(r"-?[0-9]{1,18}", value):
-        value = int(value)
-    if isinstance(value, bool) or not isinstance(value, int):
-        raise invalid_field(where, value, "is not an integer")
-    if not minimum <= value <= maximum:
-        raise invalid_field(where, value, f"is not between {minimum} and {maximum}")
-    return value
+    size: object  # Validated once the source is known.
+    volume_type: ShortText | None
+    availability_zone: ShortText | None
+    snapshot_id: ShortText | None
+    source_volid: ShortText | None
+    consistencygroup_id: ShortText | None
+    imageRef: ShortText | None
+    image_id: ShortText | None
+    multiattach: Flag | None
+    group_id: ShortText | None
+    backup_id: ShortText | None
 
 
-def metadata(value: Any, where: str) -> None:
-    """Validate a metadata object, whose keys and values are short strings."""
-    any_object(value, where)
-    if len(value) > METADATA_MAX:
-        raise bad_request(f"'{where}' has more than {METADATA_MAX} items")
-    for key, item in value.items():
-        text(1, 255, pattern=r"[\s\S]*\S[\s\S]*")(key, f"{where} key")
-        text(0, 255)(item, f"{where}.{key[:80]}")
+@closed
+class MetadataBody(TypedDict):
+    """A request that sets several metadata items."""
+
+    metadata: Metadata
 
 
-def specs(value: Any, where: str) -> None:
-    """Validate extra specs.
+@closed
+class ResetStatus(TypedDict):
+    """The arguments of an action that resets a status."""
 
-    Keys consist of letters, digits, spaces and `:_.-`. Values are strings or null.
-    """
-    any_object(value, where)
-    for key, item in value.items():
-        text(1, 255, pattern=r"[A-Za-z0-9 :_.-]+")(key, f"{where} key")
-        nullable(text(0, 255))(item, f"{where}.{key[:80]}")
+    status: RequiredText
 
 
 def stripped(value: str | None) -> str | None:
-    """Strip surrounding whitespace from a string, or return None for a non-string."""
-    return value.strip() if isinstance(value, str) else None
+    """Strip surrounding whitespace from a string, or return None for None."""
+    return None if value is None else value.strip()
 
 
-def single_key_body(name: str, inner: Check) -> ObjectSchema:
-    """Return the schema of a body that has exactly one key."""
-    return ObjectSchema({name: inner}, [name], more=False)
+def naming_changes(body: Naming) -> Naming:
+    """Return the name and description that a request sets, without surrounding whitespace."""
+    changes: Naming = {}
+    if "name" in body:
+        changes["name"] = stripped(body["name"])
+    if "description" in body:
+        changes["description"] = stripped(body["description"])
+    return changes
 
 
-# The connector describes where a volume will be attached. Hosts may add arbitrary keys.
-CONNECTOR = ObjectSchema({"host": nullable(text(0, 255)), "mountpoint": nullable(text(0, 255))})
-
-
-def ignored_body(value: Any, where: str) -> None:
-    """Accept any body for an action without arguments, usually null or `{}`."""
-    any_value(value, where)
+def legacy_naming_changes(body: LegacyNaming) -> Naming:
+    """Return the result of `naming_changes`, with the `display_` keys as fallbacks."""
+    fallbacks: Naming = {}
+    if "display_name" in body:
+        fallbacks["name"] = body["display_name"]
+    if "display_description" in body:
+        fallbacks["description"] = body["display_description"]
+    return {**naming_changes(fallbacks), **naming_changes(body)}

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 import msgspec
 
@@ -23,14 +22,18 @@ from blockd.access import caller_project_id, get_authorized_row, is_visible, pol
 from blockd.db import attachments, job_queue, references, snapshots, volume_types, volumes
 from blockd.operations import create_volume, delete_volume, export_placement, reimage
 from blockd.operations.filesystems import Filesystem
+from blockd.schemas import CommonFields, VolumeFields
 from blockd.service import Service
 from blockd.states import IDLE_STATUSES, SnapshotEvent, VolumeEvent
+from blockd.tables.attachment import Connector
+from blockd.tables.snapshot import SnapshotRow
+from blockd.tables.volume import VolumeRow
 from core.api.context import RequestContext
 from core.api.fault import faults_as_errors
 from core.errors import Refused
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from imaged.image_api import Location
 
 log = logging.getLogger("ringstack.block")
@@ -109,7 +112,7 @@ class VolumeAPI:
             NotFound: The source or type does not exist.
         """
         block_context = self._context_for_rule(context, "volume:create")
-        body = {
+        body: VolumeFields = {
             "name": request.name,
             "size": request.size_gb,
             "imageRef": request.image_id,
@@ -192,9 +195,9 @@ class VolumeAPI:
             row = await attachments.reserve(
                 db, self._service, volume, instance_id=server_id, allow_creating=True
             )
-        return str(row["id"])
+        return row["id"]
 
-    async def open_export(self, attachment_id: str, host: str, device: str) -> dict[str, Any]:
+    async def open_export(self, attachment_id: str, host: str, device: str) -> attachments.Export:
         """Export the volume to a host as `device`, such as `vdb`.
 
         Call this outside any transaction, and pass the result to `attachment_connected`.
@@ -210,8 +213,8 @@ class VolumeAPI:
             return await attachments.connect(self._service, volume, row, _connector(host, device))
 
     async def attachment_connected(
-        self, db: Connection, attachment_id: str, host: str, device: str, export: dict[str, Any]
-    ) -> dict[str, Any]:
+        self, db: Connection, attachment_id: str, host: str, device: str, export: attachments.Export
+    ) -> JsonObject:
         """Record the result of `open_export` and return the host's connection info.
 
         Raises:
@@ -264,7 +267,7 @@ class VolumeAPI:
         """
         with faults_as_errors():
             row = await attachments.get(db, attachment_id)
-            return str((await attachments.replace(db, self._service, row))["id"])
+            return (await attachments.replace(db, self._service, row))["id"]
 
     async def attachment_delete(self, db: Connection, attachment_id: str) -> None:
         """Delete an attachment whose export is closed. Do nothing if it is gone."""
@@ -301,7 +304,7 @@ class VolumeAPI:
         block_context = self._context_for_rule(context, "volume:create_snapshot")
         with faults_as_errors():
             volume = await _get_authorized_volume(db, block_context, volume_id)
-            body = {"name": name}
+            body: CommonFields = {"name": name}
             delay_s = DEFERRED_DELAY_S if deferred else 0
             row = await snapshots.create(
                 db, self._service, block_context, volume, body, delay_s=delay_s
@@ -382,11 +385,13 @@ class VolumeAPI:
         await reimage.cancel(db, self._service, context, contents_id)
 
 
-async def _get_authorized_volume(db: Connection, context: RequestContext, volume_id: str) -> Row:
+async def _get_authorized_volume(
+    db: Connection, context: RequestContext, volume_id: str
+) -> VolumeRow:
     return await get_authorized_row(db, context, volumes.TABLE, volume_id, "Volume")
 
 
-async def _to_volume(db: Connection, row: Row) -> Volume:
+async def _to_volume(db: Connection, row: VolumeRow) -> Volume:
     type_row = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
     return Volume(
         id=row["id"],
@@ -402,11 +407,11 @@ async def _to_volume(db: Connection, row: Row) -> Volume:
     )
 
 
-def _to_snapshot(row: Row, parent: Row) -> Snapshot:
+def _to_snapshot(row: SnapshotRow, parent: VolumeRow) -> Snapshot:
     location = Location(row["engine_id"], row["engine_snapshot_id"])
     image_properties = parent["image_metadata"] or {}
     return Snapshot(row["id"], row["status"], row["size"], location, image_properties)
 
 
-def _connector(host: str, device: str) -> Row:
+def _connector(host: str, device: str) -> Connector:
     return {"host": host, "mountpoint": f"/dev/{device.removeprefix('/dev/')}"}

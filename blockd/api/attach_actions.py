@@ -6,39 +6,58 @@ rows and exports as the attachments API.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Literal, Required, TypedDict
 
 from blockd.access import get_authorized_row
 from blockd.db import attachments, job_queue, volumes
 from blockd.operations import export_placement
-from blockd.schemas import CONNECTOR, ignored_body
+from blockd.schemas import NULL_AS_EMPTY, RequiredText
 from blockd.service import Service
 from blockd.states import VolumeEvent
+from blockd.tables.attachment import AttachmentRow, Connector
+from blockd.tables.volume import VolumeRow
 from core.api.action import Action
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
-from core.api.schema import ObjectSchema, choice, nullable, text
+from core.api.fields import ShortText
+from core.api.validation import closed
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 RULE = "volume_extension:volume_actions"
-SHORT_TEXT = nullable(text(0, 255))
-ATTACH = ObjectSchema(
-    {
-        "instance_uuid": SHORT_TEXT,
-        "mountpoint": text(1, 255),
-        "host_name": SHORT_TEXT,
-        "mode": nullable(choice("rw", "ro")),
-    },
-    ["mountpoint"],
-    more=False,
-)
-DETACH = nullable(ObjectSchema({"attachment_id": SHORT_TEXT}))
-CONNECTION = ObjectSchema({"connector": CONNECTOR}, ["connector"])
-FORCE_DETACH = ObjectSchema(
-    {"attachment_id": SHORT_TEXT, "connector": nullable(CONNECTOR)}, [], more=False
-)
+
+
+@closed
+class Attach(TypedDict, total=False):
+    """The arguments of `os-attach`."""
+
+    mountpoint: Required[RequiredText]
+    instance_uuid: ShortText | None
+    host_name: ShortText | None
+    mode: Literal["rw", "ro"] | None
+
+
+class Detach(TypedDict, total=False):
+    """The arguments of `os-detach`."""
+
+    attachment_id: ShortText | None
+
+
+@closed
+class ForceDetach(Detach, total=False):
+    """The arguments of `os-force_detach`."""
+
+    connector: Connector | None
+
+
+class Connect(TypedDict):
+    """The arguments of `os-initialize_connection` and `os-terminate_connection`."""
+
+    connector: Connector
+
+
+NullableDetach = Annotated[Detach, NULL_AS_EMPTY]
 
 
 class AttachActions:
@@ -51,38 +70,36 @@ class AttachActions:
     def actions(self) -> list[Action]:
         admin = "volume_extension:volume_admin_actions"
         return [
-            Action("os-reserve", f"{RULE}:reserve", self.reserve, 202, ignored_body),
-            Action("os-unreserve", f"{RULE}:unreserve", self.unreserve, 202, ignored_body),
+            Action("os-reserve", f"{RULE}:reserve", self.reserve, 202),
+            Action("os-unreserve", f"{RULE}:unreserve", self.unreserve, 202),
             Action("os-begin_detaching", f"{RULE}:begin_detaching", self.begin_detaching, 202),
             Action("os-roll_detaching", f"{RULE}:roll_detaching", self.roll_detaching, 202),
-            Action("os-attach", f"{RULE}:attach", self.attach, 202, ATTACH),
-            Action("os-detach", f"{RULE}:detach", self.detach, 202, DETACH),
-            Action(
-                "os-force_detach", f"{admin}:force_detach", self.force_detach, 202, FORCE_DETACH
-            ),
+            Action("os-attach", f"{RULE}:attach", self.attach, 202, Attach),
+            Action("os-detach", f"{RULE}:detach", self.detach, 202, NullableDetach),
+            Action("os-force_detach", f"{admin}:force_detach", self.force_detach, 202, ForceDetach),
             Action(
                 "os-initialize_connection",
                 f"{RULE}:initialize_connection",
                 self.initialize,
                 200,
-                CONNECTION,
+                Connect,
             ),
             Action(
                 "os-terminate_connection",
                 f"{RULE}:terminate_connection",
                 self.terminate,
                 202,
-                CONNECTION,
+                Connect,
             ),
         ]
 
-    async def _row(self, db: Connection, call: ApiRequest) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> VolumeRow:
         return await get_authorized_row(
             db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
         )
 
     async def _begin_client_step(
-        self, db: Connection, call: ApiRequest, row: Row, event: VolumeEvent
+        self, db: Connection, call: ApiRequest, row: VolumeRow, event: VolumeEvent
     ) -> None:
         """Set a transitional volume status that lasts until the client's next request.
 
@@ -137,7 +154,7 @@ class AttachActions:
 
     async def attach(self, call: ApiRequest) -> None:
         """Mark a volume as attached to an instance or a host."""
-        body = call.body["os-attach"]
+        body = call.body_as(Attach)
         instance, host = body.get("instance_uuid"), body.get("host_name")
         if not instance and not host:
             raise bad_request("Invalid request to attach volume to an invalid target")
@@ -166,14 +183,14 @@ class AttachActions:
                 mode=mode,
             )
 
-    async def _create_attachment(self, db: Connection, row: Row) -> Row:
+    async def _create_attachment(self, db: Connection, row: VolumeRow) -> AttachmentRow:
         attachment = attachments.new_row(self._service, row, status="attaching")
         await rows.insert(db, attachments.TABLE, attachment)
         return attachment
 
     async def detach(self, call: ApiRequest) -> None:
         """Detach a volume and close its export."""
-        body = call.body["os-detach"] or {}
+        body = call.body_as(NullableDetach)
         async with self._database.read() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "in-use", "detaching")
@@ -184,7 +201,7 @@ class AttachActions:
             )
         await self._remove_attachment(row, attachment)
 
-    async def _remove_attachment(self, row: Row, attachment: Row | None) -> None:
+    async def _remove_attachment(self, row: VolumeRow, attachment: AttachmentRow | None) -> None:
         if attachment is not None:
             await export_placement.close_export(self._service, attachment)
         async with self._database.write() as db:
@@ -198,7 +215,7 @@ class AttachActions:
 
         The export is closed, and its writer is fenced by the next attachment.
         """
-        body = call.body["os-force_detach"]
+        body = call.body_as(ForceDetach)
         async with self._database.read() as db:
             row = await self._row(db, call)
             attachment_rows = await volumes.get_attachments(db, row["id"])
@@ -208,9 +225,9 @@ class AttachActions:
             await attachments.check_not_used_by_server(db, self._service, call, attachment)
         await self._remove_attachment(row, attachment)
 
-    async def initialize(self, call: ApiRequest) -> dict[str, Any]:
+    async def initialize(self, call: ApiRequest) -> JsonObject:
         """Export a volume and return its connection information."""
-        connector = call.body["os-initialize_connection"]["connector"]
+        connector = call.body_as(Connect)["connector"]
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "available", "attaching", "reserved", "in-use", "detaching")
@@ -236,7 +253,7 @@ class AttachActions:
 
     async def terminate(self, call: ApiRequest) -> None:
         """Close the exports for the connector's host, or all of them if it names none."""
-        connector = call.body["os-terminate_connection"]["connector"]
+        connector = call.body_as(Connect)["connector"]
         async with self._database.read() as db:
             row = await self._row(db, call)
             attachment_rows = await volumes.get_attachments(db, row["id"])

@@ -2,44 +2,61 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-from typing import Any
+from typing import Annotated, Literal, Required, TypedDict
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
 from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import with_project_variants
 from blockd.db import attachments, volumes
 from blockd.operations import export_placement
-from blockd.schemas import CONNECTOR, ignored_body, single_key_body, uuid
 from blockd.service import Service
+from blockd.tables.attachment import AttachmentRow, Connector
+from blockd.tables.volume import VolumeRow
 from blockd.times import format_optional_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
+from core.api.fields import NOT_EMPTY, Uuid
 from core.api.route import Route
-from core.api.schema import ObjectSchema, choice, nullable
+from core.api.validation import closed, since
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 TABLE = attachments.TABLE
 SINCE = (3, 27)
-CREATE = single_key_body(
-    "attachment",
-    ObjectSchema(
-        {
-            "volume_uuid": uuid,
-            "instance_uuid": nullable(uuid),
-            "connector": nullable(CONNECTOR),
-            "mode": choice("rw", "ro"),
-        },
-        ["volume_uuid"],
-        more=False,
-    ),
-)
-UPDATE = single_key_body(
-    "attachment",
-    ObjectSchema({"connector": replace(CONNECTOR, min_properties=1)}, ["connector"], more=False),
-)
+
+
+@closed
+class NewAttachment(TypedDict, total=False):
+    """The attributes of a new attachment."""
+
+    volume_uuid: Required[Uuid]
+    instance_uuid: Uuid | None
+    connector: Connector | None
+    mode: Annotated[Literal["rw", "ro"], since((3, 54))]
+
+
+@closed
+class CreateBody(TypedDict):
+    """A request that creates an attachment."""
+
+    attachment: NewAttachment
+
+
+@closed
+class AttachmentChanges(TypedDict):
+    """The attribute that connects an attachment."""
+
+    connector: Annotated[Connector, NOT_EMPTY]
+
+
+@closed
+class UpdateBody(TypedDict):
+    """A request that updates an attachment."""
+
+    attachment: AttachmentChanges
+
+
 FILTERS = {
     "volume_id": "volume_id",
     "status": "status",
@@ -49,7 +66,7 @@ FILTERS = {
 LISTING = Listing(TABLE, FILTERS, {"id": "id", "created_at": "created_us", "status": "status"})
 
 
-def render_summary(row: Row) -> dict[str, Any]:
+def render_summary(row: AttachmentRow) -> JsonObject:
     """Render an attachment for a summary listing."""
     return {
         "id": row["id"],
@@ -59,7 +76,7 @@ def render_summary(row: Row) -> dict[str, Any]:
     }
 
 
-def render(row: Row) -> dict[str, Any]:
+def render(row: AttachmentRow) -> JsonObject:
     """Render an attachment with its connection information, as Nova expects."""
     return {
         **render_summary(row),
@@ -70,7 +87,7 @@ def render(row: Row) -> dict[str, Any]:
     }
 
 
-def redact_connection(call: ApiRequest, row: Row) -> Row:
+def redact_connection(call: ApiRequest, row: AttachmentRow) -> AttachmentRow:
     """Return the attachment, without its connection unless the caller may see it.
 
     The connection information grants write access to the volume. The caller that opens the
@@ -99,31 +116,39 @@ class Attachments:
         collection_path, item_path = "/attachments", "/attachments/{attachment_id}"
         rule, get_rule = "volume:attachment", "volume:get"
         complete_action = Action(
-            "os-complete", f"{rule}_complete", self.complete, 204, ignored_body, since=(3, 44)
+            "os-complete", f"{rule}_complete", self.complete, 204, since=(3, 44)
         )
         return with_project_variants(
             [
                 Route("GET", collection_path, get_rule, self.list, since=SINCE),
                 Route("GET", f"{collection_path}/detail", get_rule, self.detail, since=SINCE),
                 Route(
-                    "POST", collection_path, f"{rule}_create", self.create, 200, CREATE, since=SINCE
+                    "POST",
+                    collection_path,
+                    f"{rule}_create",
+                    self.create,
+                    200,
+                    CreateBody,
+                    since=SINCE,
                 ),
                 Route("GET", item_path, get_rule, self.show, since=SINCE),
-                Route("PUT", item_path, f"{rule}_update", self.update, 200, UPDATE, since=SINCE),
+                Route(
+                    "PUT", item_path, f"{rule}_update", self.update, 200, UpdateBody, since=SINCE
+                ),
                 Route("DELETE", item_path, f"{rule}_delete", self.delete, since=SINCE),
                 Actions("POST", f"{item_path}/action", [complete_action]).route,
             ]
         )
 
-    async def _row(self, db: Connection, call: ApiRequest) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> AttachmentRow:
         name = call.variables["attachment_id"]
         return await get_authorized_row(db, call, TABLE, name, "Volume attachment")
 
-    async def _page(self, db: Connection, call: ApiRequest) -> Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> Page[AttachmentRow]:
         call.allow(of={"project_id": call.identity.project_id})
         return await fetch_page(db, call, LISTING, *ownership_conditions(call, TABLE))
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List attachment summaries."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
@@ -131,25 +156,23 @@ class Attachments:
             call, "attachments", result_page, map(render_summary, result_page.rows), counts=False
         )
 
-    async def detail(self, call: ApiRequest) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> JsonObject:
         """List attachments with details."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
         views = [render(redact_connection(call, row)) for row in result_page.rows]
         return list_response(call, "attachments", result_page, views, counts=False)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show an attachment."""
         async with self._database.read() as db:
             row = await self._row(db, call)
         return {"attachment": render(redact_connection(call, row))}
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Reserve a volume, and export it immediately if a connector is given."""
-        attributes = call.part("attachment")
+        attributes = call.body_as(CreateBody)["attachment"]
         call.allow(of={"project_id": caller_project_id(call)})
-        if "mode" in attributes and call.microversion < (3, 54):
-            raise bad_request("Additional properties are not allowed ('mode' was unexpected)")
         async with self._database.write() as db:
             volume = await get_visible_row(
                 db, call, volumes.TABLE, attributes["volume_uuid"], "Volume"
@@ -165,11 +188,13 @@ class Attachments:
                 instance_id=attributes.get("instance_uuid"),
             )
             await attachments.schedule_expiry(db, self._service, call, row)
-        if attributes.get("connector"):
-            row = await self._connect(volume, row, attributes["connector"], newly_created=True)
+        if connector := attributes.get("connector"):
+            row = await self._connect(volume, row, connector, newly_created=True)
         return {"attachment": render(row)}
 
-    async def _connect(self, volume: Row, row: Row, connector: Row, *, newly_created: bool) -> Row:
+    async def _connect(
+        self, volume: VolumeRow, row: AttachmentRow, connector: Connector, *, newly_created: bool
+    ) -> AttachmentRow:
         try:
             export = await attachments.connect(self._service, volume, row, connector)
             async with self._database.write() as db:
@@ -180,9 +205,9 @@ class Attachments:
                 await attachments.abandon_attachment(self._service, row)
             raise
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Set an attachment's connector and return its connection information."""
-        connector = call.part("attachment")["connector"]
+        connector = call.body_as(UpdateBody)["attachment"]["connector"]
         async with self._database.read() as db:
             row = await self._row(db, call)
             volume = await volumes.get(db, row["volume_id"])
@@ -203,7 +228,7 @@ class Attachments:
             await attachments.check_not_used_by_server(db, self._service, call, row)
             await attachments.complete(db, self._service, row)
 
-    async def delete(self, call: ApiRequest) -> dict[str, Any]:
+    async def delete(self, call: ApiRequest) -> JsonObject:
         """Close an attachment's export and delete it.
 
         The volume becomes available when no attachment remains.
@@ -218,7 +243,7 @@ class Attachments:
             remaining = await volumes.get_attachments(db, row["volume_id"])
         return {"attachments": [render_summary(other) for other in remaining]}
 
-    async def _check_caller(self, call: ApiRequest, row: Row) -> None:
+    async def _check_caller(self, call: ApiRequest, row: AttachmentRow) -> None:
         """Reject user deletion of an attachment that an instance uses (CVE-2023-2088).
 
         Such a volume must be detached through the compute service.

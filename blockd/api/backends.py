@@ -5,41 +5,42 @@ The only backend is the object store, which has one pool in one availability zon
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TypedDict
 
 import sqlalchemy as sa
 
-from blockd.api.listing import parse_boolean
+from blockd.api.listing import parse_query_boolean
 from blockd.api.paths import with_project_variants
 from blockd.db import snapshots, volume_types, volumes
 from blockd.fault import resource_not_found
-from blockd.schemas import ignored_body
 from blockd.service import BACKEND, ZONE, Service
 from blockd.tables import service as service_tables
+from blockd.tables.service import ServiceRow
 from blockd.times import format_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
+from core.api.fields import ShortText
 from core.api.route import OWN, Route
-from core.api.schema import ObjectSchema, nullable, text
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = service_tables.service
-SHORT_TEXT = nullable(text(0, 255))
-SERVICE_BODY = ObjectSchema(
-    {
-        "host": SHORT_TEXT,
-        "cluster": SHORT_TEXT,
-        "binary": SHORT_TEXT,
-        "service": SHORT_TEXT,
-        "disabled_reason": SHORT_TEXT,
-    }
-)
 RULE = "volume_extension:services"
 # The object store tracks capacity, so the pool reports its capacity as "unknown", as Cinder pools
 # can.
 VERSION = "1.0"
+
+
+class ServiceBody(TypedDict, total=False):
+    """A request that changes the state of a service."""
+
+    host: ShortText | None
+    cluster: ShortText | None
+    binary: ShortText | None
+    service: ShortText | None
+    disabled_reason: ShortText | None
 
 
 def binaries(service: Service) -> list[tuple[str, str]]:
@@ -65,7 +66,7 @@ class Services:
         base_path = "/os-services"
         update = f"{RULE}:update"
         changes = [
-            Route("PUT", f"{base_path}/{verb}", update, handler, 200, SERVICE_BODY)
+            Route("PUT", f"{base_path}/{verb}", update, handler, 200, ServiceBody)
             for verb, handler in (
                 ("enable", self.enable),
                 ("disable", self.disable),
@@ -82,16 +83,16 @@ class Services:
                     "volume:freeze_host",
                     self.freeze,
                     200,
-                    SERVICE_BODY,
+                    ServiceBody,
                 ),
-                Route("PUT", f"{base_path}/thaw", "volume:thaw_host", self.thaw, 200, SERVICE_BODY),
+                Route("PUT", f"{base_path}/thaw", "volume:thaw_host", self.thaw, 200, ServiceBody),
                 Route(
                     "PUT",
                     f"{base_path}/failover_host",
                     "volume:failover_host",
                     self.failover,
                     202,
-                    SERVICE_BODY,
+                    ServiceBody,
                 ),
                 Route(
                     "PUT",
@@ -99,18 +100,18 @@ class Services:
                     "volume:failover_host",
                     self.failover,
                     202,
-                    SERVICE_BODY,
+                    ServiceBody,
                 ),
-                Route("PUT", f"{base_path}/get-log", update, self.log_levels, 200, ignored_body),
-                Route("PUT", f"{base_path}/set-log", update, self.set_log, 202, ignored_body),
+                Route("PUT", f"{base_path}/get-log", update, self.log_levels, 200, JsonObject),
+                Route("PUT", f"{base_path}/set-log", update, self.set_log, 202, JsonObject),
             ]
         )
 
-    async def _get_service_row(self, db: Connection, host: str, binary: str) -> Row | None:
+    async def _get_service_row(self, db: Connection, host: str, binary: str) -> ServiceRow | None:
         conditions = (TABLE.c.host == host, TABLE.c.binary == binary)
         return await rows.fetch_one(db, sa.select(TABLE).where(*conditions))
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the services, optionally filtered by `host` and `binary`."""
         call.allow()
         host_filter, binary_filter = call.query.get("host"), call.query.get("binary")
@@ -124,25 +125,25 @@ class Services:
                 }:
                     continue
                 service_row = await self._get_service_row(db, host, binary)
-                service_bodies.append(self._format_service(call, binary, host, service_row or {}))
+                service_bodies.append(self._format_service(call, binary, host, service_row))
         return {"services": service_bodies}
 
     def _format_service(
-        self, call: ApiRequest, binary: str, host: str, service_row: Row
-    ) -> dict[str, Any]:
-        body: dict[str, Any] = {
+        self, call: ApiRequest, binary: str, host: str, row: ServiceRow | None
+    ) -> JsonObject:
+        body: JsonObject = {
             "binary": binary,
             "host": host,
             "zone": ZONE,
-            "status": "disabled" if service_row.get("disabled") else "enabled",
+            "status": "disabled" if row and row["disabled"] else "enabled",
             "state": "up",
             "updated_at": format_time(self._service.now_us()),
-            "disabled_reason": service_row.get("reason"),
+            "disabled_reason": row["reason"] if row else None,
         }
         if binary == "cinder-volume":
             body["replication_status"] = "disabled"
             body["active_backend_id"] = None
-            body["frozen"] = bool(service_row.get("frozen"))
+            body["frozen"] = bool(row and row["frozen"])
         if call.microversion >= (3, 7):
             body["cluster"] = None
         if call.microversion >= (3, 49) and binary == "cinder-volume":
@@ -155,8 +156,8 @@ class Services:
         Raises:
             Fault: 400 if either is missing, 404 if the service does not exist.
         """
-        binary = call.body.get("binary") or call.body.get("service")
-        host = call.body.get("host")
+        body = call.body_as(ServiceBody)
+        binary, host = body.get("binary") or body.get("service"), body.get("host")
         if not host:
             raise bad_request("Missing required element 'host' in request body.")
         if not binary:
@@ -165,29 +166,27 @@ class Services:
             raise resource_not_found("Service", f"{binary[:80]} on host {host[:80]}")
         return host, binary
 
-    async def _update_service(self, host: str, binary: str, **changes: Any) -> None:
+    async def _update_service(self, host: str, binary: str, changes: Partial[ServiceRow]) -> None:
         async with self._database.write() as db:
-            service_row = await self._get_service_row(db, host, binary)
-            row = {
+            row: ServiceRow = await self._get_service_row(db, host, binary) or {
                 "host": host,
                 "binary": binary,
                 "disabled": False,
                 "frozen": False,
                 "reason": None,
-                **(service_row or {}),
-                **changes,
-                "updated_us": self._service.now_us(),
+                "updated_us": 0,
             }
+            row = {**row, **changes, "updated_us": self._service.now_us()}
             await rows.delete(db, TABLE, TABLE.c.host == host, TABLE.c.binary == binary)
             await rows.insert(db, TABLE, row)
 
     async def _set_disabled(
         self, call: ApiRequest, *, disabled: bool, reason: str | None
-    ) -> dict[str, Any]:
+    ) -> JsonObject:
         call.allow()
         host, binary = self._parse_host_and_binary(call)
-        await self._update_service(host, binary, disabled=disabled, reason=reason)
-        body = {
+        await self._update_service(host, binary, {"disabled": disabled, "reason": reason})
+        body: JsonObject = {
             "host": host,
             "binary": binary,
             "service": binary,
@@ -198,29 +197,29 @@ class Services:
             body["disabled_reason"] = reason
         return body
 
-    async def enable(self, call: ApiRequest) -> dict[str, Any]:
+    async def enable(self, call: ApiRequest) -> JsonObject:
         """Enable a service."""
         return await self._set_disabled(call, disabled=False, reason=None)
 
-    async def disable(self, call: ApiRequest) -> dict[str, Any]:
+    async def disable(self, call: ApiRequest) -> JsonObject:
         """Disable a service."""
         return await self._set_disabled(call, disabled=True, reason=None)
 
-    async def disable_with_reason(self, call: ApiRequest) -> dict[str, Any]:
+    async def disable_with_reason(self, call: ApiRequest) -> JsonObject:
         """Disable a service and record the reason."""
-        reason = (call.body.get("disabled_reason") or "").strip()
+        reason = (call.body_as(ServiceBody).get("disabled_reason") or "").strip()
         if not reason:
             raise bad_request("Missing required element 'disabled_reason' in request body.")
         return await self._set_disabled(call, disabled=True, reason=reason)
 
     async def _freeze(self, call: ApiRequest, *, frozen: bool) -> ApiResponse:
         call.allow()
-        host = call.body.get("host") or ""
+        host = call.body_as(ServiceBody).get("host") or ""
         if host != self._service.host:
             raise bad_request(f"Host {host[:80]} could not be found.")
         reason = "frozen" if frozen else None
         await self._update_service(
-            host, "cinder-volume", frozen=frozen, disabled=frozen, reason=reason
+            host, "cinder-volume", {"frozen": frozen, "disabled": frozen, "reason": reason}
         )
         return ApiResponse(None, 200)
 
@@ -237,7 +236,7 @@ class Services:
         call.allow()
         raise Fault(501, "Volumes are replicated by the object store; there is no failover.")
 
-    async def log_levels(self, call: ApiRequest) -> dict[str, Any]:
+    async def log_levels(self, call: ApiRequest) -> JsonObject:
         """Return an empty list, because log levels cannot be changed at runtime."""
         call.allow()
         return {"log_levels": []}
@@ -264,7 +263,7 @@ class Hosts:
             ]
         )
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the hosts."""
         call.allow()
         now = format_time(self._service.now_us())
@@ -282,7 +281,7 @@ class Hosts:
             ]
         }
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Return the volume and snapshot usage of a host, in total and per project."""
         call.allow()
         host = call.variables["host_name"]
@@ -350,20 +349,20 @@ class Pools:
                     "workers:cleanup",
                     self.cleanup,
                     202,
-                    ignored_body,
+                    JsonObject,
                     since=(3, 24),
                 ),
             ]
         )
 
-    async def pools(self, call: ApiRequest) -> dict[str, Any]:
+    async def pools(self, call: ApiRequest) -> JsonObject:
         """List the single storage pool."""
         call.allow()
         name = call.query.get("name") if call.microversion >= (3, 28) else None
         if name not in {None, self._service.pool}:
             return {"pools": []}
-        detail = parse_boolean(call.query.get("detail") or "false", "detail")
-        body: dict[str, Any] = {"name": self._service.pool}
+        detail = parse_query_boolean(call.query.get("detail") or "false", "detail")
+        body: JsonObject = {"name": self._service.pool}
         if detail:
             body["capabilities"] = {
                 **volume_types.CAPABILITIES,
@@ -379,7 +378,7 @@ class Pools:
             }
         return {"pools": [body]}
 
-    async def capabilities(self, call: ApiRequest) -> dict[str, Any]:
+    async def capabilities(self, call: ApiRequest) -> JsonObject:
         """Return the backend capabilities, including the supported extra specs."""
         call.allow()
         host = call.variables["host_name"]
@@ -402,12 +401,12 @@ class Pools:
             },
         }
 
-    async def zones(self, call: ApiRequest) -> dict[str, Any]:
+    async def zones(self, call: ApiRequest) -> JsonObject:
         """List the single availability zone."""
         del call
         return {"availabilityZoneInfo": [{"zoneName": ZONE, "zoneState": {"available": True}}]}
 
-    async def clusters(self, call: ApiRequest) -> dict[str, Any]:
+    async def clusters(self, call: ApiRequest) -> JsonObject:
         """Return an empty list, because the service has no failover clusters."""
         call.allow()
         return {"clusters": []}
@@ -417,7 +416,7 @@ class Pools:
         call.allow()
         raise resource_not_found("Cluster", call.variables["name"][:80])
 
-    async def cleanup(self, call: ApiRequest) -> dict[str, Any]:
+    async def cleanup(self, call: ApiRequest) -> JsonObject:
         """Do nothing, because the jobs of a dead process are taken over automatically."""
         call.allow()
         return {"cleaning": [], "unavailable": []}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from typing import Any
+from typing import Annotated, Required, TypedDict
 
 import msgspec
 
@@ -15,67 +15,92 @@ from blockd.db import backups, disabled_services, job_queue, quotas, snapshots, 
 from blockd.operations import create_volume
 from blockd.operations.copy_volume import get_last_owner
 from blockd.schemas import (
-    DESCRIPTION,
-    NAME,
-    as_bool,
-    flag,
-    ignored_body,
-    metadata,
-    single_key_body,
+    Metadata,
+    Naming,
+    RequiredText,
+    ResetStatus,
+    VolumeFields,
+    naming_changes,
     stripped,
-    uuid,
 )
 from blockd.service import ZONE, Service
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
+from blockd.tables.backup import BackupRow
+from blockd.tables.snapshot import SnapshotRow
+from blockd.tables.volume import VolumeRow
 from blockd.times import format_optional_time, format_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
+from core.api.fields import Flag, ShortText, Uuid
 from core.api.route import Route
-from core.api.schema import ObjectSchema, nullable, text
+from core.api.validation import closed, length, matches, validate
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 TABLE = backups.TABLE
-CONTAINER = nullable(text(0, 100, pattern=r"[A-Za-z0-9._-]*"))
-CREATE = single_key_body(
-    "backup",
-    ObjectSchema(
-        {
-            "volume_id": uuid,
-            "container": CONTAINER,
-            "name": NAME,
-            "description": DESCRIPTION,
-            "incremental": nullable(flag),
-            "force": nullable(flag),
-            "snapshot_id": nullable(uuid),
-            "metadata": nullable(metadata),
-            "availability_zone": nullable(text(0, 255)),
-        },
-        ["volume_id"],
-        more=False,
-    ),
-)
-UPDATE = single_key_body(
-    "backup",
-    nullable(
-        ObjectSchema(
-            {"name": NAME, "description": DESCRIPTION, "metadata": nullable(metadata)}, more=False
-        )
-    ),
-)
-RESTORE = single_key_body(
-    "restore", nullable(ObjectSchema({"volume_id": nullable(uuid), "name": NAME}, more=False))
-)
-RECORD = single_key_body(
-    "backup-record",
-    ObjectSchema(
-        {"backup_service": text(1, 255), "backup_url": text(1, 4096)},
-        ["backup_service", "backup_url"],
-        more=False,
-    ),
-)
+
+
+@closed
+class BackupChanges(Naming, total=False):
+    """The attributes of a backup that can be updated."""
+
+    metadata: Metadata | None
+
+
+@closed
+class NewBackup(BackupChanges, total=False):
+    """The attributes of a new backup."""
+
+    volume_id: Required[Uuid]
+    container: Annotated[str, length(0, 100), matches(r"[A-Za-z0-9._-]*")] | None
+    incremental: Flag | None
+    force: Flag | None
+    snapshot_id: Uuid | None
+    availability_zone: ShortText | None
+
+
+@closed
+class CreateBody(TypedDict):
+    """A request that creates a backup."""
+
+    backup: NewBackup
+
+
+@closed
+class UpdateBody(TypedDict):
+    """A request that updates a backup."""
+
+    backup: BackupChanges | None
+
+
+@closed
+class RestoreTarget(TypedDict, total=False):
+    """The existing volume to restore to, or the name of a new volume."""
+
+    volume_id: Uuid | None
+    name: ShortText | None
+
+
+@closed
+class RestoreBody(TypedDict):
+    """A request that restores a backup."""
+
+    restore: RestoreTarget | None
+
+
+@closed
+class ExportedRecord(TypedDict):
+    """A backup record. `backup_url` is an encoded `Record`."""
+
+    backup_service: RequiredText
+    backup_url: Annotated[str, length(1, 4096)]
+
+
+ImportBody = TypedDict("ImportBody", {"backup-record": ExportedRecord})
+closed(ImportBody)
+
 LISTING = Listing(
     TABLE,
     {"name": "name", "status": "status", "volume_id": "volume_id"},
@@ -92,7 +117,6 @@ LISTING = Listing(
 # Clients expect a Python driver path.
 SERVICE = "cinder.backup.drivers.ringstack.RingstackBackupDriver"
 ADMIN = "volume_extension:backup_admin_actions"
-STATUS = ObjectSchema({"status": text(1, 255)}, ["status"], more=False)
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -112,9 +136,9 @@ class Record(msgspec.Struct, frozen=True):
     parent_id: str | None = None
 
 
-def format_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_summary(call: ApiRequest, row: BackupRow) -> JsonObject:
     """Format the backup summary used in lists and in create and update responses."""
-    body = {
+    body: JsonObject = {
         "id": row["id"],
         "name": row["name"],
         "links": links(call, "backups", row["id"]),
@@ -124,12 +148,12 @@ def format_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
     return body
 
 
-def format_backup(call: ApiRequest, row: Row, parents: set[str]) -> dict[str, Any]:
+def format_backup(call: ApiRequest, row: BackupRow, parents: set[str]) -> JsonObject:
     """Format a backup in detail.
 
     `parents` holds the IDs of the backups that have incremental backups depending on them.
     """
-    body: dict[str, Any] = {
+    body: JsonObject = {
         "id": row["id"],
         "name": row["name"],
         "description": row["description"],
@@ -171,29 +195,29 @@ class Backups:
     def routes(self) -> list[Route]:
         collection_path, item_path = "/backups", "/backups/{backup_id}"
         actions = [
-            Action("os-reset_status", f"{ADMIN}:reset_status", self.reset, 202, STATUS),
-            Action(
-                "os-force_delete", f"{ADMIN}:force_delete", self.force_delete, 202, ignored_body
-            ),
+            Action("os-reset_status", f"{ADMIN}:reset_status", self.reset, 202, ResetStatus),
+            Action("os-force_delete", f"{ADMIN}:force_delete", self.force_delete, 202),
         ]
         update = "backup:update"
         return with_project_variants(
             [
                 Route("GET", collection_path, "backup:get_all", self.list),
                 Route("GET", f"{collection_path}/detail", "backup:get_all", self.detail),
-                Route("POST", collection_path, "backup:create", self.create, 202, CREATE),
+                Route("POST", collection_path, "backup:create", self.create, 202, CreateBody),
                 Route(
                     "POST",
                     f"{collection_path}/import_record",
                     "backup:backup-import",
                     self.import_record,
                     201,
-                    RECORD,
+                    ImportBody,
                 ),
                 Route("GET", item_path, "backup:get", self.show),
-                Route("PUT", item_path, update, self.update, 200, UPDATE, since=(3, 9)),
+                Route("PUT", item_path, update, self.update, 200, UpdateBody, since=(3, 9)),
                 Route("DELETE", item_path, "backup:delete", self.delete, 202),
-                Route("POST", f"{item_path}/restore", "backup:restore", self.restore, 202, RESTORE),
+                Route(
+                    "POST", f"{item_path}/restore", "backup:restore", self.restore, 202, RestoreBody
+                ),
                 Route(
                     "GET", f"{item_path}/export_record", "backup:export-import", self.export_record
                 ),
@@ -201,14 +225,14 @@ class Backups:
             ]
         )
 
-    async def _row(self, db: Connection, call: ApiRequest) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> BackupRow:
         return await get_authorized_row(db, call, TABLE, call.variables["backup_id"], "Backup")
 
-    async def _page(self, db: Connection, call: ApiRequest) -> Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> Page[BackupRow]:
         call.allow(of={"project_id": call.identity.project_id})
         return await fetch_page(db, call, LISTING, *ownership_conditions(call, TABLE))
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List backups with their names and links."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
@@ -216,7 +240,7 @@ class Backups:
             call, "backups", result_page, [format_summary(call, row) for row in result_page.rows]
         )
 
-    async def detail(self, call: ApiRequest) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> JsonObject:
         """List backups in detail."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
@@ -228,16 +252,16 @@ class Backups:
             [format_backup(call, row, parents) for row in result_page.rows],
         )
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a backup."""
         async with self._database.read() as db:
             row = await self._row(db, call)
             parents = await backups.with_dependents(db, row["id"])
         return {"backup": format_backup(call, row, parents)}
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Start a backup of a volume or of one of its snapshots."""
-        body = call.part("backup")
+        body = call.body_as(CreateBody)["backup"]
         project_id = caller_project_id(call)
         call.allow(of={"project_id": project_id})
         async with self._database.write() as db:
@@ -266,35 +290,39 @@ class Backups:
                 deadline_s=backups.DEADLINE_S,
                 volume_id=volume["id"],
                 snapshot_id=body.get("snapshot_id"),
-                about={name: volume[name] for name in VolumeAttributes.__struct_fields__},
+                about={name: volume.get(name) for name in VolumeAttributes.__struct_fields__},
             )
         return {"backup": format_summary(call, row)}
 
-    def _check_volume(self, body: Row, volume: Row) -> None:
-        forced = as_bool(body.get("force", False))
+    def _check_volume(self, body: NewBackup, volume: VolumeRow) -> None:
+        forced = body.get("force", False)
         volumes.check_status(volume, "available", *(["in-use"] if forced else []))
 
     async def _snapshot(
-        self, db: Connection, call: ApiRequest, body: Row, volume: Row
-    ) -> Row | None:
-        if not body.get("snapshot_id"):
+        self, db: Connection, call: ApiRequest, body: NewBackup, volume: VolumeRow
+    ) -> SnapshotRow | None:
+        if not (snapshot_id := body.get("snapshot_id")):
             return None
-        row = await get_visible_row(db, call, snapshots.TABLE, body["snapshot_id"], "Snapshot")
+        row = await get_visible_row(db, call, snapshots.TABLE, snapshot_id, "Snapshot")
         if row["volume_id"] != volume["id"]:
             raise bad_request(f"Snapshot {row['id']} does not belong to volume {volume['id']}.")
         if row["status"] != "available":
             raise bad_request(f"Invalid snapshot: {row['id']} is {row['status']}.")
         return row
 
-    async def _parent(self, db: Connection, call: ApiRequest, body: Row, volume: Row) -> Row | None:
-        if not as_bool(body.get("incremental", False)):
+    async def _parent(
+        self, db: Connection, call: ApiRequest, body: NewBackup, volume: VolumeRow
+    ) -> BackupRow | None:
+        if not body.get("incremental", False):
             return None
         parent = await backups.get_latest(db, volume["id"], caller_project_id(call))
         if parent is None:
             raise bad_request("No backups available to do an incremental backup.")
         return parent
 
-    def _new_row(self, call: ApiRequest, body: Row, volume: Row, parent: Row | None) -> Row:
+    def _new_row(
+        self, call: ApiRequest, body: NewBackup, volume: VolumeRow, parent: BackupRow | None
+    ) -> BackupRow:
         backup_id, now_us = self._service.new_id(), self._service.now_us()
         container = body.get("container") or backups.DEFAULT_CONTAINER
         if parent is not None:
@@ -325,19 +353,16 @@ class Backups:
             "data_us": now_us,
         }
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update the name, description or metadata of a backup."""
-        body = call.body["backup"] or {}
+        body = call.body_as(UpdateBody)["backup"] or {}
         if not body:
             raise bad_request("Missing required argument in the request body.")
-        changes: Row = {
-            name: stripped(body[name]) for name in ("name", "description") if name in body
-        }
-        if body.get("metadata") is not None and call.microversion >= (3, 43):
-            changes["metadata"] = body["metadata"]
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await backups.update(db, self._service, row["id"], **changes)
+            await backups.update(db, self._service, row["id"], **naming_changes(body))
+            if (metadata := body.get("metadata")) is not None and call.microversion >= (3, 43):
+                await backups.update(db, self._service, row["id"], metadata=metadata)
             row = await backups.get(db, row["id"])
         return {"backup": format_summary(call, row)}
 
@@ -349,7 +374,7 @@ class Backups:
         return ApiResponse(None, 202)
 
     async def _begin_delete(
-        self, db: Connection, call: ApiRequest, row: Row, event: BackupEvent
+        self, db: Connection, call: ApiRequest, row: BackupRow, event: BackupEvent
     ) -> None:
         if await backups.with_dependents(db, row["id"]):
             raise bad_request("Incremental backups exist for this backup.")
@@ -366,7 +391,7 @@ class Backups:
 
     async def reset(self, call: ApiRequest) -> None:
         """Reset the status of a backup to `available` or `error`."""
-        status = call.body["os-reset_status"]["status"]
+        status = call.body_as(ResetStatus)["status"]
         if status not in {"available", "error"}:
             raise bad_request("Must specify a valid status: available or error")
         async with self._database.write() as db:
@@ -374,29 +399,33 @@ class Backups:
             await job_queue.cancel_queued(db, row["id"], "backup.delete")
             await backups.update(db, self._service, row["id"], status=status)
 
-    async def restore(self, call: ApiRequest) -> dict[str, Any]:
+    async def restore(self, call: ApiRequest) -> JsonObject:
         """Restore a backup to an existing volume or to a new volume."""
-        body = call.body["restore"] or {}
+        body = call.body_as(RestoreBody)["restore"] or {}
         owner = ""
-        if body.get("volume_id"):
+        if volume_id := body.get("volume_id"):
             async with self._database.read() as db:
                 volume = await self._get_restore_target(
-                    db, call, body["volume_id"], await self._row(db, call)
+                    db, call, volume_id, await self._row(db, call)
                 )
             owner = await get_last_owner(self._service.volumes, volume["engine_id"])
         async with self._database.write() as db:
             row = await self._row(db, call)
             if row["status"] != "available":
                 raise bad_request(f"Invalid backup: {row['id']} is {row['status']}.")
-            if body.get("volume_id"):
-                volume = await self._get_restore_target(db, call, body["volume_id"], row)
+            if volume_id := body.get("volume_id"):
+                volume = await self._get_restore_target(db, call, volume_id, row)
                 await backups.begin_restore(
                     db, self._service, call, row["id"], volume, fresh=False, owner=owner
                 )
             else:
                 call.allow("volume:create", of={"project_id": caller_project_id(call)})
                 name = body.get("name") or f"restore_backup_{row['id']}"
-                volume_spec = {"name": name, "backup_id": row["id"], "size": row["size"]}
+                volume_spec: VolumeFields = {
+                    "name": name,
+                    "backup_id": row["id"],
+                    "size": row["size"],
+                }
                 volume = await create_volume.begin(db, self._service, call, volume_spec)
         return {
             "restore": {
@@ -407,8 +436,8 @@ class Backups:
         }
 
     async def _get_restore_target(
-        self, db: Connection, call: ApiRequest, volume_id: str, row: Row
-    ) -> Row:
+        self, db: Connection, call: ApiRequest, volume_id: str, row: BackupRow
+    ) -> VolumeRow:
         volume = await get_visible_row(db, call, volumes.TABLE, volume_id, "Volume")
         call.allow(of=policy_target(volume))
         volumes.check_status(volume, "available")
@@ -419,7 +448,7 @@ class Backups:
             )
         return volume
 
-    async def export_record(self, call: ApiRequest) -> dict[str, Any]:
+    async def export_record(self, call: ApiRequest) -> JsonObject:
         """Export a backup record that another deployment can import."""
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -442,15 +471,15 @@ class Backups:
         url = base64.b64encode(msgspec.json.encode(record)).decode()
         return {"backup-record": {"backup_service": SERVICE, "backup_url": url}}
 
-    async def import_record(self, call: ApiRequest) -> dict[str, Any]:
+    async def import_record(self, call: ApiRequest) -> JsonObject:
         """Import an exported backup record."""
         project_id = caller_project_id(call)
         call.allow(of={"project_id": project_id})
-        body = call.part("backup-record")
+        body = call.body_as(ImportBody)["backup-record"]
         record = decode_record(body["backup_url"])
         if body["backup_service"] != SERVICE:
             raise bad_request(f"Backup service {body['backup_service'][:80]} could not be found.")
-        uuid(record.id, "id")
+        validate(record.id, Uuid, "id")
         async with self._database.write() as db:
             if await rows.by_id(db, TABLE, record.id) is not None:
                 raise bad_request(f"Backup {record.id} already exists.")
@@ -486,7 +515,7 @@ def decode_record(url: str) -> Record:
     return record
 
 
-def imported_backup_row(service: Service, call: ApiRequest, record: Record) -> Row:
+def imported_backup_row(service: Service, call: ApiRequest, record: Record) -> BackupRow:
     """Build the row for an imported backup, whose objects are read in place.
 
     Some of the objects belong to the parent backup, which may be imported later.

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from blockd.version import MICROVERSIONS
 from core.api.call import ApiRequest, ApiResponse
 from core.api.microversion import version_text
 from core.api.route import OWN, PUBLIC, Route
+from core.json_types import JsonObject
 
 UPDATED = "2023-08-31T00:00:00Z"  # Date of the highest microversion.
 
 
-def version(call: ApiRequest) -> dict[str, Any]:
+def version(call: ApiRequest) -> JsonObject:
     """Return the version document for v3, the only API version."""
     return {
         "id": "v3.0",
@@ -42,11 +41,11 @@ class Discovery:
             Route("GET", "/v3/{project_id}/extensions", OWN, self.extensions),
         ]
 
-    async def list_versions(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_versions(self, call: ApiRequest) -> JsonObject:
         """List all API versions."""
         return {"versions": [version(call)]}
 
-    async def show_version(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_version(self, call: ApiRequest) -> JsonObject:
         """Show API version 3."""
         return {"versions": [version(call)]}
 

@@ -2,34 +2,70 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Literal, TypedDict
 
 from blockd.api.paths import with_project_variants
 from blockd.api.volume_types import visible_extra_specs
 from blockd.db import volume_types
-from blockd.schemas import integer, single_key_body, specs
+from blockd.schemas import Specs
 from blockd.service import Service
+from blockd.tables.volume_type import Encryption, VolumeTypeRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
+from core.api.fields import Integer, ShortText
 from core.api.route import Route
-from core.api.schema import ObjectSchema, choice, nullable, text
+from core.api.validation import between, closed
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
-SPECS_BODY = single_key_body("extra_specs", specs)
 RULE = "volume_extension:types_extra_specs"
-ENCRYPTION = {
-    "provider": text(0, 255),
-    "control_location": choice("front-end", "back-end"),
-    "cipher": nullable(text(0, 255)),
-    "key_size": nullable(integer(0, 2**31 - 1)),
-}
-CREATE = single_key_body(
-    "encryption", ObjectSchema(ENCRYPTION, ["provider", "control_location"], more=False)
-)
-UPDATE = single_key_body("encryption", ObjectSchema(ENCRYPTION, more=False))
 ENCRYPTION_RULE = "volume_extension:volume_type_encryption"
+
+
+@closed
+class SpecsBody(TypedDict):
+    """A request that sets several extra specs."""
+
+    extra_specs: Specs
+
+
+class CipherFields(TypedDict, total=False):
+    """The optional encryption settings."""
+
+    cipher: ShortText | None
+    key_size: Annotated[Integer, between(0, 2**31 - 1)] | None
+
+
+@closed
+class NewEncryption(CipherFields):
+    """The encryption settings of a type that has none yet."""
+
+    provider: ShortText
+    control_location: Literal["front-end", "back-end"]
+
+
+@closed
+class CreateBody(TypedDict):
+    """A request that creates encryption settings."""
+
+    encryption: NewEncryption
+
+
+@closed
+class EncryptionChanges(CipherFields, total=False):
+    """The encryption settings that can be updated."""
+
+    provider: ShortText
+    control_location: Literal["front-end", "back-end"]
+
+
+@closed
+class UpdateBody(TypedDict):
+    """A request that updates encryption settings."""
+
+    encryption: EncryptionChanges
 
 
 class ExtraSpecs:
@@ -42,46 +78,45 @@ class ExtraSpecs:
     def routes(self) -> list[Route]:
         collection_path = "/types/{type_id}/extra_specs"
         item_path = f"{collection_path}/{{key}}"
-        item_body = ObjectSchema({}, min_properties=1)
         return with_project_variants(
             [
                 Route("GET", collection_path, f"{RULE}:index", self.list),
-                Route("POST", collection_path, f"{RULE}:create", self.add, 200, SPECS_BODY),
+                Route("POST", collection_path, f"{RULE}:create", self.add, 200, SpecsBody),
                 Route("GET", item_path, f"{RULE}:show", self.show),
-                Route("PUT", item_path, f"{RULE}:update", self.set, 200, item_body),
+                Route("PUT", item_path, f"{RULE}:update", self.set, 200, Specs),
                 Route("DELETE", item_path, f"{RULE}:delete", self.remove, 202),
             ]
         )
 
-    async def _get(self, db: Connection, call: ApiRequest) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> VolumeTypeRow:
         call.allow(of={"project_id": call.identity.project_id})
         return await volume_types.get(db, call, call.variables["type_id"])
 
-    async def _write(self, db: Connection, row: Row, new: dict[str, str]) -> None:
+    async def _write(self, db: Connection, row: VolumeTypeRow, new: Specs) -> None:
         if row["extra_specs"].get("multiattach") != new.get(
             "multiattach"
         ) and await volume_types.in_use(db, row["id"]):
             raise bad_request(
                 "The multiattach setting cannot be changed while the volume type is in use."
             )
-        changes = {"extra_specs": new, "updated_us": self._service.now_us()}
+        changes: Partial[VolumeTypeRow] = {"extra_specs": new, "updated_us": self._service.now_us()}
         await rows.update(db, volume_types.TABLE, row["id"], changes)
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the extra specs that the caller may read."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         return {"extra_specs": visible_extra_specs(call, row["extra_specs"])}
 
-    async def add(self, call: ApiRequest) -> dict[str, Any]:
+    async def add(self, call: ApiRequest) -> JsonObject:
         """Add or overwrite extra specs."""
-        new_specs = call.part("extra_specs")
+        new_specs = call.body_as(SpecsBody)["extra_specs"]
         async with self._database.write() as db:
             row = await self._get(db, call)
             await self._write(db, row, {**row["extra_specs"], **new_specs})
         return {"extra_specs": new_specs}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show one extra spec."""
         key = call.variables["key"]
         async with self._database.read() as db:
@@ -91,16 +126,16 @@ class ExtraSpecs:
             raise Fault(404, f"Volume Type {row['id']} has no extra spec {key[:80]}.")
         return {key: visible_specs[key]}
 
-    async def set(self, call: ApiRequest) -> dict[str, Any]:
+    async def set(self, call: ApiRequest) -> JsonObject:
         """Set one extra spec."""
         key = call.variables["key"]
-        specs(call.body, "extra_specs")
-        if list(call.body) != [key]:
+        new_specs = call.body_as(Specs)
+        if list(new_specs) != [key]:
             raise bad_request("Request body and URI mismatch")
         async with self._database.write() as db:
             row = await self._get(db, call)
-            await self._write(db, row, {**row["extra_specs"], **call.body})
-        return call.body
+            await self._write(db, row, {**row["extra_specs"], **new_specs})
+        return new_specs
 
     async def remove(self, call: ApiRequest) -> ApiResponse:
         """Delete one extra spec."""
@@ -131,19 +166,24 @@ class EncryptionTypes:
             [
                 Route("GET", collection_path, f"{ENCRYPTION_RULE}:get", self.show),
                 Route(
-                    "POST", collection_path, f"{ENCRYPTION_RULE}:create", self.create, 200, CREATE
+                    "POST",
+                    collection_path,
+                    f"{ENCRYPTION_RULE}:create",
+                    self.create,
+                    200,
+                    CreateBody,
                 ),
                 Route("GET", item_path, f"{ENCRYPTION_RULE}:get", self.show_item),
-                Route("PUT", item_path, f"{ENCRYPTION_RULE}:update", self.update, 200, UPDATE),
+                Route("PUT", item_path, f"{ENCRYPTION_RULE}:update", self.update, 200, UpdateBody),
                 Route("DELETE", item_path, f"{ENCRYPTION_RULE}:delete", self.delete, 202),
             ]
         )
 
-    async def _get(self, db: Connection, call: ApiRequest) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> VolumeTypeRow:
         call.allow(of={"project_id": call.identity.project_id})
         return await volume_types.get(db, call, call.variables["type_id"])
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show the encryption settings, or `{}` for an unencrypted type."""
         async with self._database.read() as db:
             row = await self._get(db, call)
@@ -151,61 +191,64 @@ class EncryptionTypes:
             return {}
         return {"volume_type_id": row["id"], **row["encryption"]}
 
-    async def show_item(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_item(self, call: ApiRequest) -> JsonObject:
         """Show one encryption setting."""
         name = call.variables["name"]
         async with self._database.read() as db:
             row = await self._get(db, call)
         if row["encryption"] is None or name not in row["encryption"]:
             raise Fault(404, f"Volume Type {row['id']} has no encryption spec {name[:80]}.")
-        return {name: row["encryption"][name]}
+        return {name: row["encryption"].get(name)}
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Enable encryption for a volume type that no volume uses yet."""
-        body = call.part("encryption")
+        body = call.body_as(CreateBody)["encryption"]
         async with self._database.write() as db:
             row = await self._get(db, call)
             if row["encryption"] is not None:
                 raise bad_request(f"Volume type encryption for type {row['id']} already exists.")
-            encryption = {
+            encryption: Encryption = {
                 "encryption_id": self._service.new_id(),
                 "provider": body["provider"],
                 "control_location": body["control_location"],
                 "cipher": body.get("cipher"),
-                "key_size": None if body.get("key_size") is None else int(body["key_size"]),
+                "key_size": body.get("key_size"),
             }
             await self._write(db, row, encryption)
         return {"encryption": {"volume_type_id": row["id"], **encryption}}
 
-    async def _write(self, db: Connection, row: Row, encryption: Row | None) -> None:
+    async def _write(
+        self, db: Connection, row: VolumeTypeRow, encryption: Encryption | None
+    ) -> None:
         if await volume_types.in_use(db, row["id"]):
             raise bad_request(
                 "Cannot create, update or delete encryption specs. Volume type in use."
             )
-        changes = {"encryption": encryption, "updated_us": self._service.now_us()}
+        changes: Partial[VolumeTypeRow] = {
+            "encryption": encryption,
+            "updated_us": self._service.now_us(),
+        }
         await rows.update(db, volume_types.TABLE, row["id"], changes)
 
-    async def _existing(self, db: Connection, call: ApiRequest) -> Row:
+    async def _existing(self, db: Connection, call: ApiRequest) -> tuple[VolumeTypeRow, Encryption]:
         row = await self._get(db, call)
         encryption = row["encryption"]
         encryption_id = call.variables["name"]
         if encryption is None or encryption_id not in {encryption["encryption_id"], "provider"}:
             raise Fault(404, f"Volume type encryption for type {row['id']} does not exist.")
-        return row
+        return row, encryption
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update the encryption settings of a type that no volume uses."""
-        body = dict(call.part("encryption"))
-        if body.get("key_size") is not None:
-            body["key_size"] = int(body["key_size"])
+        body = call.body_as(UpdateBody)["encryption"]
         async with self._database.write() as db:
-            row = await self._existing(db, call)
-            await self._write(db, row, {**row["encryption"], **body})
+            row, encryption = await self._existing(db, call)
+            await self._write(db, row, {**encryption, **body})
         return {"encryption": body}
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
         """Remove the encryption settings, so that new volumes are not encrypted."""
         async with self._database.write() as db:
-            row = await self._existing(db, call)
+            row, _ = await self._existing(db, call)
             await self._write(db, row, None)
         return ApiResponse(None, 202)

@@ -2,33 +2,52 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, TypedDict
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
 from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import with_project_variants
 from blockd.db import groups, job_queue, snapshots, volumes
-from blockd.schemas import DESCRIPTION, NAME, single_key_body, stripped, uuid
+from blockd.schemas import CommonFields, Naming, ResetStatus, naming_changes, stripped
 from blockd.service import Service
 from blockd.states import SnapshotEvent
+from blockd.tables.group import GroupSnapshotRow
 from blockd.times import format_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
+from core.api.fields import NOT_EMPTY, Uuid
 from core.api.route import Route
-from core.api.schema import ObjectSchema, text
+from core.api.validation import closed
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 TABLE = groups.SNAPSHOTS
 SINCE = (3, 14)
-NAMES = {"name": NAME, "description": DESCRIPTION}
-CREATE = single_key_body(
-    "group_snapshot", ObjectSchema({**NAMES, "group_id": uuid}, ["group_id"], more=False)
-)
-UPDATE = single_key_body("group_snapshot", ObjectSchema(NAMES, min_properties=1, more=False))
-STATUS = ObjectSchema({"status": text(1, 255)}, ["status"], more=False)
+
+
+@closed
+class NewGroupSnapshot(Naming):
+    """The attributes of a new group snapshot."""
+
+    group_id: Uuid
+
+
+@closed
+class CreateBody(TypedDict):
+    """A request that creates a group snapshot."""
+
+    group_snapshot: NewGroupSnapshot
+
+
+@closed
+class UpdateBody(TypedDict):
+    """A request that updates a group snapshot."""
+
+    group_snapshot: Annotated[Naming, NOT_EMPTY]
+
+
 STATUSES = frozenset({"creating", "available", "deleting", "error", "error_deleting", "updating"})
 LISTING = Listing(
     TABLE,
@@ -43,12 +62,12 @@ LISTING = Listing(
 )
 
 
-def format_summary(row: Row) -> dict[str, Any]:
+def format_summary(row: GroupSnapshotRow) -> JsonObject:
     """Format a group snapshot summary for a list."""
     return {"id": row["id"], "name": row["name"]}
 
 
-def format_group_snapshot(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_group_snapshot(call: ApiRequest, row: GroupSnapshotRow) -> JsonObject:
     """Format a group snapshot in detail."""
     body = {
         "id": row["id"],
@@ -77,29 +96,34 @@ class GroupSnapshots:
         create, delete = "group:create_group_snapshot", "group:delete_group_snapshot"
         update = "group:update_group_snapshot"
         reset = Action(
-            "reset_status", "group:reset_group_snapshot_status", self.reset, 202, STATUS, (3, 19)
+            "reset_status",
+            "group:reset_group_snapshot_status",
+            self.reset,
+            202,
+            ResetStatus,
+            (3, 19),
         )
         return with_project_variants(
             [
                 Route("GET", collection_path, get_all, self.list, since=SINCE),
                 Route("GET", f"{collection_path}/detail", get_all, self.detail, since=SINCE),
-                Route("POST", collection_path, create, self.create, 202, CREATE, since=SINCE),
+                Route("POST", collection_path, create, self.create, 202, CreateBody, since=SINCE),
                 Route("GET", item_path, "group:get_group_snapshot", self.show, since=SINCE),
-                Route("PUT", item_path, update, self.update, 200, UPDATE, since=SINCE),
+                Route("PUT", item_path, update, self.update, 200, UpdateBody, since=SINCE),
                 Route("DELETE", item_path, delete, self.delete, 202, since=SINCE),
                 Actions("POST", f"{item_path}/action", [reset]).route,
             ]
         )
 
-    async def _row(self, db: Connection, call: ApiRequest) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> GroupSnapshotRow:
         name = call.variables["group_snapshot_id"]
         return await get_authorized_row(db, call, TABLE, name, "Group snapshot")
 
-    async def _page(self, db: Connection, call: ApiRequest) -> Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> Page[GroupSnapshotRow]:
         call.allow(of={"project_id": call.identity.project_id})
         return await fetch_page(db, call, LISTING, *ownership_conditions(call, TABLE))
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List group snapshots with their IDs and names."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
@@ -111,22 +135,22 @@ class GroupSnapshots:
             counts=False,
         )
 
-    async def detail(self, call: ApiRequest) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> JsonObject:
         """List group snapshots in detail."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
         bodies = [format_group_snapshot(call, row) for row in result_page.rows]
         return list_response(call, "group_snapshots", result_page, bodies, counts=False)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a group snapshot."""
         async with self._database.read() as db:
             row = await self._row(db, call)
         return {"group_snapshot": format_group_snapshot(call, row)}
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Start a snapshot of every volume in a group, at the same point in time."""
-        body = call.part("group_snapshot")
+        body = call.body_as(CreateBody)["group_snapshot"]
         call.allow(of={"project_id": caller_project_id(call)})
         async with self._database.write() as db:
             group = await get_visible_row(db, call, groups.TABLE, body["group_id"], "Group")
@@ -136,7 +160,7 @@ class GroupSnapshots:
                 raise bad_request(f"Group {group['id']} has no volumes.")
             if group["status"] != "available":
                 raise bad_request(f"Invalid group: {group['id']} is {group['status']}.")
-            row: Row = {
+            row: GroupSnapshotRow = {
                 "id": self._service.new_id(),
                 "group_id": group["id"],
                 "project_id": group["project_id"],
@@ -151,22 +175,24 @@ class GroupSnapshots:
             await rows.insert(db, TABLE, row)
             for volume in members:
                 volumes.check_status(volume, "available", "in-use")
-                snapshot_body = {"name": row["name"], "description": row["description"]}
+                snapshot_body: CommonFields = {
+                    "name": row["name"],
+                    "description": row["description"],
+                }
                 await snapshots.add(
                     db, self._service, call, volume, snapshot_body, group_snapshot_id=row["id"]
                 )
             await job_queue.add(db, self._service, call, "group_snapshot.create", row["id"])
         return {"group_snapshot": {**format_summary(row), "group_type_id": row["group_type_id"]}}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update the name or description of a group snapshot."""
-        body = call.part("group_snapshot")
-        changes: Row = {name: stripped(value) for name, value in body.items()}
-        changes["updated_us"] = self._service.now_us()
+        body = call.body_as(UpdateBody)["group_snapshot"]
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await rows.update(db, TABLE, row["id"], changes)
-        return {"group_snapshot": format_group_snapshot(call, {**row, **changes})}
+            row = {**row, **naming_changes(body), "updated_us": self._service.now_us()}
+            await rows.update(db, TABLE, row["id"], row)
+        return {"group_snapshot": format_group_snapshot(call, row)}
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
         """Start deleting a group snapshot and all its volume snapshots."""
@@ -191,7 +217,7 @@ class GroupSnapshots:
 
     async def reset(self, call: ApiRequest) -> None:
         """Reset the status of a group snapshot."""
-        status = call.body["reset_status"]["status"].lower()
+        status = call.body_as(ResetStatus)["status"].lower()
         if status not in STATUSES:
             raise bad_request(f"Must specify a valid status: {status[:80]}")
         async with self._database.write() as db:

@@ -2,55 +2,79 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Required, TypedDict
 
 import sqlalchemy as sa
 
-from blockd.api.listing import Listing, fetch_page, list_response, parse_boolean
+from blockd.api.listing import Listing, fetch_page, list_response, parse_query_boolean
 from blockd.api.paths import with_project_variants
 from blockd.db import groups
 from blockd.fault import resource_not_found
-from blockd.schemas import FULL_NAME, as_bool, flag, single_key_body, specs, stripped
+from blockd.schemas import Specs
 from blockd.service import Service
+from blockd.tables.group import GroupTypeRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
+from core.api.fields import Flag, Name, ShortText
 from core.api.route import Route
-from core.api.schema import ObjectSchema, nullable, text
+from core.api.validation import closed
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = groups.TYPES
 SINCE = (3, 11)
-DESCRIPTION = nullable(text(0, 255))
-CREATE = single_key_body(
-    "group_type",
-    ObjectSchema(
-        {
-            "name": FULL_NAME,
-            "description": DESCRIPTION,
-            "is_public": flag,
-            "group_specs": nullable(specs),
-        },
-        ["name"],
-        more=False,
-    ),
-)
-UPDATE = single_key_body(
-    "group_type",
-    ObjectSchema(
-        {"name": nullable(FULL_NAME), "description": DESCRIPTION, "is_public": flag}, more=False
-    ),
-)
-SPECS = single_key_body("group_specs", specs)
+
+
+@closed
+class NewGroupType(TypedDict, total=False):
+    """The attributes of a new group type."""
+
+    name: Required[Name]
+    description: ShortText | None
+    is_public: Flag
+    group_specs: Specs | None
+
+
+@closed
+class CreateBody(TypedDict):
+    """A request that creates a group type."""
+
+    group_type: NewGroupType
+
+
+@closed
+class GroupTypeChanges(TypedDict, total=False):
+    """The attributes of a group type that can be updated."""
+
+    name: Name | None
+    description: ShortText | None
+    is_public: Flag
+
+
+@closed
+class UpdateBody(TypedDict):
+    """A request that updates a group type."""
+
+    group_type: GroupTypeChanges
+
+
+@closed
+class SpecsBody(TypedDict):
+    """A request that sets several group specs."""
+
+    group_specs: Specs
+
+
 LISTING = Listing(TABLE, {"name": "name"}, {"id": "id", "name": "name", "created_at": "created_us"})
 RULE, SPEC_RULE = "group:group_types", "group:group_types_specs"
 READ = "group:get_all"  # Permission to list groups also grants read access to group types.
 
 
-def format_group_type(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_group_type(call: ApiRequest, row: GroupTypeRow) -> JsonObject:
     """Format a group type for an API response."""
-    body = {name: row[name] for name in ("id", "name", "description", "is_public")}
+    body: JsonObject = {name: row[name] for name in ("id", "name", "description", "is_public")}
     if call.is_allowed("group:access_group_types_specs"):
         body["group_specs"] = row["group_specs"]
     return body
@@ -67,28 +91,35 @@ class GroupTypes:
         collection_path, item_path = "/group_types", "/group_types/{group_type_id}"
         specs_path = f"{item_path}/group_specs"
         spec_path = f"{specs_path}/{{key}}"
-        item_body = ObjectSchema({}, min_properties=1)
         return with_project_variants(
             [
                 Route("GET", collection_path, READ, self.list, since=SINCE),
                 Route(
-                    "POST", collection_path, f"{RULE}:create", self.create, 202, CREATE, since=SINCE
+                    "POST",
+                    collection_path,
+                    f"{RULE}:create",
+                    self.create,
+                    202,
+                    CreateBody,
+                    since=SINCE,
                 ),
                 Route("GET", f"{collection_path}/default", READ, self.default, since=SINCE),
                 Route("GET", item_path, READ, self.show, since=SINCE),
-                Route("PUT", item_path, f"{RULE}:update", self.update, 200, UPDATE, since=SINCE),
+                Route(
+                    "PUT", item_path, f"{RULE}:update", self.update, 200, UpdateBody, since=SINCE
+                ),
                 Route("DELETE", item_path, f"{RULE}:delete", self.delete, 202, since=SINCE),
                 Route("GET", specs_path, f"{SPEC_RULE}:get_all", self.specs, since=SINCE),
-                Route("POST", specs_path, f"{SPEC_RULE}:create", self.add, 202, SPECS, since=SINCE),
-                Route("GET", spec_path, f"{SPEC_RULE}:get", self.show_spec, since=SINCE),
                 Route(
-                    "PUT", spec_path, f"{SPEC_RULE}:update", self.set, 200, item_body, since=SINCE
+                    "POST", specs_path, f"{SPEC_RULE}:create", self.add, 202, SpecsBody, since=SINCE
                 ),
+                Route("GET", spec_path, f"{SPEC_RULE}:get", self.show_spec, since=SINCE),
+                Route("PUT", spec_path, f"{SPEC_RULE}:update", self.set, 200, Specs, since=SINCE),
                 Route("DELETE", spec_path, f"{SPEC_RULE}:delete", self.unset, 202, since=SINCE),
             ]
         )
 
-    async def _get(self, db: Connection, call: ApiRequest) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> GroupTypeRow:
         call.allow(of={"project_id": call.identity.project_id})
         name = call.variables["group_type_id"]
         row = await rows.by_id(db, TABLE, name)
@@ -96,7 +127,7 @@ class GroupTypes:
             raise resource_not_found("Group type", name[:80])
         return row
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the public group types.
 
         An administrator can use `is_public` to list private types.
@@ -109,22 +140,22 @@ class GroupTypes:
             where = (
                 ()
                 if public_filter == "none"
-                else (TABLE.c.is_public.is_(parse_boolean(public_filter, "is_public")),)
+                else (TABLE.c.is_public.is_(parse_query_boolean(public_filter, "is_public")),)
             )
         async with self._database.read() as db:
             result_page = await fetch_page(db, call, LISTING, *where)
         bodies = [format_group_type(call, row) for row in result_page.rows]
         return list_response(call, "group_types", result_page, bodies, counts=False)
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a group type."""
         call.allow()
-        body = call.part("group_type")
-        row: Row = {
+        body = call.body_as(CreateBody)["group_type"]
+        row: GroupTypeRow = {
             "id": self._service.new_id(),
-            "name": str(stripped(body["name"])),
+            "name": body["name"].strip(),
             "description": body.get("description"),
-            "is_public": as_bool(body.get("is_public", True)),
+            "is_public": body.get("is_public", True),
             "group_specs": body.get("group_specs") or {},
             "created_us": self._service.now_us(),
             "updated_us": None,
@@ -134,7 +165,7 @@ class GroupTypes:
             await rows.insert(db, TABLE, row)
         return {"group_type": format_group_type(call, row)}
 
-    async def default(self, call: ApiRequest) -> dict[str, Any]:
+    async def default(self, call: ApiRequest) -> JsonObject:
         """Show the default group type, which takes consistent group snapshots."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
@@ -143,22 +174,22 @@ class GroupTypes:
             raise Fault(404, "Default group type can not be found.")
         return {"group_type": format_group_type(call, row)}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a group type."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         return {"group_type": format_group_type(call, row)}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update the name, description or visibility of a group type."""
-        body = call.part("group_type")
-        changes: Row = {}
-        if body.get("name") is not None:
-            changes["name"] = str(stripped(body["name"]))
+        body = call.body_as(UpdateBody)["group_type"]
+        changes: Partial[GroupTypeRow] = {}
+        if (name := body.get("name")) is not None:
+            changes["name"] = name.strip()
         if body.get("description") is not None:
             changes["description"] = body["description"]
         if "is_public" in body:
-            changes["is_public"] = as_bool(body["is_public"])
+            changes["is_public"] = body["is_public"]
         if not changes:
             raise bad_request("Specify group type name, description or is_public.")
         async with self._database.write() as db:
@@ -168,7 +199,9 @@ class GroupTypes:
             await self._write(db, row, changes)
         return {"group_type": format_group_type(call, {**row, **changes})}
 
-    async def _write(self, db: Connection, row: Row, changes: Row) -> None:
+    async def _write(
+        self, db: Connection, row: GroupTypeRow, changes: Partial[GroupTypeRow]
+    ) -> None:
         changes = {**changes, "updated_us": self._service.now_us()}
         await rows.update(db, TABLE, row["id"], changes)
 
@@ -181,21 +214,21 @@ class GroupTypes:
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
         return ApiResponse(None, 202)
 
-    async def specs(self, call: ApiRequest) -> dict[str, Any]:
+    async def specs(self, call: ApiRequest) -> JsonObject:
         """List the group specs of a type."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         return {"group_specs": row["group_specs"]}
 
-    async def add(self, call: ApiRequest) -> dict[str, Any]:
+    async def add(self, call: ApiRequest) -> JsonObject:
         """Add or overwrite group specs."""
-        new_specs = call.part("group_specs")
+        new_specs = call.body_as(SpecsBody)["group_specs"]
         async with self._database.write() as db:
             row = await self._get(db, call)
             await self._write(db, row, {"group_specs": {**row["group_specs"], **new_specs}})
         return {"group_specs": new_specs}
 
-    async def show_spec(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_spec(self, call: ApiRequest) -> JsonObject:
         """Show one group spec."""
         key = call.variables["key"]
         async with self._database.read() as db:
@@ -204,16 +237,16 @@ class GroupTypes:
             raise Fault(404, f"Group Type {row['id']} has no spec {key[:80]}.")
         return {key: row["group_specs"][key]}
 
-    async def set(self, call: ApiRequest) -> dict[str, Any]:
+    async def set(self, call: ApiRequest) -> JsonObject:
         """Set one group spec."""
         key = call.variables["key"]
-        specs(call.body, "group_specs")
-        if [*call.body] != [key]:
+        new_specs = call.body_as(Specs)
+        if [*new_specs] != [key]:
             raise bad_request("Request body and URI mismatch")
         async with self._database.write() as db:
             row = await self._get(db, call)
-            await self._write(db, row, {"group_specs": {**row["group_specs"], **call.body}})
-        return call.body
+            await self._write(db, row, {"group_specs": {**row["group_specs"], **new_specs}})
+        return new_specs
 
     async def unset(self, call: ApiRequest) -> ApiResponse:
         """Delete one group spec."""

@@ -5,7 +5,8 @@ A group is created empty or as a point-in-time copy of another group.
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
+from typing import Annotated, NotRequired, TypedDict
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
 from blockd.api.listing import (
@@ -14,64 +15,73 @@ from blockd.api.listing import (
     fetch_page,
     list_response,
     ownership_conditions,
-    parse_boolean,
+    parse_query_boolean,
 )
 from blockd.api.paths import with_project_variants
 from blockd.db import groups, job_queue, quotas, volumes
 from blockd.operations import create_volume, delete_volume
-from blockd.schemas import DESCRIPTION, NAME, as_bool, flag, single_key_body, stripped, uuid
+from blockd.schemas import Naming, RequiredText, ResetStatus, VolumeFields, naming_changes, stripped
 from blockd.service import ZONE, Service
 from blockd.states import VolumeEvent
+from blockd.tables.group import GroupRow
+from blockd.tables.volume import VolumeRow
 from blockd.times import format_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
+from core.api.fields import NOT_EMPTY, UNIQUE, Flag, ShortText, Uuid
 from core.api.route import Route
-from core.api.schema import ObjectSchema, any_value, array, nullable, text
+from core.api.validation import closed, length
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 TABLE = groups.TABLE
 SINCE = (3, 13)
-CREATE = single_key_body(
-    "group",
-    ObjectSchema(
-        {
-            "name": NAME,
-            "description": DESCRIPTION,
-            "group_type": text(1, 255),
-            "volume_types": array(text(1, 255), minimum=1, maximum=100, unique=True),
-            "availability_zone": nullable(text(0, 255)),
-        },
-        ["group_type", "volume_types"],
-        more=False,
-    ),
-)
-UPDATE = single_key_body(
-    "group",
-    ObjectSchema(
-        {
-            "name": NAME,
-            "description": DESCRIPTION,
-            "add_volumes": nullable(text(0, 10_000)),
-            "remove_volumes": nullable(text(0, 10_000)),
-        },
-        min_properties=1,
-        more=False,
-    ),
-)
-CREATE_FROM_SOURCE = ObjectSchema(
-    {
-        "name": NAME,
-        "description": DESCRIPTION,
-        "group_snapshot_id": nullable(uuid),
-        "source_group_id": nullable(uuid),
-    },
-    more=False,
-)
-DELETE = ObjectSchema({"delete-volumes": flag}, more=False)
-STATUS = ObjectSchema({"status": text(1, 255)}, ["status"], more=False)
+
+
+@closed
+class NewGroup(Naming):
+    """The attributes of a new group."""
+
+    group_type: RequiredText
+    volume_types: Annotated[list[RequiredText], length(1, 100), UNIQUE]
+    availability_zone: NotRequired[ShortText | None]
+
+
+@closed
+class CreateBody(TypedDict):
+    """A request that creates a group."""
+
+    group: NewGroup
+
+
+@closed
+class GroupChanges(Naming, total=False):
+    """The changes to a group. The volume IDs are separated by commas."""
+
+    add_volumes: Annotated[str, length(0, 10_000)] | None
+    remove_volumes: Annotated[str, length(0, 10_000)] | None
+
+
+@closed
+class UpdateBody(TypedDict):
+    """A request that updates a group."""
+
+    group: Annotated[GroupChanges, NOT_EMPTY]
+
+
+@closed
+class CreateFromSource(Naming, total=False):
+    """The arguments of `create-from-src`."""
+
+    group_snapshot_id: Uuid | None
+    source_group_id: Uuid | None
+
+
+Delete = TypedDict("Delete", {"delete-volumes": Flag}, total=False)
+closed(Delete)
+
 STATUSES = frozenset(
     {"creating", "available", "deleting", "error", "error_deleting", "updating", "in-use"}
 )
@@ -88,14 +98,14 @@ LISTING = Listing(
 )
 
 
-def format_summary(row: Row) -> dict[str, Any]:
+def format_summary(row: GroupRow) -> JsonObject:
     """Format a group summary for a list."""
     return {"id": row["id"], "name": row["name"]}
 
 
-def format_group(call: ApiRequest, row: Row, members: list[Row] | None) -> dict[str, Any]:
+def format_group(call: ApiRequest, row: GroupRow, members: list[VolumeRow] | None) -> JsonObject:
     """Format a group in detail."""
-    body: dict[str, Any] = {
+    body: JsonObject = {
         "id": row["id"],
         "name": row["name"],
         "description": row["description"],
@@ -127,7 +137,7 @@ class Groups:
     def routes(self) -> list[Route]:
         collection_path, item_path = "/groups", "/groups/{group_id}"
         replicate = [
-            Action(name, f"group:{name}", self.replicate, 202, any_value, since=(3, 38))
+            Action(name, f"group:{name}", self.replicate, 202, since=(3, 38))
             for name in (
                 "enable_replication",
                 "disable_replication",
@@ -143,7 +153,13 @@ class Groups:
                     "GET", f"{collection_path}/detail", "group:get_all", self.detail, since=SINCE
                 ),
                 Route(
-                    "POST", collection_path, "group:create", self.create, 202, CREATE, since=SINCE
+                    "POST",
+                    collection_path,
+                    "group:create",
+                    self.create,
+                    202,
+                    CreateBody,
+                    since=SINCE,
                 ),
                 Actions(
                     "POST",
@@ -154,33 +170,33 @@ class Groups:
                             "group:create",
                             self.create_from_source,
                             202,
-                            CREATE_FROM_SOURCE,
+                            CreateFromSource,
                             (3, 14),
                         )
                     ],
                 ).route,
                 Route("GET", item_path, "group:get", self.show, since=SINCE),
-                Route("PUT", item_path, "group:update", self.update, 202, UPDATE, since=SINCE),
+                Route("PUT", item_path, "group:update", self.update, 202, UpdateBody, since=SINCE),
                 Actions(
                     "POST",
                     f"{item_path}/action",
                     [
-                        Action("delete", "group:delete", self.delete, 202, DELETE, SINCE),
-                        Action("reset_status", status, self.reset, 202, STATUS, (3, 20)),
+                        Action("delete", "group:delete", self.delete, 202, Delete, SINCE),
+                        Action("reset_status", status, self.reset, 202, ResetStatus, (3, 20)),
                         *replicate,
                     ],
                 ).route,
             ]
         )
 
-    async def _row(self, db: Connection, call: ApiRequest) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> GroupRow:
         return await get_authorized_row(db, call, TABLE, call.variables["group_id"], "Group")
 
-    async def _page(self, db: Connection, call: ApiRequest) -> Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> Page[GroupRow]:
         call.allow(of={"project_id": call.identity.project_id})
         return await fetch_page(db, call, LISTING, *ownership_conditions(call, TABLE))
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List groups with their IDs and names."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
@@ -188,9 +204,9 @@ class Groups:
             call, "groups", result_page, map(format_summary, result_page.rows), counts=False
         )
 
-    async def detail(self, call: ApiRequest) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> JsonObject:
         """List groups in detail."""
-        with_volumes = parse_boolean(call.query.get("list_volume") or "false", "list_volume")
+        with_volumes = parse_query_boolean(call.query.get("list_volume") or "false", "list_volume")
         async with self._database.read() as db:
             result_page = await self._page(db, call)
             bodies = [
@@ -201,15 +217,17 @@ class Groups:
             ]
         return list_response(call, "groups", result_page, bodies, counts=False)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a group."""
-        with_volumes = parse_boolean(call.query.get("list_volume") or "false", "list_volume")
+        with_volumes = parse_query_boolean(call.query.get("list_volume") or "false", "list_volume")
         async with self._database.read() as db:
             row = await self._row(db, call)
             members = await groups.get_volumes(db, row["id"]) if with_volumes else None
         return {"group": format_group(call, row, members)}
 
-    def _new_row(self, call: ApiRequest, body: Row, **columns: Any) -> Row:
+    def _new_row(
+        self, call: ApiRequest, body: Naming, group_type_id: str, type_ids: Sequence[str]
+    ) -> GroupRow:
         return {
             "id": self._service.new_id(),
             "project_id": caller_project_id(call),
@@ -221,12 +239,14 @@ class Groups:
             "source_group_id": None,
             "created_us": self._service.now_us(),
             "updated_us": None,
-            **columns,
+            "status": "available",
+            "group_type_id": group_type_id,
+            "volume_types": [*type_ids],
         }
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create an empty group, which is available immediately."""
-        body = call.part("group")
+        body = call.body_as(CreateBody)["group"]
         call.allow(of={"project_id": caller_project_id(call)})
         zone = body.get("availability_zone") or ZONE
         if zone != ZONE:
@@ -240,19 +260,13 @@ class Groups:
                 )
                 type_ids.append(volume_type["id"])
             await quotas.check(db, caller_project_id(call), {"groups": 1})
-            row = self._new_row(
-                call,
-                body,
-                status="available",
-                group_type_id=group_type["id"],
-                volume_types=type_ids,
-            )
+            row = self._new_row(call, body, group_type["id"], type_ids)
             await rows.insert(db, TABLE, row)
         return {"group": format_summary(row)}
 
-    async def create_from_source(self, call: ApiRequest) -> dict[str, Any]:
+    async def create_from_source(self, call: ApiRequest) -> JsonObject:
         """Create a group from a group snapshot or from another group."""
-        body = call.body["create-from-src"]
+        body = call.body_as(CreateFromSource)
         group_snapshot_id, source_id = body.get("group_snapshot_id"), body.get("source_group_id")
         call.allow(of={"project_id": caller_project_id(call)})
         if bool(group_snapshot_id) == bool(source_id):
@@ -263,12 +277,12 @@ class Groups:
                     db, call, groups.SNAPSHOTS, group_snapshot_id, "Group snapshot"
                 )
                 source = await get_group(db, group_snapshot["group_id"])
-                volume_bodies = [
+                volume_bodies: list[VolumeFields] = [
                     {"snapshot_id": member["id"], "volume_type": member["volume_type_id"]}
                     for member in await groups.get_snapshots(db, group_snapshot_id)
                 ]
             else:
-                source = await get_visible_row(db, call, TABLE, source_id, "Group")
+                source = await get_visible_row(db, call, TABLE, source_id or "", "Group")
                 volume_bodies = [
                     {"source_volid": member["id"], "volume_type": member["volume_type_id"]}
                     for member in await groups.get_volumes(db, source["id"])
@@ -276,15 +290,12 @@ class Groups:
             if not volume_bodies:
                 raise bad_request("The source has no volumes.")
             await quotas.check(db, caller_project_id(call), {"groups": 1})
-            row = self._new_row(
-                call,
-                body,
-                status="creating",
-                group_type_id=source["group_type_id"],
-                volume_types=source["volume_types"],
-                group_snapshot_id=group_snapshot_id,
-                source_group_id=source_id,
-            )
+            row: GroupRow = {
+                **self._new_row(call, body, source["group_type_id"], source["volume_types"]),
+                "status": "creating",
+                "group_snapshot_id": group_snapshot_id,
+                "source_group_id": source_id,
+            }
             await rows.insert(db, TABLE, row)
             for volume_body in volume_bodies:
                 await create_volume.begin(db, self._service, call, volume_body, group_id=row["id"])
@@ -300,10 +311,8 @@ class Groups:
 
     async def update(self, call: ApiRequest) -> None:
         """Update the name, description or member volumes of a group."""
-        body = call.part("group")
-        changes: Row = {
-            name: stripped(body[name]) for name in ("name", "description") if name in body
-        }
+        body = call.body_as(UpdateBody)["group"]
+        changes = naming_changes(body)
         added_ids, removed_ids = (
             split_ids(body.get("add_volumes")),
             split_ids(body.get("remove_volumes")),
@@ -324,7 +333,7 @@ class Groups:
                 await volumes.update(db, self._service, name, group_id=None)
             await groups.update(db, self._service, row["id"], **changes)
 
-    async def _add_volume(self, db: Connection, call: ApiRequest, row: Row, name: str) -> None:
+    async def _add_volume(self, db: Connection, call: ApiRequest, row: GroupRow, name: str) -> None:
         volume = await get_visible_row(db, call, volumes.TABLE, name, "Volume")
         if volume["group_id"] == row["id"]:
             return
@@ -339,7 +348,7 @@ class Groups:
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
         """Delete a group, and its volumes if `delete-volumes` is set."""
-        with_volumes = as_bool(call.body["delete"].get("delete-volumes", False))
+        with_volumes = call.body_as(Delete).get("delete-volumes", False)
         async with self._database.write() as db:
             row = await self._row(db, call)
             members = await groups.get_volumes(db, row["id"])
@@ -350,7 +359,7 @@ class Groups:
             if await groups.has_snapshots(db, row["id"]):
                 raise bad_request("Cannot delete a group that has group snapshots.")
             for member in members:
-                ungrouped = {**member, "group_id": None}
+                ungrouped: VolumeRow = {**member, "group_id": None}
                 await delete_volume.check_deletable(db, self._service, call, ungrouped)
                 await volumes.begin(db, self._service, member, VolumeEvent.DELETE)
             await groups.update(db, self._service, row["id"], status="deleting")
@@ -366,7 +375,7 @@ class Groups:
 
     async def reset(self, call: ApiRequest) -> None:
         """Reset the status of a group."""
-        status = call.body["reset_status"]["status"].lower()
+        status = call.body_as(ResetStatus)["status"].lower()
         if status not in STATUSES:
             raise bad_request(f"Must specify a valid status: {status[:80]}")
         async with self._database.write() as db:
@@ -384,7 +393,7 @@ class Groups:
         raise Fault(501, "Group replication is not supported: the object store replicates volumes.")
 
 
-async def get_group(db: Connection, group_id: str) -> Row:
+async def get_group(db: Connection, group_id: str) -> GroupRow:
     """Return a group row without an access check, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, group_id)
     if row is None:

@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TypedDict
 
 from blockd.access import get_authorized_row
 from blockd.db import volumes
-from blockd.schemas import ignored_body, metadata, single_key_body
+from blockd.schemas import Metadata, MetadataBody, RequiredText
 from blockd.service import Service
+from blockd.tables.volume import VolumeRow
 from core.api.action import Action
 from core.api.call import ApiRequest
 from core.api.fault import Fault
-from core.api.schema import text
+from core.api.validation import closed, validate
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
+
+
+@closed
+class Unset(TypedDict):
+    """The arguments of `os-unset_image_metadata`."""
+
+    key: RequiredText
 
 
 class ImageMetadata:
@@ -25,41 +33,29 @@ class ImageMetadata:
     def actions(self) -> list[Action]:
         rule = "volume_extension:volume_image_metadata"
         return [
-            Action(
-                "os-set_image_metadata",
-                f"{rule}:set",
-                self.set,
-                200,
-                single_key_body("metadata", metadata),
-            ),
-            Action(
-                "os-unset_image_metadata",
-                f"{rule}:remove",
-                self.unset,
-                200,
-                single_key_body("key", text(1, 255)),
-            ),
-            Action("os-show_image_metadata", f"{rule}:show", self.show, 200, ignored_body),
+            Action("os-set_image_metadata", f"{rule}:set", self.set, 200, MetadataBody),
+            Action("os-unset_image_metadata", f"{rule}:remove", self.unset, 200, Unset),
+            Action("os-show_image_metadata", f"{rule}:show", self.show, 200),
         ]
 
-    async def _row(self, db: Connection, call: ApiRequest) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> VolumeRow:
         return await get_authorized_row(
             db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
         )
 
-    async def set(self, call: ApiRequest) -> dict[str, Any]:
+    async def set(self, call: ApiRequest) -> JsonObject:
         """Add or overwrite image metadata items."""
         async with self._service.database.write() as db:
             row = await self._row(db, call)
-            new_items = call.body["os-set_image_metadata"]["metadata"]
+            new_items = call.body_as(MetadataBody)["metadata"]
             new = {**(row["image_metadata"] or {}), **new_items}
-            metadata(new, "metadata")
+            validate(new, Metadata, "metadata")
             await volumes.update(db, self._service, row["id"], image_metadata=new)
         return {"metadata": new}
 
     async def unset(self, call: ApiRequest) -> None:
         """Delete one image metadata item."""
-        key = call.body["os-unset_image_metadata"]["key"]
+        key = call.body_as(Unset)["key"]
         async with self._service.database.write() as db:
             row = await self._row(db, call)
             old = row["image_metadata"] or {}
@@ -68,7 +64,7 @@ class ImageMetadata:
             remaining = {name: value for name, value in old.items() if name != key}
             await volumes.update(db, self._service, row["id"], image_metadata=remaining)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show all image metadata of the volume."""
         async with self._service.database.read() as db:
             row = await self._row(db, call)

@@ -11,52 +11,50 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Generic, NamedTuple
 from urllib.parse import urlencode
 
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
+from core.api.fields import parse_boolean
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import R, Table
 
 LIMIT_MAX = 1000
 OFFSET_MAX = 2**31 - 1
-TRUE = frozenset({"1", "true", "t", "yes", "y", "on"})
-FALSE = frozenset({"0", "false", "f", "no", "n", "off"})
 INTEGER = re.compile(r"-?[0-9]{1,12}")
 LIKE_SINCE = (3, 34)
 COUNT_SINCE = (3, 45)
 OBJECT_FILTERS = {"metadata": "metadata", "glance_metadata": "image_metadata"}
 
 
-class Listing(NamedTuple):
+class Listing(NamedTuple, Generic[R]):
     """The filters and sort keys that one collection supports.
 
     Both mappings translate API attribute names to column names.
     """
 
-    table: sa.Table
+    table: Table[R]
     filters: Mapping[str, str]
     sorts: Mapping[str, str]
 
 
-class Page(NamedTuple):
+class Page(NamedTuple, Generic[R]):
     """One page of rows, the total match count, and whether more rows may follow."""
 
-    rows: list[Row]
+    rows: list[R]
     total: int
     more: bool
 
 
-def parse_boolean(text: str, parameter: str) -> bool:
+def parse_query_boolean(text: str, parameter: str) -> bool:
     """Parse a boolean query value, or raise a 400 Fault."""
-    if text.strip().lower() in TRUE:
-        return True
-    if text.strip().lower() in FALSE:
-        return False
+    if (value := parse_boolean(text)) is not None:
+        return value
     raise bad_request(f"Invalid value '{text[:80]}' for {parameter}: it is not a boolean.")
 
 
@@ -78,10 +76,12 @@ def all_projects(call: ApiRequest) -> bool:
     """Return True if an administrator requests the resources of all projects."""
     flag_value = call.query.get("all_tenants" if "all_tenants" in call.query else "all_projects")
     admin = call.is_allowed("context_is_admin")
-    return admin and flag_value is not None and parse_boolean(flag_value or "1", "all_tenants")
+    return (
+        admin and flag_value is not None and parse_query_boolean(flag_value or "1", "all_tenants")
+    )
 
 
-def sort_order(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[Any]]:
+def sort_order(call: ApiRequest, listing: Listing[R]) -> list[sa.ColumnElement[Any]]:
     """Return the requested sort order, which defaults to newest first.
 
     Raises:
@@ -117,7 +117,7 @@ def sort_order(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[Any]
     return order
 
 
-def filter_conditions(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[bool]]:
+def filter_conditions(call: ApiRequest, listing: Listing[R]) -> list[sa.ColumnElement[bool]]:
     """Return SQL conditions for the query filters that the listing supports."""
     clauses: list[sa.ColumnElement[bool]] = []
     for field, value in call.query.fields:
@@ -137,7 +137,7 @@ def filter_conditions(call: ApiRequest, listing: Listing) -> list[sa.ColumnEleme
 
 def _equal(column: sa.Column[Any], value: str, field: str) -> sa.ColumnElement[bool]:
     if isinstance(column.type, sa.Boolean):
-        return column == parse_boolean(value, field)
+        return column == parse_query_boolean(value, field)
     if isinstance(column.type, sa.BigInteger):
         if not INTEGER.fullmatch(value):
             return sa.false()
@@ -146,8 +146,8 @@ def _equal(column: sa.Column[Any], value: str, field: str) -> sa.ColumnElement[b
 
 
 async def fetch_page(
-    db: Connection, call: ApiRequest, listing: Listing, *where: sa.ColumnElement[bool]
-) -> Page:
+    db: Connection, call: ApiRequest, listing: Listing[R], *where: sa.ColumnElement[bool]
+) -> Page[R]:
     """Return the requested page of rows that match `where` and the query filters.
 
     `metadata` and `glance_metadata` also act as filters if the table has those columns.
@@ -186,7 +186,7 @@ async def fetch_page(
     return Page([by_id[name] for name in page_ids], len(ids), more)
 
 
-def parse_metadata_filters(call: ApiRequest, listing: Listing) -> dict[str, dict[str, str]]:
+def parse_metadata_filters(call: ApiRequest, listing: Listing[R]) -> dict[str, dict[str, str]]:
     """Return the required keys and values for each filtered metadata column.
 
     Raises:
@@ -213,7 +213,7 @@ def _contains_items(stored: object, required: Mapping[str, str]) -> bool:
     )
 
 
-async def _marker_error(db: Connection, listing: Listing, marker: str) -> Fault:
+async def _marker_error(db: Connection, listing: Listing[R], marker: str) -> Fault:
     """Return Cinder's error: 404 for an unknown marker, 400 for one not in this list."""
     if await rows.by_id(db, listing.table, marker) is None:
         return Fault(404, f"The marker {marker[:80]} could not be found.")
@@ -223,25 +223,25 @@ async def _marker_error(db: Connection, listing: Listing, marker: str) -> Fault:
 def list_response(
     call: ApiRequest,
     name: str,
-    result_page: Page,
-    items: Iterable[dict[str, Any]],
+    result_page: Page[R],
+    items: Iterable[JsonObject],
     *,
     counts: bool = True,
     path: str = "",
-) -> dict[str, Any]:
+) -> JsonObject:
     """Build the response body of a list, with its next link and optional count.
 
     `name` is the collection name. `counts` is True if the list supports `with_count`.
     """
-    body: dict[str, Any] = {name: list(items)}
+    body: JsonObject = {name: list(items)}
     if result_page.more and result_page.rows:
         fields = [field for field in call.query.fields if field[0] not in {"marker", "offset"}]
-        fields.append(("marker", result_page.rows[-1]["id"]))
+        fields.append(("marker", str(result_page.rows[-1]["id"])))
         list_url = call.base + (path or call.request.path[len(prefix_of(call)) :])
         body[f"{name}_links"] = [{"rel": "next", "href": f"{list_url}?{urlencode(fields)}"}]
     with_count = call.query.get("with_count")
     counted = counts and with_count is not None and call.microversion >= COUNT_SINCE
-    if counted and parse_boolean(with_count or "1", "with_count"):
+    if counted and parse_query_boolean(with_count or "1", "with_count"):
         body["count"] = result_page.total
     return body
 
@@ -252,7 +252,7 @@ def prefix_of(call: ApiRequest) -> str:
 
 
 def ownership_conditions(
-    call: ApiRequest, table: sa.Table, *extra: sa.ColumnElement[bool]
+    call: ApiRequest, table: Table[R], *extra: sa.ColumnElement[bool]
 ) -> Sequence[sa.ColumnElement[bool]]:
     """Return conditions that restrict a list to the rows the caller may see.
 

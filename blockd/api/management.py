@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from operator import itemgetter
-from typing import Any
+from typing import Any, TypedDict
 
 from blockd.access import caller_project_id
 from blockd.api.listing import parse_query_integer
@@ -15,50 +15,34 @@ from blockd.api.paths import with_project_variants
 from blockd.api.snapshots import format_snapshot
 from blockd.api.volume_view import format_detail, load_context
 from blockd.operations import manage_existing
-from blockd.schemas import DESCRIPTION, NAME, flag, metadata, single_key_body, stripped, uuid
+from blockd.schemas import stripped
 from blockd.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.schema import ObjectSchema, any_object, nullable, text
+from core.api.validation import closed
+from core.json_types import JsonObject
 
-SHORT_TEXT = nullable(text(0, 255))
-VOLUME = single_key_body(
-    "volume",
-    ObjectSchema(
-        {
-            "name": NAME,
-            "description": DESCRIPTION,
-            "volume_type": SHORT_TEXT,
-            "metadata": nullable(metadata),
-            "bootable": flag,
-            "availability_zone": SHORT_TEXT,
-            "host": text(1, 255),
-            "cluster": SHORT_TEXT,
-            "ref": any_object,
-        },
-        ["ref", "host"],
-    ),
-)
-SNAPSHOT = single_key_body(
-    "snapshot",
-    ObjectSchema(
-        {
-            "name": NAME,
-            "description": DESCRIPTION,
-            "volume_id": uuid,
-            "metadata": nullable(metadata),
-            "ref": any_object,
-        },
-        ["ref", "volume_id"],
-    ),
-)
 SUMMARY_FIELDS = ("reference", "size", "safe_to_manage", "source_reference")
 PAGE_MAX = 1000
-SORTS: dict[str, Callable[[dict[str, Any]], Any]] = {
+SORTS: dict[str, Callable[[JsonObject], Any]] = {
     "size": itemgetter("size"),
     "reference": lambda row: str(row["reference"]["source-name"]),
 }
+
+
+@closed
+class VolumeBody(TypedDict):
+    """A request that manages a volume."""
+
+    volume: manage_existing.ManagedVolume
+
+
+@closed
+class SnapshotBody(TypedDict):
+    """A request that manages a snapshot."""
+
+    snapshot: manage_existing.ManagedSnapshot
 
 
 class Management:
@@ -78,14 +62,20 @@ class Management:
         route_list = []
         for path, since in (("/os-volume-manage", (3, 0)), ("/manageable_volumes", (3, 8))):
             route_list += [
-                Route("POST", path, manage_rule, self.manage_volume, 202, VOLUME, since=since),
+                Route("POST", path, manage_rule, self.manage_volume, 202, VolumeBody, since=since),
                 Route("GET", path, list_rule, self.volumes, since=since),
                 Route("GET", f"{path}/detail", list_rule, self.volumes_detail, since=since),
             ]
         for path, since in (("/os-snapshot-manage", (3, 0)), ("/manageable_snapshots", (3, 8))):
             route_list += [
                 Route(
-                    "POST", path, snapshot_rule, self.manage_snapshot, 202, SNAPSHOT, since=since
+                    "POST",
+                    path,
+                    snapshot_rule,
+                    self.manage_snapshot,
+                    202,
+                    SnapshotBody,
+                    since=since,
                 ),
                 Route("GET", path, list_snapshots_rule, self.snapshots, since=since),
                 Route(
@@ -94,10 +84,10 @@ class Management:
             ]
         return with_project_variants(route_list)
 
-    async def manage_volume(self, call: ApiRequest) -> dict[str, Any]:
+    async def manage_volume(self, call: ApiRequest) -> JsonObject:
         """Register an existing volume of the storage backend as a new Cinder volume."""
         call.allow(of={"project_id": caller_project_id(call)})
-        body = {**call.part("volume")}
+        body = call.body_as(VolumeBody)["volume"]
         body["name"] = stripped(body.get("name"))
         async with self._database.write() as db:
             row = await manage_existing.manage_volume(db, self._service, call, body)
@@ -105,16 +95,16 @@ class Management:
         # As in Cinder, the response reports the transitional status `creating`.
         return {"volume": format_detail(call, {**row, "status": "creating"}, context)}
 
-    async def manage_snapshot(self, call: ApiRequest) -> dict[str, Any]:
+    async def manage_snapshot(self, call: ApiRequest) -> JsonObject:
         """Register an existing snapshot of the storage backend as a new Cinder snapshot."""
         call.allow(of={"project_id": caller_project_id(call)})
-        body = call.part("snapshot")
+        body = call.body_as(SnapshotBody)["snapshot"]
         info = await manage_existing.describe_volume(self._service, body["volume_id"])
         async with self._database.write() as db:
             row = await manage_existing.manage_snapshot(db, self._service, call, body, info)
         return {"snapshot": format_snapshot(call, row)}
 
-    def _page(self, call: ApiRequest, entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    def _page(self, call: ApiRequest, entries: list[JsonObject]) -> list[JsonObject]:
         call.allow()
         host = call.query.get("host")
         if host is None:
@@ -135,20 +125,20 @@ class Management:
             start += names.index(last) + 1
         return entries[start : start + (PAGE_MAX if limit is None else min(limit, PAGE_MAX))]
 
-    async def volumes(self, call: ApiRequest) -> dict[str, Any]:
+    async def volumes(self, call: ApiRequest) -> JsonObject:
         """List summaries of the manageable volumes."""
         body = await self.volumes_detail(call)
         return {
             "manageable-volumes": [format_summary(entry) for entry in body["manageable-volumes"]]
         }
 
-    async def volumes_detail(self, call: ApiRequest) -> dict[str, Any]:
+    async def volumes_detail(self, call: ApiRequest) -> JsonObject:
         """List the manageable volumes in detail."""
         async with self._database.read() as db:
             entries = await manage_existing.manageable_volumes(db)
         return {"manageable-volumes": self._page(call, entries)}
 
-    async def snapshots(self, call: ApiRequest) -> dict[str, Any]:
+    async def snapshots(self, call: ApiRequest) -> JsonObject:
         """List summaries of the manageable snapshots."""
         body = await self.snapshots_detail(call)
         return {
@@ -157,7 +147,7 @@ class Management:
             ]
         }
 
-    async def snapshots_detail(self, call: ApiRequest) -> dict[str, Any]:
+    async def snapshots_detail(self, call: ApiRequest) -> JsonObject:
         """List the manageable snapshots in detail."""
         call.allow()
         async with self._database.read() as db:
@@ -165,7 +155,7 @@ class Management:
         return {"manageable-snapshots": self._page(call, entries)}
 
 
-def sort_entries(entries: list[dict[str, Any]], sort: str) -> list[dict[str, Any]]:
+def sort_entries(entries: list[JsonObject], sort: str) -> list[JsonObject]:
     """Sort entries by a `sort` query value such as `size:desc,reference`.
 
     Raises:
@@ -179,6 +169,6 @@ def sort_entries(entries: list[dict[str, Any]], sort: str) -> list[dict[str, Any
     return entries
 
 
-def format_summary(row: dict[str, Any]) -> dict[str, Any]:
+def format_summary(row: JsonObject) -> JsonObject:
     """Return the summary fields of a manageable volume or snapshot."""
     return {name: row[name] for name in SUMMARY_FIELDS if name in row}

@@ -6,7 +6,7 @@ The paths are `/messages` (3.3), `/resource_filters` (3.33), `/default-types` (3
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TypedDict
 
 import sqlalchemy as sa
 
@@ -18,15 +18,18 @@ from blockd.api.listing import Listing, fetch_page, list_response, ownership_con
 from blockd.api.paths import links, with_project_variants
 from blockd.db import messages, volume_types, volumes
 from blockd.fault import resource_not_found
-from blockd.schemas import single_key_body
+from blockd.schemas import RequiredText
 from blockd.service import Service
+from blockd.tables.message import MessageRow
+from blockd.tables.volume_type import Encryption
 from blockd.times import format_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault
 from core.api.route import OWN, Route
-from core.api.schema import ObjectSchema, text
+from core.api.validation import closed
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 MESSAGES = Listing(
     messages.TABLE,
@@ -48,10 +51,21 @@ MESSAGES = Listing(
         "request_id": "request_id",
     },
 )
-DEFAULT = single_key_body(
-    "default_type", ObjectSchema({"volume_type": text(1, 255)}, ["volume_type"], more=False)
-)
 RULE = "volume_extension:default"
+
+
+@closed
+class DefaultType(TypedDict):
+    """The name or ID of a default volume type."""
+
+    volume_type: RequiredText
+
+
+@closed
+class DefaultTypeBody(TypedDict):
+    """A request that sets a project's default volume type."""
+
+    default_type: DefaultType
 
 
 class Messages:
@@ -71,7 +85,7 @@ class Messages:
             ]
         )
 
-    def _format_message(self, call: ApiRequest, row: Row) -> dict[str, Any]:
+    def _format_message(self, call: ApiRequest, row: MessageRow) -> JsonObject:
         return {
             "id": row["id"],
             "event_id": row["event_id"],
@@ -85,7 +99,7 @@ class Messages:
             "links": links(call, "messages", row["id"]),
         }
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the messages of a project."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
@@ -95,7 +109,7 @@ class Messages:
         bodies = [self._format_message(call, row) for row in result_page.rows]
         return list_response(call, "messages", result_page, bodies, counts=False)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a message."""
         async with self._database.read() as db:
             name = call.variables["message_id"]
@@ -121,7 +135,7 @@ class ResourceFilters:
             [Route("GET", "/resource_filters", OWN, self.list, since=(3, 33))]
         )
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the filters of all resource types, or of the type given in `resource`."""
         resource_type = call.query.get("resource")
         filters_by_type: dict[str, list[str]] = {
@@ -158,13 +172,19 @@ class DefaultTypes:
                 Route("GET", "/default-types", f"{RULE}_get_all", self.list, since=since),
                 Route("GET", item_path, f"{RULE}_get", self.show, since=since),
                 Route(
-                    "PUT", item_path, f"{RULE}_set_or_update", self.set, 200, DEFAULT, since=since
+                    "PUT",
+                    item_path,
+                    f"{RULE}_set_or_update",
+                    self.set,
+                    200,
+                    DefaultTypeBody,
+                    since=since,
                 ),
                 Route("DELETE", item_path, f"{RULE}_unset", self.unset, 204, since=since),
             ]
         )
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the default types of all projects that have set one."""
         call.allow()
         table = volume_types.DEFAULT
@@ -177,7 +197,7 @@ class DefaultTypes:
             ]
         }
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show the default volume type of a project."""
         call.allow()
         target_id, table = call.variables["target_id"], volume_types.DEFAULT
@@ -187,13 +207,13 @@ class DefaultTypes:
             raise Fault(404, f"Default type for project {target_id[:80]} not found.")
         return {"default_type": {"project_id": target_id, "volume_type_id": row["type_id"]}}
 
-    async def set(self, call: ApiRequest) -> dict[str, Any]:
+    async def set(self, call: ApiRequest) -> JsonObject:
         """Set the default volume type of a project."""
         call.allow()
         target_id, table = target_project_id(call), volume_types.DEFAULT
         async with self._database.write() as db:
             type_row = await volume_types.get_usable(
-                db, call, call.part("default_type")["volume_type"]
+                db, call, call.body_as(DefaultTypeBody)["default_type"]["volume_type"]
             )
             await rows.delete(db, table, table.c.project_id == target_id)
             await rows.insert(db, table, {"project_id": target_id, "type_id": type_row["id"]})
@@ -225,7 +245,7 @@ class VolumeEncryption:
             ]
         )
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show the encryption metadata of a volume.
 
         For an unencrypted volume, the response contains only a null `encryption_key_id`.
@@ -236,7 +256,9 @@ class VolumeEncryption:
             type_row = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
         if not row["encrypted"]:
             return {"encryption_key_id": None}
-        specs = (type_row or {}).get("encryption") or {}
+        specs: Partial[Encryption] = {}
+        if type_row is not None and type_row["encryption"] is not None:
+            specs = {**type_row["encryption"]}
         return {
             "encryption_key_id": row["encryption_key_id"],
             "provider": specs.get("provider"),

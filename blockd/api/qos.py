@@ -2,32 +2,61 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
-from blockd.api.listing import Listing, fetch_page, list_response, parse_boolean
+from blockd.api.listing import Listing, fetch_page, list_response, parse_query_boolean
 from blockd.api.paths import links, with_project_variants
 from blockd.db import volume_types
 from blockd.fault import resource_not_found
-from blockd.schemas import FULL_NAME, single_key_body, specs
+from blockd.schemas import RequiredText, Specs
 from blockd.service import Service
+from blockd.tables.volume_type import QosRow, VolumeTypeRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
+from core.api.fields import Name
 from core.api.route import Route
-from core.api.schema import ObjectSchema, array, text
+from core.api.validation import closed, length, validate
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = volume_types.QOS
 TYPES = volume_types.TABLE
 RULE = "volume_extension:qos_specs_manage"
 CONSUMERS = ("front-end", "back-end", "both")
-CREATE = single_key_body("qos_specs", ObjectSchema({"name": FULL_NAME}, ["name"]))
-UPDATE = single_key_body("qos_specs", ObjectSchema({}, min_properties=1))
-DELETE_KEYS = single_key_body("keys", array(text(1, 255)))
+
+
+class NewQosSpecs(TypedDict):
+    """The name of new QoS specs. All other keys are the consumer and the specs."""
+
+    name: Name
+
+
+@closed
+class CreateBody(TypedDict):
+    """A request that creates QoS specs."""
+
+    qos_specs: NewQosSpecs
+
+
+@closed
+class UpdateBody(TypedDict):
+    """A request that updates QoS specs."""
+
+    qos_specs: Annotated[JsonObject, length(1)]
+
+
+@closed
+class DeleteKeysBody(TypedDict):
+    """A request that deletes keys from QoS specs."""
+
+    keys: list[RequiredText]
+
+
 LISTING = Listing(
     TABLE,
     {"name": "name", "id": "id", "consumer": "consumer"},
@@ -35,23 +64,23 @@ LISTING = Listing(
 )
 
 
-def format_qos_specs(row: Row) -> dict[str, Any]:
+def format_qos_specs(row: QosRow) -> JsonObject:
     """Format QoS specs for an API response."""
     return {name: row[name] for name in ("id", "name", "consumer", "specs")}
 
 
-def split_consumer(body: Row) -> tuple[str | None, dict[str, str]]:
+def split_consumer(body: Mapping[str, object]) -> tuple[str | None, Specs]:
     """Split a flat `qos_specs` body into its consumer and its specs.
 
     Raises:
         Fault: 400 if the consumer or a spec is invalid.
     """
     spec_values = {name: value for name, value in body.items() if name not in {"name", "consumer"}}
-    specs(spec_values, "qos_specs")
+    specs = validate(spec_values, Specs, "qos_specs")
     consumer = body.get("consumer")
     if consumer is not None and consumer not in CONSUMERS:
         raise bad_request("Valid consumer of QoS specs are: front-end, back-end, both")
-    return consumer, spec_values
+    return None if consumer is None else str(consumer), specs
 
 
 class QosSpecs:
@@ -66,9 +95,9 @@ class QosSpecs:
         return with_project_variants(
             [
                 Route("GET", collection_path, f"{RULE}:get_all", self.list),
-                Route("POST", collection_path, f"{RULE}:create", self.create, 200, CREATE),
+                Route("POST", collection_path, f"{RULE}:create", self.create, 200, CreateBody),
                 Route("GET", item_path, f"{RULE}:get", self.show),
-                Route("PUT", item_path, f"{RULE}:update", self.update, 200, UPDATE),
+                Route("PUT", item_path, f"{RULE}:update", self.update, 200, UpdateBody),
                 Route("DELETE", item_path, f"{RULE}:delete", self.delete, 202),
                 Route(
                     "PUT",
@@ -76,7 +105,7 @@ class QosSpecs:
                     f"{RULE}:update",
                     self.unset,
                     202,
-                    DELETE_KEYS,
+                    DeleteKeysBody,
                 ),
                 Route("GET", f"{item_path}/associations", f"{RULE}:get_all", self.associations),
                 Route("GET", f"{item_path}/associate", f"{RULE}:update", self.associate, 202),
@@ -91,7 +120,7 @@ class QosSpecs:
             ]
         )
 
-    async def _get(self, db: Connection, call: ApiRequest) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> QosRow:
         call.allow()
         name = call.variables["qos_id"]
         row = await rows.by_id(db, TABLE, name)
@@ -99,7 +128,7 @@ class QosSpecs:
             raise resource_not_found("QoS specs", name[:80])
         return row
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List all QoS specs."""
         call.allow()
         async with self._database.read() as db:
@@ -108,12 +137,12 @@ class QosSpecs:
             call, "qos_specs", result_page, map(format_qos_specs, result_page.rows), counts=False
         )
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create QoS specs."""
         call.allow()
-        body = call.part("qos_specs")
+        body = call.body_as(CreateBody)["qos_specs"]
         consumer, spec_values = split_consumer(body)
-        row: Row = {
+        row: QosRow = {
             "id": self._service.new_id(),
             "name": body["name"].strip(),
             "consumer": consumer or "back-end",
@@ -126,19 +155,19 @@ class QosSpecs:
             await rows.insert(db, TABLE, row)
         return {"qos_specs": format_qos_specs(row), "links": links(call, "qos-specs", row["id"])}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show QoS specs."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         return {"qos_specs": format_qos_specs(row), "links": links(call, "qos-specs", row["id"])}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Add or update keys in QoS specs."""
-        body = call.part("qos_specs")
+        body = call.body_as(UpdateBody)["qos_specs"]
         consumer, spec_values = split_consumer(body)
         async with self._database.write() as db:
             row = await self._get(db, call)
-            changes = {
+            changes: Partial[QosRow] = {
                 "specs": {**row["specs"], **spec_values},
                 "consumer": consumer or row["consumer"],
             }
@@ -147,25 +176,24 @@ class QosSpecs:
 
     async def unset(self, call: ApiRequest) -> ApiResponse:
         """Delete keys from QoS specs."""
+        keys = call.body_as(DeleteKeysBody)["keys"]
         async with self._database.write() as db:
             row = await self._get(db, call)
-            for key in call.body["keys"]:
+            for key in keys:
                 if key not in row["specs"]:
                     raise bad_request(f"QoS spec {row['id']} has no spec with key {key[:80]}.")
-            remaining = {
-                key: value for key, value in row["specs"].items() if key not in call.body["keys"]
-            }
+            remaining = {key: value for key, value in row["specs"].items() if key not in keys}
             await rows.update(db, TABLE, row["id"], {"specs": remaining})
         return ApiResponse(None, 202)
 
-    async def _types(self, db: Connection, qos_id: str) -> Sequence[Row]:
+    async def _types(self, db: Connection, qos_id: str) -> Sequence[VolumeTypeRow]:
         return await rows.fetch_all(
             db, sa.select(TYPES).where(TYPES.c.qos_id == qos_id).order_by(TYPES.c.id)
         )
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
         """Delete QoS specs. With `force`, first disassociate them from all volume types."""
-        force = parse_boolean(call.query.get("force") or "false", "force")
+        force = parse_query_boolean(call.query.get("force") or "false", "force")
         async with self._database.write() as db:
             row = await self._get(db, call)
             if not force and await self._types(db, row["id"]):
@@ -177,7 +205,7 @@ class QosSpecs:
     async def _disassociate_types(self, db: Connection, qos_id: str) -> None:
         await rows.update_where(db, TYPES, {"qos_id": None}, TYPES.c.qos_id == qos_id)
 
-    async def associations(self, call: ApiRequest) -> dict[str, Any]:
+    async def associations(self, call: ApiRequest) -> JsonObject:
         """List the volume types associated with the QoS specs."""
         async with self._database.read() as db:
             row = await self._get(db, call)
@@ -189,7 +217,7 @@ class QosSpecs:
             ]
         }
 
-    async def _type(self, db: Connection, call: ApiRequest) -> Row:
+    async def _type(self, db: Connection, call: ApiRequest) -> VolumeTypeRow:
         name = call.query.get("vol_type_id")
         if name is None:
             raise bad_request("Volume Type id must not be None.")

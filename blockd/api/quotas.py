@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, TypedDict
 
 from blockd.access import target_project_id
-from blockd.api.listing import parse_boolean
+from blockd.api.listing import parse_query_boolean
 from blockd.api.paths import with_project_variants
 from blockd.db import quotas
-from blockd.schemas import parse_integer, single_key_body
 from blockd.service import Service
+from blockd.tables.quota import QuotaClassRow, QuotaRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
+from core.api.fields import Integer
 from core.api.route import Route
-from core.api.schema import ObjectSchema
+from core.api.validation import between, closed, validate
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 
-LIMIT_MAX = 2**31 - 1
-QUOTA_SET = single_key_body("quota_set", ObjectSchema({}))
-CLASS_SET = single_key_body("quota_class_set", ObjectSchema({}))
+Limit = Annotated[Integer, between(-1, 2**31 - 1)]
 IGNORED = frozenset({"id", "tenant_id", "project_id", "class_name", "skip_validation"})
 ABSOLUTE = {
     "maxTotalVolumes": ("limit", "volumes"),
@@ -35,7 +35,21 @@ ABSOLUTE = {
 }
 
 
-def parse_limits(body: dict[str, Any], current_limits: dict[str, int]) -> dict[str, int]:
+@closed
+class QuotaSetBody(TypedDict):
+    """A request that updates a project's limits (see `parse_limits`)."""
+
+    quota_set: JsonObject
+
+
+@closed
+class ClassSetBody(TypedDict):
+    """A request that updates a quota class's limits (see `parse_limits`)."""
+
+    quota_class_set: JsonObject
+
+
+def parse_limits(body: JsonObject, current_limits: dict[str, int]) -> dict[str, int]:
     """Return the quota limits in a request body, keyed by resource.
 
     Raises:
@@ -47,7 +61,7 @@ def parse_limits(body: dict[str, Any], current_limits: dict[str, int]) -> dict[s
             continue
         if name not in current_limits:
             raise bad_request(f"Bad key(s) in quota set: {name[:80]}")
-        new_limits[name] = parse_integer(value, name, -1, LIMIT_MAX)
+        new_limits[name] = validate(value, Limit, name)
     return new_limits
 
 
@@ -63,7 +77,7 @@ class QuotaSets:
             [
                 Route("GET", item_path, f"{rule}:show", self.show),
                 Route("GET", f"{item_path}/defaults", f"{rule}:show", self.defaults),
-                Route("PUT", item_path, f"{rule}:update", self.update, 200, QUOTA_SET),
+                Route("PUT", item_path, f"{rule}:update", self.update, 200, QuotaSetBody),
                 Route("DELETE", item_path, f"{rule}:delete", self.delete),
             ]
         )
@@ -72,14 +86,14 @@ class QuotaSets:
         call.allow(of={"project_id": call.variables["target_id"]})
         return target_project_id(call)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show the limits of a project, and its usage if `usage` is set."""
         target_id = self._target(call)
-        usage = parse_boolean(call.query.get("usage") or "false", "usage")
+        usage = parse_query_boolean(call.query.get("usage") or "false", "usage")
         async with self._database.read() as db:
             limits = await quotas.get_limits(db, target_id)
             used = await quotas.get_usage(db, target_id) if usage else {}
-        quota_body: dict[str, Any] = dict(limits)
+        quota_body: JsonObject = dict(limits)
         if usage:
             quota_body = {
                 name: {"limit": limit, "in_use": used.get(name, 0), "reserved": 0}
@@ -87,23 +101,25 @@ class QuotaSets:
             }
         return {"quota_set": {"id": target_id, **quota_body}}
 
-    async def defaults(self, call: ApiRequest) -> dict[str, Any]:
+    async def defaults(self, call: ApiRequest) -> JsonObject:
         """Show the default limits, which apply to a project without overrides."""
         target_id = self._target(call)
         async with self._database.read() as db:
             limits = await quotas.defaults(db)
         return {"quota_set": {"id": target_id, **limits}}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update the given limits of a project."""
         target_id = self._target(call)
         table = quotas.LIMITS
         async with self._database.write() as db:
             current_limits = await quotas.get_limits(db, target_id)
-            for name, limit in parse_limits(call.part("quota_set"), current_limits).items():
+            for name, limit in parse_limits(
+                call.body_as(QuotaSetBody)["quota_set"], current_limits
+            ).items():
                 conditions = (table.c.project_id == target_id, table.c.resource == name)
                 await rows.delete(db, table, *conditions)
-                row = {"project_id": target_id, "resource": name, "hard_limit": limit}
+                row: QuotaRow = {"project_id": target_id, "resource": name, "hard_limit": limit}
                 await rows.insert(db, table, row)
             limits = await quotas.get_limits(db, target_id)
         return {"quota_set": limits}
@@ -126,11 +142,11 @@ class QuotaClasses:
         return with_project_variants(
             [
                 Route("GET", item_path, f"{rule}:get", self.show),
-                Route("PUT", item_path, f"{rule}:update", self.update, 200, CLASS_SET),
+                Route("PUT", item_path, f"{rule}:update", self.update, 200, ClassSetBody),
             ]
         )
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show the limits of a quota class."""
         call.allow()
         name = call.variables["class_name"]
@@ -138,7 +154,7 @@ class QuotaClasses:
             limits = await quotas.defaults(db, name)
         return {"quota_class_set": {"id": name, **limits}}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update the given limits of a quota class."""
         call.allow()
         name = call.variables["class_name"]
@@ -148,11 +164,11 @@ class QuotaClasses:
         async with self._database.write() as db:
             current_limits = await quotas.defaults(db, name)
             for resource, limit in parse_limits(
-                call.part("quota_class_set"), current_limits
+                call.body_as(ClassSetBody)["quota_class_set"], current_limits
             ).items():
                 conditions = (table.c.class_name == name, table.c.resource == resource)
                 await rows.delete(db, table, *conditions)
-                row = {"class_name": name, "resource": resource, "hard_limit": limit}
+                row: QuotaClassRow = {"class_name": name, "resource": resource, "hard_limit": limit}
                 await rows.insert(db, table, row)
             limits = await quotas.defaults(db, name)
         return {"quota_class_set": limits}
@@ -169,7 +185,7 @@ class Limits:
             [Route("GET", "/limits", "limits_extension:used_limits", self.show)]
         )
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show the limits and usage of the caller's project.
 
         From microversion 3.39, an administrator can specify another project.

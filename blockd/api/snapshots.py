@@ -2,54 +2,58 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, NotRequired, TypedDict
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
 from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import with_project_variants
 from blockd.db import job_queue, references, snapshots, volumes
-from blockd.schemas import (
-    DESCRIPTION,
-    NAME,
-    as_bool,
-    flag,
-    ignored_body,
-    metadata,
-    single_key_body,
-    stripped,
-)
+from blockd.schemas import CommonFields, LegacyNaming, RequiredText, legacy_naming_changes
 from blockd.service import Service
 from blockd.states import SNAPSHOT_STATUSES, SnapshotEvent
+from blockd.tables.snapshot import SnapshotRow
 from blockd.times import format_optional_time, format_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
+from core.api.fields import NOT_EMPTY, Flag, ShortText
 from core.api.route import Route
-from core.api.schema import Attributes, ObjectSchema, any_value, nullable, text
+from core.api.validation import closed
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection, changed, record_event
-from core.sql.rows import Row
+from core.sql.table import Partial
 
-NAMES: Attributes = {
-    "name": NAME,
-    "display_name": NAME,
-    "description": DESCRIPTION,
-    "display_description": DESCRIPTION,
-}
-CREATE = single_key_body(
-    "snapshot",
-    ObjectSchema(
-        {
-            **NAMES,
-            "volume_id": nullable(text(0, 255)),
-            "force": nullable(flag),
-            "metadata": nullable(metadata),
-        },
-        ["volume_id"],
-        more=False,
-    ),
-)
-UPDATE = single_key_body("snapshot", ObjectSchema(NAMES, min_properties=1, more=False))
+
+@closed
+class NewSnapshot(CommonFields):
+    """The attributes of a new snapshot."""
+
+    volume_id: ShortText | None
+    force: NotRequired[Flag | None]
+
+
+@closed
+class CreateBody(TypedDict):
+    """A request that creates a snapshot."""
+
+    snapshot: NewSnapshot
+
+
+@closed
+class UpdateBody(TypedDict):
+    """A request that updates a snapshot."""
+
+    snapshot: Annotated[LegacyNaming, NOT_EMPTY]
+
+
+class StatusReport(TypedDict):
+    """The arguments of `os-update_snapshot_status` and `os-reset_status`."""
+
+    status: RequiredText
+    progress: NotRequired[object]
+
+
 FILTERS = {
     "name": "name",
     "display_name": "name",
@@ -73,12 +77,11 @@ REPORTABLE_STATUSES = {
     "creating": ("creating", "available", "error"),
     "deleting": ("deleting", "error_deleting"),
 }
-STATUS = ObjectSchema({"status": text(1, 255)}, ["status"])
 
 
-def format_snapshot(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_snapshot(call: ApiRequest, row: SnapshotRow) -> JsonObject:
     """Format a snapshot for an API response."""
-    body: dict[str, Any] = {
+    body: JsonObject = {
         "id": row["id"],
         "name": row["name"],
         "description": row["description"],
@@ -98,7 +101,7 @@ def format_snapshot(call: ApiRequest, row: Row) -> dict[str, Any]:
     return body
 
 
-def format_extended(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_extended(call: ApiRequest, row: SnapshotRow) -> JsonObject:
     """Format a snapshot with the extended attributes of detailed lists and GET."""
     body = format_snapshot(call, row)
     if call.is_allowed("volume_extension:extended_snapshot_attributes", of=policy_target(row)):
@@ -120,37 +123,37 @@ class Snapshots:
         update = "snapshot_extension:snapshot_actions:update_snapshot_status"
         unmanage = "snapshot_extension:snapshot_unmanage"
         actions = [
-            Action("os-reset_status", f"{admin}:reset_status", self.reset, 202, STATUS),
-            Action(
-                "os-force_delete", f"{admin}:force_delete", self.force_delete, 202, ignored_body
-            ),
+            Action("os-reset_status", f"{admin}:reset_status", self.reset, 202, StatusReport),
+            Action("os-force_delete", f"{admin}:force_delete", self.force_delete, 202),
             Action(
                 "os-update_snapshot_status",
                 update,
                 self.update_status,
                 202,
-                ObjectSchema({"status": text(1, 255), "progress": any_value}, ["status"]),
+                StatusReport,
             ),
-            Action("os-unmanage", unmanage, self.unmanage, 202, ignored_body),
+            Action("os-unmanage", unmanage, self.unmanage, 202),
         ]
         return with_project_variants(
             [
                 Route("GET", collection_path, "volume:get_all_snapshots", self.list),
                 Route("GET", f"{collection_path}/detail", "volume:get_all_snapshots", self.detail),
-                Route("POST", collection_path, "volume:create_snapshot", self.create, 202, CREATE),
+                Route(
+                    "POST", collection_path, "volume:create_snapshot", self.create, 202, CreateBody
+                ),
                 Route("GET", item_path, "volume:get_snapshot", self.show),
-                Route("PUT", item_path, "volume:update_snapshot", self.update, 200, UPDATE),
+                Route("PUT", item_path, "volume:update_snapshot", self.update, 200, UpdateBody),
                 Route("DELETE", item_path, "volume:delete_snapshot", self.delete, 202),
                 Actions("POST", f"{item_path}/action", actions).route,
             ]
         )
 
-    async def _row(self, db: Connection, call: ApiRequest) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> SnapshotRow:
         return await get_authorized_row(
             db, call, snapshots.TABLE, call.variables["snapshot_id"], "Snapshot"
         )
 
-    async def _page(self, db: Connection, call: ApiRequest) -> Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> Page[SnapshotRow]:
         call.allow(of={"project_id": call.identity.project_id})
         listing = LISTING
         if call.microversion >= (3, 65):
@@ -158,7 +161,7 @@ class Snapshots:
             listing = listing._replace(filters={**FILTERS, **extra_filters})
         return await fetch_page(db, call, listing, *ownership_conditions(call, snapshots.TABLE))
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List snapshots without the extended attributes."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
@@ -166,7 +169,7 @@ class Snapshots:
             call, "snapshots", result_page, [format_snapshot(call, row) for row in result_page.rows]
         )
 
-    async def detail(self, call: ApiRequest) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> JsonObject:
         """List snapshots in detail."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
@@ -174,11 +177,11 @@ class Snapshots:
             call, "snapshots", result_page, [format_extended(call, row) for row in result_page.rows]
         )
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Start creating a snapshot."""
-        body = call.part("snapshot")
+        body = call.body_as(CreateBody)["snapshot"]
         call.allow(of={"project_id": caller_project_id(call)})
-        force = as_bool(body.get("force", False))
+        force = body.get("force", False)
         if call.microversion >= (3, 66):
             if "force" in body and not force:
                 raise bad_request(
@@ -195,7 +198,7 @@ class Snapshots:
             row = await snapshots.create(db, self._service, call, volume, body)
         return {"snapshot": format_snapshot(call, row)}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a snapshot."""
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -203,14 +206,10 @@ class Snapshots:
             "snapshot": {**format_extended(call, row), **references.engine_attributes(call, row)}
         }
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update the name or description of a snapshot."""
-        body = call.part("snapshot")
-        changes: Row = {}
-        for name in ("name", "description"):
-            for key in (f"display_{name}", name):
-                if key in body:
-                    changes[name] = stripped(body[key])
+        body = call.body_as(UpdateBody)["snapshot"]
+        changes = legacy_naming_changes(body)
         async with self._database.write() as db:
             row = await self._row(db, call)
             await snapshots.update(db, self._service, row["id"], **changes)
@@ -232,7 +231,7 @@ class Snapshots:
 
     async def reset(self, call: ApiRequest) -> None:
         """Reset the status of a snapshot."""
-        status = call.body["os-reset_status"]["status"].lower()
+        status = call.body_as(StatusReport)["status"].lower()
         if status not in SNAPSHOT_STATUSES:
             raise bad_request(f"Must specify a valid status: {status[:80]}")
         async with self._database.write() as db:
@@ -243,7 +242,7 @@ class Snapshots:
 
     async def update_status(self, call: ApiRequest) -> None:
         """Record the snapshot status and progress that an external service reports."""
-        body = call.body["os-update_snapshot_status"]
+        body = call.body_as(StatusReport)
         progress = body.get("progress")
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -251,7 +250,7 @@ class Snapshots:
                 raise bad_request(
                     f"Snapshot status cannot change from {row['status']} to {body['status'][:80]}."
                 )
-            changes: Row = {"status": body["status"]}
+            changes: Partial[SnapshotRow] = {"status": body["status"]}
             if progress is not None:
                 percent = str(progress).removesuffix("%")
                 if not percent.isdecimal() or len(percent) > 3 or int(percent) > 100:

@@ -10,37 +10,66 @@ from __future__ import annotations
 import hashlib
 import hmac
 from collections.abc import Sequence
-from typing import Any
+from typing import Required, TypedDict
 
 from blockd.access import caller_project_id, get_authorized_row
 from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import links, with_project_variants
 from blockd.db import quotas, references, snapshots, volumes
 from blockd.fault import resource_not_found
-from blockd.schemas import NAME, as_bool, flag, single_key_body, stripped, uuid
+from blockd.schemas import RequiredText, stripped
 from blockd.service import Service
 from blockd.states import VolumeEvent
 from blockd.tables import transfer
+from blockd.tables.snapshot import SnapshotRow
+from blockd.tables.transfer import TransferRow
+from blockd.tables.volume import VolumeRow
 from blockd.times import format_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
+from core.api.fields import Flag, ShortText, Uuid
 from core.api.route import Route
-from core.api.schema import ObjectSchema, text
+from core.api.validation import closed
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = transfer.transfer
 LEGACY_PATH, CURRENT_PATH = "os-volume-transfer", "volume-transfers"
 KEY_BYTES = 16
-ATTRIBUTES = {"volume_id": uuid, "name": NAME}
-CREATE_LEGACY = single_key_body("transfer", ObjectSchema(ATTRIBUTES, ["volume_id"], more=False))
-CREATE = single_key_body(
-    "transfer", ObjectSchema({**ATTRIBUTES, "no_snapshots": flag}, ["volume_id"], more=False)
-)
-ACCEPT = single_key_body(
-    "accept", ObjectSchema({"auth_key": text(1, 255)}, ["auth_key"], more=False)
-)
+
+
+@closed
+class NewTransfer(TypedDict, total=False):
+    """The attributes of a new transfer."""
+
+    volume_id: Required[Uuid]
+    name: ShortText | None
+    no_snapshots: Flag
+
+
+@closed
+class CreateBody(TypedDict):
+    """A request that creates a transfer."""
+
+    transfer: NewTransfer
+
+
+@closed
+class Acceptance(TypedDict):
+    """The key that authorizes a project to accept a transfer."""
+
+    auth_key: RequiredText
+
+
+@closed
+class AcceptBody(TypedDict):
+    """A request that accepts a transfer."""
+
+    accept: Acceptance
+
+
 LISTING = Listing(
     TABLE,
     {"volume_id": "volume_id", "name": "name"},
@@ -53,7 +82,7 @@ def digest(salt: str, key: str) -> str:
     return hashlib.sha256(f"{salt}/{key}".encode()).hexdigest()
 
 
-def format_summary(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
+def format_summary(call: ApiRequest, row: TransferRow, path: str) -> JsonObject:
     """Format the transfer summary used in lists and in the accept response."""
     return {
         "id": row["id"],
@@ -63,7 +92,7 @@ def format_summary(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
     }
 
 
-def format_transfer(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
+def format_transfer(call: ApiRequest, row: TransferRow, path: str) -> JsonObject:
     """Format a transfer in detail."""
     body = {**format_summary(call, row, path), "created_at": format_time(row["created_us"])}
     if path == CURRENT_PATH and call.microversion >= (3, 55):
@@ -75,7 +104,7 @@ def format_transfer(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
     return body
 
 
-def check_not_in_group_snapshot(snapshot_rows: Sequence[Row]) -> None:
+def check_not_in_group_snapshot(snapshot_rows: Sequence[SnapshotRow]) -> None:
     """Raise a 400 Fault if a snapshot of the volume to transfer belongs to a group snapshot.
 
     The group snapshot would stay in the old project. Deleting it there would delete a snapshot that
@@ -101,7 +130,6 @@ class Transfers:
         collection_path = f"/{self._path}"
         item_path = f"{collection_path}/{{transfer_id}}"
         since = (3, 55) if self._path == CURRENT_PATH else (3, 0)
-        body = CREATE if self._path == CURRENT_PATH else CREATE_LEGACY
         accept = "volume:accept_transfer"
         return with_project_variants(
             [
@@ -119,21 +147,23 @@ class Transfers:
                     "volume:create_transfer",
                     self.create,
                     202,
-                    body,
+                    CreateBody,
                     since=since,
                 ),
                 Route("GET", item_path, "volume:get_transfer", self.show, since=since),
                 Route("DELETE", item_path, "volume:delete_transfer", self.delete, 202, since=since),
-                Route("POST", f"{item_path}/accept", accept, self.accept, 202, ACCEPT, since=since),
+                Route(
+                    "POST", f"{item_path}/accept", accept, self.accept, 202, AcceptBody, since=since
+                ),
             ]
         )
 
-    async def _page(self, db: Connection, call: ApiRequest) -> Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> Page[TransferRow]:
         call.allow(of={"project_id": call.identity.project_id})
         where = ownership_conditions(call, TABLE, TABLE.c.accepted.is_(False))
         return await fetch_page(db, call, LISTING, *where)
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the pending transfers of a project."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
@@ -144,7 +174,7 @@ class Transfers:
             [format_summary(call, row, self._path) for row in result_page.rows],
         )
 
-    async def detail(self, call: ApiRequest) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> JsonObject:
         """List the pending transfers in detail."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
@@ -155,7 +185,7 @@ class Transfers:
             [format_transfer(call, row, self._path) for row in result_page.rows],
         )
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a transfer."""
         async with self._database.read() as db:
             row = await get_authorized_row(
@@ -163,9 +193,13 @@ class Transfers:
             )
         return {"transfer": format_transfer(call, row, self._path)}
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a transfer. The auth key is returned only in this response."""
-        body = call.part("transfer")
+        body = call.body_as(CreateBody)["transfer"]
+        if "no_snapshots" in body and self._path == LEGACY_PATH:
+            raise bad_request(
+                "Additional properties are not allowed ('no_snapshots' was unexpected)"
+            )
         key = self._service.env.random_bytes(KEY_BYTES).hex()
         salt = self._service.env.random_bytes(8).hex()
         async with self._database.write() as db:
@@ -179,13 +213,13 @@ class Transfers:
             if await volumes.get_attachments(db, volume["id"]):
                 raise bad_request(f"Volume {volume['id']} is being attached.")
             await references.check_can_leave_project(db, volume)
-            no_snapshots = as_bool(body.get("no_snapshots", False)) or call.microversion < (3, 55)
+            no_snapshots = body.get("no_snapshots", False) or call.microversion < (3, 55)
             snapshot_rows = await volumes.get_snapshots(db, volume["id"])
             check_not_in_group_snapshot(snapshot_rows)
             for snapshot_row in snapshot_rows:
                 if not no_snapshots and snapshot_row["status"] != "available":
                     raise bad_request(f"Snapshot {snapshot_row['id']} is {snapshot_row['status']}.")
-            row: Row = {
+            row: TransferRow = {
                 "id": self._service.new_id(),
                 "volume_id": volume["id"],
                 "project_id": volume["project_id"],
@@ -214,12 +248,12 @@ class Transfers:
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
         return ApiResponse(None, 202)
 
-    async def accept(self, call: ApiRequest) -> dict[str, Any]:
+    async def accept(self, call: ApiRequest) -> JsonObject:
         """Accept a transfer, subject to the quota of the accepting project."""
         project_id = caller_project_id(call)
         call.allow(of={"project_id": project_id})
         call.not_found_is_public = True
-        name, key = call.variables["transfer_id"], call.part("accept")["auth_key"]
+        name, key = call.variables["transfer_id"], call.body_as(AcceptBody)["accept"]["auth_key"]
         async with self._database.write() as db:
             row = await rows.by_id(db, TABLE, name)
             if row is None or row["accepted"]:
@@ -228,11 +262,13 @@ class Transfers:
                 raise bad_request(f"Attempt to transfer {row['id']} with invalid auth key.")
             volume = await volumes.get(db, row["volume_id"])
             await self._change_owner(db, call, volume, row)
-            changes = {"accepted": True, "destination_project_id": project_id}
+            changes: Partial[TransferRow] = {"accepted": True, "destination_project_id": project_id}
             await rows.update(db, TABLE, row["id"], changes)
         return {"transfer": format_summary(call, row, self._path)}
 
-    async def _change_owner(self, db: Connection, call: ApiRequest, volume: Row, row: Row) -> None:
+    async def _change_owner(
+        self, db: Connection, call: ApiRequest, volume: VolumeRow, row: TransferRow
+    ) -> None:
         project_id, user_id = caller_project_id(call), call.identity.user_id
         snapshot_rows = await volumes.get_snapshots(db, volume["id"])
         check_not_in_group_snapshot(snapshot_rows)
@@ -244,13 +280,19 @@ class Transfers:
         quota_deltas = {"volumes": 1, "gigabytes": size, "snapshots": len(snapshot_rows)}
         if project_id != volume["project_id"]:
             await quotas.check(db, project_id, quota_deltas, type_name)
-        owner = {"project_id": project_id, "user_id": user_id}
-        owned_since = {"owned_us": self._service.now_us()}
         await volumes.begin(
-            db, self._service, volume, VolumeEvent.END_TRANSFER, **owner, **owned_since
+            db,
+            self._service,
+            volume,
+            VolumeEvent.END_TRANSFER,
+            project_id=project_id,
+            user_id=user_id,
+            owned_us=self._service.now_us(),
         )
         for snapshot_row in snapshot_rows:
-            await snapshots.update(db, self._service, snapshot_row["id"], **owner)
+            await snapshots.update(
+                db, self._service, snapshot_row["id"], project_id=project_id, user_id=user_id
+            )
 
 
 def legacy_transfers(service: Service) -> Transfers:

@@ -5,7 +5,7 @@ They include extend, retype, revert, reimage, set bootable, upload, reset status
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Literal, NotRequired, TypedDict
 
 from blockd.access import get_authorized_row, get_visible_row, policy_target
 from blockd.api.attach_actions import AttachActions
@@ -21,49 +21,85 @@ from blockd.operations import (
     upload_to_image,
 )
 from blockd.operations.copy_volume import get_last_owner
-from blockd.schemas import as_bool, flag, ignored_body, integer, single_key_body, uuid
+from blockd.schemas import RequiredText
 from blockd.service import Service
 from blockd.states import STATUSES, SnapshotEvent, VolumeEvent
+from blockd.tables.snapshot import SnapshotRow
+from blockd.tables.volume import VolumeRow
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
+from core.api.fields import NOT_EMPTY, Flag, ShortText, Uuid
 from core.api.route import Route
-from core.api.schema import ObjectSchema, boolean, choice, nullable, text
+from core.api.validation import closed
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 ADMIN = "volume_extension:volume_admin_actions"
-RESET = ObjectSchema(
-    {
-        "status": nullable(text(0, 255)),
-        "attach_status": nullable(choice("attached", "detached")),
-        "migration_status": nullable(text(0, 255)),
-    },
-    min_properties=1,
-    more=False,
-)
-EXTEND = single_key_body("new_size", integer(1, create_volume.GIB_MAX))
-RETYPE = ObjectSchema(
-    {
-        "new_type": text(1, 255),
-        "migration_policy": nullable(choice("never", "on-demand")),
-    },
-    ["new_type"],
-    more=False,
-)
-UPLOAD = ObjectSchema(
-    {
-        "image_name": text(1, 255),
-        "force": nullable(flag),
-        "disk_format": nullable(choice(*upload_to_image.DISK_FORMATS)),
-        "container_format": nullable(choice(*upload_to_image.CONTAINER_FORMATS)),
-        "visibility": nullable(choice("community", "public", "private", "shared")),
-        "protected": nullable(flag),
-    },
-    ["image_name"],
-    more=False,
-)
-REIMAGE = ObjectSchema({"image_id": uuid, "reimage_reserved": flag}, ["image_id"], more=False)
+
+
+@closed
+class Extend(TypedDict):
+    """The arguments of `os-extend`."""
+
+    new_size: create_volume.VolumeSize
+
+
+@closed
+class Retype(TypedDict):
+    """The arguments of `os-retype`."""
+
+    new_type: RequiredText
+    migration_policy: NotRequired[Literal["never", "on-demand"] | None]
+
+
+@closed
+class Revert(TypedDict):
+    """The arguments of `revert`."""
+
+    snapshot_id: RequiredText
+
+
+@closed
+class Reimage(TypedDict):
+    """The arguments of `os-reimage`."""
+
+    image_id: Uuid
+    reimage_reserved: NotRequired[Flag]
+
+
+@closed
+class SetBootable(TypedDict):
+    """The arguments of `os-set_bootable`."""
+
+    bootable: Flag
+
+
+@closed
+class SetReadOnly(TypedDict):
+    """The arguments of `os-update_readonly_flag`."""
+
+    readonly: Flag
+
+
+@closed
+class CompleteExtend(TypedDict):
+    """The arguments of `os-extend_volume_completion`."""
+
+    error: bool
+
+
+@closed
+class Statuses(TypedDict, total=False):
+    """The arguments of `os-reset_status`."""
+
+    status: ShortText | None
+    attach_status: Literal["attached", "detached"] | None
+    migration_status: ShortText | None
+
+
+Reset = Annotated[Statuses, NOT_EMPTY]
 
 
 class VolumeActions:
@@ -86,56 +122,48 @@ class VolumeActions:
 
     def _core_actions(self) -> list[Action]:
         upload = "volume_extension:volume_actions:upload_image"
-        revert = single_key_body("snapshot_id", text(1, 255))
-        bootable, readonly = single_key_body("bootable", flag), single_key_body("readonly", flag)
-        completion = ObjectSchema({"error": boolean}, ["error"], more=False)
         return [
-            Action("os-extend", "volume:extend", self.extend, 202, EXTEND),
-            Action("os-retype", "volume:retype", self.retype, 202, RETYPE),
-            Action("revert", "volume:revert_to_snapshot", self.revert, 202, revert, since=(3, 40)),
-            Action("os-reimage", "volume:reimage", self.reimage, 202, REIMAGE, since=(3, 68)),
-            Action("os-set_bootable", "volume:update", self.set_bootable, 200, bootable),
+            Action("os-extend", "volume:extend", self.extend, 202, Extend),
+            Action("os-retype", "volume:retype", self.retype, 202, Retype),
+            Action("revert", "volume:revert_to_snapshot", self.revert, 202, Revert, since=(3, 40)),
+            Action("os-reimage", "volume:reimage", self.reimage, 202, Reimage, since=(3, 68)),
+            Action("os-set_bootable", "volume:update", self.set_bootable, 200, SetBootable),
             Action(
                 "os-update_readonly_flag",
                 "volume:update_readonly_flag",
                 self.set_readonly,
                 202,
-                readonly,
+                SetReadOnly,
             ),
-            Action("os-volume_upload_image", upload, self.upload, 202, UPLOAD),
-            Action("os-reset_status", f"{ADMIN}:reset_status", self.reset, 202, RESET),
-            Action(
-                "os-force_delete", f"{ADMIN}:force_delete", self.force_delete, 202, ignored_body
-            ),
-            Action(
-                "os-unmanage", "volume_extension:volume_unmanage", self.unmanage, 202, ignored_body
-            ),
-            Action("os-migrate_volume", f"{ADMIN}:migrate_volume", self.migrate, 202, ignored_body),
+            Action("os-volume_upload_image", upload, self.upload, 202, upload_to_image.Upload),
+            Action("os-reset_status", f"{ADMIN}:reset_status", self.reset, 202, Reset),
+            Action("os-force_delete", f"{ADMIN}:force_delete", self.force_delete, 202),
+            Action("os-unmanage", "volume_extension:volume_unmanage", self.unmanage, 202),
+            Action("os-migrate_volume", f"{ADMIN}:migrate_volume", self.migrate, 202),
             Action(
                 "os-migrate_volume_completion",
                 f"{ADMIN}:migrate_volume_completion",
                 self.migrate,
                 202,
-                ignored_body,
             ),
             Action(
                 "os-extend_volume_completion",
                 f"{ADMIN}:extend_volume_completion",
                 self.complete_extend,
                 202,
-                completion,
+                CompleteExtend,
                 since=(3, 71),
             ),
         ]
 
-    async def _row(self, db: Connection, call: ApiRequest) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> VolumeRow:
         return await get_authorized_row(
             db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
         )
 
     async def extend(self, call: ApiRequest) -> None:
         """Extend a volume. From microversion 3.42, the volume may be attached."""
-        size = int(call.body["os-extend"]["new_size"])
+        size = call.body_as(Extend)["new_size"]
         async with self._database.write() as db:
             row = await self._row(db, call)
             allow_attached = call.microversion >= (3, 42)
@@ -177,7 +205,7 @@ class VolumeActions:
 
         A type that would require the data to be rewritten is rejected.
         """
-        body = call.body["os-retype"]
+        body = call.body_as(Retype)
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "available", "in-use")
@@ -211,7 +239,10 @@ class VolumeActions:
                 f"gigabytes_{new_type['name']}": row["size"],
             }
             await quotas.check(db, project_id, quota_deltas)
-            changes = {"volume_type_id": new_type["id"], "multiattach": multiattach}
+            changes: Partial[VolumeRow] = {
+                "volume_type_id": new_type["id"],
+                "multiattach": multiattach,
+            }
             await volumes.update(db, self._service, row["id"], **changes)
 
     async def revert(self, call: ApiRequest) -> None:
@@ -235,13 +266,15 @@ class VolumeActions:
                 owner=owner,
             )
 
-    async def _get_revert_rows(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
+    async def _get_revert_rows(
+        self, db: Connection, call: ApiRequest
+    ) -> tuple[VolumeRow, SnapshotRow]:
         """Return the volume and its latest snapshot, which must be the requested one.
 
         Raises:
             Fault: 400 if the snapshot is unsuitable, 409 if either is not available.
         """
-        snapshot_id = call.body["revert"]["snapshot_id"]
+        snapshot_id = call.body_as(Revert)["snapshot_id"]
         row = await self._row(db, call)
         snapshot_rows = await volumes.get_snapshots(db, row["id"])
         newest = snapshot_rows[-1] if snapshot_rows else None
@@ -260,48 +293,50 @@ class VolumeActions:
 
     async def reimage(self, call: ApiRequest) -> None:
         """Replace the contents of a volume with an image."""
-        body = call.body["os-reimage"]
+        body = call.body_as(Reimage)
         async with self._database.write() as db:
             row = await self._row(db, call)
-            reserved = as_bool(body.get("reimage_reserved", False))
+            reserved = body.get("reimage_reserved", False)
             if reserved:
                 call.allow("volume:reimage_reserved", of=policy_target(row))
             await reimage.begin(db, self._service, call, row, body["image_id"], reserved=reserved)
 
     async def set_bootable(self, call: ApiRequest) -> None:
         """Set whether servers can boot from the volume."""
-        bootable = as_bool(call.body["os-set_bootable"]["bootable"])
+        bootable = call.body_as(SetBootable)["bootable"]
         async with self._database.write() as db:
             row = await self._row(db, call)
             await volumes.update(db, self._service, row["id"], bootable=bootable)
 
     async def set_readonly(self, call: ApiRequest) -> None:
         """Set whether attachments of the volume are read-only."""
-        read_only = as_bool(call.body["os-update_readonly_flag"]["readonly"])
+        read_only = call.body_as(SetReadOnly)["readonly"]
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "available")
             await volumes.update(db, self._service, row["id"], read_only=read_only)
 
-    async def upload(self, call: ApiRequest) -> dict[str, Any]:
+    async def upload(self, call: ApiRequest) -> JsonObject:
         """Upload the volume as an image."""
         async with self._database.write() as db:
             row = await self._row(db, call)
-            body = call.body["os-volume_upload_image"]
+            body = call.body_as(upload_to_image.Upload)
             return await upload_to_image.begin(db, self._service, call, row, body)
 
     async def reset(self, call: ApiRequest) -> None:
         """Reset the status, attach status or migration status of a volume."""
-        body = call.body["os-reset_status"]
-        changes: Row = {}
-        if body.get("status") is not None:
-            if body["status"].lower() not in STATUSES:
-                raise bad_request(f"Must specify a valid status: {body['status'][:80]}")
-            changes["status"] = body["status"].lower()
+        body = call.body_as(Reset)
+        changes: Partial[VolumeRow] = {}
+        if (status := body.get("status")) is not None:
+            if status.lower() not in STATUSES:
+                raise bad_request(f"Must specify a valid status: {status[:80]}")
+            changes["status"] = status.lower()
         if "migration_status" in body:
             migration_status = body["migration_status"]
             changes["migration_status"] = (
-                None if migration_status in {None, "none"} else migration_status[:64]
+                None
+                if migration_status is None or migration_status == "none"
+                else migration_status[:64]
             )
         detached = body.get("attach_status") == "detached"
         async with self._database.read() as db:

@@ -4,43 +4,74 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Sequence
-from typing import Any
+from typing import Annotated, Required, TypedDict
 
 import sqlalchemy as sa
 
-from blockd.api.listing import Listing, Page, fetch_page, list_response, parse_boolean
+from blockd.api.listing import Listing, Page, fetch_page, list_response, parse_query_boolean
 from blockd.api.paths import with_project_variants
 from blockd.db import volume_types
 from blockd.fault import resource_not_found
-from blockd.schemas import FULL_NAME, LONG_TEXT, as_bool, flag, single_key_body, specs, stripped
+from blockd.schemas import Specs
 from blockd.service import Service
+from blockd.tables.volume_type import VolumeTypeRow
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
+from core.api.fields import Flag, Identifier, Name, ShortText
 from core.api.route import Route
-from core.api.schema import Attributes, ObjectSchema, nullable, text
+from core.api.validation import closed, length
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = volume_types.TABLE
 ACCESS = volume_types.ACCESS
-DESCRIPTION = nullable(text(0, 255))
-ATTRIBUTES: Attributes = {
-    "name": FULL_NAME,
-    "description": DESCRIPTION,
-    "is_public": flag,
-    "os-volume-type-access:is_public": flag,
-    "extra_specs": nullable(specs),
-}
-CREATE = single_key_body("volume_type", ObjectSchema(ATTRIBUTES, ["name"], more=False))
-UPDATE = single_key_body(
-    "volume_type",
-    ObjectSchema(
-        {"name": nullable(FULL_NAME), "description": LONG_TEXT, "is_public": flag}, more=False
-    ),
+NewVolumeType = TypedDict(
+    "NewVolumeType",
+    {
+        "name": Required[Name],
+        "description": ShortText | None,
+        "is_public": Flag,
+        "os-volume-type-access:is_public": Flag,
+        "extra_specs": Specs | None,
+    },
+    total=False,
 )
-PROJECT = ObjectSchema({"project": text(1, 64, pattern=r"[A-Za-z0-9-]+")}, ["project"], more=False)
+closed(NewVolumeType)
+
+
+@closed
+class CreateBody(TypedDict):
+    """A request that creates a volume type."""
+
+    volume_type: NewVolumeType
+
+
+@closed
+class VolumeTypeChanges(TypedDict, total=False):
+    """The attributes of a volume type that can be updated."""
+
+    name: Name | None
+    description: Annotated[str, length(0, 4096)] | None
+    is_public: Flag
+
+
+@closed
+class UpdateBody(TypedDict):
+    """A request that updates a volume type."""
+
+    volume_type: VolumeTypeChanges
+
+
+@closed
+class ProjectAccess(TypedDict):
+    """The arguments of `addProjectAccess` and `removeProjectAccess`."""
+
+    project: Identifier
+
+
 LISTING = Listing(
     TABLE,
     {"name": "name"},
@@ -48,9 +79,9 @@ LISTING = Listing(
 )
 
 
-def format_volume_type(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_volume_type(call: ApiRequest, row: VolumeTypeRow) -> JsonObject:
     """Format a volume type, with only the extra specs that the caller may read."""
-    body: dict[str, Any] = {
+    body: JsonObject = {
         "id": row["id"],
         "name": row["name"],
         "description": row["description"],
@@ -73,7 +104,7 @@ USER_VISIBLE_SPECS = (
 )
 
 
-def visible_extra_specs(call: ApiRequest, extra_specs: dict[str, str]) -> dict[str, str]:
+def visible_extra_specs(call: ApiRequest, extra_specs: Specs) -> Specs:
     """Return the extra specs that the caller may read."""
     if call.is_allowed("volume_extension:types_extra_specs:read_sensitive"):
         return extra_specs
@@ -96,23 +127,23 @@ class VolumeTypes:
                 f"{access}:addProjectAccess",
                 self.add_project_access,
                 202,
-                PROJECT,
+                ProjectAccess,
             ),
             Action(
                 "removeProjectAccess",
                 f"{access}:removeProjectAccess",
                 self.remove_project_access,
                 202,
-                PROJECT,
+                ProjectAccess,
             ),
         ]
         return with_project_variants(
             [
                 Route("GET", collection_path, f"{rule}_get_all", self.list),
-                Route("POST", collection_path, f"{rule}_create", self.create, 200, CREATE),
+                Route("POST", collection_path, f"{rule}_create", self.create, 200, CreateBody),
                 Route("GET", f"{collection_path}/default", f"{rule}_get", self.default),
                 Route("GET", item_path, f"{rule}_get", self.show),
-                Route("PUT", item_path, f"{rule}_update", self.update, 200, UPDATE),
+                Route("PUT", item_path, f"{rule}_update", self.update, 200, UpdateBody),
                 Route("DELETE", item_path, f"{rule}_delete", self.delete, 202),
                 Route(
                     "GET",
@@ -127,11 +158,11 @@ class VolumeTypes:
     def _authorize(self, call: ApiRequest) -> None:
         call.allow(of={"project_id": call.identity.project_id})
 
-    async def _get(self, db: Connection, call: ApiRequest) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> VolumeTypeRow:
         self._authorize(call)
         return await volume_types.get(db, call, call.variables["type_id"])
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the volume types that the caller may use.
 
         An administrator can use `is_public` to list private types or all types.
@@ -161,25 +192,25 @@ class VolumeTypes:
                 return [TABLE.c.is_public == sa.true()]
             if public.strip().lower() == "none":
                 return []
-            return [TABLE.c.is_public == sa.literal(parse_boolean(public, "is_public"))]
+            return [TABLE.c.is_public == sa.literal(parse_query_boolean(public, "is_public"))]
         granted_type_ids = sa.select(ACCESS.c.type_id).where(
             ACCESS.c.project_id == call.identity.project_id
         )
         return [sa.or_(TABLE.c.is_public == sa.true(), TABLE.c.id.in_(granted_type_ids))]
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Create a volume type."""
         self._authorize(call)
-        attributes = call.part("volume_type")
+        attributes = call.body_as(CreateBody)["volume_type"]
         public = attributes.get(
             "os-volume-type-access:is_public", attributes.get("is_public", True)
         )
-        name = str(stripped(attributes["name"]))
-        row: Row = {
+        name = attributes["name"].strip()
+        row: VolumeTypeRow = {
             "id": self._service.new_id(),
             "name": name,
             "description": attributes.get("description"),
-            "is_public": as_bool(public),
+            "is_public": public,
             "qos_id": None,
             "extra_specs": attributes.get("extra_specs") or {},
             "encryption": None,
@@ -193,29 +224,29 @@ class VolumeTypes:
         body.pop("qos_specs_id", None)
         return {"volume_type": body}
 
-    async def default(self, call: ApiRequest) -> dict[str, Any]:
+    async def default(self, call: ApiRequest) -> JsonObject:
         """Show the volume type that is used when a create request specifies none."""
         self._authorize(call)
         async with self._database.read() as db:
             row = await volume_types.default_for(db, call.identity.project_id)
         return {"volume_type": format_volume_type(call, row)}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a volume type."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         return {"volume_type": format_volume_type(call, row)}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update the name, description or visibility of a volume type."""
-        attributes = call.part("volume_type")
-        changes: Row = {}
-        if attributes.get("name") is not None:
-            changes["name"] = str(stripped(attributes["name"]))
+        attributes = call.body_as(UpdateBody)["volume_type"]
+        changes: Partial[VolumeTypeRow] = {}
+        if (name := attributes.get("name")) is not None:
+            changes["name"] = name.strip()
         if attributes.get("description") is not None:
             changes["description"] = attributes["description"]
         if "is_public" in attributes:
-            changes["is_public"] = as_bool(attributes["is_public"])
+            changes["is_public"] = attributes["is_public"]
         if not changes:
             raise bad_request("Specify volume type name, description, is_public or a combination.")
         async with self._database.write() as db:
@@ -245,7 +276,7 @@ class VolumeTypes:
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
         return ApiResponse(None, 202)
 
-    async def projects(self, call: ApiRequest) -> dict[str, Any]:
+    async def projects(self, call: ApiRequest) -> JsonObject:
         """List the projects that have access to a private volume type."""
         async with self._database.read() as db:
             row = await self._get(db, call)
@@ -262,7 +293,7 @@ class VolumeTypes:
 
     async def add_project_access(self, call: ApiRequest) -> None:
         """Grant a project access to a private volume type."""
-        project_id = call.body["addProjectAccess"]["project"]
+        project_id = call.body_as(ProjectAccess)["project"]
         async with self._database.write() as db:
             row = await self._get(db, call)
             if row["is_public"]:
@@ -273,7 +304,7 @@ class VolumeTypes:
 
     async def remove_project_access(self, call: ApiRequest) -> None:
         """Revoke a project's access to a private volume type."""
-        project_id = call.body["removeProjectAccess"]["project"]
+        project_id = call.body_as(ProjectAccess)["project"]
         async with self._database.write() as db:
             row = await self._get(db, call)
             if row["is_public"]:

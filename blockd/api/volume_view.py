@@ -7,16 +7,18 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from blockd.access import policy_target
 from blockd.api.paths import links
 from blockd.db import quotas, volumes
 from blockd.service import Service
+from blockd.tables.attachment import AttachmentRow
+from blockd.tables.volume import VolumeRow
 from blockd.times import format_optional_time, format_time
 from core.api.call import ApiRequest
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 
 class ViewContext(NamedTuple):
@@ -24,23 +26,25 @@ class ViewContext(NamedTuple):
 
     service: Service
     type_names: dict[str, str]
-    attachments: dict[str, list[Row]]
+    attachments: dict[str, list[AttachmentRow]]
 
 
-async def load_context(db: Connection, service: Service, volume_rows: Sequence[Row]) -> ViewContext:
+async def load_context(
+    db: Connection, service: Service, volume_rows: Sequence[VolumeRow]
+) -> ViewContext:
     """Load the type names and attachments needed to format the given volumes."""
-    by_volume: dict[str, list[Row]] = defaultdict(list)
+    by_volume: dict[str, list[AttachmentRow]] = defaultdict(list)
     for row in await volumes.get_attachments(db, *(row["id"] for row in volume_rows)):
         by_volume[row["volume_id"]].append(row)
     return ViewContext(service, await quotas.type_names(db), by_volume)
 
 
-def format_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_summary(call: ApiRequest, row: VolumeRow) -> JsonObject:
     """Format a volume summary for a list."""
     return {"id": row["id"], "name": row["name"], "links": links(call, "volumes", row["id"])}
 
 
-def format_metadata(row: Row, attached: Sequence[Row]) -> dict[str, str]:
+def format_metadata(row: VolumeRow, attached: Sequence[AttachmentRow]) -> dict[str, str]:
     """Return a volume's metadata plus the `readonly` and `attached_mode` keys."""
     items = dict(row["metadata"])
     if row["read_only"] is not None:
@@ -51,7 +55,7 @@ def format_metadata(row: Row, attached: Sequence[Row]) -> dict[str, str]:
     return items
 
 
-def format_attachment(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_attachment(call: ApiRequest, row: AttachmentRow) -> JsonObject:
     """Format an attachment as it appears in a volume body."""
     return {
         "id": row["volume_id"],
@@ -64,7 +68,7 @@ def format_attachment(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
 
 
-def format_detail(call: ApiRequest, row: Row, context: ViewContext) -> dict[str, Any]:
+def format_detail(call: ApiRequest, row: VolumeRow, context: ViewContext) -> JsonObject:
     """Format a volume in detail, as POST and PUT responses return it."""
     admin = call.is_allowed("context_is_admin")
     attached = [
@@ -72,7 +76,7 @@ def format_detail(call: ApiRequest, row: Row, context: ViewContext) -> dict[str,
         for attachment_row in context.attachments.get(row["id"], ())
         if attachment_row["status"] == "attached"
     ]
-    body: dict[str, Any] = {
+    body: JsonObject = {
         "id": row["id"],
         "status": row["status"],
         "size": row["size"],
@@ -99,9 +103,9 @@ def format_detail(call: ApiRequest, row: Row, context: ViewContext) -> dict[str,
     return body
 
 
-def _microversion_fields(call: ApiRequest, row: Row, *, admin: bool) -> dict[str, Any]:
+def _microversion_fields(call: ApiRequest, row: VolumeRow, *, admin: bool) -> JsonObject:
     version = call.microversion
-    fields: dict[str, Any] = {}
+    fields: JsonObject = {}
     if version >= (3, 13):
         fields["group_id"] = row["group_id"]
     if version >= (3, 21) and admin:
@@ -120,7 +124,7 @@ def _microversion_fields(call: ApiRequest, row: Row, *, admin: bool) -> dict[str
     return fields
 
 
-def format_extended(call: ApiRequest, row: Row, context: ViewContext) -> dict[str, Any]:
+def format_extended(call: ApiRequest, row: VolumeRow, context: ViewContext) -> JsonObject:
     """Format a volume with the extended attributes that GET responses include."""
     body = format_detail(call, row, context)
     if row["image_metadata"]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator as op
-from typing import Any
+from typing import NotRequired, TypedDict
 
 import sqlalchemy as sa
 
@@ -15,51 +15,39 @@ from blockd.api.listing import (
     filter_conditions,
     list_response,
     ownership_conditions,
-    parse_boolean,
+    parse_query_boolean,
 )
 from blockd.api.paths import with_project_variants
 from blockd.api.volume_view import format_detail, format_extended, format_summary, load_context
 from blockd.db import groups, references, volumes
 from blockd.operations import create_volume, delete_volume
-from blockd.schemas import DESCRIPTION, NAME, flag, metadata, single_key_body, stripped, uuid
+from blockd.schemas import CommonFields, VolumeFields, legacy_naming_changes
 from blockd.service import Service
+from blockd.tables.volume import VolumeRow
 from blockd.times import parse_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
+from core.api.fields import Uuid
 from core.api.route import Route
-from core.api.schema import Attributes, ObjectSchema, any_value, nullable, text
+from core.api.validation import closed, validate
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
-ATTRIBUTES: Attributes = {
-    "name": NAME,
-    "description": DESCRIPTION,
-    "display_name": NAME,
-    "display_description": DESCRIPTION,
-    "metadata": nullable(metadata),
-    "size": any_value,
-    "volume_type": nullable(text(0, 255)),
-    "availability_zone": nullable(text(0, 255)),
-    "snapshot_id": nullable(text(0, 255)),
-    "source_volid": nullable(text(0, 255)),
-    "consistencygroup_id": nullable(text(0, 255)),
-    "imageRef": nullable(text(0, 255)),
-    "image_id": nullable(text(0, 255)),
-    "multiattach": nullable(flag),
-    "group_id": nullable(text(0, 255)),
-    "backup_id": nullable(text(0, 255)),
-}
-HINTS = nullable(ObjectSchema({}))
-CREATE = ObjectSchema(
-    {"volume": ObjectSchema(ATTRIBUTES), "OS-SCH-HNT:scheduler_hints": HINTS},
-    ["volume"],
-    more=False,
+CreateBody = TypedDict(
+    "CreateBody",
+    {"volume": VolumeFields, "OS-SCH-HNT:scheduler_hints": NotRequired[JsonObject | None]},
 )
-CHANGEABLE = ("name", "description", "display_name", "display_description", "metadata")
-UPDATE = single_key_body(
-    "volume", ObjectSchema({name: ATTRIBUTES[name] for name in CHANGEABLE}, more=False)
-)
+closed(CreateBody)
+
+
+@closed
+class UpdateBody(TypedDict):
+    """A request that updates a volume."""
+
+    volume: CommonFields
+
+
 BACKUPS_SINCE = (3, 47)
 STRICT_SINCE = (3, 53)
 FILTERS = {
@@ -88,7 +76,7 @@ OPERATORS = {"gt": op.gt, "gte": op.ge, "lt": op.lt, "lte": op.le, "eq": op.eq, 
 TIME_COLUMNS = {"created_at": "created_us", "updated_at": "updated_us"}
 
 
-def listing_for(call: ApiRequest) -> Listing:
+def listing_for(call: ApiRequest) -> Listing[VolumeRow]:
     """Return the listing with the filters allowed for this microversion and caller."""
     extra_filters = {}
     if call.microversion >= (3, 10):
@@ -143,19 +131,19 @@ class Volumes:
                     self.summary,
                     since=(3, 12),
                 ),
-                Route("POST", collection_path, "volume:create", self.create, 202, CREATE),
+                Route("POST", collection_path, "volume:create", self.create, 202, CreateBody),
                 Route("GET", item_path, "volume:get", self.show),
-                Route("PUT", item_path, "volume:update", self.update, 200, UPDATE),
+                Route("PUT", item_path, "volume:update", self.update, 200, UpdateBody),
                 Route("DELETE", item_path, "volume:delete", self.delete, 202),
             ]
         )
 
-    async def _page(self, db: Connection, call: ApiRequest) -> Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> Page[VolumeRow]:
         call.allow(of={"project_id": call.identity.project_id})
         where = ownership_conditions(call, volumes.TABLE, *time_conditions(call))
         return await fetch_page(db, call, listing_for(call), *where)
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List volumes with their names and links."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
@@ -163,7 +151,7 @@ class Volumes:
             call, "volumes", result_page, [format_summary(call, row) for row in result_page.rows]
         )
 
-    async def detail(self, call: ApiRequest) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> JsonObject:
         """List volumes in detail."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
@@ -175,35 +163,35 @@ class Volumes:
             [format_extended(call, row, context) for row in result_page.rows],
         )
 
-    async def summary(self, call: ApiRequest) -> dict[str, Any]:
+    async def summary(self, call: ApiRequest) -> JsonObject:
         """Return the count and total size of the matching volumes."""
         call.allow(of={"project_id": call.identity.project_id})
         table = volumes.TABLE
         where = ownership_conditions(call, table, *filter_conditions(call, listing_for(call)))
         async with self._database.read() as db:
-            volume_rows = await rows.fetch_all(
+            volume_rows = await rows.fetch_tuples(
                 db, sa.select(table.c.size, table.c.metadata).where(*where)
             )
-        body: dict[str, Any] = {
-            "total_size": sum(row["size"] for row in volume_rows),
+        body: JsonObject = {
+            "total_size": sum(size for size, _ in volume_rows),
             "total_count": len(volume_rows),
         }
         if call.microversion >= (3, 36):
             # The inner dicts act as ordered sets of distinct values.
             values: dict[str, dict[str, None]] = {}
-            for row in volume_rows:
-                for key, value in row["metadata"].items():
+            for _, metadata in volume_rows:
+                for key, value in metadata.items():
                     values.setdefault(key, {})[value] = None
             body["metadata"] = {
                 key: list(distinct_values) for key, distinct_values in values.items()
             }
         return {"volume-summary": body}
 
-    async def create(self, call: ApiRequest) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> JsonObject:
         """Start creating a volume."""
-        body = dict(call.part("volume"))
+        body = call.body_as(CreateBody)["volume"]
         call.allow(of={"project_id": caller_project_id(call), "user_id": call.identity.user_id})
-        unknown = [name for name in body if name not in ATTRIBUTES]
+        unknown = [name for name in body if name not in VolumeFields.__annotations__]
         if unknown and call.microversion >= STRICT_SINCE:
             raise bad_request(
                 f"Additional properties are not allowed ('{unknown[0][:80]}' was unexpected)"
@@ -212,7 +200,7 @@ class Volumes:
         create_volume.check_sources(body)
         for name in ("snapshot_id", "source_volid", "backup_id"):
             if body.get(name):
-                uuid(body[name], name)
+                validate(body[name], Uuid, name)
         if call.microversion < BACKUPS_SINCE:
             body["backup_id"] = None
         async with self._database.write() as db:
@@ -221,20 +209,20 @@ class Volumes:
             context = await load_context(db, self._service, [row])
         return {"volume": format_detail(call, row, context)}
 
-    async def _group(self, db: Connection, call: ApiRequest, body: Row) -> str | None:
+    async def _group(self, db: Connection, call: ApiRequest, body: VolumeFields) -> str | None:
         """Return the ID of the group that a new volume joins, or None."""
-        if not body.get("group_id") or call.microversion < (3, 13):
+        if not (group_id := body.get("group_id")) or call.microversion < (3, 13):
             return None
-        row = await get_authorized_row(db, call, groups.TABLE, body["group_id"], "Group")
+        row = await get_authorized_row(db, call, groups.TABLE, group_id, "Group")
         type_reference = body.get("volume_type")
         if not type_reference:
             raise bad_request("volume_type must be provided when creating a volume in a group.")
         if row["status"] != "available":
             raise bad_request(f"Invalid group: {row['id']} is {row['status']}.")
         await groups.check_type(db, row, type_reference)
-        return str(row["id"])
+        return row["id"]
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Show a volume."""
         async with self._database.read() as db:
             row = await get_authorized_row(
@@ -248,31 +236,26 @@ class Volumes:
             }
         }
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update the name, description or metadata of a volume."""
-        body = call.part("volume")
+        body = call.body_as(UpdateBody)["volume"]
         if not body and call.microversion >= STRICT_SINCE:
             raise bad_request("At least one attribute must be given.")
-        changes: Row = {}
-        for name in ("name", "description"):
-            for key in (f"display_{name}", name):
-                if key in body:
-                    changes[name] = stripped(body[key])
-        if body.get("metadata") is not None:
-            changes["metadata"] = body["metadata"]
         async with self._database.write() as db:
             row = await get_authorized_row(
                 db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
             )
-            await volumes.update(db, self._service, row["id"], **changes)
+            await volumes.update(db, self._service, row["id"], **legacy_naming_changes(body))
+            if (metadata := body.get("metadata")) is not None:
+                await volumes.update(db, self._service, row["id"], metadata=metadata)
             row = await volumes.get(db, row["id"])
             context = await load_context(db, self._service, [row])
         return {"volume": format_detail(call, row, context)}
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
         """Start deleting a volume."""
-        cascade = parse_boolean(call.query.get("cascade") or "false", "cascade")
-        force = call.microversion >= (3, 23) and parse_boolean(
+        cascade = parse_query_boolean(call.query.get("cascade") or "false", "cascade")
+        force = call.microversion >= (3, 23) and parse_query_boolean(
             call.query.get("force") or "false", "force"
         )
         async with self._database.write() as db:

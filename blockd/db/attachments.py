@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Any
+from typing import TypedDict, Unpack
 
 from blockd.contract import ExportInfo, Limits
 from blockd.db import job_queue, volume_types, volumes
@@ -17,19 +17,29 @@ from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import IDLE_STATUSES, AttachmentEvent, VolumeEvent
 from blockd.tables import attachment
+from blockd.tables.attachment import AttachmentRow, ConnectionInfo, Connector
+from blockd.tables.volume import VolumeRow
 from core.api.context import RequestContext
 from core.api.fault import Fault, bad_request
 from core.errors import Unavailable
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = attachment.attachment
 # Seconds that a client may take between announcing an attachment and completing it.
 ATTACH_TIMEOUT_S = 3600
 # Volume statuses in which the contents are not being replaced.
 CONNECTABLE = frozenset({*IDLE_STATUSES, "extending", "error_extending", "uploading", "backing-up"})
+
+
+class Export(TypedDict):
+    """An open export. `engine_id` is the volume's ID in the volume engine."""
+
+    engine_id: str
+    connection: ConnectionInfo
 
 
 async def expire_pending(db: Connection, attachment_ids: Sequence[str]) -> None:
@@ -40,7 +50,7 @@ async def expire_pending(db: Connection, attachment_ids: Sequence[str]) -> None:
 
 
 async def check_not_used_by_server(
-    db: Connection, service: Service, context: RequestContext, *attachment_rows: Row
+    db: Connection, service: Service, context: RequestContext, *attachment_rows: AttachmentRow
 ) -> None:
     """Raise a 409 Fault if a non-service caller changes a server's attachment.
 
@@ -55,7 +65,7 @@ async def check_not_used_by_server(
         await service.callbacks.notify(db, "attachment", Event.BEFORE_DELETE, attachment_ids)
 
 
-async def get(db: Connection, attachment_id: str) -> Row:
+async def get(db: Connection, attachment_id: str) -> AttachmentRow:
     """Return an attachment row without an access check, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, attachment_id)
     if row is None:
@@ -63,7 +73,9 @@ async def get(db: Connection, attachment_id: str) -> Row:
     return row
 
 
-def new_row(service: Service, volume: Row, **columns: Any) -> Row:
+def new_row(
+    service: Service, volume: VolumeRow, **columns: Unpack[Partial[AttachmentRow]]
+) -> AttachmentRow:
     """Build an attachment row for a volume. `columns` overrides the defaults."""
     return {
         "id": service.new_id(),
@@ -90,12 +102,12 @@ def _is_attachable(status: str, *, allow_creating: bool) -> bool:
 async def reserve(
     db: Connection,
     service: Service,
-    volume: Row,
+    volume: VolumeRow,
     *,
     mode: str = "rw",
     instance_id: str | None = None,
     allow_creating: bool = False,
-) -> Row:
+) -> AttachmentRow:
     """Create a reserved attachment for a volume that can accept one.
 
     If `allow_creating` is True, the volume may still be `creating`.
@@ -119,7 +131,7 @@ async def reserve(
 
 
 async def schedule_expiry(
-    db: Connection, service: Service, context: RequestContext, row: Row
+    db: Connection, service: Service, context: RequestContext, row: AttachmentRow
 ) -> None:
     """Queue a job that expires the attachment unless it is completed within a day."""
     await job_queue.add(
@@ -127,7 +139,7 @@ async def schedule_expiry(
     )
 
 
-async def abandon_attachment(service: Service, row: Row) -> None:
+async def abandon_attachment(service: Service, row: AttachmentRow) -> None:
     """Close and delete an attachment that was never returned to a client.
 
     If the daemon that may export it is unreachable, the expiry job does the cleanup.
@@ -143,7 +155,7 @@ async def abandon_attachment(service: Service, row: Row) -> None:
         await remove(db, service, row)
 
 
-async def replace(db: Connection, service: Service, row: Row) -> Row:
+async def replace(db: Connection, service: Service, row: AttachmentRow) -> AttachmentRow:
     """Replace an attachment with a new reserved one for the same server, and return the new row.
 
     The old attachment's export must already be closed. Both changes happen in one transaction, so
@@ -157,7 +169,7 @@ async def replace(db: Connection, service: Service, row: Row) -> Row:
     return replacement
 
 
-async def get_limits(db: Connection, volume: Row) -> Limits:
+async def get_limits(db: Connection, volume: VolumeRow) -> Limits:
     """Return the I/O limits from the QoS specs of a volume's type."""
     type_row = await rows.by_id(db, volume_types.TABLE, volume["volume_type_id"])
     return (
@@ -168,13 +180,9 @@ async def get_limits(db: Connection, volume: Row) -> Limits:
 
 
 async def connect(
-    service: Service, volume: Row, row: Row, connector: dict[str, Any]
-) -> dict[str, Any]:
+    service: Service, volume: VolumeRow, row: AttachmentRow, connector: Connector
+) -> Export:
     """Open the export of an attachment.
-
-    Returns:
-        A dict with `engine_id`, the ID in the volume engine, and `connection`, the connection info
-        for the host.
 
     Raises:
         Unavailable: The volume is being created or its contents are being replaced.
@@ -184,7 +192,7 @@ async def connect(
     read_only = row["mode"] == "ro" or bool(volume["read_only"])
     async with service.database.read() as db:
         limits = await get_limits(db, volume)
-    host = str(connector.get("host") or "")
+    host = connector.get("host") or ""
     opening = export_placement.open_export(
         service, volume, row, host, read_only=read_only, limits=limits
     )
@@ -195,8 +203,8 @@ async def connect(
 
 
 def build_connection_info(
-    volume: Row, row: Row, info: ExportInfo, limits: Limits
-) -> dict[str, Any]:
+    volume: VolumeRow, row: AttachmentRow, info: ExportInfo, limits: Limits
+) -> ConnectionInfo:
     """Build connection info in the format that compute services expect."""
     qos = {
         f"{name}_sec": value
@@ -224,7 +232,7 @@ def build_connection_info(
     }
 
 
-def flatten_connection(connection: Row | None) -> Row:
+def flatten_connection(connection: ConnectionInfo | None) -> JsonObject:
     """Flatten connection info to the single level that Nova reads."""
     if not connection:
         return {}
@@ -232,7 +240,7 @@ def flatten_connection(connection: Row | None) -> Row:
 
 
 async def record_connection(
-    db: Connection, service: Service, row: Row, connector: dict[str, Any], export: Row
+    db: Connection, service: Service, row: AttachmentRow, connector: Connector, export: Export
 ) -> None:
     """Record the connection that `connect` opened, before it is sent to the host.
 
@@ -250,11 +258,11 @@ async def record_connection(
     connected_rows = [other for other in others if other["connection"]]
     if any((export_placement.node_of(other) or node) != node for other in connected_rows):
         raise Unavailable("TwoNodes", "the volume is being attached elsewhere: try again")
-    changes = {
+    changes: Partial[AttachmentRow] = {
         "connector": connector,
         "connection": connection,
-        "host": str(connector.get("host") or "")[:255] or None,
-        "mountpoint": str(connector.get("mountpoint") or "")[:255] or row["mountpoint"],
+        "host": (connector.get("host") or "")[:255] or None,
+        "mountpoint": (connector.get("mountpoint") or "")[:255] or row["mountpoint"],
     }
     event = AttachmentEvent.CONNECTED if row["status"] != "attached" else AttachmentEvent.COMPLETED
     if not await rows.transition(db, TABLE, row["id"], event.value, changes):
@@ -262,9 +270,11 @@ async def record_connection(
     await volumes.transition(db, service, row["volume_id"], VolumeEvent.ATTACHMENTS_CHANGED)
 
 
-async def complete(db: Connection, service: Service, row: Row, **columns: Any) -> None:
+async def complete(
+    db: Connection, service: Service, row: AttachmentRow, **columns: Unpack[Partial[AttachmentRow]]
+) -> None:
     """Mark an attachment as attached, or raise a 404 Fault if it has ended."""
-    changes = {"attached_us": service.now_us(), **columns}
+    changes: Partial[AttachmentRow] = {"attached_us": service.now_us(), **columns}
     if not await rows.transition(db, TABLE, row["id"], AttachmentEvent.COMPLETED.value, changes):
         raise resource_not_found("Volume attachment", row["id"])
     await volumes.transition(db, service, row["volume_id"], VolumeEvent.ATTACHMENTS_CHANGED)
@@ -272,7 +282,7 @@ async def complete(db: Connection, service: Service, row: Row, **columns: Any) -
     await job_queue.end_for(db, row["volume_id"], "volume.unstick", job_queue.DEFERRED_DELETE)
 
 
-def check_host(volume: Row, attachment_rows: list[Row], host: str | None) -> None:
+def check_host(volume: VolumeRow, attachment_rows: list[AttachmentRow], host: str | None) -> None:
     """Raise a 400 Fault if a non-multiattach volume is attached to another host."""
     if not volume["multiattach"] and any(
         attachment_row["host"] not in {None, host} for attachment_row in attachment_rows
@@ -280,7 +290,7 @@ def check_host(volume: Row, attachment_rows: list[Row], host: str | None) -> Non
         raise bad_request("The volume is being attached to another host.")
 
 
-async def remove(db: Connection, service: Service, row: Row) -> None:
+async def remove(db: Connection, service: Service, row: AttachmentRow) -> None:
     """Delete an attachment. The volume becomes available if it has no others."""
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     await job_queue.end_for(db, row["id"], "attachment.expire")
@@ -294,7 +304,9 @@ async def recompute_status(db: Connection, service: Service, volume_id: str) -> 
         await job_queue.end_for(db, volume_id, "volume.unstick")
 
 
-def select_attachment(attachment_rows: list[Row], attachment_id: str | None) -> Row | None:
+def select_attachment(
+    attachment_rows: list[AttachmentRow], attachment_id: str | None
+) -> AttachmentRow | None:
     """Return the attachment with the given ID, or the only one if no ID is given.
 
     Raises:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Unpack
+
 import sqlalchemy as sa
 
 from blockd.db import job_queue, volumes
@@ -9,18 +11,20 @@ from blockd.fault import resource_not_found
 from blockd.service import Service
 from blockd.states import BackupEvent, VolumeEvent
 from blockd.tables import backup
+from blockd.tables.backup import BackupRow
+from blockd.tables.volume import VolumeRow
 from core.api.context import RequestContext
 from core.api.fault import bad_request
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = backup.backup
 DEADLINE_S = 86_400
 DEFAULT_CONTAINER = "volumebackups"
 
 
-async def get(db: Connection, backup_id: str) -> Row:
+async def get(db: Connection, backup_id: str) -> BackupRow:
     """Return a backup row without an access check, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, backup_id)
     if row is None:
@@ -28,13 +32,19 @@ async def get(db: Connection, backup_id: str) -> Row:
     return row
 
 
-async def update(db: Connection, service: Service, backup_id: str, **changes: object) -> None:
+async def update(
+    db: Connection, service: Service, backup_id: str, **changes: Unpack[Partial[BackupRow]]
+) -> None:
     """Update columns of a backup and set its update time."""
     await rows.update(db, TABLE, backup_id, {**changes, "updated_us": service.now_us()})
 
 
 async def transition(
-    db: Connection, service: Service, backup_id: str, event: BackupEvent, **changes: object
+    db: Connection,
+    service: Service,
+    backup_id: str,
+    event: BackupEvent,
+    **changes: Unpack[Partial[BackupRow]],
 ) -> bool:
     """Change a backup's status as `event` defines. Return False if the status forbids it."""
     changes["updated_us"] = service.now_us()
@@ -42,7 +52,11 @@ async def transition(
 
 
 async def begin(
-    db: Connection, service: Service, row: Row, event: BackupEvent, **changes: object
+    db: Connection,
+    service: Service,
+    row: BackupRow,
+    event: BackupEvent,
+    **changes: Unpack[Partial[BackupRow]],
 ) -> None:
     """Change a backup's status as `event` defines.
 
@@ -53,7 +67,7 @@ async def begin(
         raise bad_request(f"Invalid backup: {row['id']} is {row['status']}.")
 
 
-async def shares_objects(db: Connection, row: Row) -> bool:
+async def shares_objects(db: Connection, row: BackupRow) -> bool:
     """Return True if another backup uses the same objects.
 
     This happens when a backup record is imported under another ID.
@@ -65,10 +79,10 @@ async def shares_objects(db: Connection, row: Row) -> bool:
 async def with_dependents(db: Connection, *backup_ids: str) -> set[str]:
     """Return the subset of `backup_ids` that have dependent incremental backups."""
     statement = sa.select(TABLE.c.parent_id).where(TABLE.c.parent_id.in_(backup_ids))
-    return {str(name) for (name,) in (await db.execute(statement)).all()}
+    return {name for name in await rows.fetch_values(db, statement) if name is not None}
 
 
-async def get_latest(db: Connection, volume_id: str, project_id: str) -> Row | None:
+async def get_latest(db: Connection, volume_id: str, project_id: str) -> BackupRow | None:
     """Return a volume's latest available backup, the base for an incremental one."""
     statement = (
         sa.select(TABLE)
@@ -82,7 +96,7 @@ async def get_latest(db: Connection, volume_id: str, project_id: str) -> Row | N
     return await rows.fetch_one(db, statement.limit(1))
 
 
-async def list_creating(db: Connection, volume_id: str) -> list[Row]:
+async def list_creating(db: Connection, volume_id: str) -> list[BackupRow]:
     """Return the backups that are still reading from a volume or its snapshots."""
     return await rows.filter_by(db, TABLE, volume_id=volume_id, status="creating")
 
@@ -92,7 +106,7 @@ async def begin_restore(
     service: Service,
     context: RequestContext,
     backup_id: str,
-    target: Row,
+    target: VolumeRow,
     *,
     fresh: bool,
     owner: str = "",

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+from typing import Unpack
+
 import sqlalchemy as sa
 
 from blockd.db import snapshots, volume_types, volumes
 from blockd.fault import resource_not_found
 from blockd.service import Service
 from blockd.tables import group
+from blockd.tables.group import GroupRow, GroupTypeRow
+from blockd.tables.snapshot import SnapshotRow
+from blockd.tables.volume import VolumeRow
 from core.api.context import RequestContext
 from core.api.fault import bad_request, conflict
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = group.group
 TYPES = group.group_type
@@ -23,7 +28,7 @@ DEFAULT_TYPE = "default_cgsnapshot_type"
 async def ensure_default(db: Connection, service: Service) -> None:
     """Create the default group type if it does not exist."""
     if await get_type_by_name(db, DEFAULT_TYPE) is None:
-        row = {
+        row: GroupTypeRow = {
             "id": service.new_id(),
             "name": DEFAULT_TYPE,
             "description": "Groups with crash-consistent group snapshots",
@@ -35,12 +40,12 @@ async def ensure_default(db: Connection, service: Service) -> None:
         await rows.insert(db, TYPES, row)
 
 
-async def get_type_by_name(db: Connection, name: str) -> Row | None:
+async def get_type_by_name(db: Connection, name: str) -> GroupTypeRow | None:
     """Return the group type with this name, or None."""
     return await rows.fetch_one(db, sa.select(TYPES).where(TYPES.c.name == name))
 
 
-async def get_type(db: Connection, context: RequestContext, reference: str) -> Row:
+async def get_type(db: Connection, context: RequestContext, reference: str) -> GroupTypeRow:
     """Return a visible group type by ID or name, or raise a 404 Fault."""
     row = await rows.by_id(db, TYPES, reference) or await get_type_by_name(db, reference)
     if row is None or not (row["is_public"] or context.is_allowed("context_is_admin")):
@@ -61,26 +66,28 @@ async def type_in_use(db: Connection, type_id: str) -> bool:
     return await rows.count(db, TABLE, TABLE.c.group_type_id == type_id) > 0
 
 
-async def update(db: Connection, service: Service, group_id: str, **changes: object) -> None:
+async def update(
+    db: Connection, service: Service, group_id: str, **changes: Unpack[Partial[GroupRow]]
+) -> None:
     """Update columns of a group and set its update time."""
     await rows.update(db, TABLE, group_id, {**changes, "updated_us": service.now_us()})
 
 
-async def check_type(db: Connection, row: Row, reference: str) -> None:
+async def check_type(db: Connection, row: GroupRow, reference: str) -> None:
     """Raise a 400 Fault unless the group accepts the given volume type."""
     type_row = await volume_types.find(db, reference)
     if type_row is None or type_row["id"] not in row["volume_types"]:
         raise bad_request(f"Group {row['id']} does not support volumes of type {reference[:80]}.")
 
 
-async def get_volumes(db: Connection, group_id: str) -> list[Row]:
+async def get_volumes(db: Connection, group_id: str) -> list[VolumeRow]:
     """Return the volumes in a group, oldest first."""
     table = volumes.TABLE
     statement = sa.select(table).where(table.c.group_id == group_id)
     return await rows.fetch_all(db, statement.order_by(table.c.created_us, table.c.id))
 
 
-async def get_snapshots(db: Connection, group_snapshot_id: str) -> list[Row]:
+async def get_snapshots(db: Connection, group_snapshot_id: str) -> list[SnapshotRow]:
     """Return the volume snapshots that belong to a group snapshot."""
     table = snapshots.TABLE
     statement = sa.select(table).where(table.c.group_snapshot_id == group_snapshot_id)

@@ -17,10 +17,9 @@ from core.api.fault import conflict
 from core.auth.service_token import is_service
 from core.errors import Unavailable
 from core.fair_lock import REQUESTER
-from core.jobs.queue import POSTPONED_DEADLINE_S, Job, JobQueue, Requester
+from core.jobs.queue import POSTPONED_DEADLINE_S, Job, JobQueue, JobRow, Requester
 from core.sql import rows
 from core.sql.database import Connection, after_commit
-from core.sql.rows import Row
 
 TABLE = job_tables.job
 # Job kinds that create a volume without and with copying data.
@@ -28,7 +27,7 @@ CREATE, COPY = "volume.create", "volume.copy"
 DEFERRED_DELETE = "volume.let_go"
 JOBS = JobQueue(TABLE, slow=(COPY, "backup.create", "backup.restore"))
 DELETE_DEADLINE_S = 86_400  # An accepted deletion must finish, even after a long storage outage.
-OnFailure = Callable[[Service, Connection, Row, str], Awaitable[None]]
+OnFailure = Callable[[Service, Connection, JobRow, str], Awaitable[None]]
 claim, release, end_for, pending = JOBS.claim, JOBS.release, JOBS.end_for, JOBS.pending
 
 
@@ -65,7 +64,7 @@ async def add(
 async def add_followup(
     db: Connection,
     service: Service,
-    previous_job: Row,
+    previous_job: JobRow,
     kind: str,
     subject_id: str,
     **parameters: Any,

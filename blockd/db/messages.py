@@ -8,9 +8,9 @@ from __future__ import annotations
 from blockd.service import Service
 from blockd.tables import message
 from core.auth.service_token import USER_ID
+from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 TABLE = message.message
 RETENTION_US = 30 * 86_400 * 1_000_000
@@ -32,7 +32,7 @@ TYPES = {"volume": "VOLUME", "snapshot": "VOLUME_SNAPSHOT", "backup": "VOLUME_BA
 
 
 async def create_for_job(
-    db: Connection, service: Service, job_row: Row, text: str, *, event: str | None = None
+    db: Connection, service: Service, job_row: JobRow, text: str, *, event: str | None = None
 ) -> None:
     """Create a user message that explains to a job's project why the job failed.
 
@@ -41,7 +41,7 @@ async def create_for_job(
     if job_row["user_id"] == USER_ID:
         return
     now_us = service.now_us()
-    kind = str(job_row["kind"])
+    kind = job_row["kind"]
     await rows.insert(
         db,
         TABLE,

@@ -36,8 +36,7 @@ PER_TYPE_RESOURCES = ("volumes", "gigabytes", "snapshots")
 async def type_names(db: Connection) -> dict[str, str]:
     """Return the names of all volume types, keyed by ID."""
     table = volume_type.volume_type
-    result = await db.execute(sa.select(table.c.id, table.c.name))
-    return {str(type_id): str(type_name) for type_id, type_name in result}
+    return dict(await rows.fetch_tuples(db, sa.select(table.c.id, table.c.name)))
 
 
 def per_type_resource_names(names: Iterable[str]) -> list[str]:
@@ -87,9 +86,9 @@ async def get_usage(db: Connection, project_id: str) -> dict[str, int]:
     for type_id, delta in await _pending_extends(db, project_id):
         for suffix in ["", f"_{names[type_id]}"] if type_id in names else [""]:
             used["gigabytes" + suffix] += delta
-    table = backup.backup
-    totals_query = sa.select(sa.func.count(), sa.func.sum(table.c.size))
-    count, size = (await db.execute(totals_query.where(table.c.project_id == project_id))).one()
+    backups = backup.backup.c
+    totals_query = sa.select(sa.func.count(), sa.func.sum(backups.size))
+    count, size = (await db.execute(totals_query.where(backups.project_id == project_id))).one()
     used["backups"], used["backup_gigabytes"] = int(count), int(size or 0)
     used["groups"] = await rows.count(db, group.group, group.group.c.project_id == project_id)
     return used
@@ -104,7 +103,7 @@ async def _pending_extends(db: Connection, project_id: str) -> list[tuple[str, i
         volume_table.c.project_id == project_id,
         volume_table.c.consumes_quota,
     )
-    pending_extends = (await db.execute(query)).all()
+    pending_extends = await rows.fetch_tuples(db, query)
     return [(type_id, parameters["size"] - size) for type_id, size, parameters in pending_extends]
 
 

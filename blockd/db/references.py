@@ -17,14 +17,17 @@ from blockd.db import job_queue, snapshots, volumes
 from blockd.operations.create_volume import COPY_DEADLINE_S
 from blockd.service import Service
 from blockd.tables import unmanaged
+from blockd.tables.snapshot import SnapshotRow
+from blockd.tables.volume import VolumeRow
 from core.api.context import RequestContext
 from core.api.fault import bad_request
 from core.auth.service_token import is_service
 from core.errors import NotFound, Unavailable
 from core.jobs.attempt import confirm
+from core.jobs.queue import JobRow
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 CHANGE_DEADLINE_S = 600
 ENGINE_COLUMNS = ("engine_id", "engine_snapshot_id")
@@ -33,14 +36,14 @@ HOUSEKEEPING_JOBS = ("volume.tidy", "volume.unpin", "volume.unstick", job_queue.
 TABLES = (volumes.TABLE, unmanaged.unmanaged)
 
 
-def engine_attributes(context: RequestContext, row: Row) -> Row:
+def engine_attributes(context: RequestContext, row: VolumeRow | SnapshotRow) -> JsonObject:
     """Return the volume engine IDs of a volume or snapshot, for services only.
 
     Other callers get an empty dict.
     """
     if not is_service(context.identity):
         return {}
-    return {f"ringstack:{name}": row[name] for name in ENGINE_COLUMNS if name in row}
+    return {f"ringstack:{name}": row.get(name) for name in ENGINE_COLUMNS if name in row}
 
 
 async def get_referenced_pins(db: Connection, engine_id: str, exclude: str = "") -> frozenset[str]:
@@ -50,7 +53,7 @@ async def get_referenced_pins(db: Connection, engine_id: str, exclude: str = "")
     """
     table = snapshots.TABLE
     statement = sa.select(table.c.engine_snapshot_id).where(table.c.engine_id == engine_id)
-    return frozenset(str(name) for (name,) in (await db.execute(statement)).all()) - {exclude}
+    return frozenset(await rows.fetch_values(db, statement)) - {exclude}
 
 
 async def is_referenced_by_volume(db: Connection, engine_id: str, exclude_id: str = "") -> bool:
@@ -67,15 +70,15 @@ async def is_referenced_by_volume(db: Connection, engine_id: str, exclude_id: st
     return await rows.count(db, unmanaged_table, unmanaged_table.c.engine_id == engine_id) > 0
 
 
-async def _reader_job_parameters(db: Connection, engine_id: str, *kinds: str) -> list[Row]:
+async def _reader_job_parameters(db: Connection, engine_id: str, *kinds: str) -> list[JsonObject]:
     """Return the parameters of jobs of these kinds that read an engine volume."""
     table = job_queue.TABLE
     query = sa.select(table.c.parameters).where(table.c.kind.in_(kinds))
-    all_parameters = [row["parameters"] for row in await rows.fetch_all(db, query)]
+    all_parameters = await rows.fetch_values(db, query)
     return [parameters for parameters in all_parameters if parameters.get("engine_id") == engine_id]
 
 
-async def has_pending_job(db: Connection, volume: Row) -> bool:
+async def has_pending_job(db: Connection, volume: VolumeRow) -> bool:
     """Return True if a job will read or change a volume, regardless of its status."""
     table = job_queue.TABLE
     candidates = sa.or_(
@@ -93,7 +96,7 @@ async def has_pending_job(db: Connection, volume: Row) -> bool:
     return False
 
 
-async def check_can_leave_project(db: Connection, volume: Row) -> None:
+async def check_can_leave_project(db: Connection, volume: VolumeRow) -> None:
     """Raise a 400 Fault if jobs still use a volume that is to leave its project.
 
     The jobs would otherwise read or overwrite the next owner's data.
@@ -153,7 +156,7 @@ async def delete_unreferenced(service: Service, engine_id: str, *, of: str = "")
             return
         table = snapshots.TABLE
         own_pins = sa.select(table.c.engine_snapshot_id).where(table.c.volume_id == of)
-        deleted_pins = {str(name) for (name,) in (await db.execute(own_pins)).all()}
+        deleted_pins = set(await rows.fetch_values(db, own_pins))
         keep = await get_referenced_pins(db, engine_id) - deleted_pins
     writer = ""
     # A partly deleted volume cannot be described, but must still be deleted.
@@ -180,7 +183,7 @@ async def remove_pin(service: Service, engine_id: str, pin: str) -> None:
 
 
 async def queue_cleanup(
-    db: Connection, service: Service, previous_job: Row, *engine_ids: str
+    db: Connection, service: Service, previous_job: JobRow, *engine_ids: str
 ) -> None:
     """Queue cleanup jobs for engine volumes that have lost their last reference.
 

@@ -2,25 +2,27 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Unpack
 
 from blockd.db import job_queue, quotas, volumes
 from blockd.fault import resource_not_found, wrong_status
-from blockd.schemas import stripped
+from blockd.schemas import CommonFields, stripped
 from blockd.service import Service
 from blockd.states import USABLE, SnapshotEvent
 from blockd.tables import snapshot
+from blockd.tables.snapshot import SnapshotRow
+from blockd.tables.volume import VolumeRow
 from core.api.context import RequestContext
 from core.api.fault import bad_request
 from core.auth.service_token import is_service
 from core.sql import rows
 from core.sql.database import Connection, changed, record_event
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = snapshot.snapshot
 
 
-async def get(db: Connection, snapshot_id: str) -> Row:
+async def get(db: Connection, snapshot_id: str) -> SnapshotRow:
     """Return a snapshot row without an access check, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, snapshot_id)
     if row is None:
@@ -28,14 +30,20 @@ async def get(db: Connection, snapshot_id: str) -> Row:
     return row
 
 
-async def update(db: Connection, service: Service, snapshot_id: str, **changes: object) -> None:
+async def update(
+    db: Connection, service: Service, snapshot_id: str, **changes: Unpack[Partial[SnapshotRow]]
+) -> None:
     """Update columns of a snapshot and set its update time."""
     changed(db, "snapshot", snapshot_id)
     await rows.update(db, TABLE, snapshot_id, {**changes, "updated_us": service.now_us()})
 
 
 async def transition(
-    db: Connection, service: Service, snapshot_id: str, event: SnapshotEvent, **changes: object
+    db: Connection,
+    service: Service,
+    snapshot_id: str,
+    event: SnapshotEvent,
+    **changes: Unpack[Partial[SnapshotRow]],
 ) -> bool:
     """Change a snapshot's status as `event` defines. Return False if the status forbids it."""
     changes["updated_us"] = service.now_us()
@@ -45,7 +53,7 @@ async def transition(
     return applied
 
 
-async def begin(db: Connection, service: Service, row: Row, event: SnapshotEvent) -> None:
+async def begin(db: Connection, service: Service, row: SnapshotRow, event: SnapshotEvent) -> None:
     """Change a snapshot's status as `event` defines.
 
     Raises:
@@ -60,10 +68,10 @@ async def add(
     db: Connection,
     service: Service,
     context: RequestContext,
-    volume: Row,
-    body: Row,
-    **columns: Any,
-) -> Row:
+    volume: VolumeRow,
+    body: CommonFields,
+    **columns: Unpack[Partial[SnapshotRow]],
+) -> SnapshotRow:
     """Insert and return a new snapshot row, or raise a 413 Fault if over quota."""
     names = await quotas.type_names(db)
     quota_deltas = {"snapshots": 1, "gigabytes": volume["size"]}
@@ -71,7 +79,7 @@ async def add(
     if not is_service(context.identity):
         await quotas.check(db, volume["project_id"], quota_deltas, type_name)
     snapshot_id = service.new_id()
-    row: Row = {
+    row: SnapshotRow = {
         "id": snapshot_id,
         "volume_id": volume["id"],
         "project_id": volume["project_id"],
@@ -100,11 +108,11 @@ async def create(
     db: Connection,
     service: Service,
     context: RequestContext,
-    volume: Row,
-    body: Row,
+    volume: VolumeRow,
+    body: CommonFields,
     *,
     delay_s: int = 0,
-) -> Row:
+) -> SnapshotRow:
     """Insert a snapshot row and queue the job that takes the snapshot.
 
     Raises:
@@ -120,7 +128,7 @@ async def delete(
     db: Connection,
     service: Service,
     context: RequestContext,
-    row: Row,
+    row: SnapshotRow,
     event: SnapshotEvent = SnapshotEvent.DELETE,
 ) -> None:
     """Mark a snapshot as deleting and queue the job that deletes it.
@@ -138,7 +146,7 @@ async def delete(
     )
 
 
-async def remove(db: Connection, row: Row) -> None:
+async def remove(db: Connection, row: SnapshotRow) -> None:
     """Delete a snapshot row and notify usage accounting."""
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     changed(db, "snapshot", row["id"])

@@ -15,11 +15,11 @@ from blockd.contract import Limits
 from blockd.fault import resource_not_found
 from blockd.service import BACKEND, Service
 from blockd.tables import volume, volume_type
+from blockd.tables.volume_type import VolumeTypeRow
 from core.api.context import RequestContext
 from core.api.fault import conflict
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 TABLE = volume_type.volume_type
 ACCESS = volume_type.access
@@ -56,17 +56,17 @@ async def ensure_default(db: Connection, service: Service) -> None:
         )
 
 
-async def get_by_name(db: Connection, name: str) -> Row | None:
+async def get_by_name(db: Connection, name: str) -> VolumeTypeRow | None:
     """Return the volume type with this name, or None."""
     return await rows.fetch_one(db, sa.select(TABLE).where(TABLE.c.name == name))
 
 
-async def find(db: Connection, reference: str) -> Row | None:
+async def find(db: Connection, reference: str) -> VolumeTypeRow | None:
     """Return the volume type with this ID or name, or None."""
     return await rows.by_id(db, TABLE, reference) or await get_by_name(db, reference)
 
 
-async def has_access(db: Connection, row: Row, project_id: str) -> bool:
+async def has_access(db: Connection, row: VolumeTypeRow, project_id: str) -> bool:
     """Return True if a project may use a volume type."""
     if row["is_public"]:
         return True
@@ -76,7 +76,7 @@ async def has_access(db: Connection, row: Row, project_id: str) -> bool:
     return await rows.fetch_one(db, statement) is not None
 
 
-async def get(db: Connection, context: RequestContext, type_id: str) -> Row:
+async def get(db: Connection, context: RequestContext, type_id: str) -> VolumeTypeRow:
     """Return a volume type that the caller may see by ID, or raise a 404 Fault."""
     context.not_found_is_public = True
     row = await rows.by_id(db, TABLE, type_id)
@@ -88,7 +88,7 @@ async def get(db: Connection, context: RequestContext, type_id: str) -> Row:
     return row
 
 
-async def get_usable(db: Connection, context: RequestContext, reference: str) -> Row:
+async def get_usable(db: Connection, context: RequestContext, reference: str) -> VolumeTypeRow:
     """Return a type that the caller may use by ID or name, or raise a 404 Fault."""
     row = await find(db, reference)
     allowed = row is not None and (
@@ -101,7 +101,7 @@ async def get_usable(db: Connection, context: RequestContext, reference: str) ->
     return row
 
 
-async def default_for(db: Connection, project_id: str) -> Row:
+async def default_for(db: Connection, project_id: str) -> VolumeTypeRow:
     """Return a project's default volume type, falling back to the global default."""
     statement = sa.select(TABLE).join(DEFAULT, DEFAULT.c.type_id == TABLE.c.id)
     row = await rows.fetch_one(db, statement.where(DEFAULT.c.project_id == project_id))
@@ -122,7 +122,7 @@ async def check_name_free(db: Connection, name: str, exclude_id: str = "") -> No
         raise conflict(f"Volume Type {name[:80]} already exists.")
 
 
-def unmet_requirement(row: Row) -> str | None:
+def unmet_requirement(row: VolumeTypeRow) -> str | None:
     """Return the key of a type requirement that the backend does not meet, or None."""
     for key, actual in CAPABILITIES.items():
         required = row["extra_specs"].get(key, row["extra_specs"].get(f"capabilities:{key}"))
@@ -131,28 +131,28 @@ def unmet_requirement(row: Row) -> str | None:
     return None
 
 
-def allows_multiattach(row: Row) -> bool:
+def allows_multiattach(row: VolumeTypeRow) -> bool:
     """Return True if the type allows multiattach."""
     return str(row["extra_specs"].get("multiattach", "")).strip().lower() == "<is> true"
 
 
-def policy_of(row: Row) -> str | None:
+def policy_of(row: VolumeTypeRow) -> str | None:
     """Return the object storage policy for volumes of this type, or None."""
     return row["extra_specs"].get("ringstack:policy") or None
 
 
-def retention_s(row: Row) -> int:
+def retention_s(row: VolumeTypeRow) -> int:
     """Return how many seconds of history are kept for volumes of this type."""
     raw = str(row["extra_specs"].get("ringstack:retention_s", "0"))
     return min(int(raw), RETENTION_S_MAX) if raw.isascii() and raw.isdecimal() else 0
 
 
-def storage_settings(row: Row) -> tuple[str | None, int]:
+def storage_settings(row: VolumeTypeRow) -> tuple[str | None, int]:
     """Return a type's storage policy and its retention time in seconds."""
     return policy_of(row), retention_s(row)
 
 
-async def get_limits(db: Connection, row: Row, size: int) -> Limits:
+async def get_limits(db: Connection, row: VolumeTypeRow, size: int) -> Limits:
     """Return the backend-enforced QoS limits for a volume of `size` GiB."""
     qos_row = await rows.by_id(db, QOS, row["qos_id"]) if row["qos_id"] else None
     if qos_row is None:

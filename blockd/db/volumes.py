@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from typing import Unpack
 
 import sqlalchemy as sa
 
@@ -10,9 +10,12 @@ from blockd.fault import resource_not_found, wrong_status
 from blockd.service import Service
 from blockd.states import IDLE, VolumeEvent, idle_status
 from blockd.tables import attachment, snapshot, transfer, volume
+from blockd.tables.attachment import AttachmentRow
+from blockd.tables.snapshot import SnapshotRow
+from blockd.tables.volume import VolumeRow
 from core.sql import rows
 from core.sql.database import Connection, changed, record_event
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 TABLE = volume.volume
 # Columns that affect usage accounting.
@@ -20,7 +23,7 @@ ACCOUNTED_COLUMNS = frozenset({"project_id", "size", "volume_type_id"})
 COMPLETION_EVENTS = {VolumeEvent.CREATED: "create", VolumeEvent.EXTENDED: "extend"}
 
 
-async def get(db: Connection, volume_id: str) -> Row:
+async def get(db: Connection, volume_id: str) -> VolumeRow:
     """Return a volume row without an access check, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, volume_id)
     if row is None:
@@ -28,19 +31,25 @@ async def get(db: Connection, volume_id: str) -> Row:
     return row
 
 
-def _notify_accounting(db: Connection, volume_id: str, changes: Mapping[str, object]) -> None:
+def _notify_accounting(db: Connection, volume_id: str, changes: Partial[VolumeRow]) -> None:
     if not ACCOUNTED_COLUMNS.isdisjoint(changes):
         changed(db, "volume", volume_id)
 
 
-async def update(db: Connection, service: Service, volume_id: str, **changes: object) -> None:
+async def update(
+    db: Connection, service: Service, volume_id: str, **changes: Unpack[Partial[VolumeRow]]
+) -> None:
     """Update columns of a volume and set its update time."""
     _notify_accounting(db, volume_id, changes)
     await rows.update(db, TABLE, volume_id, {**changes, "updated_us": service.now_us()})
 
 
 async def transition(
-    db: Connection, service: Service, volume_id: str, event: VolumeEvent, **changes: object
+    db: Connection,
+    service: Service,
+    volume_id: str,
+    event: VolumeEvent,
+    **changes: Unpack[Partial[VolumeRow]],
 ) -> bool:
     """Change a volume's status as `event` defines. Return False if the status forbids it.
 
@@ -62,7 +71,11 @@ async def transition(
 
 
 async def begin(
-    db: Connection, service: Service, row: Row, event: VolumeEvent, **changes: object
+    db: Connection,
+    service: Service,
+    row: VolumeRow,
+    event: VolumeEvent,
+    **changes: Unpack[Partial[VolumeRow]],
 ) -> None:
     """Change a volume's status as `event` defines.
 
@@ -74,24 +87,23 @@ async def begin(
         raise wrong_status("volume", row["id"], row["status"], allowed)
 
 
-async def remove(db: Connection, row: Row) -> None:
+async def remove(db: Connection, row: VolumeRow) -> None:
     """Delete a volume row with its snapshots and notify usage accounting."""
     snapshot_rows = await get_snapshots(db, row["id"])
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-    for kind, deleted_row in (
-        *(("snapshot", snapshot_row) for snapshot_row in snapshot_rows),
-        ("volume", row),
-    ):
-        changed(db, kind, deleted_row["id"])
-        record_event(db, kind, "delete", deleted_row)
+    for snapshot_row in snapshot_rows:
+        changed(db, "snapshot", snapshot_row["id"])
+        record_event(db, "snapshot", "delete", snapshot_row)
+    changed(db, "volume", row["id"])
+    record_event(db, "volume", "delete", row)
 
 
-async def get_snapshots(db: Connection, volume_id: str) -> list[Row]:
+async def get_snapshots(db: Connection, volume_id: str) -> list[SnapshotRow]:
     """Return the snapshots of a volume, oldest first."""
     return await rows.filter_in(db, snapshot.snapshot, "volume_id", [volume_id], "created_us", "id")
 
 
-async def get_attachments(db: Connection, *volume_ids: str) -> list[Row]:
+async def get_attachments(db: Connection, *volume_ids: str) -> list[AttachmentRow]:
     """Return the attachments of the given volumes, oldest first."""
     table = attachment.attachment
     return await rows.filter_in(db, table, "volume_id", volume_ids, "created_us", "id")
@@ -104,7 +116,7 @@ async def has_pending_transfer(db: Connection, volume_id: str) -> bool:
     return await rows.count(db, table, *not_accepted) > 0
 
 
-def check_status(row: Row, *allowed: str) -> None:
+def check_status(row: VolumeRow, *allowed: str) -> None:
     """Raise a 400 Fault unless the volume has one of the `allowed` statuses."""
     if row["status"] not in allowed:
         raise wrong_status("volume", row["id"], row["status"], " or ".join(allowed))

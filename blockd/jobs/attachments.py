@@ -7,12 +7,12 @@ from blockd.jobs.handler import Finish, JobHandler, no_op
 from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import AttachmentEvent
+from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 
-async def expire(service: Service, job_row: Row) -> Finish:
+async def expire(service: Service, job_row: JobRow) -> Finish:
     """Mark a pending attachment as expired, close its export and delete it."""
     attachment_id = job_row["subject_id"]
     async with service.database.write() as db:

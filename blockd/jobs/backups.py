@@ -24,15 +24,21 @@ from blockd.operations import export_placement
 from blockd.operations.copy_volume import WriterChanged, last_writer
 from blockd.service import GIB, Service
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
+from blockd.tables.backup import BackupRow
+from blockd.tables.volume import VolumeRow
 from core.errors import Conflict, NotFound, Refused
 from core.jobs.attempt import confirm
+from core.jobs.queue import JobRow
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from volume.contract import Disk
 
 
-async def _ensure_source_pin(service: Service, row: Row, volume: Row) -> tuple[str, str]:
+async def _ensure_source_pin(
+    service: Service, row: BackupRow, volume: VolumeRow
+) -> tuple[str, str]:
     """Return the IDs of the backend volume and backend snapshot (pin) that a backup reads.
 
     A backup of a Cinder snapshot uses that snapshot's pin. A backup of a volume flushes the volume
@@ -49,13 +55,13 @@ async def _ensure_source_pin(service: Service, row: Row, volume: Row) -> tuple[s
     return volume["engine_id"], pin
 
 
-async def _load_manifest(service: Service, row: Row) -> Manifest:
+async def _load_manifest(service: Service, row: BackupRow) -> Manifest:
     data = await service.chunks.get(row["container"], f"{row['prefix']}/manifest")
     return manifest.decode(data, row["manifest_digest"])
 
 
 async def _changed_chunks(
-    service: Service, parent: Row, engine_id: str, pin: str
+    service: Service, parent: BackupRow, engine_id: str, pin: str
 ) -> set[int] | None:
     """Return the indexes of the chunks that changed between the parent backup and `pin`.
 
@@ -86,7 +92,7 @@ async def _data_chunks(disk: Disk) -> set[int]:
 
 
 async def _upload_chunks(
-    service: Service, row: Row, disk: Disk, indexes: set[int], old: dict[int, Chunk]
+    service: Service, row: BackupRow, disk: Disk, indexes: set[int], old: dict[int, Chunk]
 ) -> dict[int, Chunk]:
     """Upload the given chunks that differ from `old`, and return the full chunk map."""
     chunks = dict(old)
@@ -105,7 +111,7 @@ async def _upload_chunks(
     return chunks
 
 
-async def create(service: Service, job_row: Row) -> Finish:
+async def create(service: Service, job_row: JobRow) -> Finish:
     """Copy a volume or snapshot into backup objects and write the manifest."""
     async with service.database.read() as db:
         row = await backups.get(db, job_row["subject_id"])
@@ -139,7 +145,7 @@ async def create(service: Service, job_row: Row) -> Finish:
     await _drop_older_pins(service, row, engine_id, pin)
 
     async def finish(db: Connection) -> None:
-        changes = {
+        changes: Partial[BackupRow] = {
             "object_count": manifest.count_own_objects(new_manifest, row["prefix"]),
             "manifest_digest": manifest.digest_of(data),
             "engine_id": engine_id,
@@ -152,7 +158,7 @@ async def create(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def _drop_older_pins(service: Service, row: Row, engine_id: str, pin: str) -> None:
+async def _drop_older_pins(service: Service, row: BackupRow, engine_id: str, pin: str) -> None:
     """Delete the backend snapshots (pins) that earlier backups of a volume created.
 
     `pin` is kept as the base of the next incremental backup. The pins of running backups and of
@@ -175,7 +181,7 @@ async def _drop_older_pins(service: Service, row: Row, engine_id: str, pin: str)
                 await service.volumes.drop_snapshot(engine_id, engine_pin.id)
 
 
-async def _release_source(db: Connection, service: Service, job_row: Row) -> None:
+async def _release_source(db: Connection, service: Service, job_row: JobRow) -> None:
     """Return the source volume or snapshot to its status before the backup."""
     parameters = job_row["parameters"]
     if parameters.get("snapshot_id") is not None:
@@ -184,7 +190,7 @@ async def _release_source(db: Connection, service: Service, job_row: Row) -> Non
         await volumes.transition(db, service, parameters["volume_id"], VolumeEvent.BACKED_UP)
 
 
-async def on_create_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_create_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Mark the backup as failed, release its source and notify the project."""
     row = await rows.by_id(db, volumes.TABLE, job_row["parameters"]["volume_id"])
     if row is not None and job_row["parameters"].get("snapshot_id") is None:
@@ -197,7 +203,7 @@ async def on_create_failure(service: Service, db: Connection, job_row: Row, reas
     await messages.create_for_job(db, service, job_row, f"create backup:{reason}")
 
 
-async def restore(service: Service, job_row: Row) -> Finish:
+async def restore(service: Service, job_row: JobRow) -> Finish:
     """Restore a backup to a volume, verifying every chunk."""
     parameters = job_row["parameters"]
     async with service.database.read() as db:
@@ -208,7 +214,7 @@ async def restore(service: Service, job_row: Row) -> Finish:
     if contents.size > volume["size"] * GIB:
         raise Refused("TooLarge", "the backup is larger than the volume")
     if parameters["fresh"]:
-        await create_empty(service, volume, type_row or {"extra_specs": {}})
+        await create_empty(service, volume, type_row)
     else:
         await references.check_no_readers(service, volume["engine_id"])
         with suppress(Conflict):  # An earlier attempt already created the pin.
@@ -251,18 +257,18 @@ async def restore(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-def _rollback_pin(job_row: Row) -> str:
+def _rollback_pin(job_row: JobRow) -> str:
     """Return the name of the pin that preserves the volume's state before a restore."""
     return f"restore-{job_row['id']}"
 
 
-def _restore_owner(job_row: Row) -> str:
+def _restore_owner(job_row: JobRow) -> str:
     """Return the writer name under which a restore attaches the volume."""
     return f"restore {job_row['id']}"
 
 
 async def write_chunks(
-    service: Service, row: Row, contents: Manifest, disk: Disk, *, fresh: bool
+    service: Service, row: BackupRow, contents: Manifest, disk: Disk, *, fresh: bool
 ) -> None:
     """Write a backup's chunks to a disk. Ranges that the backup omits become zeros."""
     if not fresh:
@@ -279,7 +285,9 @@ async def write_chunks(
     await disk.flush()
 
 
-async def on_restore_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_restore_failure(
+    service: Service, db: Connection, job_row: JobRow, reason: str
+) -> None:
     """End the backup's `restoring` status after a failed restore, and notify the project.
 
     A volume that was created for the restore is marked as failed. For an existing volume, a job is
@@ -292,7 +300,7 @@ async def on_restore_failure(service: Service, db: Connection, job_row: Row, rea
         # The volume may have been force-deleted before its data was created.
         await references.queue_cleanup(db, service, job_row, parameters["volume_id"])
     elif volume := await rows.by_id(db, volumes.TABLE, parameters["volume_id"]):
-        rollback = {
+        rollback: JsonObject = {
             "engine_id": volume["engine_id"],
             "pin": _rollback_pin(job_row),
             "own": _restore_owner(job_row),
@@ -309,7 +317,7 @@ async def on_restore_failure(service: Service, db: Connection, job_row: Row, rea
     await messages.create_for_job(db, service, job_row, f"restore backup:{reason}")
 
 
-async def roll_back_restore(service: Service, job_row: Row) -> Finish:
+async def roll_back_restore(service: Service, job_row: JobRow) -> Finish:
     """Undo the writes of a failed restore, and fence any attempt that still runs."""
     parameters = job_row["parameters"]
     engine_id, pin, restore_owner = parameters["engine_id"], parameters["pin"], parameters["own"]
@@ -325,7 +333,7 @@ async def roll_back_restore(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def delete(service: Service, job_row: Row) -> Finish:
+async def delete(service: Service, job_row: JobRow) -> Finish:
     """Delete a backup and the objects under its prefix."""
     on_failure_by_kind = {"backup.create": on_create_failure, "backup.restore": on_restore_failure}
     await queue.cancel_for_delete(service, job_row["subject_id"], on_failure_by_kind)
@@ -337,9 +345,10 @@ async def delete(service: Service, job_row: Row) -> Finish:
     await confirm()
     if not shared:
         await _remove_objects(service, row)
-    if row["engine_id"] is not None and (row["engine_snapshot_id"] or "").startswith("backup-"):
+    pin = row["engine_snapshot_id"] or ""
+    if row["engine_id"] is not None and pin.startswith("backup-"):
         with suppress(NotFound):
-            await service.volumes.drop_snapshot(row["engine_id"], row["engine_snapshot_id"])
+            await service.volumes.drop_snapshot(row["engine_id"], pin)
 
     async def finish(db: Connection) -> None:
         await rows.delete(db, backups.TABLE, backups.TABLE.c.id == row["id"])
@@ -347,7 +356,7 @@ async def delete(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def _remove_objects(service: Service, row: Row) -> None:
+async def _remove_objects(service: Service, row: BackupRow) -> None:
     """Delete all objects under a backup's prefix."""
     # Delete the manifest first, so that a partly deleted backup cannot be restored.
     await service.chunks.delete(row["container"], f"{row['prefix']}/manifest")
@@ -356,7 +365,7 @@ async def _remove_objects(service: Service, row: Row) -> None:
             await service.chunks.delete(row["container"], name)
 
 
-async def on_delete_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_delete_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Mark the backup deletion as failed and notify the project."""
     await backups.transition(
         db, service, job_row["subject_id"], BackupEvent.NOT_DELETED, fail_reason=reason

@@ -7,13 +7,17 @@ from blockd.jobs.handler import Finish, JobHandler
 from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import SnapshotEvent, VolumeEvent
+from blockd.tables.group import GroupSnapshotRow
+from blockd.tables.snapshot import SnapshotRow
+from blockd.tables.volume import VolumeRow
 from core.errors import NotFound, Unavailable
+from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 
 
-async def delete(service: Service, job_row: Row) -> Finish:
+async def delete(service: Service, job_row: JobRow) -> Finish:
     """Delete the member volumes that are marked for deletion, and then the group."""
     group_id = job_row["subject_id"]
     async with service.database.read() as db:
@@ -31,12 +35,12 @@ async def delete(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-def is_deleting(row: Row) -> bool:
+def is_deleting(row: VolumeRow) -> bool:
     """Return True if a volume is still `deleting`. An administrator may have reset its status."""
-    return bool(row["status"] == "deleting")
+    return row["status"] == "deleting"
 
 
-async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Mark the group, and any volumes that were being deleted, as failed."""
     await groups.update(db, service, job_row["subject_id"], status="error")
     for row in await groups.get_volumes(db, job_row["subject_id"]):
@@ -44,7 +48,7 @@ async def on_failure(service: Service, db: Connection, job_row: Row, reason: str
     await messages.create_for_job(db, service, job_row, f"group:{reason}")
 
 
-async def await_volumes(service: Service, job_row: Row) -> Finish:
+async def await_volumes(service: Service, job_row: JobRow) -> Finish:
     """Finish the copy of a group, once none of its volumes is still being created.
 
     The group becomes `available`, or `error` if any volume has the status `error`.
@@ -65,7 +69,7 @@ async def await_volumes(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def create_snapshot(service: Service, job_row: Row) -> Finish:
+async def create_snapshot(service: Service, job_row: JobRow) -> Finish:
     """Snapshot every volume of a group while client writes to all of them are paused."""
     async with service.database.read() as db:
         snapshot_rows = await groups.get_snapshots(db, job_row["subject_id"])
@@ -101,7 +105,7 @@ async def create_snapshot(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-def _attempt_pin(snapshot_row: Row, attempt: int) -> str:
+def _attempt_pin(snapshot_row: SnapshotRow, attempt: int) -> str:
     """Return the name of the pin that one job attempt creates for a snapshot.
 
     Each attempt uses its own name, so a delayed earlier attempt cannot replace a later one's pin.
@@ -109,7 +113,7 @@ def _attempt_pin(snapshot_row: Row, attempt: int) -> str:
     return f"{snapshot_row['id']}-{attempt}"
 
 
-async def _all_pins(service: Service, snapshot_row: Row) -> list[str]:
+async def _all_pins(service: Service, snapshot_row: SnapshotRow) -> list[str]:
     """Return the names of the backend snapshots (pins) created for one Cinder snapshot.
 
     The result includes those left by failed attempts of the job.
@@ -129,11 +133,13 @@ async def _all_pins(service: Service, snapshot_row: Row) -> list[str]:
 async def _set_snapshot_status(
     db: Connection, service: Service, group_snapshot_id: str, status: str
 ) -> None:
-    changes = {"status": status, "updated_us": service.now_us()}
+    changes: Partial[GroupSnapshotRow] = {"status": status, "updated_us": service.now_us()}
     await rows.update(db, groups.SNAPSHOTS, group_snapshot_id, changes)
 
 
-async def on_snapshot_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_snapshot_failure(
+    service: Service, db: Connection, job_row: JobRow, reason: str
+) -> None:
     """Mark the group snapshot and all its volume snapshots as failed."""
     await _set_snapshot_status(db, service, job_row["subject_id"], "error")
     for snapshot_row in await groups.get_snapshots(db, job_row["subject_id"]):
@@ -142,7 +148,7 @@ async def on_snapshot_failure(service: Service, db: Connection, job_row: Row, re
 
 
 async def on_snapshot_delete_failure(
-    service: Service, db: Connection, job_row: Row, reason: str
+    service: Service, db: Connection, job_row: JobRow, reason: str
 ) -> None:
     """Mark the group snapshot and its remaining snapshots as `error_deleting`."""
     await _set_snapshot_status(db, service, job_row["subject_id"], "error_deleting")
@@ -151,7 +157,7 @@ async def on_snapshot_delete_failure(
     await messages.create_for_job(db, service, job_row, f"group snapshot:{reason}")
 
 
-async def delete_snapshot(service: Service, job_row: Row) -> Finish:
+async def delete_snapshot(service: Service, job_row: JobRow) -> Finish:
     """Delete a group snapshot and its volume snapshots, in the backend and in the database."""
     group_snapshot_id = job_row["subject_id"]
     async with service.database.read() as db:

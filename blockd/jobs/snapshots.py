@@ -11,11 +11,11 @@ from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import SnapshotEvent
 from core.errors import Conflict
+from core.jobs.queue import JobRow
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 
-async def create(service: Service, job_row: Row) -> Finish:
+async def create(service: Service, job_row: JobRow) -> Finish:
     """Flush the writes of attached clients, then take the snapshot in the storage backend."""
     async with service.database.read() as db:
         row = await snapshots.get(db, job_row["subject_id"])
@@ -29,13 +29,13 @@ async def create(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def on_create_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_create_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Mark the snapshot as failed and notify the project."""
     await snapshots.transition(db, service, job_row["subject_id"], SnapshotEvent.NOT_CREATED)
     await messages.create_for_job(db, service, job_row, f"create snapshot:{reason}")
 
 
-async def delete(service: Service, job_row: Row) -> Finish:
+async def delete(service: Service, job_row: JobRow) -> Finish:
     """Delete a snapshot. Its clones keep the data that they need."""
     await queue.cancel_for_delete(service, job_row["subject_id"], {"snapshot.create": None})
     async with service.database.read() as db:
@@ -51,7 +51,7 @@ async def delete(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def on_delete_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_delete_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Mark the snapshot deletion as failed and notify the project."""
     await snapshots.transition(db, service, job_row["subject_id"], SnapshotEvent.NOT_DELETED)
     await messages.create_for_job(db, service, job_row, f"delete snapshot:{reason}")

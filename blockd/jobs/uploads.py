@@ -22,16 +22,16 @@ from core.api.context import RequestContext
 from core.api.fault import conflict
 from core.auth.service_token import SERVICE
 from core.errors import Conflict, Refused, Unavailable
+from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection, after_commit
-from core.sql.rows import Row
 from imaged.image_api import Location
 
 KIND = "volume.upload"
 IMAGE_READER_KINDS = (queue.CREATE, queue.COPY, "volume.reimage")  # Job kinds that read images.
 
 
-async def upload(service: Service, job_row: Row) -> Finish:
+async def upload(service: Service, job_row: JobRow) -> Finish:
     """Upload a volume to an image from a temporary backend snapshot, then delete that snapshot.
 
     Raises:
@@ -62,12 +62,12 @@ async def upload(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-def upload_pin(job_row: Row) -> str:
+def upload_pin(job_row: JobRow) -> str:
     """Return the name of the temporary backend snapshot from which the image is created."""
     return f"upload-{job_row['parameters']['image_id']}"
 
 
-async def _image_status(service: Service, job_row: Row) -> str:
+async def _image_status(service: Service, job_row: JobRow) -> str:
     """Return the status of the image, or raise NotFound if it was deleted."""
     service_context = RequestContext(service.policy, SERVICE)
     async with service.database.read() as db:
@@ -90,12 +90,12 @@ async def check_image_not_in_use(db: Connection, image_ids: Sequence[str]) -> No
     """Raise a 409 Fault if a volume is being created from any of these images."""
     table = queue.TABLE
     query = sa.select(table.c.parameters).where(table.c.kind.in_(IMAGE_READER_KINDS))
-    for row in await rows.fetch_all(db, query):
-        if row["parameters"].get("image_id") in image_ids:
+    for parameters in await rows.fetch_values(db, query):
+        if parameters.get("image_id") in image_ids:
             raise conflict("A volume is still being created from the image.")
 
 
-async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Restore the volume's status and delete the incomplete image."""
     await volumes.transition(db, service, job_row["subject_id"], VolumeEvent.UPLOADED)
     await service.images.delete_if_incomplete(db, job_row["parameters"]["image_id"])
@@ -107,7 +107,7 @@ async def on_failure(service: Service, db: Connection, job_row: Row, reason: str
     await messages.create_for_job(db, service, job_row, f"copy volume to image:{reason}")
 
 
-async def remove_image(service: Service, job_row: Row) -> Finish:
+async def remove_image(service: Service, job_row: JobRow) -> Finish:
     """Delete an incomplete image. Only earlier versions of Ringstack queue this job."""
 
     async def finish(db: Connection) -> None:

@@ -18,13 +18,16 @@ from blockd.operations.copy_volume import copy, last_writer
 from blockd.operations.filesystems import Filesystem, format_volume
 from blockd.service import GIB, Service
 from blockd.states import SnapshotEvent, VolumeEvent
+from blockd.tables.volume import VolumeRow
+from blockd.tables.volume_type import VolumeTypeRow
 from core.api.context import RequestContext
 from core.auth.service_token import on_behalf
 from core.errors import Conflict, Refused
+from core.jobs.queue import JobRow
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection
-from core.sql.rows import Row
 from volume.contract import IMAGES
 
 CANCELLED_BY_DELETE: Mapping[str, queue.OnFailure | None] = {
@@ -33,27 +36,35 @@ CANCELLED_BY_DELETE: Mapping[str, queue.OnFailure | None] = {
 }
 
 
-async def _load_volume_and_type(service: Service, job_row: Row) -> tuple[Row, Row]:
+async def _load_volume_and_type(
+    service: Service, job_row: JobRow
+) -> tuple[VolumeRow, VolumeTypeRow | None]:
     """Return the rows of the job's volume and of its type."""
     async with service.database.read() as db:
         row = await volumes.get(db, job_row["subject_id"])
         type_row = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
-    return row, type_row or {"extra_specs": {}}
+    return row, type_row
 
 
-async def create_empty(service: Service, row: Row, type_row: Row) -> None:
+async def create_empty(service: Service, row: VolumeRow, type_row: VolumeTypeRow | None) -> None:
     """Create an empty engine volume for a volume row."""
     await service.volumes.create(
         row["engine_id"],
         row["size"] * GIB,
-        policy=volume_types.policy_of(type_row),
+        policy=volume_types.policy_of(type_row) if type_row else None,
         encrypted=row["encrypted"],
-        retention_s=volume_types.retention_s(type_row),
+        retention_s=volume_types.retention_s(type_row) if type_row else 0,
     )
 
 
 async def create_from_pin(
-    service: Service, row: Row, type_row: Row, source_id: str, snapshot_id: str, *, of: str = ""
+    service: Service,
+    row: VolumeRow,
+    type_row: VolumeTypeRow | None,
+    source_id: str,
+    snapshot_id: str,
+    *,
+    of: str = "",
 ) -> None:
     """Create an engine volume from a pin of another volume.
 
@@ -67,7 +78,7 @@ async def create_from_pin(
             source_id,
             snapshot_id,
             size=row["size"] * GIB,
-            policy=volume_types.policy_of(type_row),
+            policy=volume_types.policy_of(type_row) if type_row else None,
             of=of,
         )
         return
@@ -75,7 +86,7 @@ async def create_from_pin(
     await copy(service.volumes, source_id, snapshot_id, row["engine_id"], of=of)
 
 
-async def create(service: Service, job_row: Row) -> Finish:
+async def create(service: Service, job_row: JobRow) -> Finish:
     """Create the engine volume for a new volume row."""
     row, type_row = await _load_volume_and_type(service, job_row)
     parameters = job_row["parameters"]
@@ -102,7 +113,9 @@ async def create(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def _create_from_volume(service: Service, row: Row, type_row: Row, parameters: Row) -> None:
+async def _create_from_volume(
+    service: Service, row: VolumeRow, type_row: VolumeTypeRow | None, parameters: JsonObject
+) -> None:
     """Create an engine volume as a copy of another volume, through a temporary pin.
 
     The pin captures the source's current contents, or those at the job's `time_us` if it is set.
@@ -122,7 +135,7 @@ def copy_pin(volume_id: str) -> str:
     return f"copy-{volume_id}"
 
 
-async def on_create_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_create_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Mark the volume as failed and report the reason to its project."""
     await volumes.transition(db, service, job_row["subject_id"], VolumeEvent.NOT_CREATED)
     parameters = job_row["parameters"]
@@ -136,13 +149,13 @@ async def on_create_failure(service: Service, db: Connection, job_row: Row, reas
     )
 
 
-async def reject_unplaced(service: Service, job_row: Row) -> Finish:
+async def reject_unplaced(service: Service, job_row: JobRow) -> Finish:
     """Fail immediately for a volume that no backend can hold."""
     del service
     raise Refused("NoBackend", str(job_row["parameters"]["reason"]))
 
 
-async def delete(service: Service, job_row: Row) -> Finish:
+async def delete(service: Service, job_row: JobRow) -> Finish:
     """Delete a volume, its snapshots and their data in the volume engine."""
     await queue.cancel_for_delete(service, job_row["subject_id"], CANCELLED_BY_DELETE)
     async with service.database.read() as db:
@@ -170,13 +183,13 @@ async def delete(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def on_delete_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_delete_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Mark the volume deletion as failed and notify the project."""
     await volumes.transition(db, service, job_row["subject_id"], VolumeEvent.NOT_DELETED)
     await messages.create_for_job(db, service, job_row, f"delete volume:{reason}")
 
 
-async def retry_delete_with_server(service: Service, job_row: Row) -> Finish:
+async def retry_delete_with_server(service: Service, job_row: JobRow) -> Finish:
     """Retry deleting a volume that was busy when its server was deleted.
 
     The references to the volume are checked again.
@@ -190,7 +203,7 @@ async def retry_delete_with_server(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def extend(service: Service, job_row: Row) -> Finish:
+async def extend(service: Service, job_row: JobRow) -> Finish:
     """Extend a volume, through its exports if it is attached."""
     row, _ = await _load_volume_and_type(service, job_row)
     size = int(job_row["parameters"]["size"])
@@ -209,7 +222,7 @@ async def extend(service: Service, job_row: Row) -> Finish:
 
 
 async def _set_error_status(
-    db: Connection, service: Service, job_row: Row, error_event: VolumeEvent
+    db: Connection, service: Service, job_row: JobRow, error_event: VolumeEvent
 ) -> None:
     """Update the status of a volume after its job has failed.
 
@@ -221,13 +234,13 @@ async def _set_error_status(
     await volumes.transition(db, service, job_row["subject_id"], event)
 
 
-async def on_extend_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_extend_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Mark the extend as failed and notify the project. The data is intact."""
     await _set_error_status(db, service, job_row, VolumeEvent.NOT_EXTENDED)
     await messages.create_for_job(db, service, job_row, f"extend volume:{reason}")
 
 
-async def revert(service: Service, job_row: Row) -> Finish:
+async def revert(service: Service, job_row: JobRow) -> Finish:
     """Revert a volume to its latest snapshot."""
     row, _ = await _load_volume_and_type(service, job_row)
     parameters, revert_owner = job_row["parameters"], f"revert {job_row['id']}"
@@ -246,7 +259,7 @@ async def revert(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def on_revert_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_revert_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Mark the volume as failed and make its snapshot available again."""
     await volumes.transition(db, service, job_row["subject_id"], VolumeEvent.NOT_REVERTED)
     snapshot_id = job_row["parameters"]["snapshot_id"]
@@ -254,25 +267,25 @@ async def on_revert_failure(service: Service, db: Connection, job_row: Row, reas
     await messages.create_for_job(db, service, job_row, f"revert to snapshot:{reason}")
 
 
-async def reimage(service: Service, job_row: Row) -> Finish:
+async def reimage(service: Service, job_row: JobRow) -> Finish:
     """Replace a volume's engine volume with a new one created from an image."""
     row, type_row = await _load_volume_and_type(service, job_row)
     parameters = job_row["parameters"]
     location = await service.images.location(parameters["image_id"])
-    replacement = {**row, "engine_id": parameters["engine_id"]}
+    replacement: VolumeRow = {**row, "engine_id": parameters["engine_id"]}
     await create_from_pin(
         service, replacement, type_row, location.volume_id, location.snapshot_id, of=IMAGES
     )
 
     async def finish(db: Connection) -> None:
-        changes = {"bootable": True, "image_metadata": parameters["image_metadata"]}
         replaced = await volumes.transition(
             db,
             service,
             row["id"],
             VolumeEvent.REIMAGED,
             engine_id=parameters["engine_id"],
-            **changes,
+            bootable=True,
+            image_metadata=parameters["image_metadata"],
         )
         unused_engine_id = row["engine_id"] if replaced else parameters["engine_id"]
         await queue.add_followup(db, service, job_row, "volume.tidy", unused_engine_id)
@@ -280,7 +293,9 @@ async def reimage(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def on_reimage_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_reimage_failure(
+    service: Service, db: Connection, job_row: JobRow, reason: str
+) -> None:
     """Mark the reimage as failed and delete the replacement. The old data is intact."""
     await _set_error_status(db, service, job_row, VolumeEvent.NOT_REIMAGED)
     await queue.add_followup(
@@ -289,13 +304,13 @@ async def on_reimage_failure(service: Service, db: Connection, job_row: Row, rea
     await messages.create_for_job(db, service, job_row, f"reimage volume:{reason}")
 
 
-async def purge_engine_volume(service: Service, job_row: Row) -> Finish:
+async def purge_engine_volume(service: Service, job_row: JobRow) -> Finish:
     """Delete a replaced or never-used engine volume if it is unreferenced now."""
     await references.delete_unreferenced(service, job_row["subject_id"])
     return no_op
 
 
-async def unpin(service: Service, job_row: Row) -> Finish:
+async def unpin(service: Service, job_row: JobRow) -> Finish:
     """Delete a temporary backend snapshot (pin), such as one that a failed job left behind."""
     engine_id = job_row["subject_id"]
     await references.remove_pin(service, engine_id, job_row["parameters"]["pin"])
@@ -306,7 +321,7 @@ async def unpin(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def reset_abandoned_status(service: Service, job_row: Row) -> Finish:
+async def reset_abandoned_status(service: Service, job_row: JobRow) -> Finish:
     """Reset a volume's status after a client abandoned an attach or detach.
 
     The new status is derived from the volume's attachments.

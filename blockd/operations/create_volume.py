@@ -7,7 +7,7 @@ large as its source.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
@@ -23,21 +23,26 @@ from blockd.db import (
 )
 from blockd.fault import resource_not_found
 from blockd.operations.filesystems import Filesystem
-from blockd.schemas import as_bool, parse_integer, stripped
+from blockd.schemas import CommonFields, VolumeFields, stripped
 from blockd.service import GIB, ZONE, Service
+from blockd.tables.volume import VolumeRow
+from blockd.tables.volume_type import VolumeTypeRow
 from blockd.times import parse_time
 from core.api.context import EMPTY_TARGET, RequestContext
 from core.api.fault import Fault, bad_request
+from core.api.fields import Integer
+from core.api.validation import between, validate
 from core.auth.service_token import is_service
 from core.errors import Conflict, NotFound
 from core.sql import rows
 from core.sql.database import Connection, changed
-from core.sql.rows import Row
+from core.sql.table import Partial
 from imaged.image_api import Image
 from volume.contract import SIZE_MAX
 
 SOURCES = ("snapshot_id", "source_volid", "imageRef", "backup_id")
 GIB_MAX = SIZE_MAX // GIB
+VolumeSize = Annotated[Integer, between(1, GIB_MAX)]
 COPY_DEADLINE_S = 86_400  # Deadline that allows for copying a large volume.
 # Metadata key that requests a clone of the source as it was at a past time.
 POINT_IN_TIME_KEY = "ringstack:at"
@@ -56,7 +61,7 @@ class Source(NamedTuple):
     type_id: str | None = None
     type_name: str | None = None
     parameters: Mapping[str, Any] = EMPTY_TARGET
-    columns: Mapping[str, Any] = EMPTY_TARGET
+    columns: Partial[VolumeRow] | None = None
     encrypted: bool = False
 
     def job_kind_and_deadline(self, *, encrypted: bool) -> tuple[str, int]:
@@ -139,21 +144,21 @@ def image_gib(image: Image) -> int:
 
 
 async def resolve_source(
-    db: Connection, service: Service, context: RequestContext, body: dict[str, Any]
+    db: Connection, service: Service, context: RequestContext, body: VolumeFields
 ) -> Source:
     """Resolve the source that a create request names.
 
     Raises:
         Fault: 400, 403, 404 or 409 if the source is invalid or not accessible.
     """
-    if body.get("snapshot_id"):
-        return await _snapshot_source(db, context, body["snapshot_id"])
-    if body.get("source_volid"):
-        return await _volume_source(db, service, context, body)
-    if body.get("backup_id"):
-        return await _backup_source(db, context, body["backup_id"])
-    if body.get("imageRef"):
-        return await _image_source(db, service, context, body["imageRef"])
+    if snapshot_id := body.get("snapshot_id"):
+        return await _snapshot_source(db, context, snapshot_id)
+    if volume_id := body.get("source_volid"):
+        return await _volume_source(db, service, context, volume_id, body.get("metadata") or {})
+    if backup_id := body.get("backup_id"):
+        return await _backup_source(db, context, backup_id)
+    if image_reference := body.get("imageRef"):
+        return await _image_source(db, service, context, image_reference)
     return Source()
 
 
@@ -198,7 +203,7 @@ async def _snapshot_source(db: Connection, context: RequestContext, snapshot_id:
 
 
 async def point_in_time_parameters(
-    db: Connection, service: Service, source: Row, metadata: Mapping[str, Any]
+    db: Connection, service: Service, source: VolumeRow, metadata: Mapping[str, str]
 ) -> Mapping[str, Any]:
     """Return the `time_us` job parameter if the metadata requests a past state.
 
@@ -209,7 +214,7 @@ async def point_in_time_parameters(
     text = metadata.get(POINT_IN_TIME_KEY)
     if text is None:
         return EMPTY_TARGET
-    time_us, now_us = parse_time(str(text)), service.now_us()
+    time_us, now_us = parse_time(text), service.now_us()
     if time_us is None or time_us > now_us:
         raise bad_request(
             f"{POINT_IN_TIME_KEY} must be a time in the past, as in 2026-01-31T12:00:00."
@@ -226,13 +231,15 @@ async def point_in_time_parameters(
 
 
 async def _volume_source(
-    db: Connection, service: Service, context: RequestContext, body: dict[str, Any]
+    db: Connection,
+    service: Service,
+    context: RequestContext,
+    volume_id: str,
+    metadata: Mapping[str, str],
 ) -> Source:
-    row = await get_visible_row(db, context, volumes.TABLE, body["source_volid"], "Volume")
+    row = await get_visible_row(db, context, volumes.TABLE, volume_id, "Volume")
     volumes.check_status(row, "available", "in-use")
-    point_in_time = await point_in_time_parameters(
-        db, service, row, body.get("metadata") or EMPTY_TARGET
-    )
+    point_in_time = await point_in_time_parameters(db, service, row, metadata)
     return Source(
         "volume",
         row["size"],
@@ -254,7 +261,7 @@ async def _backup_source(db: Connection, context: RequestContext, backup_id: str
     return Source("backup", row["size"], parameters={"backup_id": row["id"]})
 
 
-def resolve_size(body: dict[str, Any], source: Source) -> int:
+def resolve_size(body: VolumeFields, source: Source) -> int:
     """Return the requested size in GiB, defaulting to the size of the source.
 
     Raises:
@@ -265,7 +272,7 @@ def resolve_size(body: dict[str, Any], source: Source) -> int:
         if not source.size:
             raise bad_request("Volume 'size' must be an integer and greater than 0.")
         return source.size
-    size = parse_integer(requested_size, "size", 1, GIB_MAX)
+    size = validate(requested_size, VolumeSize, "size")
     if size < source.size:
         raise bad_request(
             f"Volume size '{size}'GB cannot be smaller than the {source.kind}'s size "
@@ -275,8 +282,8 @@ def resolve_size(body: dict[str, Any], source: Source) -> int:
 
 
 async def resolve_type(
-    db: Connection, context: RequestContext, body: dict[str, Any], source: Source
-) -> Row:
+    db: Connection, context: RequestContext, body: VolumeFields, source: Source
+) -> VolumeTypeRow:
     """Return the requested type, else the source's type, else the project default.
 
     Raises:
@@ -303,11 +310,11 @@ async def begin(
     db: Connection,
     service: Service,
     context: RequestContext,
-    body: dict[str, Any],
+    body: VolumeFields,
     *,
     group_id: str | None = None,
     filesystem: Filesystem | None = None,
-) -> Row:
+) -> VolumeRow:
     """Insert the row of a new volume and queue the job that creates it.
 
     Raises:
@@ -328,7 +335,8 @@ async def begin(
         await quotas.check(db, project_id, {"volumes": 1, "gigabytes": size}, type_row["name"])
     row = new_row(service, context, body, size=size, kind=type_row)
     rejection = await rejection_reason(db, type_row)
-    row.update(source.columns, group_id=group_id, placed=not rejection)
+    row.update(source.columns or {})
+    row.update({"group_id": group_id, "placed": not rejection})
     await rows.insert(db, volumes.TABLE, row)
     changed(db, "volume", row["id"])
     if rejection:
@@ -359,7 +367,7 @@ async def begin(
     return row
 
 
-async def rejection_reason(db: Connection, type_row: Row) -> str:
+async def rejection_reason(db: Connection, type_row: VolumeTypeRow) -> str:
     """Return the reason that the backend rejects new volumes of a type, or ""."""
     if await disabled_services.is_disabled(db, disabled_services.VOLUME):
         return "The only backend is disabled: an administrator must enable it."
@@ -368,8 +376,8 @@ async def rejection_reason(db: Connection, type_row: Row) -> str:
 
 
 def new_row(
-    service: Service, context: RequestContext, body: dict[str, Any], *, size: int, kind: Row
-) -> Row:
+    service: Service, context: RequestContext, body: CommonFields, *, size: int, kind: VolumeTypeRow
+) -> VolumeRow:
     """Build the initial row of a volume, with status `creating`."""
     volume_id, now_us = service.new_id(), service.now_us()
     encrypted = kind["encryption"] is not None
@@ -404,7 +412,7 @@ def new_row(
     }
 
 
-def check_sources(body: dict[str, Any]) -> None:
+def check_sources(body: VolumeFields) -> None:
     """Raise a 400 Fault for multiple sources or for removed parameters.
 
     The removed parameters are `multiattach` and `consistencygroup_id`.
@@ -413,7 +421,7 @@ def check_sources(body: dict[str, Any]) -> None:
         raise bad_request(
             "May specify only one of snapshot, imageRef, backup or source volume at the same time."
         )
-    if as_bool(body.get("multiattach", False)):
+    if body.get("multiattach", False):
         raise bad_request(
             "multiattach parameter has been removed. Request a multiattach volume type instead."
         )

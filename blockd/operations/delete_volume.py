@@ -12,6 +12,8 @@ from blockd.access import policy_target
 from blockd.db import job_queue, references, snapshots, volumes
 from blockd.service import Service
 from blockd.states import SnapshotEvent, VolumeEvent
+from blockd.tables.snapshot import SnapshotRow
+from blockd.tables.volume import VolumeRow
 from core.api.context import RequestContext
 from core.api.fault import bad_request
 from core.auth.service_token import is_service
@@ -19,7 +21,6 @@ from core.errors import Refused
 from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection
-from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.block")
 
@@ -30,7 +31,7 @@ async def begin(
     db: Connection,
     service: Service,
     context: RequestContext,
-    row: Row,
+    row: VolumeRow,
     *,
     cascade: bool = False,
     force: bool = False,
@@ -94,7 +95,7 @@ async def delete_if_unreferenced(
             log.info("volume %s was not deleted: %s", volume_id, error.message)
 
 
-async def _is_only_busy(db: Connection, row: Row) -> bool:
+async def _is_only_busy(db: Connection, row: VolumeRow) -> bool:
     """Return True if a volume's deletion should be retried after jobs or snapshot deletions end.
 
     The result is False if the volume has an attachment or a snapshot that is not being deleted.
@@ -115,11 +116,11 @@ async def check_deletable(
     db: Connection,
     service: Service,
     context: RequestContext,
-    row: Row,
+    row: VolumeRow,
     *,
     cascade: bool = False,
     force: bool = False,
-) -> list[Row]:
+) -> list[SnapshotRow]:
     """Check that a volume can be deleted, and return the snapshots deleted with it.
 
     Raises:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from typing import Literal
 
 import msgspec
 import sqlalchemy as sa
@@ -20,11 +21,12 @@ import sqlalchemy as sa
 from blockd.contract import ExportInfo, Limits
 from blockd.service import Service
 from blockd.states import AttachmentEvent
+from blockd.tables.attachment import AttachmentRow, ConnectionInfo
 from blockd.tables.attachment import attachment as attachment_table
+from blockd.tables.volume import VolumeRow
 from blockd.tables.volume import volume as volume_table
 from core.errors import Conflict, NotFound, Unavailable
 from core.sql import rows
-from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.block")
 
@@ -33,14 +35,13 @@ FENCING_OWNER = (
 )
 
 
-def node_of(row: Row) -> str:
+def node_of(row: AttachmentRow) -> str:
     """Return the node that exports an attachment, where "" means the API's node."""
-    return _connection_field(row, "node")
+    return _connection_field(row["connection"], "node")
 
 
-def _connection_field(row: Row, name: str) -> str:
-    data = (row["connection"] or {}).get("data") or {}
-    return str(data.get(name) or "")
+def _connection_field(connection: ConnectionInfo | None, name: Literal["node", "via"]) -> str:
+    return connection["data"].get(name, "") if connection else ""
 
 
 async def get_export_nodes(service: Service, engine_ids: Sequence[str]) -> dict[str, str]:
@@ -54,14 +55,20 @@ async def get_export_nodes(service: Service, engine_ids: Sequence[str]) -> dict[
         .where(volume_columns.engine_id.in_(engine_ids), attachment_columns.status != "reserved")
     )
     async with service.database.read() as db:
-        attachment_rows = await rows.fetch_all(db, statement)
+        connections = await rows.fetch_tuples(db, statement)
     # Rows with connection info sort last, so they take precedence.
-    attachment_rows.sort(key=lambda row: row["connection"] is not None)
-    return {row["engine_id"]: node_of(row) for row in attachment_rows}
+    ordered = sorted(connections, key=lambda pair: pair[1] is not None)
+    return {engine_id: _connection_field(connection, "node") for engine_id, connection in ordered}
 
 
 async def open_export(
-    service: Service, volume: Row, row: Row, host: str, *, read_only: bool, limits: Limits
+    service: Service,
+    volume: VolumeRow,
+    row: AttachmentRow,
+    host: str,
+    *,
+    read_only: bool,
+    limits: Limits,
 ) -> ExportInfo:
     """Export a volume for an attachment on `host`, and return the export's address.
 
@@ -105,7 +112,7 @@ async def open_export(
     return info
 
 
-async def close_export(service: Service, row: Row, host: str = "") -> None:
+async def close_export(service: Service, row: AttachmentRow, host: str = "") -> None:
     """Close an attachment's export.
 
     `host` is the intended host, used if the export may be open but its connection was never
@@ -117,7 +124,7 @@ async def close_export(service: Service, row: Row, host: str = "") -> None:
     Raises:
         Unavailable: The node is up but its block daemon is unreachable.
     """
-    via = _connection_field(row, "via")
+    via = _connection_field(row["connection"], "via")
     if via:
         await _close_on_node(service, via, row["id"])
     node = node_of(row) if row["connection"] else service.nodes.node_for_host(host)
@@ -149,10 +156,8 @@ async def _clear_connections(service: Service, volume_id: str, node: str) -> Non
         if attachment_row["connection"] and node_of(attachment_row) == node
     ]
     for attachment_row in lost:
-        if _connection_field(attachment_row, "via"):
-            await _close_on_node(
-                service, _connection_field(attachment_row, "via"), attachment_row["id"]
-            )
+        if via := _connection_field(attachment_row["connection"], "via"):
+            await _close_on_node(service, via, attachment_row["id"])
     async with service.database.write() as db:
         ids = [attachment_row["id"] for attachment_row in lost]
         await rows.update_where(db, table, {"connection": None}, table.c.id.in_(ids))

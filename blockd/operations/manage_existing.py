@@ -7,23 +7,27 @@ image or of another service.
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any
+from typing import Required
 
 import sqlalchemy as sa
 
 from blockd.access import caller_project_id
 from blockd.db import quotas, references, snapshots, volume_types, volumes
 from blockd.operations.create_volume import new_row
-from blockd.schemas import as_bool
+from blockd.schemas import CommonFields, Metadata, Naming, RequiredText
 from blockd.service import GIB, Service
 from blockd.states import USABLE
 from blockd.tables import unmanaged
+from blockd.tables.snapshot import SnapshotRow
+from blockd.tables.unmanaged import UnmanagedRow
+from blockd.tables.volume import VolumeRow
 from core.api.context import RequestContext
 from core.api.fault import Fault, bad_request
+from core.api.fields import Flag, ShortText, Uuid
 from core.errors import NotFound
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection, changed, record_event
-from core.sql.rows import Row
 from volume.contract import SnapshotInfo, VolumeInfo
 
 TABLE = unmanaged.unmanaged
@@ -31,7 +35,26 @@ INTERNAL_PIN_PREFIXES = ("copy-", "upload-", "backup-", "restore-")
 NAME_KEYS = ("source-name", "source-id")
 
 
-def parse_reference(reference: dict[str, Any], kind: str) -> str:
+class ManagedVolume(CommonFields, total=False):
+    """The attributes of a volume that is to be managed."""
+
+    host: Required[RequiredText]
+    ref: Required[JsonObject]
+    volume_type: ShortText | None
+    bootable: Flag
+    availability_zone: ShortText | None
+    cluster: ShortText | None
+
+
+class ManagedSnapshot(Naming, total=False):
+    """The attributes of a snapshot that is to be managed."""
+
+    volume_id: Required[Uuid]
+    ref: Required[JsonObject]
+    metadata: Metadata | None
+
+
+def parse_reference(reference: JsonObject, kind: str) -> str:
     """Return the ID in a `ref` object, which may use Cinder's `volume-ID` form.
 
     Raises:
@@ -49,7 +72,7 @@ def check_host(service: Service, host: object) -> None:
         raise bad_request(f"Host {str(host)[:80]} could not be found.")
 
 
-async def unmanage_volume(db: Connection, row: Row) -> None:
+async def unmanage_volume(db: Connection, row: VolumeRow) -> None:
     """Unmanage a volume, or raise a 400 Fault if it is in use."""
     volumes.check_status(row, "available", "error")
     if await volumes.get_snapshots(db, row["id"]):
@@ -81,8 +104,8 @@ async def unmanage_volume(db: Connection, row: Row) -> None:
 
 
 async def manage_volume(
-    db: Connection, service: Service, context: RequestContext, body: Row
-) -> Row:
+    db: Connection, service: Service, context: RequestContext, body: ManagedVolume
+) -> VolumeRow:
     """Manage an unmanaged engine volume as a new volume, and return its row.
 
     Raises:
@@ -104,13 +127,11 @@ async def manage_volume(
     project_id, size = caller_project_id(context), unmanaged_row["size"]
     await quotas.check(db, project_id, {"volumes": 1, "gigabytes": size}, type_row["name"])
     row = new_row(service, context, body, size=size, kind=type_row)
-    row.update(
-        status="available",
-        engine_id=unmanaged_row["engine_id"],
-        bootable=as_bool(body.get("bootable", unmanaged_row["bootable"])),
-        encrypted=unmanaged_row["encrypted"],
-        encryption_key_id=unmanaged_row["encryption_key_id"],
-    )
+    row["status"] = "available"
+    row["engine_id"] = unmanaged_row["engine_id"]
+    row["bootable"] = body.get("bootable", unmanaged_row["bootable"])
+    row["encrypted"] = unmanaged_row["encrypted"]
+    row["encryption_key_id"] = unmanaged_row["encryption_key_id"]
     await rows.insert(db, volumes.TABLE, row)
     changed(db, "volume", row["id"])
     record_event(db, "volume", "create", row)
@@ -118,11 +139,12 @@ async def manage_volume(
     return row
 
 
-async def manageable_volumes(db: Connection) -> list[dict[str, Any]]:
+async def manageable_volumes(db: Connection) -> list[JsonObject]:
     """List the unmanaged and the already managed volumes, sorted by source name."""
     unmanaged_rows = await rows.fetch_all(db, sa.select(TABLE).order_by(TABLE.c.engine_id))
     managed = await rows.fetch_all(db, sa.select(volumes.TABLE).order_by(volumes.TABLE.c.engine_id))
-    entries = [
+    all_rows: list[UnmanagedRow | VolumeRow] = [*unmanaged_rows, *managed]
+    entries: list[JsonObject] = [
         {
             "reference": {"source-name": row["engine_id"]},
             "size": row["size"],
@@ -131,14 +153,18 @@ async def manageable_volumes(db: Connection) -> list[dict[str, Any]]:
             "cinder_id": row.get("id"),
             "extra_info": None,
         }
-        for row in (*unmanaged_rows, *managed)
+        for row in all_rows
     ]
     return sorted(entries, key=lambda entry: str(entry["reference"]["source-name"]))
 
 
 async def manage_snapshot(
-    db: Connection, service: Service, context: RequestContext, body: Row, info: VolumeInfo | None
-) -> Row:
+    db: Connection,
+    service: Service,
+    context: RequestContext,
+    body: ManagedSnapshot,
+    info: VolumeInfo | None,
+) -> SnapshotRow:
     """Manage a pin of a volume as a new snapshot, and return its row.
 
     `info` is the volume engine's description of the volume.
@@ -160,7 +186,7 @@ async def manage_snapshot(
     quota_deltas = {"snapshots": 1, "gigabytes": size}
     type_name = type_names.get(volume["volume_type_id"], "")
     await quotas.check(db, volume["project_id"], quota_deltas, type_name)
-    row = {
+    row: SnapshotRow = {
         "id": service.new_id(),
         "volume_id": volume["id"],
         "project_id": volume["project_id"],
@@ -195,7 +221,7 @@ async def describe_volume(service: Service, volume_id: str) -> VolumeInfo | None
 
 
 async def unmanaged_pins(
-    db: Connection, volume: Row, info: VolumeInfo | None
+    db: Connection, volume: VolumeRow, info: VolumeInfo | None
 ) -> list[SnapshotInfo]:
     """Return a volume's backend snapshots (pins) that can be managed as Cinder snapshots.
 
@@ -212,9 +238,9 @@ async def unmanaged_pins(
     ]
 
 
-async def manageable_snapshots(db: Connection, service: Service) -> list[dict[str, Any]]:
+async def manageable_snapshots(db: Connection, service: Service) -> list[JsonObject]:
     """List the unmanaged and the already managed snapshots of all volumes."""
-    unmanaged_entries = [
+    unmanaged_entries: list[JsonObject] = [
         {
             "reference": {"source-name": pin.id},
             "size": pin.size // GIB,
@@ -229,7 +255,7 @@ async def manageable_snapshots(db: Connection, service: Service) -> list[dict[st
         )
         for pin in await unmanaged_pins(db, volume, await describe_volume(service, volume["id"]))
     ]
-    managed = [
+    managed: list[JsonObject] = [
         {
             "reference": {"source-name": row["engine_snapshot_id"]},
             "size": row["size"],

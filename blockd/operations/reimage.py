@@ -10,19 +10,19 @@ from blockd.db import job_queue, volumes
 from blockd.operations import create_volume
 from blockd.service import Service
 from blockd.states import VolumeEvent
+from blockd.tables.volume import VolumeRow
 from core.api.context import RequestContext
 from core.api.fault import bad_request
 from core.jobs.queue import LEASE_US, SECOND_US
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from imaged.image_api import Image
 
 KIND = "volume.reimage"
 
 
 async def get_validated_image(
-    db: Connection, service: Service, context: RequestContext, row: Row, image_id: str
+    db: Connection, service: Service, context: RequestContext, row: VolumeRow, image_id: str
 ) -> Image:
     """Return an image, after checking that it fits in the volume.
 
@@ -39,7 +39,7 @@ async def begin(
     db: Connection,
     service: Service,
     context: RequestContext,
-    row: Row,
+    row: VolumeRow,
     image_id: str,
     *,
     reserved: bool,

@@ -6,36 +6,53 @@ conversion is not implemented.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Literal, Required, TypedDict
 
 from blockd.access import policy_target
 from blockd.db import job_queue, volume_types, volumes
-from blockd.schemas import as_bool
+from blockd.schemas import RequiredText
 from blockd.service import Service
 from blockd.states import USABLE, VolumeEvent
+from blockd.tables.volume import VolumeRow
 from blockd.times import format_optional_time
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
+from core.api.fields import Flag
+from core.api.validation import closed
 from core.errors import Refused
 from core.image_attributes import new_image
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 
-DISK_FORMATS = ("raw", "vmdk", "vdi", "qcow2", "vhd", "vhdx", "ploop", "iso", "ami", "ari", "aki")
-CONTAINER_FORMATS = ("ami", "ari", "aki", "bare", "ovf", "ova", "docker", "compressed")
+DiskFormat = Literal[
+    "raw", "vmdk", "vdi", "qcow2", "vhd", "vhdx", "ploop", "iso", "ami", "ari", "aki"
+]
+ContainerFormat = Literal["ami", "ari", "aki", "bare", "ovf", "ova", "docker", "compressed"]
 # Image metadata keys that only record the volume's source image.
 SOURCE_IMAGE_KEYS = frozenset({"image_id", "image_name"})
 
 
-def image_attributes(call: ApiRequest, row: Row, body: dict[str, Any]) -> dict[str, Any]:
+@closed
+class Upload(TypedDict, total=False):
+    """The arguments of `os-volume_upload_image`."""
+
+    image_name: Required[RequiredText]
+    force: Flag | None
+    disk_format: DiskFormat | None
+    container_format: ContainerFormat | None
+    visibility: Literal["community", "public", "private", "shared"] | None
+    protected: Flag | None
+
+
+def image_attributes(call: ApiRequest, row: VolumeRow, body: Upload) -> JsonObject:
     """Return the attributes of the new image."""
     properties = {
         name: value
         for name, value in (row["image_metadata"] or {}).items()
         if name not in SOURCE_IMAGE_KEYS
     }
-    attributes: dict[str, Any] = {
+    attributes: JsonObject = {
         "name": body["image_name"],
         "disk_format": body.get("disk_format") or "raw",
         "container_format": body.get("container_format") or "bare",
@@ -43,13 +60,13 @@ def image_attributes(call: ApiRequest, row: Row, body: dict[str, Any]) -> dict[s
     }
     if call.microversion >= (3, 1):
         attributes["visibility"] = body.get("visibility") or "private"
-        attributes["protected"] = as_bool(body.get("protected", False))
+        attributes["protected"] = bool(body.get("protected"))
     return new_image(properties, attributes)
 
 
 async def begin(
-    db: Connection, service: Service, call: ApiRequest, row: Row, body: dict[str, Any]
-) -> dict[str, Any]:
+    db: Connection, service: Service, call: ApiRequest, row: VolumeRow, body: Upload
+) -> JsonObject:
     """Create a queued image and the job that fills it, in one transaction.
 
     Raises:
@@ -65,7 +82,7 @@ async def begin(
         raise Fault(
             501, "A volume can only be uploaded with disk format raw and container format bare."
         )
-    volumes.check_status(row, *(USABLE if as_bool(body.get("force", False)) else ("available",)))
+    volumes.check_status(row, *(USABLE if body.get("force", False) else ("available",)))
     if body.get("visibility") == "public":
         call.allow("volume_extension:volume_actions:upload_public", of=policy_target(row))
     attributes = image_attributes(call, row, body)
@@ -81,8 +98,8 @@ async def begin(
 
 
 async def _format_upload(
-    db: Connection, row: Row, image_id: str, attributes: dict[str, Any]
-) -> dict[str, Any]:
+    db: Connection, row: VolumeRow, image_id: str, attributes: JsonObject
+) -> JsonObject:
     type_row = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
     body = {
         "id": row["id"],

@@ -6,14 +6,48 @@ second attachment.
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 from blockd.tables.metadata import metadata
+from core.api.fields import ShortText
 from core.sql.table import Id, Indexed, Name, column, define_table, reference
 
 
+class Connector(TypedDict, total=False):
+    """The place where a volume will be attached. Hosts may add arbitrary keys."""
+
+    host: ShortText | None
+    mountpoint: ShortText | None
+
+
+class ConnectionData(TypedDict):
+    """The address and properties of an NBD export (see `blockd.contract.ExportInfo`)."""
+
+    volume_id: str
+    attachment_id: str
+    export: str
+    node: NotRequired[str]
+    via: NotRequired[str]
+    host: str
+    port: int
+    tls: bool
+    unix_socket: str
+    read_only: bool
+    access_mode: str
+    qos_specs: dict[str, int] | None
+    encrypted: bool
+    discard: bool
+
+
+class ConnectionInfo(TypedDict):
+    """Connection information in Cinder's format."""
+
+    driver_volume_type: str
+    data: ConnectionData
+
+
 class AttachmentRow(TypedDict):
-    """A row of `block_attachment`."""
+    """An attachment of a volume to a server or a host."""
 
     id: Id
     volume_id: Annotated[str, reference("block_volume.id", index=True)]
@@ -24,8 +58,8 @@ class AttachmentRow(TypedDict):
     mountpoint: Name | None
     mode: str
     status: str
-    connector: Any | None
-    connection: Any | None
+    connector: Connector | None
+    connection: ConnectionInfo | None
     created_us: int
     attached_us: int | None
 

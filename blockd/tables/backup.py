@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 from blockd.tables.metadata import metadata
 from core.sql.table import Id, Indexed, Name, Text, column, define_table
 
 
 class BackupRow(TypedDict):
-    """A row of `block_backup`."""
+    """A full or incremental backup of a volume or snapshot."""
 
     id: Id
     project_id: Indexed
@@ -23,7 +23,7 @@ class BackupRow(TypedDict):
     fail_reason: Text | None
     size: int
     object_count: int
-    container: Name | None
+    container: Annotated[Name, column(nullable=True)]  # Every writer sets it.
     prefix: Name
     manifest_digest: Annotated[str | None, column(128)]
     availability_zone: Name
@@ -31,7 +31,7 @@ class BackupRow(TypedDict):
     engine_id: str | None
     engine_snapshot_id: str | None
     restore_volume_id: str | None
-    metadata: Any
+    metadata: dict[str, str]
     created_us: int
     updated_us: int | None
     data_us: int | None

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 from blockd.tables.metadata import metadata
 from core.sql.table import Id, Indexed, Name, Text, column, define_table, reference
 
 
 class GroupTypeRow(TypedDict):
-    """A row of `block_group_type`."""
+    """A group type with its specs."""
 
     id: Id
     name: Annotated[Name, column(unique=True)]
     description: Text | None
     is_public: bool
-    group_specs: Any
+    group_specs: dict[str, str | None]
     created_us: int
     updated_us: int | None
 
@@ -24,7 +24,7 @@ group_type = define_table("block_group_type", metadata, GroupTypeRow)
 
 
 class GroupRow(TypedDict):
-    """A row of `block_group`."""
+    """A group of volumes that are snapshotted together."""
 
     id: Id
     project_id: Indexed
@@ -34,7 +34,7 @@ class GroupRow(TypedDict):
     status: str
     availability_zone: Name
     group_type_id: str
-    volume_types: Any
+    volume_types: list[str]  # IDs.
     group_snapshot_id: str | None
     source_group_id: str | None
     created_us: int
@@ -45,7 +45,7 @@ group = define_table("block_group", metadata, GroupRow)
 
 
 class GroupSnapshotRow(TypedDict):
-    """A row of `block_group_snapshot`."""
+    """A consistent snapshot of all volumes in a group."""
 
     id: Id
     group_id: Annotated[str, reference("block_group.id", index=True)]

@@ -9,7 +9,7 @@ from core.sql.table import Id, Indexed, Text, define_table
 
 
 class MessageRow(TypedDict):
-    """A row of `block_message`."""
+    """A message that explains a failed job to its project."""
 
     id: Id
     project_id: Indexed

@@ -12,7 +12,7 @@ from core.sql.table import Id, Name, column, define_table
 
 
 class QuotaRow(TypedDict):
-    """A row of `block_quota`."""
+    """A project's limit for one resource."""
 
     project_id: Id
     resource: Annotated[str, column(275, primary_key=True)]
@@ -23,7 +23,7 @@ quota = define_table("block_quota", metadata, QuotaRow)
 
 
 class QuotaClassRow(TypedDict):
-    """A row of `block_quota_class`."""
+    """A quota class's limit for one resource."""
 
     class_name: Annotated[Name, column(primary_key=True)]
     resource: Annotated[str, column(275, primary_key=True)]

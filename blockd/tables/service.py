@@ -9,7 +9,7 @@ from core.sql.table import Id, Name, column, define_table
 
 
 class ServiceRow(TypedDict):
-    """A row of `block_service`."""
+    """The administrative state of a Cinder service on a host."""
 
     host: Annotated[Name, column(primary_key=True)]
     binary: Id

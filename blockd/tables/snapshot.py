@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
@@ -14,7 +14,7 @@ from core.sql.table import Id, Indexed, Name, Text, define_table, reference
 
 
 class SnapshotRow(TypedDict):
-    """A row of `block_snapshot`."""
+    """A snapshot of a volume."""
 
     id: Id
     volume_id: Annotated[str, reference("block_volume.id", index=True)]
@@ -30,7 +30,7 @@ class SnapshotRow(TypedDict):
     group_snapshot_id: Indexed | None
     engine_id: str
     engine_snapshot_id: str
-    metadata: Any
+    metadata: dict[str, str]
     created_us: int
     updated_us: int | None
 

@@ -9,7 +9,7 @@ from core.sql.table import Id, Indexed, Name, column, define_table, reference
 
 
 class TransferRow(TypedDict):
-    """A row of `block_transfer`."""
+    """An offer to transfer a volume to another project."""
 
     id: Id
     volume_id: Annotated[str, reference("block_volume.id", index=True)]

@@ -9,7 +9,7 @@ from core.sql.table import Id, column, define_table
 
 
 class UnmanagedRow(TypedDict):
-    """A row of `block_unmanaged`."""
+    """An engine volume that an administrator has unmanaged."""
 
     engine_id: Id
     volume_id: Annotated[str, column(server_default="")]  # The volume's ID before it was unmanaged.

@@ -9,7 +9,7 @@ If `consumes_quota` is false, the volume is a temporary copy that belongs to the
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
@@ -18,7 +18,7 @@ from core.sql.table import Id, Indexed, Name, Text, column, define_table
 
 
 class VolumeRow(TypedDict):
-    """A row of `block_volume`."""
+    """A volume. `size` is in GiB."""
 
     id: Id
     project_id: Indexed
@@ -42,8 +42,8 @@ class VolumeRow(TypedDict):
     group_id: Indexed | None
     engine_id: Annotated[str, column(index=True, unique=True)]
     encryption_key_id: str | None
-    metadata: Any
-    image_metadata: Any | None
+    metadata: dict[str, str]
+    image_metadata: dict[str, str] | None
     created_us: int
     # Start of the current project's ownership. Earlier history is not accessible to it.
     owned_us: int

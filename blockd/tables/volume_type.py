@@ -2,35 +2,45 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, Literal, TypedDict
 
 from blockd.tables.metadata import metadata
 from core.sql.table import Id, Name, Text, column, define_table, reference
 
 
 class QosRow(TypedDict):
-    """A row of `block_qos`."""
+    """A named set of I/O limits for volume types."""
 
     id: Id
     name: Annotated[Name, column(unique=True)]
     consumer: str
-    specs: Any
+    specs: dict[str, str | None]
     created_us: int
 
 
 qos = define_table("block_qos", metadata, QosRow)
 
 
+class Encryption(TypedDict):
+    """The encryption settings of a volume type."""
+
+    encryption_id: str
+    provider: str
+    control_location: Literal["front-end", "back-end"]
+    cipher: str | None
+    key_size: int | None
+
+
 class VolumeTypeRow(TypedDict):
-    """A row of `block_type`."""
+    """A volume type."""
 
     id: Id
     name: Annotated[Name, column(unique=True)]
     description: Text | None
     is_public: bool
     qos_id: str | None
-    extra_specs: Any
-    encryption: Any | None
+    extra_specs: dict[str, str | None]
+    encryption: Encryption | None
     created_us: int
     updated_us: int | None
 
@@ -39,7 +49,7 @@ volume_type = define_table("block_type", metadata, VolumeTypeRow)
 
 
 class AccessRow(TypedDict):
-    """A row of `block_type_access`."""
+    """A project's access to a private volume type."""
 
     type_id: Annotated[str, reference("block_type.id", primary_key=True)]
     project_id: Id
@@ -49,7 +59,7 @@ access = define_table("block_type_access", metadata, AccessRow)
 
 
 class DefaultRow(TypedDict):
-    """A row of `block_default_type`."""
+    """A project's default volume type."""
 
     project_id: Id
     type_id: Annotated[str, reference("block_type.id")]

@@ -14,8 +14,10 @@ from blockd import times
 from blockd.api.backups import decode_record
 from blockd.backup import manifest
 from blockd.backup.manifest import CHUNK_BYTES, Chunk, Manifest
-from blockd.schemas import metadata, parse_integer, specs
+from blockd.operations.create_volume import VolumeSize
+from blockd.schemas import Metadata, Specs
 from core.api.fault import Fault
+from core.api.validation import validate
 from core.errors import Corrupt
 from imaged import locations
 from tests.support.block_harness import BlockStorageHarness
@@ -67,10 +69,10 @@ BODY_FIELDS = st.dictionaries(FIELD, JSON, max_size=4)
 
 @given(JSON)
 def test_validators_pass_or_raise_400(value):
-    for check in (metadata, specs, lambda v, w: parse_integer(v, w, 1, 16384)):
+    for value_type in (Metadata, Specs, VolumeSize):
         status = 0
         try:
-            check(value, "x")
+            validate(value, value_type, "x")
         except Fault as fault:
             status = fault.status
         assert status in {0, 400}
