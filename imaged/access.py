@@ -6,17 +6,15 @@ operation gets 403.
 
 from __future__ import annotations
 
-from typing import Any
-
 from core.api.context import RequestContext
 from core.api.fault import Fault, forbidden
 from core.sql.database import Connection
-from core.sql.rows import Row
 from imaged import protection
 from imaged.db import images
 from imaged.db import visibility as visibility_rules
 from imaged.db.images import VisibleImage
 from imaged.service import Service
+from imaged.tables.image import ImageRow
 
 
 def is_admin(context: RequestContext) -> bool:
@@ -83,7 +81,9 @@ def check_property_access(service: Service, context: RequestContext, verb: str, 
         raise forbidden(f"Property '{name}' is protected")
 
 
-def check_visibility(context: RequestContext, row: Row, visibility: Any, *, member: bool) -> None:
+def check_visibility(
+    context: RequestContext, row: ImageRow, visibility: str, *, member: bool
+) -> None:
     """Raise Fault 403 if policy forbids setting public or community visibility."""
     rule = {"public": "publicize_image", "community": "communitize_image"}.get(visibility)
     target = visibility_rules.policy_target(

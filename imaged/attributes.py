@@ -7,27 +7,20 @@ attribute raises Fault 403.
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Mapping
+from typing import Annotated, Any, Literal, TypedDict, get_args
 
 from core.api.fault import bad_request, forbidden
-from core.api.schema import Attributes, array, boolean, choice, integer, nullable, text
+from core.api.fields import ShortText
+from core.api.validation import between, length, matches, validate
 
-DISK_FORMATS = (
-    "ami",
-    "ari",
-    "aki",
-    "vhd",
-    "vhdx",
-    "vmdk",
-    "raw",
-    "qcow2",
-    "vdi",
-    "iso",
-    "ploop",
-    "luks",
-)
-CONTAINER_FORMATS = ("ami", "ari", "aki", "bare", "ovf", "ova", "docker", "compressed")
-VISIBILITIES = ("community", "public", "private", "shared")
+DiskFormat = Literal[
+    "ami", "ari", "aki", "vhd", "vhdx", "vmdk", "raw", "qcow2", "vdi", "iso", "ploop", "luks"
+]
+ContainerFormat = Literal["ami", "ari", "aki", "bare", "ovf", "ova", "docker", "compressed"]
+Visibility = Literal["community", "public", "private", "shared"]
+DISK_FORMATS, CONTAINER_FORMATS = get_args(DiskFormat), get_args(ContainerFormat)
+VISIBILITIES = get_args(Visibility)
 NUMBER_MAX = 2**31 - 1
 TAG_COUNT_MAX = 128
 PROPERTY_COUNT_MAX = 128
@@ -39,22 +32,28 @@ NAME_CHARS_MAX = 255
 
 UUID = r"[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}"
 
-# Attributes that a client may set, with their validators.
-WRITABLE: Attributes = {
-    "id": text(36, 36, pattern=UUID),
-    "name": nullable(text(0, NAME_CHARS_MAX)),
-    "visibility": choice(*VISIBILITIES),
-    "protected": boolean,
-    "os_hidden": boolean,
-    "owner": nullable(text(0, NAME_CHARS_MAX)),
-    "container_format": nullable(choice(*CONTAINER_FORMATS)),
-    "disk_format": nullable(choice(*DISK_FORMATS)),
-    "min_ram": integer(0, NUMBER_MAX),
-    "min_disk": integer(0, NUMBER_MAX),
-    "tags": array(text(0, NAME_CHARS_MAX)),
-}
+PropertyValue = Annotated[str, length(0, PROPERTY_CHARS_MAX)]
+
+
+class ImageAttributes(TypedDict, total=False):
+    """The base attributes that a client may set."""
+
+    id: Annotated[str, matches(UUID)]
+    name: ShortText | None
+    visibility: Visibility
+    protected: bool
+    os_hidden: bool
+    owner: ShortText | None
+    container_format: ContainerFormat | None
+    disk_format: DiskFormat | None
+    min_ram: Annotated[int, between(0, NUMBER_MAX)]
+    min_disk: Annotated[int, between(0, NUMBER_MAX)]
+    tags: list[ShortText]
+
+
+WRITABLE = frozenset(ImageAttributes.__annotations__)
 # Every image has these attributes, so a patch can replace but not remove them.
-BASE = frozenset(WRITABLE) - {"tags"} | {
+BASE = WRITABLE - {"tags"} | {
     "status",
     "checksum",
     "size",
@@ -84,7 +83,6 @@ READ_ONLY = frozenset(
 )
 RESERVED = frozenset({"location", "deleted", "deleted_at"})
 RESERVED_PREFIX = "os_glance_"
-_PROPERTY = text(0, PROPERTY_CHARS_MAX)
 
 
 def check_name(name: str, *, creating: bool = False) -> None:
@@ -99,15 +97,18 @@ def check_name(name: str, *, creating: bool = False) -> None:
 
 def check_value(name: str, value: Any) -> None:
     """Raise Fault 400 if the value is invalid for the attribute."""
-    WRITABLE.get(name, _PROPERTY)(value, name)
+    if name in WRITABLE:
+        validate({name: value}, ImageAttributes)
+    else:
+        validate(value, PropertyValue, name)
 
 
-def split_attributes(body: dict[str, Any]) -> tuple[dict[str, Any], dict[str, str]]:
+def split_attributes(body: Mapping[str, Any]) -> tuple[ImageAttributes, dict[str, str]]:
     """Validate a create request and split it into base attributes and properties."""
     for name, value in body.items():
         check_name(name, creating=True)
         check_value(name, value)
-    base = {name: value for name, value in body.items() if name in WRITABLE}
+    base = validate({name: body[name] for name in WRITABLE & body.keys()}, ImageAttributes)
     properties = {name: value for name, value in body.items() if name not in WRITABLE}
     if "tags" in base:
         base["tags"] = unique_tags(base["tags"])

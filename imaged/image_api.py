@@ -19,9 +19,9 @@ from core.api.context import RequestContext
 from core.api.fault import faults_as_errors
 from core.auth.service_token import PROJECT_ID, USER_ID, on_behalf
 from core.errors import Conflict, Refused
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from imaged import access, limits, locations, quota, states
 from imaged.attributes import UUID
 from imaged.content import Hasher
@@ -31,6 +31,7 @@ from imaged.ingest.upload import digest_columns
 from imaged.locations import Location
 from imaged.patch import Change
 from imaged.service import Service
+from imaged.tables.image import ImageRow
 
 __all__ = ["Image", "ImageAPI", "Location"]
 
@@ -85,16 +86,16 @@ class ImageAPI:
             raise images.image_not_found(image[:80])
         return matches[0]
 
-    def _to_image(self, context: RequestContext, row: Row) -> Image:
+    def _to_image(self, context: RequestContext, row: ImageRow) -> Image:
         readable = {
             name: value
             for name, value in row["properties"].items()
             if access.is_property_allowed(self._service, context, "read", name)
         }
-        attributes = {
-            name: row[name]
-            for name in Image.__struct_fields__
-            if name != "properties" and row[name] is not None
+        attributes: JsonObject = {
+            name: value
+            for name, value in row.items()
+            if name in Image.__struct_fields__ and name != "properties" and value is not None
         }
         return Image(**attributes, properties=readable)
 
@@ -152,7 +153,7 @@ class ImageAPI:
                 db, row, states.ACTIVE, self._service.now_us(), **content_columns
             )
 
-    async def _row(self, db: Connection, image_id: str) -> Row:
+    async def _row(self, db: Connection, image_id: str) -> ImageRow:
         row = await images.get(db, image_id)
         if row is None:
             raise images.image_not_found(image_id)

@@ -14,9 +14,9 @@ from authd.resource import limits
 from core.api.context import RequestContext
 from core.auth.service_token import PROJECT_ID, is_service
 from core.sql.database import Connection
-from core.sql.rows import Row
 from imaged import quota
 from imaged.db import images
+from imaged.tables.image import ImageRow
 
 SERVICE_TYPE = "image"
 IMAGES_PER_PROJECT_MAX = 10_000
@@ -50,13 +50,13 @@ async def check_quota(db: Connection, owner: str | None, requested: Mapping[str,
             quota.check(project_limits, used, resource, amount)
 
 
-async def check_bytes(db: Connection, row: Row, size: int) -> float:
+async def check_bytes(db: Connection, row: ImageRow, size: int) -> float:
     """Raise Fault 413 if `size` more bytes would exceed the quota of the image's owner.
 
     Returns:
         The bytes left in the quota before `size` is added, or infinity if there is no limit.
     """
-    owner, resource = row["owner"], quota.quota_resource_for(row["status"])
+    owner, resource = row["owner"] or "", quota.quota_resource_for(row["status"])
     project_limits = await get_project_limits(db, owner) if owner and owner != PROJECT_ID else {}
     if project_limits.get(resource, -1) < 0:
         return math.inf

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import csv
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import Generic, Literal, NamedTuple
 
 from core.api.fault import bad_request
 from core.api.query import Query
+from core.sql.table import R
 from imaged import times
 from imaged.attributes import VISIBILITIES
+from imaged.tables.image import ImageRow
 
 LIMIT_DEFAULT = 25
 LIMIT_MAX = 1000
@@ -29,7 +31,8 @@ IN_FILTERS = frozenset({"id", "name", "status", "container_format", "disk_format
 NUMBER_FILTERS = frozenset({"min_ram", "min_disk", "size", "virtual_size"})
 STRING_FILTERS = frozenset({"owner", "checksum", "os_hash_algo", "os_hash_value"})
 BOOLEAN_FILTERS = frozenset({"protected", "os_hidden"})
-TIME_FILTERS = {"created_at": "created_us", "updated_at": "updated_us"}
+TimeColumn = Literal["created_us", "updated_us"]
+TIME_FILTERS: Mapping[str, TimeColumn] = {"created_at": "created_us", "updated_at": "updated_us"}
 COMPARATORS: Mapping[str, Callable[[int, int], bool]] = {
     "gt": lambda value, other: value > other,
     "gte": lambda value, other: value >= other,
@@ -39,8 +42,7 @@ COMPARATORS: Mapping[str, Callable[[int, int], bool]] = {
     "neq": lambda value, other: value != other,
 }
 
-Row = dict[str, Any]
-Predicate = Callable[[Row], bool]
+Predicate = Callable[[ImageRow], bool]
 
 
 class Order(NamedTuple):
@@ -147,7 +149,7 @@ def _predicate(name: str, value: str) -> Predicate:
         return _boolean_predicate(name, value)
     if name in NUMBER_FILTERS:
         number = _parse_number(name, value)
-        return lambda row: row[name] == number
+        return lambda row: row.get(name) == number
     if name in {"size_min", "size_max"}:
         bound = _parse_number(name, value)
         if name == "size_min":
@@ -157,9 +159,9 @@ def _predicate(name: str, value: str) -> Predicate:
         return _time_predicate(TIME_FILTERS[name], value)
     if name in IN_FILTERS and value.startswith("in:"):
         options = _parse_value_list(value[3:])
-        return lambda row: row[name] in options
+        return lambda row: row.get(name) in options
     if name in IN_FILTERS or name in STRING_FILTERS:
-        return lambda row: row[name] == value
+        return lambda row: row.get(name) == value
     return lambda row: row["properties"].get(name) == value
 
 
@@ -169,7 +171,7 @@ def _boolean_predicate(name: str, value: str) -> Predicate:
             f"Invalid value '{value[:80]}' for '{name}' filter. Valid values are 'true' or 'false'."
         )
     flag = value.lower() == "true"
-    return lambda row: row[name] == flag
+    return lambda row: row.get(name) == flag
 
 
 def _parse_number(name: str, value: str) -> int:
@@ -178,7 +180,7 @@ def _parse_number(name: str, value: str) -> int:
     return int(value)
 
 
-def _time_predicate(column: str, value: str) -> Predicate:
+def _time_predicate(column: TimeColumn, value: str) -> Predicate:
     operator, separator, rest = value.partition(":")
     if not separator or operator not in COMPARATORS:
         operator, rest = "eq", value
@@ -199,7 +201,7 @@ def _parse_value_list(text: str) -> frozenset[str]:
 
 
 def is_listed(
-    row: Row, request: ListQuery, *, project_id: str, admin: bool, status: str | None
+    row: ImageRow, request: ListQuery, *, project_id: str, admin: bool, status: str | None
 ) -> bool:
     """Return True if an image is visible to the caller and matches a list request's filters.
 
@@ -216,22 +218,22 @@ def is_listed(
     if request.visibility == "all":
         visibility_matches = True
     elif request.visibility is not None:
-        visibility_matches = bool(row["visibility"] == request.visibility)
+        visibility_matches = row["visibility"] == request.visibility
     else:
         visibility_matches = is_owner or row["visibility"] != "community"
     return visibility_matches and all(predicate(row) for predicate in request.predicates)
 
 
-class Page(NamedTuple):
+class Page(NamedTuple, Generic[R]):
     """One page of rows. `next` is the marker for the next page, or None."""
 
-    rows: list[Row]
+    rows: list[R]
     next: str | None
 
 
 def paginate(
-    candidates: Iterable[Row], order: tuple[Order, ...], *, limit: int, marker: str | None
-) -> Page:
+    candidates: Iterable[R], order: tuple[Order, ...], *, limit: int, marker: str | None
+) -> Page[R]:
     """Sort rows and return the page after `marker`; raise Fault 400 if it is unknown."""
     rows = list(candidates)
     last_descending = order[-1].descending
@@ -249,4 +251,6 @@ def paginate(
             raise bad_request(f"Invalid marker: {marker[:80]} could not be found.")
         begin = indexes[0] + 1
     page_rows = rows[begin : begin + limit]
-    return Page(page_rows, page_rows[-1]["id"] if page_rows and len(page_rows) == limit else None)
+    return Page(
+        page_rows, str(page_rows[-1]["id"]) if page_rows and len(page_rows) == limit else None
+    )

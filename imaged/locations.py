@@ -13,18 +13,18 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import Mapping
 from typing import Any
 
 import msgspec
 
 from core.api.fault import Fault, bad_request, conflict
 from core.auth.identity import Identity
+from core.jobs.queue import JobRow
 from core.jobs.worker import Finish
 from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from imaged import job_queue, limits, quota, states
 from imaged.content import HASH_ALGORITHM, SCHEME, ImageStore, location_url, raw_volume_id
 from imaged.db import images, tasks
@@ -32,6 +32,8 @@ from imaged.formats.detect import CONVERTIBLE_FORMATS, boot_source_format
 from imaged.ingest.conversion import INSTALL_HINT, is_installed
 from imaged.ingest.upload import NO_DATA_COLUMNS
 from imaged.service import STORE, Service
+from imaged.tables.image import ImageRow
+from imaged.tables.task import TaskInput
 
 log = logging.getLogger("ringstack.imaged")
 
@@ -63,7 +65,7 @@ def parse_location(url: str) -> Location | None:
 async def start_clone(
     db: Connection,
     service: Service,
-    row: Row,
+    row: ImageRow,
     source: Location,
     *,
     identity: Identity,
@@ -84,7 +86,11 @@ async def start_clone(
             "An image created from a volume must have container format bare and disk format raw."
         )
     now_us = service.now_us()
-    task_input = {"image_id": row["id"], "loc_url": source.url, "validation_data": validation}
+    task_input: TaskInput = {
+        "image_id": row["id"],
+        "loc_url": source.url,
+        "validation_data": validation,
+    }
     task = tasks.new_row(
         service.new_id(),
         tasks.LOCATION,
@@ -103,7 +109,7 @@ async def start_clone(
     )
 
 
-async def clone_location(service: Service, job: Row) -> Finish:
+async def clone_location(service: Service, job: JobRow) -> Finish:
     """Job handler that fills an image by cloning the volume snapshot given as its location.
 
     Each attempt at the job clones into a new volume, and discards the previous attempt's volume.
@@ -136,10 +142,9 @@ async def clone_location(service: Service, job: Row) -> Finish:
             await on_clone_failure(service, db, job, fault.message)
             return
         status = states.IMPORTING if params["waits"] else states.ACTIVE
-        content_columns = {"size": size, "virtual_size": size, "os_hash_algo": HASH_ALGORITHM}
-        await images.update(
-            db, current, service.now_us(), status=status, task_id=None, **content_columns
-        )
+        changes: Partial[ImageRow] = {"status": status, "task_id": None, "size": size}
+        changes |= {"virtual_size": size, "os_hash_algo": HASH_ALGORITHM}
+        await images.update(db, current, service.now_us(), **changes)
         await rows.update(db, tasks.TABLE, params["task_id"], {"status": states.PROCESSING})
         await job_queue.add(
             db, service, job_queue.create_job(service, job_queue.HASH, row["id"], row["owner"])
@@ -149,7 +154,7 @@ async def clone_location(service: Service, job: Row) -> Finish:
     return finish
 
 
-async def on_clone_failure(service: Service, db: Connection, job: Row, reason: str) -> None:
+async def on_clone_failure(service: Service, db: Connection, job: JobRow, reason: str) -> None:
     """Mark the image as killed and record the reason in its task."""
     log.warning("could not populate image %s: %s", job["subject_id"], reason)
     now_us = service.now_us()
@@ -157,11 +162,12 @@ async def on_clone_failure(service: Service, db: Connection, job: Row, reason: s
     row = await images.get(db, job["subject_id"])
     if row is not None:
         await job_queue.queue_discard(db, service, row["volume_id"])
-        await images.update(db, row, now_us, status=states.KILLED, task_id=None, **NO_DATA_COLUMNS)
+        changes = NO_DATA_COLUMNS | {"status": states.KILLED, "task_id": None}
+        await images.update(db, row, now_us, **changes)
         await service.callbacks.notify(db, "image", Event.AFTER_UPDATE, [row["id"]])
 
 
-async def request_boot_form(db: Connection, service: Service, row: Row) -> None:
+async def request_boot_form(db: Connection, service: Service, row: ImageRow) -> None:
     """Queue a job that converts an active image to raw format (its boot form)."""
     await rows.update(db, images.TABLE, row["id"], {"boot_form": states.REQUESTED})
     await job_queue.add(
@@ -169,7 +175,7 @@ async def request_boot_form(db: Connection, service: Service, row: Row) -> None:
     )
 
 
-async def wait_for_boot_form(service: Service, row: Row) -> Row:
+async def wait_for_boot_form(service: Service, row: ImageRow) -> ImageRow:
     """Wait until an image's data is available in raw format, and return the image's current row.
 
     The conversion is started if necessary and may take minutes. If the image is neither active nor
@@ -196,7 +202,7 @@ async def wait_for_boot_form(service: Service, row: Row) -> Row:
     return row
 
 
-def boot_form_state(row: Row, *, retry_failed: bool = False) -> str:
+def boot_form_state(row: ImageRow, *, retry_failed: bool = False) -> str:
     """Return whether an image's data is available in raw format (its boot form).
 
     The result is READY, REQUESTED if a conversion is still needed, or IMPOSSIBLE. With
@@ -210,10 +216,10 @@ def boot_form_state(row: Row, *, retry_failed: bool = False) -> str:
     is_final = row["boot_form"] == states.READY or (
         row["boot_form"] == states.IMPOSSIBLE and not retry_failed
     )
-    return str(row["boot_form"]) if is_final else states.REQUESTED
+    return row["boot_form"] if is_final else states.REQUESTED
 
 
-def _no_boot_form_reason(row: Row) -> str:
+def _no_boot_form_reason(row: ImageRow) -> str:
     if (
         boot_source_format(row["disk_format"], row["container_format"]) in CONVERTIBLE_FORMATS
         and not is_installed()
@@ -222,7 +228,7 @@ def _no_boot_form_reason(row: Row) -> str:
     return "The image cannot be converted to raw format, so no volume can be created from it."
 
 
-def boot_location(row: Mapping[str, Any]) -> Location | None:
+def boot_location(row: ImageRow) -> Location | None:
     """Return the snapshot with an image's data in raw format, from which volumes are cloned.
 
     Return None if the image has no data, has not been converted to raw, or is deactivated.
@@ -236,7 +242,7 @@ def boot_location(row: Mapping[str, Any]) -> Location | None:
     return None
 
 
-def render_locations(row: Row) -> list[dict[str, Any]]:
+def render_locations(row: ImageRow) -> list[dict[str, Any]]:
     """Return the API representation of an image's locations, or [] unless it is active.
 
     The first entry is the original data. A second entry is the raw-format copy, if there is one. In

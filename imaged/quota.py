@@ -8,7 +8,7 @@ unlimited.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import TypedDict
 
 from core.api.fault import Fault
 
@@ -18,6 +18,13 @@ COUNT, UPLOADING = "image_count_total", "image_count_uploading"
 RESOURCES = (SIZE, STAGED, COUNT, UPLOADING)
 STORED = frozenset({"active", "deactivated", "saving", "importing"})
 IN_PROGRESS = frozenset({"saving", "uploading", "importing"})
+
+
+class ImageSize(TypedDict):
+    """The columns of an image that determine its quota usage."""
+
+    size: int | None
+    status: str
 
 
 def mib(size: int) -> int:
@@ -30,7 +37,7 @@ def quota_resource_for(status: str) -> str:
     return STAGED if status == "uploading" else SIZE
 
 
-def usage(images: Iterable[Mapping[str, Any]]) -> dict[str, int]:
+def usage(images: Iterable[ImageSize]) -> dict[str, int]:
     """Return the usage of each quota resource by a project's images."""
     rows = list(images)
     size = sum(row["size"] or 0 for row in rows if row["status"] in STORED)

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+from core.jobs.queue import JobRow
 from core.jobs.worker import Finish
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from imaged.content import ImageStore
 from imaged.db import images, registry, tasks
 from imaged.service import Service
 
 
-async def remove(service: Service, job: Row) -> Finish:
+async def remove(service: Service, job: JobRow) -> Finish:
     """Remove a deleted image's data, then its row.
 
     Its ID is never reused.
@@ -36,7 +36,7 @@ async def remove(service: Service, job: Row) -> Finish:
     return finish
 
 
-async def discard(service: Service, job: Row) -> Finish:
+async def discard(service: Service, job: JobRow) -> Finish:
     """Delete a volume unless an image refers to it.
 
     Volume names are never reused, so no reference can appear after the check.

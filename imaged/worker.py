@@ -5,10 +5,11 @@ from __future__ import annotations
 from core.errors import Refused
 from core.http.download import Fetcher
 from core.http.external_client import GuardedClient
+from core.jobs.queue import JobRow
 from core.jobs.worker import Finish, JobHandler, Worker
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from imaged import job_queue, locations, removal, states
 from imaged.content import ImageStore
 from imaged.db import images, tasks
@@ -18,6 +19,7 @@ from imaged.ingest.conversion import Converter
 from imaged.ingest.importer import Importer
 from imaged.ingest.upload import Uploader
 from imaged.service import Service
+from imaged.tables.image import ImageRow
 
 CONCURRENT_JOBS = 8  # Concurrent jobs; one project may use half of the slots.
 
@@ -34,7 +36,7 @@ def create_worker(service: Service) -> tuple[Worker[Service], Uploader]:
     importer = Importer(service, uploader, Fetcher(http_client))
     converter = Converter(service, image_store)
 
-    async def convert(_: Service, job: Row) -> Finish:
+    async def convert(_: Service, job: JobRow) -> Finish:
         return await _convert(service, converter, job)
 
     handlers |= {
@@ -49,7 +51,7 @@ def create_worker(service: Service) -> tuple[Worker[Service], Uploader]:
     return worker, uploader
 
 
-async def _convert(service: Service, converter: Converter, job: Row) -> Finish:
+async def _convert(service: Service, converter: Converter, job: JobRow) -> Finish:
     """Job handler that converts an image to raw format, so that volumes can be cloned from it.
 
     Raises:
@@ -63,13 +65,13 @@ async def _convert(service: Service, converter: Converter, job: Row) -> Finish:
     virtual_size = await converter.convert(row)
 
     async def finish(db: Connection) -> None:
-        changes = {"boot_form": states.READY, "virtual_size": virtual_size}
+        changes: Partial[ImageRow] = {"boot_form": states.READY, "virtual_size": virtual_size}
         await rows.update(db, images.TABLE, row["id"], changes)
 
     return finish
 
 
-async def on_convert_failure(service: Service, db: Connection, job: Row, reason: str) -> None:
+async def on_convert_failure(service: Service, db: Connection, job: JobRow, reason: str) -> None:
     """Record that an image's conversion to raw format failed. A later request retries it."""
     del service, reason
     await rows.update(db, images.TABLE, job["subject_id"], {"boot_form": states.IMPOSSIBLE})

@@ -9,12 +9,12 @@ from typing import NamedTuple
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
-from core.sql.rows import Row
 from imaged import access, limits, quota, states
 from imaged.api.body import media_type
 from imaged.content import ImageStore
 from imaged.ingest.upload import UploadClaim, Uploader
 from imaged.service import STORE, Service
+from imaged.tables.image import ImageRow
 
 OCTET_STREAM = "application/octet-stream"
 RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
@@ -134,18 +134,16 @@ class Data:
             return ApiResponse(status=204)
         return self._stream_response(call, row)
 
-    def _stream_response(self, call: ApiRequest, row: Row) -> ApiResponse:
-        request = call.request
-        byte_range = requested_range(
-            row["size"], request.header("range"), request.header("content-range")
-        )
+    def _stream_response(self, call: ApiRequest, row: ImageRow) -> ApiResponse:
+        request, size = call.request, row["size"] or 0
+        byte_range = requested_range(size, request.header("range"), request.header("content-range"))
         headers = [("Content-Type", OCTET_STREAM), ("Accept-Ranges", "bytes")]
         if row["checksum"]:
             headers.append(("Content-MD5", row["checksum"]))
         status = 200
         if not byte_range.is_complete:
             last = byte_range.offset + byte_range.length - 1
-            headers.append(("Content-Range", f"bytes {byte_range.offset}-{last}/{row['size']}"))
+            headers.append(("Content-Range", f"bytes {byte_range.offset}-{last}/{size}"))
             status = 206
         body: AsyncIterator[bytes] = self._image_store.read(
             row["volume_id"], byte_range.offset, byte_range.length
@@ -170,7 +168,7 @@ def declared_size(call: ApiRequest) -> int | None:
     return int(text)
 
 
-def _check_formats_set(row: Row, status: str) -> None:
+def _check_formats_set(row: ImageRow, status: str) -> None:
     """Raise Fault 400 if a direct upload lacks the disk or container format."""
     if status == states.SAVING and not (row["disk_format"] and row["container_format"]):
         raise bad_request(

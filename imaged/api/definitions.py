@@ -7,13 +7,14 @@ from typing import Any
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, forbidden
 from core.api.route import Route
+from core.api.validation import validate
 from core.sql.database import Connection
-from core.sql.rows import Row
 from imaged.api.metadefs import get_authorized_namespace, render_object, validated_body
 from imaged.metadefs import db as metadefs_db
+from imaged.metadefs.bodies import Named, ObjectBody, PropertyBody, TagBody, TagsBody
 from imaged.metadefs.db import DEFINITIONS, OBJECT, PROPERTY, TAG
-from imaged.metadefs.schemas import CHECK_OBJECT, CHECK_PROPERTY, CHECK_TAG, CHECK_TAGS
 from imaged.service import Service
+from imaged.tables.metadef import DefinitionRow, NamespaceRow
 
 NAMESPACE_PATH = "/v2/metadefs/namespaces/{namespace}"
 
@@ -25,24 +26,30 @@ class Definitions:
         self._service = service
         self._database = service.database
 
-    async def _list_definitions(self, call: ApiRequest, kind: str) -> tuple[Row, list[Row]]:
+    async def _list_definitions(
+        self, call: ApiRequest, kind: str
+    ) -> tuple[NamespaceRow, list[DefinitionRow]]:
         async with self._database.read() as db:
             namespace = await get_authorized_namespace(call, db)
             return namespace, await metadefs_db.list_definitions(db, namespace["id"], kind)
 
-    async def _get_definition(self, call: ApiRequest, kind: str, name: str) -> tuple[Row, Row]:
+    async def _get_definition(
+        self, call: ApiRequest, kind: str, name: str
+    ) -> tuple[NamespaceRow, DefinitionRow]:
         async with self._database.read() as db:
             namespace = await get_authorized_namespace(call, db)
             return namespace, await metadefs_db.get_definition(db, namespace, kind, name)
 
     async def _create_definition(
-        self, call: ApiRequest, kind: str, body: dict[str, Any]
-    ) -> tuple[Row, Row]:
+        self, call: ApiRequest, kind: str, body: Named
+    ) -> tuple[NamespaceRow, DefinitionRow]:
         async with self._database.write() as db:
             namespace = await get_authorized_namespace(call, db)
             return namespace, await self._add(db, namespace, kind, body)
 
-    async def _add(self, db: Connection, namespace: Row, kind: str, body: dict[str, Any]) -> Row:
+    async def _add(
+        self, db: Connection, namespace: NamespaceRow, kind: str, body: Named
+    ) -> DefinitionRow:
         row = metadefs_db.new_definition(
             self._service.new_id(), namespace, kind, body, self._service.now_us()
         )
@@ -50,8 +57,8 @@ class Definitions:
         return row
 
     async def _replace_definition(
-        self, call: ApiRequest, kind: str, name: str, body: dict[str, Any]
-    ) -> tuple[Row, Row]:
+        self, call: ApiRequest, kind: str, name: str, body: Named
+    ) -> tuple[NamespaceRow, DefinitionRow]:
         async with self._database.write() as db:
             namespace = await get_authorized_namespace(call, db)
             old = await metadefs_db.get_definition(db, namespace, kind, name)
@@ -104,13 +111,13 @@ class Objects(Definitions):
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create an object."""
         namespace, row = await self._create_definition(
-            call, OBJECT, validated_body(call, CHECK_OBJECT)
+            call, OBJECT, validated_body(call, ObjectBody)
         )
         return render_object(namespace["namespace"], row)
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace an object."""
-        body = validated_body(call, CHECK_OBJECT)
+        body = validated_body(call, ObjectBody)
         namespace, row = await self._replace_definition(
             call, OBJECT, call.variables["object_name"], body
         )
@@ -174,12 +181,12 @@ class Properties(Definitions):
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a property."""
-        _, row = await self._create_definition(call, PROPERTY, validated_body(call, CHECK_PROPERTY))
+        _, row = await self._create_definition(call, PROPERTY, validated_body(call, PropertyBody))
         return {"name": row["name"], **row["body"]}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace a property."""
-        body = validated_body(call, CHECK_PROPERTY)
+        body = validated_body(call, PropertyBody)
         _, row = await self._replace_definition(
             call, PROPERTY, call.variables["property_name"], body
         )
@@ -216,7 +223,7 @@ class MetadefTags(Definitions):
 
     async def replace(self, call: ApiRequest) -> ApiResponse:
         """Replace all tags, or add to them if `X-OpenStack-Append` is set."""
-        body = validated_body(call, CHECK_TAGS)
+        body = validated_body(call, TagsBody)
         names = [tag["name"] for tag in body["tags"]]
         if len(set(names)) != len(names):
             raise bad_request("The request contains duplicate tags.")
@@ -235,13 +242,12 @@ class MetadefTags(Definitions):
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a tag."""
-        body = {"name": call.variables["tag_name"]}
-        CHECK_TAG(body, "")
+        body = validate({"name": call.variables["tag_name"]}, TagBody)
         return _render_tag((await self._create_definition(call, TAG, body))[1])
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Rename a tag."""
-        body = validated_body(call, CHECK_TAG)
+        body = validated_body(call, TagBody)
         return _render_tag(
             (await self._replace_definition(call, TAG, call.variables["tag_name"], body))[1]
         )
@@ -255,11 +261,11 @@ class MetadefTags(Definitions):
         await self._delete_all_definitions(call, TAG)
 
 
-def _render_tag(row: Row) -> dict[str, Any]:
+def _render_tag(row: DefinitionRow) -> dict[str, Any]:
     return {"name": row["name"]}
 
 
-def _check_unprotected(namespace: Row) -> None:
+def _check_unprotected(namespace: NamespaceRow) -> None:
     if namespace["protected"]:
         raise forbidden(
             f"Metadata definition namespace {namespace['namespace']} is protected and cannot be "

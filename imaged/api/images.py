@@ -8,7 +8,6 @@ from urllib.parse import urlencode
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, forbidden
 from core.api.route import Route
-from core.sql.rows import Row
 from imaged import access, listing, states
 from imaged.api import view
 from imaged.api.body import decode_json, json_object, media_type
@@ -17,6 +16,7 @@ from imaged.db.images import VisibleImage
 from imaged.ingest.importer import METHODS
 from imaged.patch import parse
 from imaged.service import STORE, Service
+from imaged.tables.image import ImageRow
 
 
 class Images:
@@ -39,7 +39,7 @@ class Images:
             Route("POST", f"{image_path}/actions/reactivate", "reactivate", self.reactivate, 204),
         ]
 
-    def _render(self, call: ApiRequest, row: Row) -> dict[str, Any]:
+    def _render(self, call: ApiRequest, row: ImageRow) -> dict[str, Any]:
         return view.render_image(
             row, self._service.settings.property_protection, call.identity.roles
         )

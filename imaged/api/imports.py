@@ -8,31 +8,47 @@ services may add one, because the URL would otherwise give access to any volume.
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
-from typing import Any
+from typing import Annotated, Any, Literal, NotRequired, TypedDict
 from urllib.parse import urlsplit
 
 from core.api.app import uuid_text
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
+from core.api.validation import closed, matches, validate
 from core.errors import NotFound, Refused
 from core.http.ssrf import check_literal, parse_url
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
 from imaged import access, job_queue, limits, locations, quota, states
 from imaged.api.body import json_object
-from imaged.content import HASH_ALGORITHM, SCHEME
+from imaged.content import SCHEME
 from imaged.db import images, tasks
 from imaged.db.images import VisibleImage
 from imaged.ingest.importer import COPY, DIRECT, METHODS, WEB
 from imaged.locations import Location
 from imaged.service import STORE, Service
+from imaged.tables.image import ImageRow
+from imaged.tables.task import ImportRequest, TaskInput, TaskRow
 from volume.contract import BLOCK_STORAGE
 
-SHA512_HEX = re.compile(r"[0-9a-f]{128}")
 REQUIRED_STATUS = {DIRECT: states.UPLOADING, WEB: states.QUEUED, COPY: states.ACTIVE}
+
+
+@closed
+class ExpectedHash(TypedDict):
+    """The hash that a location's data must have."""
+
+    os_hash_algo: Literal["sha512"]
+    os_hash_value: Annotated[str, matches("[0-9a-fA-F]{128}")]
+
+
+class LocationBody(TypedDict):
+    """A request to add a location."""
+
+    url: str
+    validation_data: NotRequired[JsonObject | None]  # Empty, or an `ExpectedHash`.
 
 
 class Imports:
@@ -62,8 +78,8 @@ class Imports:
     async def start(self, call: ApiRequest) -> ApiResponse:
         """Start an import. The image's tasks report its progress."""
         call.not_found_is_public = True
-        body = json_object(call)
-        method, url = _parse_method(body)
+        body = _parse_import(json_object(call))
+        method = body["method"]["name"]
         async with self._database.read() as db:
             image = await access.find_visible_image(call, db)
         _check_importable(image.row, method)
@@ -74,7 +90,7 @@ class Imports:
                 await rows.update(db, images.TABLE, image.row["id"], {"failed_import": ""})
             return ApiResponse(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
         if method == WEB:
-            self._check_url(url)
+            self._check_url(body["method"].get("uri", ""))
         await self._queue_import(call, image, body)
         return ApiResponse(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
 
@@ -88,7 +104,7 @@ class Imports:
             ) from None
 
     async def _queue_import(
-        self, call: ApiRequest, image: VisibleImage, body: dict[str, Any]
+        self, call: ApiRequest, image: VisibleImage, body: ImportRequest
     ) -> None:
         task = self._new_task_row(call, tasks.IMAGE_IMPORT, image.row["id"], body)
         async with self._database.write() as db:
@@ -98,8 +114,9 @@ class Imports:
             _check_importable(row, body["method"]["name"])
             await limits.check(db, call, row["owner"], {quota.SIZE: quota.mib(row["size"] or 1)})
             await rows.insert(db, tasks.TABLE, task)
-            changes = {"task_id": task["id"], "failed_import": ""}
-            await images.update(db, row, self._service.now_us(), **changes)
+            await images.update(
+                db, row, self._service.now_us(), task_id=task["id"], failed_import=""
+            )
             service, task_id = self._service, task["id"]
             job = job_queue.create_job(
                 service, job_queue.IMPORT, row["id"], row["owner"], task_id=task_id
@@ -107,9 +124,9 @@ class Imports:
             await job_queue.add(db, service, job)
 
     def _new_task_row(
-        self, call: ApiRequest, kind: str, image_id: str, body: dict[str, Any]
-    ) -> Row:
-        task_input = {"image_id": image_id, "import_req": body, "backend": [STORE]}
+        self, call: ApiRequest, kind: str, image_id: str, body: ImportRequest
+    ) -> TaskRow:
+        task_input: TaskInput = {"image_id": image_id, "import_req": body, "backend": [STORE]}
         return {
             **tasks.new_row(
                 uuid_text(self._service.env),
@@ -145,8 +162,8 @@ class Imports:
         the image becomes active only after that hash is verified.
         """
         call.not_found_is_public = True
-        body = json_object(call)
-        source = _parse_local_location(call, body)
+        body = validate(json_object(call), LocationBody)
+        source = _parse_local_location(call, body["url"])
         validation = _parse_validation_hash(body)
         await self._check_source_exists(source)
         async with self._database.write() as db:
@@ -202,7 +219,8 @@ class Imports:
         )
 
 
-def _parse_method(body: dict[str, Any]) -> tuple[str, str]:
+def _parse_import(body: JsonObject) -> ImportRequest:
+    """Validate an import request, with Glance's error messages."""
     method = body.get("method")
     if not isinstance(method, dict):
         raise bad_request("Import request requires a 'method' field.")
@@ -213,13 +231,10 @@ def _parse_method(body: dict[str, Any]) -> tuple[str, str]:
     for name in ("all_stores_must_succeed", "all_stores"):
         if not isinstance(body.get(name, True), bool):
             raise bad_request(f"'{name}' must be boolean value only")
-    url = method.get("uri", "")
-    if not isinstance(url, str):
-        raise bad_request("'uri' must be a string")
-    return method["name"], url
+    return validate(body, ImportRequest)
 
 
-def _check_importable(row: Row, method: str) -> None:
+def _check_importable(row: ImageRow, method: str) -> None:
     status = row["status"]
     if status == states.ACTIVE and method != COPY:
         raise conflict("Image with status active cannot be target for import")
@@ -237,7 +252,7 @@ def _check_importable(row: Row, method: str) -> None:
         raise conflict("Another operation on the image is in progress")
 
 
-def _check_stores(body: dict[str, Any], method: str) -> None:
+def _check_stores(body: ImportRequest, method: str) -> None:
     stores = body.get("stores")
     if body.get("all_stores"):
         if stores is not None:
@@ -251,10 +266,7 @@ def _check_stores(body: dict[str, Any], method: str) -> None:
         raise bad_request(f"Image is already present at store '{STORE}'")
 
 
-def _parse_local_location(call: ApiRequest, body: dict[str, Any]) -> Location:
-    url = body.get("url")
-    if not isinstance(url, str):
-        raise bad_request("'url' is a required property")
+def _parse_local_location(call: ApiRequest, url: str) -> Location:
     location = locations.parse_location(url)
     if location is None:
         scheme = urlsplit(url).scheme if url.isprintable() and "[" not in url else ""
@@ -266,18 +278,8 @@ def _parse_local_location(call: ApiRequest, body: dict[str, Any]) -> Location:
     return location
 
 
-def _parse_validation_hash(body: dict[str, Any]) -> str | None:
-    validation_data = body.get("validation_data")
-    if validation_data is None or validation_data == {}:
+def _parse_validation_hash(body: LocationBody) -> str | None:
+    if body.get("validation_data") in (None, {}):
         return None
-    if not isinstance(validation_data, dict) or set(validation_data) != {
-        "os_hash_algo",
-        "os_hash_value",
-    }:
-        raise bad_request("validation_data must contain exactly os_hash_algo and os_hash_value")
-    value = validation_data["os_hash_value"]
-    if validation_data["os_hash_algo"] != HASH_ALGORITHM or not isinstance(value, str):
-        raise bad_request(f"The hash algorithm must be {HASH_ALGORITHM}.")
-    if SHA512_HEX.fullmatch(value.lower()) is None:
-        raise bad_request("os_hash_value is not a hexadecimal SHA-512 digest.")
-    return value.lower()
+    expected = validate(body["validation_data"], ExpectedHash, "validation_data")
+    return expected["os_hash_value"].lower()

@@ -11,7 +11,7 @@ from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from imaged import access
 from imaged.api import view
 from imaged.api.body import json_object
@@ -19,6 +19,7 @@ from imaged.attributes import NAME_CHARS_MAX, TAG_COUNT_MAX, unique_tags
 from imaged.db import images
 from imaged.db.images import MEMBERS, VisibleImage
 from imaged.service import Service
+from imaged.tables.member import MemberRow
 
 STATUSES = ("pending", "accepted", "rejected")
 
@@ -82,7 +83,7 @@ class Members:
             count = await rows.count(db, MEMBERS, MEMBERS.c.image_id == image_id)
             if count >= self._service.settings.members_max:
                 raise Fault(413, f"Image member limit exceeded for image {image_id}")
-            row = {
+            row: MemberRow = {
                 "id": self._service.new_id(),
                 "image_id": image_id,
                 "member_id": member_id,
@@ -93,7 +94,7 @@ class Members:
             await rows.insert(db, MEMBERS, row)
         return view.render_member(row)
 
-    async def _get_member(self, call: ApiRequest, db: Connection) -> Row:
+    async def _get_member(self, call: ApiRequest, db: Connection) -> MemberRow:
         image = await self._get_shared_image(call, db)
         member_id = call.variables["member_id"]
         row = await images.membership(db, image.row["id"], member_id)
@@ -111,10 +112,10 @@ class Members:
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Set a member's status, which controls whether the image appears in its listings."""
-        status = json_object(call).get("status")
+        status = str(json_object(call).get("status"))
         if status not in STATUSES:
             raise bad_request(f"Status must be one of {', '.join(STATUSES)}.")
-        changes = {"status": status, "updated_us": self._service.now_us()}
+        changes: Partial[MemberRow] = {"status": status, "updated_us": self._service.now_us()}
         async with self._database.write() as db:
             row = await self._get_member(call, db)
             # The owner may also be a member, but must not set other members' status.

@@ -11,15 +11,17 @@ from urllib.parse import urlencode
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, forbidden
 from core.api.route import Route
+from core.api.validation import T, validate
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from imaged import listing, times
 from imaged.api.body import json_object
 from imaged.metadefs import db as metadefs_db
+from imaged.metadefs.bodies import AssociationBody, NamespaceBody
 from imaged.metadefs.db import COLUMNS, OBJECT, PROPERTY, TAG
-from imaged.metadefs.schemas import CHECK_ASSOCIATION, CHECK_NAMESPACE
 from imaged.service import Service
+from imaged.tables.metadef import AssociationRow, DefinitionRow, NamespaceRow
 
 READ_ONLY = ("self", "schema", "created_at", "updated_at")
 SORT_KEYS = {name: name for name in ("namespace", "id")} | {
@@ -28,8 +30,8 @@ SORT_KEYS = {name: name for name in ("namespace", "id")} | {
 }
 
 
-def validated_body(call: ApiRequest, check: Any) -> dict[str, Any]:
-    """Return the JSON body after validating it with `check`.
+def validated_body(call: ApiRequest, body_type: type[T]) -> T:
+    """Return the JSON body after validating it against `body_type`.
 
     Raises:
         Fault: 400 if the body is invalid, or 403 if it sets a read-only attribute.
@@ -38,18 +40,17 @@ def validated_body(call: ApiRequest, check: Any) -> dict[str, Any]:
     for name in READ_ONLY:
         if name in body:
             raise forbidden(f"Attribute '{name}' is read-only.")
-    check(body, "")
-    return body
+    return validate(body, body_type)
 
 
-def policy_target(row: Row) -> Row:
+def policy_target(row: NamespaceRow) -> JsonObject:
     """Return the policy target for a namespace."""
     return {"project_id": row["owner"], "visibility": row["visibility"]}
 
 
 async def get_authorized_namespace(
     call: ApiRequest, db: Connection, *, rule: str | None = None
-) -> Row:
+) -> NamespaceRow:
     """Return the namespace in the path after enforcing a rule; raise Fault 403 or 404."""
     call.not_found_is_public = True
     row = await metadefs_db.get_namespace(db, call.variables["namespace"])
@@ -62,7 +63,7 @@ async def get_authorized_namespace(
     return row
 
 
-def render_namespace(row: Row) -> dict[str, Any]:
+def render_namespace(row: NamespaceRow) -> dict[str, Any]:
     """Return the API representation of a namespace, without its contents."""
     attributes = {name: row[name] for name in COLUMNS if row[name] is not None}
     return {
@@ -74,7 +75,7 @@ def render_namespace(row: Row) -> dict[str, Any]:
     }
 
 
-def render_association(row: Row) -> dict[str, Any]:
+def render_association(row: AssociationRow) -> dict[str, Any]:
     """Return the API representation of a resource type association."""
     attributes = {name: row[name] for name in ("name", "prefix", "properties_target")}
     return {
@@ -84,7 +85,7 @@ def render_association(row: Row) -> dict[str, Any]:
     }
 
 
-def render_object(namespace: str, row: Row) -> dict[str, Any]:
+def render_object(namespace: str, row: DefinitionRow) -> dict[str, Any]:
     """Return the API representation of a metadata object."""
     return {
         "name": row["name"],
@@ -170,14 +171,14 @@ class Namespaces:
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create a namespace together with its definitions."""
-        body = validated_body(call, CHECK_NAMESPACE)
+        body = validated_body(call, NamespaceBody)
         call.allow(None, {"project_id": call.identity.project_id})
         async with self._database.write() as db:
             row = await metadefs_db.create(db, self._service, body, owner=call.identity.project_id)
         parts = ("resource_type_associations", "properties", "objects", "tags")
-        response_body = {
+        response_body: JsonObject = {
             **render_namespace(row),
-            **{name: body[name] for name in parts if name in body},
+            **{name: value for name, value in body.items() if name in parts},
         }
         return ApiResponse(response_body, headers=(("Location", response_body["self"]),))
 
@@ -224,20 +225,11 @@ class Namespaces:
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace a namespace's attributes, leaving its contents unchanged."""
-        body = validated_body(call, CHECK_NAMESPACE)
+        body = validated_body(call, NamespaceBody)
         async with self._database.write() as db:
             row = await get_authorized_namespace(call, db)
-            changes: Row = {
-                "display_name": None,
-                "description": None,
-                "visibility": "private",
-                "protected": False,
-                "owner": row["owner"],
-                **{name: body[name] for name in COLUMNS if name in body},
-                "updated_us": self._service.now_us(),
-            }
-            await metadefs_db.update_namespace(db, row, changes)
-        return render_namespace({**row, **changes})
+            row = await metadefs_db.update_namespace(db, row, body, self._service.now_us())
+        return render_namespace(row)
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a namespace and its contents."""
@@ -275,7 +267,7 @@ class Namespaces:
 
     async def associate(self, call: ApiRequest) -> dict[str, Any]:
         """Associate a namespace with a resource type."""
-        body = validated_body(call, CHECK_ASSOCIATION)
+        body = validated_body(call, AssociationBody)
         async with self._database.write() as db:
             row = await get_authorized_namespace(call, db)
             association = metadefs_db.new_association(

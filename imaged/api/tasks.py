@@ -12,8 +12,10 @@ from urllib.parse import urlencode
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
+from core.api.validation import validate
 from core.errors import Refused
 from core.http.ssrf import check_literal, parse_url
+from core.json_types import JsonObject
 from core.sql import rows
 from imaged import access, job_queue, limits, listing, quota
 from imaged.api import view
@@ -21,6 +23,7 @@ from imaged.api.body import json_object
 from imaged.attributes import DISK_FORMATS, UUID, split_attributes
 from imaged.db import tasks
 from imaged.service import Service
+from imaged.tables.task import TaskInput
 
 STATUSES = ("pending", "processing", "success", "failure")
 SORT_KEYS = {name: name for name in ("id", "type", "status")} | {
@@ -61,7 +64,7 @@ class Tasks:
             task_rows = await tasks.list_visible(
                 db, call.identity.project_id, admin=access.is_admin(call)
             )
-        matching = [row for row in task_rows if all(row[name] == filters[name] for name in filters)]
+        matching = [row for row in task_rows if filters.items() <= row.items()]
         page = listing.paginate(matching, order, limit=limit, marker=marker)
         fields = [field for field in call.query.fields if field[0] != "marker"]
         body: dict[str, Any] = {
@@ -96,22 +99,20 @@ class Tasks:
             await job_queue.add(db, service, job)
         return ApiResponse(view.render_task(row), headers=(("Location", f"/v2/tasks/{row['id']}"),))
 
-    def _validate_input(self, body: dict[str, Any]) -> dict[str, Any]:
+    def _validate_input(self, body: JsonObject) -> TaskInput:
         for name in ("type", "input"):
             if name not in body:
                 raise bad_request(f"Task '{name}' is required")
-        task_input = body["input"]
-        if body["type"] != tasks.LEGACY or not isinstance(task_input, dict):
+        if body["type"] != tasks.LEGACY or not isinstance(body["input"], dict):
             raise bad_request("Only tasks of type 'import' can be created.")
         for name in REQUIRED_INPUT:
-            if name not in task_input:
+            if name not in body["input"]:
                 raise bad_request(f"Input does not contain '{name}' field")
-        if not isinstance(task_input["image_properties"], dict):
-            raise bad_request("'image_properties' must be an object")
+        task_input = validate(body["input"], TaskInput, "input")
         if task_input["import_from_format"] not in DISK_FORMATS:
             raise bad_request("'import_from_format' is not a valid disk format")
-        split_attributes(dict(task_input["image_properties"]))
-        settings, url = self._service.settings, str(task_input["import_from"])
+        split_attributes(task_input["image_properties"])
+        settings, url = self._service.settings, task_input["import_from"]
         try:
             check_literal(parse_url(url), settings.networks(), settings.download_ports)
         except Refused as error:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
-from core.sql.rows import Row
+from core.json_types import JsonObject
 from imaged import states, times
 from imaged.protection import PropertyRule, is_allowed
 from imaged.service import STORE
+from imaged.tables.image import ImageRow
+from imaged.tables.member import MemberRow
+from imaged.tables.task import TaskRow
 
-BASE_FIELDS = (
+BASE_FIELDS: Final = (
     "name",
     "disk_format",
     "container_format",
@@ -24,14 +27,14 @@ BASE_FIELDS = (
     "tags",
 )
 # Hidden until the image is active, except for the size.
-CONTENT_FIELDS = ("size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value")
+CONTENT_FIELDS: Final = ("size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value")
 
 
 def render_image(
-    row: Row, rules: tuple[PropertyRule, ...], roles: tuple[str, ...]
+    row: ImageRow, rules: tuple[PropertyRule, ...], roles: tuple[str, ...]
 ) -> dict[str, Any]:
     """Render an image, omitting protected properties that the caller may not read."""
-    body = {
+    body: JsonObject = {
         name: value
         for name, value in row["properties"].items()
         if is_allowed(rules, "read", name, roles)
@@ -57,7 +60,7 @@ def render_image(
     return body
 
 
-def render_member(row: Row) -> dict[str, Any]:
+def render_member(row: MemberRow) -> dict[str, Any]:
     """Render an image member."""
     return {
         "member_id": row["member_id"],
@@ -69,7 +72,7 @@ def render_member(row: Row) -> dict[str, Any]:
     }
 
 
-def render_task_summary(row: Row) -> dict[str, Any]:
+def render_task_summary(row: TaskRow) -> dict[str, Any]:
     """Render a task for a listing."""
     body = {
         "id": row["id"],
@@ -86,14 +89,14 @@ def render_task_summary(row: Row) -> dict[str, Any]:
     return body
 
 
-def render_task(row: Row) -> dict[str, Any]:
+def render_task(row: TaskRow) -> dict[str, Any]:
     """Render a task in full."""
     body = render_task_summary(row) | {name: row[name] for name in ("input", "result", "message")}
     references = {name: row[name] for name in ("image_id", "request_id", "user_id") if row[name]}
     return body | references
 
 
-def render_image_task(row: Row) -> dict[str, Any]:
+def render_image_task(row: TaskRow) -> dict[str, Any]:
     """Render a task for an image's task list."""
     body = render_task(row)
     body.pop("self"), body.pop("schema")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import Any, NamedTuple
+from typing import NamedTuple, Unpack
 
 import sqlalchemy as sa
 
@@ -12,11 +12,14 @@ from core.auth.identity import Identity
 from core.cooperative_yield import yield_to_others
 from core.sql import rows
 from core.sql.database import Connection, Database, changed, record_event
-from core.sql.rows import Row
+from core.sql.table import Partial, WholeRow
 from imaged import listing, states
 from imaged.db import visibility
 from imaged.listing import ListQuery, Page
+from imaged.quota import ImageSize
 from imaged.tables import deleted_id, image, member
+from imaged.tables.image import ImageRow
+from imaged.tables.member import MemberRow
 
 TABLE = image.image
 DELETED_IDS = deleted_id.deleted_id
@@ -28,7 +31,7 @@ READ_BATCH_SIZE = 200  # Rows that a listing processes before yielding to other 
 class VisibleImage(NamedTuple):
     """Image visible to the caller. `member` is True if it is shared with the caller's project."""
 
-    row: Row
+    row: ImageRow
     member: bool
 
 
@@ -37,7 +40,7 @@ def image_not_found(image_id: str) -> Fault:
     return Fault(404, f"No image found with ID {image_id}")
 
 
-def new_row(image_id: str, now_us: int, **attributes: Any) -> Row:
+def new_row(image_id: str, now_us: int, **attributes: Unpack[Partial[ImageRow]]) -> ImageRow:
     """Return the row of a queued image, with API defaults for missing attributes."""
     return {
         "id": image_id,
@@ -68,7 +71,7 @@ def new_row(image_id: str, now_us: int, **attributes: Any) -> Row:
     }
 
 
-async def get(db: Connection, image_id: str) -> Row | None:
+async def get(db: Connection, image_id: str) -> ImageRow | None:
     """Return an image's row, or None if it is missing or deleted."""
     row = await rows.by_id(db, TABLE, image_id)
     return None if row is None or row["status"] == states.DELETED else row
@@ -111,7 +114,7 @@ async def find_by_name(
     ]
 
 
-async def membership(db: Connection, image_id: str, project_id: str) -> Row | None:
+async def membership(db: Connection, image_id: str, project_id: str) -> MemberRow | None:
     """Return a project's member row for an image, or None if it is not a member."""
     if not project_id:
         return None
@@ -123,7 +126,7 @@ async def membership(db: Connection, image_id: str, project_id: str) -> Row | No
 
 async def list_visible(
     database: Database, identity: Identity, query: ListQuery, *, all_projects: bool
-) -> tuple[Page, set[str]]:
+) -> tuple[Page[ImageRow], set[str]]:
     """Return a page of visible images and the IDs of those shared with the project.
 
     Each batch is read in a separate transaction, so a long listing does not block other database
@@ -138,9 +141,7 @@ async def list_visible(
     shared: dict[str, str] = {}
     if project_id:
         async with database.read() as db:
-            shared = {
-                row["image_id"]: row["status"] for row in await rows.fetch_all(db, memberships)
-            }
+            shared = dict(await rows.fetch_tuples(db, memberships))
     statement = sa.select(TABLE).where(TABLE.c.status != states.DELETED)
     if query.owner:
         statement = statement.where(TABLE.c.owner == query.owner)
@@ -154,24 +155,25 @@ async def list_visible(
             | (TABLE.c.owner == project_id)
             | TABLE.c.id.in_(memberships.with_only_columns(MEMBERS.c.image_id))
         )
-    image_rows = [
-        {name: row[name] for name in listing.SORT_KEYS.values()}
+    sort_keys = [
+        {name: row.get(name) for name in listing.SORT_KEYS.values()}
         async for row in _iterate_in_batches(database, statement)
         if listing.is_listed(
             row, query, project_id=project_id, admin=all_projects, status=shared.get(row["id"])
         )
     ]
-    page = listing.paginate(image_rows, query.order, limit=query.limit, marker=query.marker)
-    image_ids = [row["id"] for row in page.rows]
+    page = listing.paginate(sort_keys, query.order, limit=query.limit, marker=query.marker)
+    image_ids = [str(keys["id"]) for keys in page.rows]
     async with database.read() as db:
         image_rows = await rows.fetch_all(db, sa.select(TABLE).where(TABLE.c.id.in_(image_ids)))
     rows_by_id = {row["id"]: row for row in image_rows}
-    return page._replace(rows=[rows_by_id[name] for name in image_ids if name in rows_by_id]), set(
-        shared
-    )
+    page_rows = [rows_by_id[name] for name in image_ids if name in rows_by_id]
+    return Page(page_rows, page.next), set(shared)
 
 
-async def _iterate_in_batches(database: Database, statement: sa.Select[Any]) -> AsyncIterator[Row]:
+async def _iterate_in_batches(
+    database: Database, statement: sa.Select[WholeRow[ImageRow]]
+) -> AsyncIterator[ImageRow]:
     """Yield the selected images in batches, because their properties can be large."""
     last = ""
     while True:
@@ -186,19 +188,18 @@ async def _iterate_in_batches(database: Database, statement: sa.Select[Any]) -> 
         await yield_to_others()
 
 
-async def list_sizes(db: Connection, project_id: str) -> list[Row]:
+async def list_sizes(db: Connection, project_id: str) -> list[ImageSize]:
     """Return the size and status of each of a project's images."""
     statement = sa.select(TABLE.c.size, TABLE.c.status).where(
         TABLE.c.owner == project_id, TABLE.c.status != states.DELETED
     )
-    return await rows.fetch_all(db, statement)
+    return await rows.fetch_as(db, ImageSize, statement)
 
 
-async def create(db: Connection, row: Row) -> None:
+async def create(db: Connection, row: ImageRow) -> None:
     """Insert an image, or raise Fault 409 if its ID is or ever was in use."""
-    for table in (TABLE, DELETED_IDS):
-        if await rows.by_id(db, table, row["id"]) is not None:
-            raise conflict(f"Image ID {row['id']} already exists!")
+    if await rows.by_id(db, TABLE, row["id"]) or await rows.by_id(db, DELETED_IDS, row["id"]):
+        raise conflict(f"Image ID {row['id']} already exists!")
     await rows.insert(db, TABLE, row)
     changed(db, "image", row["id"])
     record_event(db, "image", "create", row)
@@ -210,7 +211,9 @@ async def delete_and_reserve_id(db: Connection, image_id: str, now_us: int) -> N
         await rows.insert(db, DELETED_IDS, {"id": image_id, "deleted_us": now_us})
 
 
-async def update(db: Connection, row: Row, now_us: int, **changes: Any) -> Row:
+async def update(
+    db: Connection, row: ImageRow, now_us: int, **changes: Unpack[Partial[ImageRow]]
+) -> ImageRow:
     """Update client-visible columns of an image and return the updated row."""
     if not USAGE_COLUMNS.isdisjoint(changes):
         changed(db, "image", row["id"])
@@ -220,7 +223,13 @@ async def update(db: Connection, row: Row, now_us: int, **changes: Any) -> Row:
     return {**row, **changes}
 
 
-async def transition(db: Connection, row: Row, new_status: str, now_us: int, **changes: Any) -> Row:
+async def transition(
+    db: Connection,
+    row: ImageRow,
+    new_status: str,
+    now_us: int,
+    **changes: Unpack[Partial[ImageRow]],
+) -> ImageRow:
     """Change an image's status and return the updated row.
 
     Raises:
@@ -236,7 +245,7 @@ async def transition(db: Connection, row: Row, new_status: str, now_us: int, **c
     return {**row, **changes}
 
 
-def _record_status_event(db: Connection, row: Row, new_status: str) -> None:
+def _record_status_event(db: Connection, row: ImageRow, new_status: str) -> None:
     if new_status == row["status"]:
         return
     if new_status == states.DELETED:

@@ -6,14 +6,14 @@ These operations run in the caller's transaction and apply the image service's p
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, cast
 
 from core.api.context import RequestContext
 from core.api.fault import Fault, conflict, forbidden
 from core.errors import Unavailable
 from core.sql.callbacks import Event
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from imaged import access, job_queue, limits, quota, states
 from imaged.attributes import (
     BASE,
@@ -27,27 +27,28 @@ from imaged.db import images, visibility
 from imaged.db.images import VisibleImage
 from imaged.patch import Change
 from imaged.service import Service
+from imaged.tables.image import ImageRow
 
 
 async def create(
     db: Connection, service: Service, context: RequestContext, attributes: Mapping[str, Any]
-) -> Row:
+) -> ImageRow:
     """Create a queued image without data, or raise Fault 400, 403, 409 or 413."""
-    base, properties = split_attributes(dict(attributes))
+    base, properties = split_attributes(attributes)
     check_counts(base.get("tags", []), properties)
     for name in properties:
         access.check_property_access(service, context, "create", name)
     base.setdefault("owner", context.identity.project_id or None)
-    base.setdefault("visibility", service.settings.default_visibility)
     image_id = str(base.pop("id", None) or service.new_id()).lower()
     row = images.new_row(image_id, service.now_us(), **base, properties=properties)
+    row["visibility"] = base.get("visibility", service.settings.default_visibility)
     _authorize_create(context, row)
     await limits.check(db, context, row["owner"], {quota.COUNT: 1})
     await images.create(db, row)
     return row
 
 
-def _authorize_create(context: RequestContext, row: Row) -> None:
+def _authorize_create(context: RequestContext, row: ImageRow) -> None:
     target = visibility.policy_target(row, context.identity, member=False)
     if not context.is_allowed("add_image", target):
         if row["owner"] != context.identity.project_id:
@@ -63,7 +64,7 @@ async def update(
     context: RequestContext,
     image: VisibleImage,
     changes: Iterable[Change],
-) -> Row:
+) -> ImageRow:
     """Apply changes to an image and return the updated row.
 
     The caller must already have checked permission to modify it.
@@ -72,18 +73,19 @@ async def update(
         Fault: 403, 409 or 413 if a change is not allowed.
     """
     row, changes = image.row, list(changes)
-    edited = {**row, "properties": {**row["properties"]}}
+    edited: ImageRow = {**row, "properties": {**row["properties"]}}
     for edit in changes:
         _apply_change(service, context, edited, edit)
     check_counts(edited["tags"], edited["properties"])
     if edited["visibility"] != row["visibility"]:
         access.check_visibility(context, row, edited["visibility"], member=image.member)
     _check_formats(row, edited)
-    changed_columns = {name: edited[name] for name in row if edited[name] != row[name]}
+    differences = {name: value for name, value in edited.items() if value != row.get(name)}
+    changed_columns = cast("Partial[ImageRow]", differences)
     return await images.update(db, row, service.now_us(), **changed_columns) if changes else row
 
 
-def _apply_change(service: Service, context: RequestContext, row: Row, change: Change) -> None:
+def _apply_change(service: Service, context: RequestContext, row: ImageRow, change: Change) -> None:
     name, value, properties = change.name, change.value, row["properties"]
     if name == "locations":
         raise forbidden("It's not allowed to set or remove locations of an image this way.")
@@ -94,7 +96,7 @@ def _apply_change(service: Service, context: RequestContext, row: Row, change: C
             raise forbidden(f"Property {name} may not be removed.")
         if change.operation == "add" and change.create_only:
             raise conflict(f"Property {name} already present.")
-        row[name] = unique_tags(value) if name == "tags" else value
+        row |= cast("Partial[ImageRow]", {name: unique_tags(value) if name == "tags" else value})
         return
     exists = name in properties
     if change.operation != "add" and not exists:
@@ -109,7 +111,7 @@ def _apply_change(service: Service, context: RequestContext, row: Row, change: C
         properties[name] = value
 
 
-async def delete(db: Connection, service: Service, row: Row) -> None:
+async def delete(db: Connection, service: Service, row: ImageRow) -> None:
     """Mark an image as deleted and end the jobs working on its data.
 
     The data is removed once nothing reads it; see `check_not_in_use`.
@@ -119,7 +121,7 @@ async def delete(db: Connection, service: Service, row: Row) -> None:
     """
     # A caller that still needs the boot form requests it again.
     conversion_pending = row["boot_form"] == states.REQUESTED
-    changes = {"boot_form": states.NOT_REQUESTED} if conversion_pending else {}
+    changes: Partial[ImageRow] = {"boot_form": states.NOT_REQUESTED} if conversion_pending else {}
     await images.transition(db, row, states.DELETED, service.now_us(), **changes)
     await job_queue.JOBS.end_for(db, row["id"], *job_queue.DATA_JOBS)
     await job_queue.add(
@@ -148,7 +150,7 @@ def check_counts(tags: list[str], properties: Mapping[str, str]) -> None:
         )
 
 
-def _check_formats(row: Row, edited: Row) -> None:
+def _check_formats(row: ImageRow, edited: ImageRow) -> None:
     """Raise Fault 403 if the disk or container format changes once the image has data.
 
     The data is checked against the declared formats. They can therefore change only while the image

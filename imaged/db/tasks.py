@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import sqlalchemy as sa
 
 from core.auth.identity import Identity
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from imaged import states
 from imaged.tables import task
+from imaged.tables.task import TaskInput, TaskResult, TaskRow
 
 TABLE = task.task
 RETENTION_US = 48 * 3600 * 1_000_000
@@ -20,8 +19,14 @@ UNFINISHED = (states.PENDING, states.PROCESSING)
 
 
 def new_row(
-    task_id: str, kind: str, task_input: Any, *, identity: Identity, now_us: int, request_id: str
-) -> Row:
+    task_id: str,
+    kind: str,
+    task_input: TaskInput,
+    *,
+    identity: Identity,
+    now_us: int,
+    request_id: str,
+) -> TaskRow:
     """Return the row of a pending task."""
     return {
         "id": task_id,
@@ -40,13 +45,13 @@ def new_row(
     }
 
 
-async def list_for_image(db: Connection, image_id: str) -> list[Row]:
+async def list_for_image(db: Connection, image_id: str) -> list[TaskRow]:
     """Return an image's tasks, newest first."""
     statement = sa.select(TABLE).where(TABLE.c.image_id == image_id)
     return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us.desc()))
 
 
-async def list_visible(db: Connection, project_id: str, *, admin: bool) -> list[Row]:
+async def list_visible(db: Connection, project_id: str, *, admin: bool) -> list[TaskRow]:
     """Return the project's tasks, or all tasks for an administrator."""
     statement = sa.select(TABLE)
     if not admin:
@@ -54,17 +59,22 @@ async def list_visible(db: Connection, project_id: str, *, admin: bool) -> list[
     return await rows.fetch_all(db, statement)
 
 
-async def list_pending_location_tasks(db: Connection, image_id: str) -> list[Row]:
+async def list_pending_location_tasks(db: Connection, image_id: str) -> list[TaskRow]:
     """Return an image's unfinished location tasks, which are waiting for its hash."""
     statement = sa.select(TABLE).where(TABLE.c.image_id == image_id, TABLE.c.type == LOCATION)
     return await rows.fetch_all(db, statement.where(TABLE.c.status.in_(UNFINISHED)))
 
 
 async def finish(
-    db: Connection, task_id: str, now_us: int, *, result: Any = None, message: str = ""
+    db: Connection,
+    task_id: str,
+    now_us: int,
+    *,
+    result: TaskResult | None = None,
+    message: str = "",
 ) -> None:
     """Mark a task as failed if `message` is set, otherwise as successful."""
-    changes = {
+    changes: Partial[TaskRow] = {
         "status": states.FAILURE if message else states.SUCCESS,
         "result": result,
         "message": message,

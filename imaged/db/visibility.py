@@ -7,14 +7,12 @@ status from the policy beforehand.
 
 from __future__ import annotations
 
-from typing import Any
-
 from core.auth.identity import Identity
+from core.json_types import JsonObject
+from imaged.tables.image import ImageRow
 
-Row = dict[str, Any]
 
-
-def is_visible(row: Row, identity: Identity, *, member: bool, all_projects: bool) -> bool:
+def is_visible(row: ImageRow, identity: Identity, *, member: bool, all_projects: bool) -> bool:
     """Return True if the image is visible to the caller.
 
     `member` means that it is shared with the caller's project. `all_projects` means that the caller
@@ -29,7 +27,7 @@ def is_visible(row: Row, identity: Identity, *, member: bool, all_projects: bool
     return member and row["visibility"] == "shared"
 
 
-def policy_target(row: Row, identity: Identity, *, member: bool) -> Row:
+def policy_target(row: ImageRow, identity: Identity, *, member: bool) -> JsonObject:
     """Return the policy target for an image.
 
     Custom properties are excluded, because a client could name one `project_id`.

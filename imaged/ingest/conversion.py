@@ -11,12 +11,12 @@ from core.errors import NotFound, Refused, Unavailable
 from core.fair_lock import FairLock
 from core.jobs.attempt import confirm
 from core.runtime import sandbox
-from core.sql.rows import Row
 from imaged.content import ImageStore, data_runs, raw_volume_id, round_up_to_block
 from imaged.formats.detect import CONVERTIBLE_FORMATS, rejection_reason
 from imaged.ingest.format_check import inspect_volume
 from imaged.ingest.scratch import ScratchFile, free_bytes
 from imaged.service import Service
+from imaged.tables.image import ImageRow
 
 TOOL = "qemu-img"
 INSTALL_HINT = "qemu-img is not installed: run `apt-get install qemu-utils` on the API node"
@@ -43,7 +43,7 @@ class Converter:
         self._image_store = image_store
         self._lock = FairLock()
 
-    async def convert(self, row: Row) -> int:
+    async def convert(self, row: ImageRow) -> int:
         """Convert an active image to raw format and return the raw size in bytes.
 
         Raises:
@@ -51,11 +51,12 @@ class Converter:
             Unavailable: Scratch space or storage is temporarily unavailable.
         """
         async with self._lock:
-            virtual_size = await self._check_convertible(row)
+            size = row["size"] or 0
+            virtual_size = await self._check_convertible(row, size)
             source = await self._open_scratch_file(f"{row['id']}.in")
             target = await self._open_scratch_file(f"{row['id']}.out")
             try:
-                await self._copy_to_scratch(row, source)
+                await self._copy_to_scratch(row["volume_id"], size, source)
                 await self._run_qemu_img(row, source, target, virtual_size)
                 return await self._copy_to_volume(row["volume_id"], target)
             finally:
@@ -65,38 +66,38 @@ class Converter:
     async def _open_scratch_file(self, name: str) -> ScratchFile:
         return await self._service.env.offload(lambda: ScratchFile(self._service.scratch, name))
 
-    async def _check_convertible(self, row: Row) -> int:
+    async def _check_convertible(self, row: ImageRow, size: int) -> int:
         if not is_installed():
             raise Refused("NoTool", INSTALL_HINT)
         disk = await self._image_store.view(row["volume_id"], frozen=True)
         try:
-            finding = await inspect_volume(disk, row["size"])
+            finding = await inspect_volume(disk, size)
         finally:
             await disk.close()
         reason = rejection_reason(row["disk_format"], row["container_format"], finding)
         if reason is not None or finding.virtual_size is None:
             raise Refused("Hostile", reason or "the image's virtual size is unknown")
-        needed = row["size"] + finding.virtual_size
+        needed = size + finding.virtual_size
         if needed > self._service.settings.conversion_bytes_max:
             raise Refused(
                 "TooLarge",
                 f"the conversion may need {needed} bytes of scratch space, which exceeds the limit",
             )
         free = await self._service.env.offload(lambda: free_bytes(self._service.scratch))
-        if row["size"] + FREE_BYTES_MIN > free:
+        if size + FREE_BYTES_MIN > free:
             raise Unavailable("NoScratch", "there is not enough scratch space to convert the image")
         return finding.virtual_size
 
-    async def _copy_to_scratch(self, row: Row, source: ScratchFile) -> None:
+    async def _copy_to_scratch(self, volume_id: str, size: int, source: ScratchFile) -> None:
         offset = 0
-        async for chunk in self._image_store.read(row["volume_id"], 0, row["size"]):
+        async for chunk in self._image_store.read(volume_id, 0, size):
             await self._service.env.offload(
                 lambda chunk=chunk, offset=offset: source.write(offset, chunk)  # type: ignore[misc]
             )
             offset += len(chunk)
 
     async def _run_qemu_img(
-        self, row: Row, source: ScratchFile, target: ScratchFile, virtual_size: int
+        self, row: ImageRow, source: ScratchFile, target: ScratchFile, virtual_size: int
     ) -> None:
         target.grant_write_access()
         reader = source.read_only_fd()
@@ -104,7 +105,7 @@ class Converter:
             TOOL,
             "convert",
             "-f",
-            CONVERTIBLE_FORMATS[row["disk_format"]],
+            CONVERTIBLE_FORMATS[str(row["disk_format"])],
             "-O",
             "raw",
             "-S",
@@ -112,7 +113,7 @@ class Converter:
             f"/proc/self/fd/{reader}",
             f"/proc/self/fd/{target.fd}",
         ]
-        seconds = TIMEOUT_MIN_S + (row["size"] + virtual_size) / BYTES_PER_SECOND
+        seconds = TIMEOUT_MIN_S + ((row["size"] or 0) + virtual_size) / BYTES_PER_SECOND
         bounds = sandbox.ResourceLimits(
             seconds, int(seconds), MEMORY_BYTES, virtual_size + (1 << 20)
         )

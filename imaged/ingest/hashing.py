@@ -9,17 +9,18 @@ image returns to `queued` and the task reports the reason.
 
 from __future__ import annotations
 
+from core.jobs.queue import JobRow
 from core.jobs.worker import Finish
 from core.sql.database import Connection
-from core.sql.rows import Row
 from imaged import job_queue, states
 from imaged.content import ImageStore
 from imaged.db import images, tasks
 from imaged.ingest.upload import NO_DATA_COLUMNS, digest_columns
 from imaged.service import Service
+from imaged.tables.task import TaskResult, TaskRow
 
 
-async def hash_contents(service: Service, job: Row) -> Finish:
+async def hash_contents(service: Service, job: JobRow) -> Finish:
     """Job handler that hashes an image's data. Raises NotFound if the data is gone."""
     image_id = job["subject_id"]
     async with service.database.read() as db:
@@ -27,7 +28,7 @@ async def hash_contents(service: Service, job: Row) -> Finish:
         expected = expected_hash_of(await tasks.list_pending_location_tasks(db, image_id))
     if row is None:
         raise images.image_not_found(image_id)
-    stored = await ImageStore(service).digest(row["volume_id"], row["size"])
+    stored = await ImageStore(service).digest(row["volume_id"], row["size"] or 0)
     mismatch = hash_mismatch_message(expected, stored.hash_value)
 
     async def finish(db: Connection) -> None:
@@ -46,13 +47,14 @@ async def hash_contents(service: Service, job: Row) -> Finish:
     return finish
 
 
-async def on_failure(service: Service, db: Connection, job: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job: JobRow, reason: str) -> None:
     """Fail the hash tasks, and kill the image if it was waiting for verification."""
     row = await images.get(db, job["subject_id"])
     if row is not None and row["status"] == states.IMPORTING:
         await job_queue.queue_discard(db, service, row["volume_id"])
-        changes = {"status": states.KILLED, **NO_DATA_COLUMNS}
-        await images.update(db, row, service.now_us(), **changes)
+        await images.update(
+            db, row, service.now_us(), **NO_DATA_COLUMNS | {"status": states.KILLED}
+        )
     await finish_tasks(db, service, job["subject_id"], reason)
 
 
@@ -61,11 +63,11 @@ async def finish_tasks(
 ) -> None:
     """End the tasks waiting for an image's hash, as failed if a reason is given."""
     for task in await tasks.list_pending_location_tasks(db, image_id):
-        result = None if failure_reason else {"image_id": image_id}
+        result: TaskResult | None = None if failure_reason else {"image_id": image_id}
         await tasks.finish(db, task["id"], service.now_us(), result=result, message=failure_reason)
 
 
-def expected_hash_of(location_tasks: list[Row]) -> str | None:
+def expected_hash_of(location_tasks: list[TaskRow]) -> str | None:
     """Return the hash that the client supplied with the location, or None."""
     return next((task["input"].get("validation_data") for task in location_tasks), None)
 

@@ -8,15 +8,15 @@ which a new import can start.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import Any
 
 from core.api.fault import Fault, conflict
 from core.errors import Refused, RingstackError
 from core.http.download import Download, Fetcher
+from core.jobs.queue import JobRow
 from core.jobs.worker import Finish
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from imaged import job_queue, limits, quota, states
 from imaged.attributes import split_attributes
 from imaged.db import images, tasks
@@ -25,10 +25,11 @@ from imaged.ingest.upload import (
     Uploader,
     deleted_during_upload,
     digest_columns,
-    digest_of,
     initial_boot_form,
 )
 from imaged.service import STORE, Service
+from imaged.tables.image import ImageRow
+from imaged.tables.task import TaskRow
 
 DIRECT, WEB, COPY = "glance-direct", "web-download", "copy-image"
 METHODS = (DIRECT, WEB, COPY)
@@ -47,13 +48,16 @@ class Importer:
         self._uploader = uploader
         self._fetcher = fetcher
 
-    async def perform(self, service: Service, job: Row) -> Finish:
+    async def perform(self, service: Service, job: JobRow) -> Finish:
         """Run a job's import task. Every failure is raised as Refused."""
         if job["attempts"] > 1:
             raise Refused("Died", WORKER_DIED)
         task_id = job["parameters"]["task_id"]
         async with service.database.write() as db:
-            changes = {"status": states.PROCESSING, "updated_us": service.now_us()}
+            changes: Partial[TaskRow] = {
+                "status": states.PROCESSING,
+                "updated_us": service.now_us(),
+            }
             await rows.update(db, tasks.TABLE, task_id, changes)
             task = await rows.by_id(db, tasks.TABLE, task_id)
         if task is None:
@@ -65,28 +69,28 @@ class Importer:
         except RingstackError as error:
             raise Refused(error.code, error.message) from None
 
-    async def _import(self, job: Row, task: Row) -> Finish:
+    async def _import(self, job: JobRow, task: TaskRow) -> Finish:
         if task["type"] == tasks.LEGACY:
             image = await self._new_image(task)
-            url, method = str(task["input"]["import_from"]), WEB
+            url, method = task["input"]["import_from"], WEB
         else:
             method = task["input"]["import_req"]["method"]["name"]
-            url = str(task["input"]["import_req"]["method"].get("uri", ""))
-            image = await self._start_import(task["image_id"], is_download=method == WEB)
+            url = task["input"]["import_req"]["method"].get("uri", "")
+            image = await self._start_import(task["image_id"] or "", is_download=method == WEB)
         if method != WEB:
-            stored = digest_of(image)
-            return self._activation_callback(
-                job, image, await self._uploader.screen_and_freeze(image, stored)
-            )
+            virtual_size = await self._uploader.screen_and_freeze(image, image["size"] or 0)
+            return self._activation_callback(job, image, {"virtual_size": virtual_size})
         async with job_queue.discard_on_abort(self._service, image["volume_id"]):
             async with self._fetcher.open(url) as download:
                 chunks = with_progress(self._service, task["id"], download)
                 stored = await self._uploader.store_data(image, chunks, download.length)
-            virtual_size = await self._uploader.screen_and_freeze(image, stored)
-        return self._activation_callback(job, image, virtual_size, **digest_columns(stored))
+            virtual_size = await self._uploader.screen_and_freeze(image, stored.size)
+        return self._activation_callback(
+            job, image, {**digest_columns(stored), "virtual_size": virtual_size}
+        )
 
     def _activation_callback(
-        self, job: Row, image: Row, virtual_size: int | None, **content_columns: Any
+        self, job: JobRow, image: ImageRow, content_columns: Partial[ImageRow]
     ) -> Finish:
         service, image_id, task_id = self._service, image["id"], job["parameters"]["task_id"]
 
@@ -99,19 +103,19 @@ class Importer:
                 )
                 return
             # The size starts to count now, and other images may have used up the quota.
-            if "size" in content_columns:
+            if (size := content_columns.get("size")) is not None:
                 try:
-                    await limits.check_bytes(db, row, content_columns["size"])
+                    await limits.check_bytes(db, row, size)
                 except Fault as fault:
                     await on_failure(service, db, job, fault.message)
                     return
-            changes = {
-                "virtual_size": virtual_size,
+            changes: Partial[ImageRow] = {
+                "status": states.ACTIVE,
                 "boot_form": initial_boot_form(row),
                 **content_columns,
             }
             changes |= {"task_id": None, "failed_import": ""}
-            await images.update(db, row, now_us, status=states.ACTIVE, **changes)
+            await images.update(db, row, now_us, **changes)
             if changes["boot_form"] == states.REQUESTED:
                 await job_queue.add(
                     db,
@@ -122,7 +126,7 @@ class Importer:
 
         return finish
 
-    async def _start_import(self, image_id: str, *, is_download: bool) -> Row:
+    async def _start_import(self, image_id: str, *, is_download: bool) -> ImageRow:
         """Set the image's status to `importing` and return its row.
 
         For a download, assign a new volume ID to the image. For staged data, check that the data
@@ -138,19 +142,21 @@ class Importer:
                 await limits.check_quota(
                     db, row["owner"], {quota.SIZE: quota.mib(row["size"] or 0)}
                 )
-            volume = {"volume_id": self._service.new_volume_id()} if is_download else {}
+            volume: Partial[ImageRow] = (
+                {"volume_id": self._service.new_volume_id()} if is_download else {}
+            )
             now_us = self._service.now_us()
             return await images.transition(db, row, states.IMPORTING, now_us, **volume)
 
-    async def _new_image(self, task: Row) -> Row:
-        base, properties = split_attributes(dict(task["input"]["image_properties"]))
+    async def _new_image(self, task: TaskRow) -> ImageRow:
+        base, properties = split_attributes(task["input"]["image_properties"])
         image_id = str(base.pop("id", None) or self._service.new_id()).lower()
-        base.setdefault("disk_format", task["input"]["import_from_format"])
         base.setdefault("container_format", "bare")
         base.setdefault("owner", task["owner"])
         row = images.new_row(
             image_id, self._service.now_us(), **base, properties=properties, task_id=task["id"]
         )
+        row["disk_format"] = base.get("disk_format", task["input"]["import_from_format"])
         async with self._service.database.write() as db:
             await images.create(db, row)
             await rows.update(db, tasks.TABLE, task["id"], {"image_id": image_id})
@@ -171,12 +177,15 @@ async def with_progress(service: Service, task_id: str, download: Download) -> A
             continue
         last_report_us = now_us
         total_suffix = f" of {download.length // MIB}" if download.length else ""
-        changes = {"message": f"Copied {count // MIB}{total_suffix} MiB", "updated_us": now_us}
+        changes: Partial[TaskRow] = {
+            "message": f"Copied {count // MIB}{total_suffix} MiB",
+            "updated_us": now_us,
+        }
         async with service.database.write() as db:
             await rows.update(db, tasks.TABLE, task_id, changes)
 
 
-async def on_failure(service: Service, db: Connection, job: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job: JobRow, reason: str) -> None:
     """Record the failure in the task. Keep staged data for a retry, but discard downloaded data."""
     task = await rows.by_id(db, tasks.TABLE, job["parameters"]["task_id"])
     if task is None:
@@ -186,7 +195,7 @@ async def on_failure(service: Service, db: Connection, job: Row, reason: str) ->
     row = await images.get(db, task["image_id"] or "")
     if row is None or row["task_id"] != task["id"]:
         return
-    changes: dict[str, Any] = {"task_id": None}
+    changes: Partial[ImageRow] = {"task_id": None}
     if row["status"] in WAITING:  # Otherwise a direct upload is in progress or has finished.
         changes["failed_import"] = STORE
     if row["status"] == states.IMPORTING and row["size"] is not None:

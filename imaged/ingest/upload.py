@@ -13,14 +13,15 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import AsyncIterator
-from typing import Any, NamedTuple
+from typing import NamedTuple, Unpack
 
 from core.api.fault import Fault, conflict
 from core.errors import Refused
 from core.jobs.attempt import AttemptLost
+from core.jobs.queue import JobRow
 from core.jobs.worker import Finish, Worker
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from imaged import job_queue, limits, states
 from imaged.content import HASH_ALGORITHM, DataDigest, ImageStore
 from imaged.db import images
@@ -28,10 +29,11 @@ from imaged.formats.detect import CONVERTIBLE_FORMATS, boot_source_format, rejec
 from imaged.formats.finding import Finding
 from imaged.ingest.format_check import inspect_volume
 from imaged.service import Service
+from imaged.tables.image import ImageRow
 
 log = logging.getLogger("ringstack.imaged")
 
-NO_DATA_COLUMNS: dict[str, Any] = {
+NO_DATA_COLUMNS: Partial[ImageRow] = {
     "volume_id": "",
     "size": None,
     "virtual_size": None,
@@ -56,8 +58,8 @@ class UploadClaim(NamedTuple):
     `started_s` is on the event loop's clock.
     """
 
-    row: Row
-    job_row: Row
+    row: ImageRow
+    job_row: JobRow
     started_s: float
 
 
@@ -69,7 +71,7 @@ class Uploader:
         self._image_store = image_store
         self._worker = worker
 
-    async def claim(self, db: Connection, row: Row, status: str) -> UploadClaim:
+    async def claim(self, db: Connection, row: ImageRow, status: str) -> UploadClaim:
         """Reserve an image for this request's upload, or raise Fault 409."""
         service, started_s = self._service, asyncio.get_running_loop().time()
         volume_id = service.new_volume_id()
@@ -89,9 +91,8 @@ class Uploader:
         """
         async with self._roll_back_on_failure(claim):
             stored = await self.store_data(claim.row, chunks, size_hint)
-            virtual_size = await self.screen_and_freeze(claim.row, stored)
-            content_columns = {**digest_columns(stored), "virtual_size": virtual_size}
-            await self._commit(claim, states.ACTIVE, **content_columns)
+            virtual_size = await self.screen_and_freeze(claim.row, stored.size)
+            await self._commit(claim, stored, status=states.ACTIVE, virtual_size=virtual_size)
 
     async def stage(
         self, claim: UploadClaim, chunks: AsyncIterator[bytes], size_hint: int | None
@@ -99,7 +100,7 @@ class Uploader:
         """Store a claimed image's data for a later import. Raises Fault like `upload`."""
         async with self._roll_back_on_failure(claim):
             stored = await self.store_data(claim.row, chunks, size_hint)
-            await self._commit(claim, states.UPLOADING, **digest_columns(stored))
+            await self._commit(claim, stored, status=states.UPLOADING)
 
     @contextlib.asynccontextmanager
     async def _roll_back_on_failure(self, claim: UploadClaim) -> AsyncIterator[None]:
@@ -129,18 +130,20 @@ class Uploader:
                 f"Image {image_id} is now receiving its data from another request."
             ) from None
 
-    async def _commit(self, claim: UploadClaim, status: str, **changes: Any) -> None:
+    async def _commit(
+        self, claim: UploadClaim, stored: DataDigest, **changes: Unpack[Partial[ImageRow]]
+    ) -> None:
         async with self._service.database.write() as db:
             row = await images.get(db, claim.row["id"])
             if row is None:
                 raise deleted_during_upload(claim.row["id"])
             # The size starts to count now, and other images may have used up the quota.
-            await limits.check_bytes(db, row, changes["size"])
-            await images.update(db, row, self._service.now_us(), status=status, **changes)
+            await limits.check_bytes(db, row, stored.size)
+            await images.update(db, row, self._service.now_us(), **changes | digest_columns(stored))
             await job_queue.JOBS.end(db, claim.job_row["id"])
 
     async def store_data(
-        self, row: Row, chunks: AsyncIterator[bytes], size_hint: int | None
+        self, row: ImageRow, chunks: AsyncIterator[bytes], size_hint: int | None
     ) -> DataDigest:
         """Write data to the new volume named in the image's row.
 
@@ -163,7 +166,7 @@ class Uploader:
         return stored
 
     async def _enforce_quota(
-        self, row: Row, chunks: AsyncIterator[bytes], declared_size: int
+        self, row: ImageRow, chunks: AsyncIterator[bytes], declared_size: int
     ) -> AsyncIterator[bytes]:
         """Yield the chunks, raising Fault 413 once they exceed the project's quota."""
         count, quota_bytes = 0, 0.0
@@ -174,7 +177,7 @@ class Uploader:
                     quota_bytes = await limits.check_bytes(db, row, max(count, declared_size))
             yield chunk
 
-    async def screen_and_freeze(self, row: Row, stored: DataDigest) -> int | None:
+    async def screen_and_freeze(self, row: ImageRow, size: int) -> int | None:
         """Check the format of uploaded data, then snapshot its volume to make the data immutable.
 
         Returns:
@@ -183,11 +186,11 @@ class Uploader:
         Raises:
             Fault: 415 if the data is unsafe or does not match the declared format.
         """
-        finding = await self._inspect_format(row, stored.size)
+        finding = await self._inspect_format(row, size)
         await self._image_store.freeze(row["volume_id"])
         return finding.virtual_size
 
-    async def _inspect_format(self, row: Row, size: int) -> Finding:
+    async def _inspect_format(self, row: ImageRow, size: int) -> Finding:
         disk = await self._image_store.view(row["volume_id"], frozen=False)
         try:
             finding = await inspect_volume(disk, size)
@@ -200,15 +203,17 @@ class Uploader:
         return finding
 
 
-async def roll_back_upload(db: Connection, service: Service, job_row: Row) -> None:
+async def roll_back_upload(db: Connection, service: Service, job_row: JobRow) -> None:
     """Return the image to `queued` and discard the volume of this upload attempt."""
     row, volume_id = await images.get(db, job_row["subject_id"]), job_row["parameters"]["volume_id"]
     if row is not None and row["volume_id"] == volume_id:
-        await images.update(db, row, service.now_us(), status=states.QUEUED, **NO_DATA_COLUMNS)
+        await images.update(
+            db, row, service.now_us(), **NO_DATA_COLUMNS | {"status": states.QUEUED}
+        )
     await job_queue.queue_discard(db, service, volume_id)
 
 
-async def roll_back_abandoned(service: Service, job_row: Row) -> Finish:
+async def roll_back_abandoned(service: Service, job_row: JobRow) -> Finish:
     """Job handler that rolls back an upload after its process has died or hung.
 
     The upload request holds the job's lease while it runs, so a worker gets the job only after the
@@ -221,16 +226,16 @@ async def roll_back_abandoned(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-def initial_boot_form(row: Row) -> str:
+def initial_boot_form(row: ImageRow) -> str:
     """Return the value of the `boot_form` column for an image that just received its data.
 
     It is REQUESTED if the image's format needs conversion to raw, and otherwise unchanged.
     """
     source_format = boot_source_format(row["disk_format"], row["container_format"])
-    return states.REQUESTED if source_format in CONVERTIBLE_FORMATS else str(row["boot_form"])
+    return states.REQUESTED if source_format in CONVERTIBLE_FORMATS else row["boot_form"]
 
 
-def digest_columns(stored: DataDigest) -> dict[str, Any]:
+def digest_columns(stored: DataDigest) -> Partial[ImageRow]:
     """Return the image table's columns for the size and digests of stored data."""
     return {
         "size": stored.size,
@@ -238,8 +243,3 @@ def digest_columns(stored: DataDigest) -> dict[str, Any]:
         "os_hash_algo": HASH_ALGORITHM,
         "os_hash_value": stored.hash_value,
     }
-
-
-def digest_of(row: Row) -> DataDigest:
-    """Return the size and digests recorded in an image's row."""
-    return DataDigest(row["size"], row["checksum"], row["os_hash_value"])

@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Final
 
 import sqlalchemy as sa
 
 from core.api.fault import Fault, conflict
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
+from imaged.metadefs.bodies import AssociationSpec, Named, NamespaceBody, PropertyBody
 from imaged.service import Service
 from imaged.tables import metadef
+from imaged.tables.metadef import AssociationRow, DefinitionRow, NamespaceRow
 
 NAMESPACES = metadef.namespace
 DEFINITIONS = metadef.definition
 ASSOCIATIONS = metadef.association
 OBJECT, PROPERTY, TAG = "object", "property", "tag"
-COLUMNS = ("namespace", "display_name", "description", "visibility", "protected", "owner")
+COLUMNS: Final = ("namespace", "display_name", "description", "visibility", "protected", "owner")
 # Built-in resource types, named as in Heat.
 RESOURCE_TYPES = (
     "OS::Cinder::Volume",
@@ -29,7 +31,7 @@ RESOURCE_TYPES = (
 )
 
 
-async def get_namespace(db: Connection, name: str) -> Row:
+async def get_namespace(db: Connection, name: str) -> NamespaceRow:
     """Return a namespace by name, or raise Fault 404."""
     row = await rows.fetch_one(db, sa.select(NAMESPACES).where(NAMESPACES.c.namespace == name))
     if row is None:
@@ -42,57 +44,64 @@ def namespace_not_found(name: str) -> Fault:
     return Fault(404, f"Namespace {name} not found")
 
 
-async def list_namespaces(db: Connection) -> list[Row]:
+async def list_namespaces(db: Connection) -> list[NamespaceRow]:
     """Return all namespaces."""
     return await rows.fetch_all(db, sa.select(NAMESPACES))
 
 
-async def create(db: Connection, service: Service, body: Row, *, owner: str) -> Row:
+async def create(
+    db: Connection, service: Service, body: NamespaceBody, *, owner: str
+) -> NamespaceRow:
     """Create a namespace with the definitions in `body`, or raise Fault 409."""
     now_us = service.now_us()
-    row = {
-        "id": service.new_id(),
-        "display_name": None,
-        "description": None,
-        "visibility": "private",
-        "protected": False,
-        "owner": owner,
-        **{name: body[name] for name in COLUMNS if name in body},
-        "created_us": now_us,
-        "updated_us": now_us,
-    }
-    await _create_namespace(db, row)
+    row = _namespace_row(service.new_id(), body, owner, now_us)
+    await _check_name_unused(db, row["namespace"])
+    await rows.insert(db, NAMESPACES, row)
     for spec in body.get("resource_type_associations", []):
         await associate(db, row, new_association(service.new_id(), row, spec, now_us))
-    definitions = [(OBJECT, object_spec) for object_spec in body.get("objects", [])]
+    definitions: list[tuple[str, Named]] = [(OBJECT, spec) for spec in body.get("objects", [])]
     definitions += [(TAG, tag_spec) for tag_spec in body.get("tags", [])]
     definitions += [
-        (PROPERTY, {**property_spec, "name": name})
+        (PROPERTY, PropertyBody({**property_spec, "name": name}))
         for name, property_spec in body.get("properties", {}).items()
     ]
-    for kind, spec in definitions:
-        await create_definition(db, row, new_definition(service.new_id(), row, kind, spec, now_us))
+    for kind, named in definitions:
+        await create_definition(db, row, new_definition(service.new_id(), row, kind, named, now_us))
     return row
 
 
-async def _create_namespace(db: Connection, row: Row) -> None:
-    statement = sa.select(NAMESPACES).where(NAMESPACES.c.namespace == row["namespace"])
-    if await rows.fetch_one(db, statement) is not None:
-        raise conflict(f"The metadata definition namespace={row['namespace']} already exists.")
-    await rows.insert(db, NAMESPACES, row)
+def _namespace_row(row_id: str, body: NamespaceBody, owner: str, now_us: int) -> NamespaceRow:
+    return {
+        "id": row_id,
+        "namespace": body["namespace"],
+        "display_name": body.get("display_name"),
+        "description": body.get("description"),
+        "visibility": body.get("visibility", "private"),
+        "protected": body.get("protected", False),
+        "owner": body.get("owner", owner),
+        "created_us": now_us,
+        "updated_us": now_us,
+    }
 
 
-async def update_namespace(db: Connection, old: Row, changes: Row) -> None:
-    """Update a namespace, or raise Fault 409 if its new name is in use."""
-    name = changes["namespace"]
-    if name != old["namespace"]:
-        statement = sa.select(NAMESPACES).where(NAMESPACES.c.namespace == name)
-        if await rows.fetch_one(db, statement) is not None:
-            raise conflict(f"The metadata definition namespace={name} already exists.")
-    await rows.update(db, NAMESPACES, old["id"], changes)
+async def _check_name_unused(db: Connection, name: str) -> None:
+    if await rows.filter_by(db, NAMESPACES, namespace=name):
+        raise conflict(f"The metadata definition namespace={name} already exists.")
 
 
-async def list_definitions(db: Connection, namespace_id: str, kind: str) -> list[Row]:
+async def update_namespace(
+    db: Connection, old: NamespaceRow, body: NamespaceBody, now_us: int
+) -> NamespaceRow:
+    """Replace a namespace's attributes and return its row; raise Fault 409 if the name is used."""
+    if body["namespace"] != old["namespace"]:
+        await _check_name_unused(db, body["namespace"])
+    row = _namespace_row(old["id"], body, old["owner"], now_us)
+    row["created_us"] = old["created_us"]
+    await rows.update(db, NAMESPACES, old["id"], row)
+    return row
+
+
+async def list_definitions(db: Connection, namespace_id: str, kind: str) -> list[DefinitionRow]:
     """Return a namespace's definitions of one kind, oldest first."""
     statement = sa.select(DEFINITIONS).where(
         DEFINITIONS.c.namespace_id == namespace_id, DEFINITIONS.c.kind == kind
@@ -102,7 +111,9 @@ async def list_definitions(db: Connection, namespace_id: str, kind: str) -> list
     )
 
 
-async def _find_definition(db: Connection, namespace_id: str, kind: str, name: str) -> Row | None:
+async def _find_definition(
+    db: Connection, namespace_id: str, kind: str, name: str
+) -> DefinitionRow | None:
     statement = sa.select(DEFINITIONS).where(
         DEFINITIONS.c.namespace_id == namespace_id,
         DEFINITIONS.c.kind == kind,
@@ -111,7 +122,9 @@ async def _find_definition(db: Connection, namespace_id: str, kind: str, name: s
     return await rows.fetch_one(db, statement)
 
 
-async def get_definition(db: Connection, namespace_row: Row, kind: str, name: str) -> Row:
+async def get_definition(
+    db: Connection, namespace_row: NamespaceRow, kind: str, name: str
+) -> DefinitionRow:
     """Return a definition by kind and name, or raise Fault 404."""
     row = await _find_definition(db, namespace_row["id"], kind, name)
     if row is None:
@@ -123,7 +136,9 @@ async def get_definition(db: Connection, namespace_row: Row, kind: str, name: st
     return row
 
 
-def new_definition(row_id: str, namespace_row: Row, kind: str, body: Row, now_us: int) -> Row:
+def new_definition(
+    row_id: str, namespace_row: NamespaceRow, kind: str, body: Named, now_us: int
+) -> DefinitionRow:
     """Return the row for a new definition."""
     return {
         "id": row_id,
@@ -136,14 +151,16 @@ def new_definition(row_id: str, namespace_row: Row, kind: str, body: Row, now_us
     }
 
 
-async def create_definition(db: Connection, namespace_row: Row, row: Row) -> None:
+async def create_definition(
+    db: Connection, namespace_row: NamespaceRow, row: DefinitionRow
+) -> None:
     """Insert a definition, or raise Fault 409 if its name is in use."""
     if await _find_definition(db, namespace_row["id"], row["kind"], row["name"]) is not None:
         raise duplicate_error(namespace_row, row["kind"], row["name"])
     await rows.insert(db, DEFINITIONS, row)
 
 
-def duplicate_error(namespace_row: Row, kind: str, name: str) -> Fault:
+def duplicate_error(namespace_row: NamespaceRow, kind: str, name: str) -> Fault:
     """Return the 409 Fault for a duplicate definition."""
     return conflict(
         f"A metadata definition {kind} with name={name} already exists in "
@@ -152,8 +169,8 @@ def duplicate_error(namespace_row: Row, kind: str, name: str) -> Fault:
 
 
 async def replace_definition(
-    db: Connection, namespace_row: Row, old: Row, body: Row, now_us: int
-) -> Row:
+    db: Connection, namespace_row: NamespaceRow, old: DefinitionRow, body: Named, now_us: int
+) -> DefinitionRow:
     """Replace and possibly rename a definition; raise Fault 409 if the name is used."""
     name = body["name"]
     if (
@@ -161,7 +178,7 @@ async def replace_definition(
         and await _find_definition(db, namespace_row["id"], old["kind"], name) is not None
     ):
         raise duplicate_error(namespace_row, old["kind"], name)
-    changes = {
+    changes: Partial[DefinitionRow] = {
         "name": name,
         "body": {key: value for key, value in body.items() if key != "name"},
         "updated_us": now_us,
@@ -182,13 +199,13 @@ async def delete_all_definitions(db: Connection, namespace_id: str, kind: str) -
     )
 
 
-async def list_associations(db: Connection, namespace_id: str) -> list[Row]:
+async def list_associations(db: Connection, namespace_id: str) -> list[AssociationRow]:
     """Return a namespace's resource type associations, sorted by name."""
     statement = sa.select(ASSOCIATIONS).where(ASSOCIATIONS.c.namespace_id == namespace_id)
     return await rows.fetch_all(db, statement.order_by(ASSOCIATIONS.c.name))
 
 
-async def associate(db: Connection, namespace_row: Row, row: Row) -> None:
+async def associate(db: Connection, namespace_row: NamespaceRow, row: AssociationRow) -> None:
     """Associate a namespace with a resource type, or raise Fault 409 if it already is."""
     for other in await list_associations(db, namespace_row["id"]):
         if other["name"] == row["name"]:
@@ -200,7 +217,9 @@ async def associate(db: Connection, namespace_row: Row, row: Row) -> None:
     await rows.insert(db, ASSOCIATIONS, row)
 
 
-def new_association(row_id: str, namespace_row: Row, body: dict[str, Any], now_us: int) -> Row:
+def new_association(
+    row_id: str, namespace_row: NamespaceRow, body: AssociationSpec, now_us: int
+) -> AssociationRow:
     """Return the row for a new resource type association."""
     return {
         "id": row_id,
@@ -226,5 +245,4 @@ async def dissociate(db: Connection, namespace_id: str, name: str) -> int:
 async def resource_types(db: Connection) -> list[str]:
     """Return the sorted names of the built-in and associated resource types."""
     statement = sa.select(ASSOCIATIONS.c.name).distinct()
-    associated_types = {row["name"] for row in await rows.fetch_all(db, statement)}
-    return sorted({*RESOURCE_TYPES, *associated_types})
+    return sorted({*RESOURCE_TYPES, *await rows.fetch_values(db, statement)})

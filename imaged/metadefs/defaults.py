@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from imaged.metadefs import db as metadefs_db
+from imaged.metadefs.bodies import NamespaceBody, PropertySpec
 from imaged.service import Service
 from imaged.tables import image
 
@@ -17,18 +17,18 @@ IMAGE, VOLUME, SERVER = "OS::Glance::Image", "OS::Cinder::Volume", "OS::Nova::Se
 FLAVOR, AGGREGATE = "OS::Nova::Flavor", "OS::Nova::Aggregate"
 
 
-def choice(title: str, description: str, *values: str) -> Row:
+def choice(title: str, description: str, *values: str) -> PropertySpec:
     """Return the definition of a string property. If `values` are given, only they are valid."""
-    enum = {"enum": list(values)} if values else {}
-    return {"title": title, "description": description, "type": "string", **enum}
+    spec: PropertySpec = {"title": title, "description": description, "type": "string"}
+    return {**spec, "enum": list(values)} if values else spec
 
 
-def trait(description: str) -> Row:
+def trait(description: str) -> PropertySpec:
     """Return a property that requires or forbids a host trait."""
     return choice("Host trait", description, "required", "forbidden")
 
 
-NAMESPACES: tuple[Row, ...] = (
+NAMESPACES: tuple[NamespaceBody, ...] = (
     {
         "namespace": "OS::Compute::Machine",
         "display_name": "Machine",
@@ -137,8 +137,8 @@ async def load(service: Service) -> None:
         if await _has_data(db):  # Another process created them first.
             return
         for body in NAMESPACES:
-            shared = {"visibility": "public", "protected": True}
-            await metadefs_db.create(db, service, {**body, **shared}, owner="")
+            shared: NamespaceBody = {**body, "visibility": "public", "protected": True}
+            await metadefs_db.create(db, service, shared, owner="")
 
 
 async def _has_data(db: Connection) -> bool:

@@ -1,24 +1,13 @@
-"""JSON schemas and validators for metadata definitions (`/v2/schemas/metadefs`). Pure."""
+"""JSON schemas of metadata definitions (`/v2/schemas/metadefs`). Pure."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, get_args
 
-from core.api.schema import (
-    Check,
-    ObjectSchema,
-    any_value,
-    array,
-    boolean,
-    choice,
-    integer,
-    invalid_field,
-    nullable,
-    text,
-)
+from imaged.metadefs.bodies import PropertyType
 from imaged.schemas import READ_ONLY_TEXT, TEXT, TIME, Schema, closed_schema, collection
 
-TYPES = ("array", "boolean", "integer", "number", "object", "string")
+TYPES = get_args(PropertyType)
 COUNT: Schema = {"$ref": "#/definitions/positiveInteger"}
 COUNT_OR_0: Schema = {"$ref": "#/definitions/positiveIntegerDefault0"}
 STRING_ARRAY: Schema = {"$ref": "#/definitions/stringArray"}
@@ -143,81 +132,3 @@ def documents() -> dict[str, Schema]:
         "metadefs/resource_type": association,
         "metadefs/resource_types": collection("resource_type_associations", association),
     }
-
-
-def _number(value: Any, where: str) -> None:
-    if isinstance(value, bool) or not isinstance(value, int | float):
-        raise invalid_field(where, value, "is not of type 'number'")
-
-
-_STRING_ARRAY = array(text(), unique=True)
-_COUNT = integer(0)
-_TYPE = nullable(choice(*TYPES))
-_PROPERTY: dict[str, Check] = {
-    "name": text(0, 80),
-    "title": text(),
-    "description": text(),
-    "operators": array(text()),
-    "type": _TYPE,
-    "required": _STRING_ARRAY,
-    "minimum": _number,
-    "maximum": _number,
-    "maxLength": _COUNT,
-    "minLength": _COUNT,
-    "pattern": text(),
-    "enum": array(any_value),
-    "readonly": boolean,
-    "default": any_value,
-    "items": ObjectSchema({"type": _TYPE, "enum": array(any_value)}),
-    "maxItems": _COUNT,
-    "minItems": _COUNT,
-    "uniqueItems": boolean,
-    "additionalItems": boolean,
-}
-# Names become URL path segments, so a slash would make them unreachable.
-_NAME_PATTERN = r"[^/\0]+"
-
-
-def _properties(value: Any, where: str) -> None:
-    if not isinstance(value, dict):
-        raise invalid_field(where, value, "is not of type 'object'")
-    check = ObjectSchema(_PROPERTY, ["title", "type"], more=False)
-    for name, attribute in value.items():
-        check(attribute, f"{where}.{name}")
-
-
-_OBJECT: dict[str, Check] = {
-    "name": text(1, 255, pattern=_NAME_PATTERN),
-    "description": nullable(text()),
-    "required": _STRING_ARRAY,
-    "properties": _properties,
-}
-_ASSOCIATION: dict[str, Check] = {
-    "name": text(1, 80, pattern=_NAME_PATTERN),
-    "prefix": nullable(text(0, 80)),
-    "properties_target": nullable(text(0, 80)),
-}
-_TAG: dict[str, Check] = {"name": text(1, 80, pattern=_NAME_PATTERN)}
-CHECK_PROPERTY = ObjectSchema(
-    {**_PROPERTY, "name": text(1, 80, pattern=_NAME_PATTERN)}, ["name", "title", "type"], more=False
-)
-CHECK_OBJECT = ObjectSchema({**_OBJECT, "schema": text(), "self": text()}, ["name"], more=False)
-CHECK_TAG = ObjectSchema(_TAG, ["name"], more=False)
-CHECK_TAGS = ObjectSchema({"tags": array(CHECK_TAG)}, ["tags"], more=False)
-CHECK_ASSOCIATION = ObjectSchema(_ASSOCIATION, ["name"], more=False)
-CHECK_NAMESPACE = ObjectSchema(
-    {
-        "namespace": text(1, 80, pattern=_NAME_PATTERN),
-        "display_name": nullable(text(0, 80)),
-        "description": nullable(text(0, 500)),
-        "visibility": choice("public", "private"),
-        "protected": boolean,
-        "owner": text(0, 255),
-        "resource_type_associations": array(ObjectSchema(_ASSOCIATION, ["name"])),
-        "properties": _properties,
-        "objects": array(ObjectSchema(_OBJECT, ["name"])),
-        "tags": array(CHECK_TAG),
-    },
-    ["namespace"],
-    more=False,
-)

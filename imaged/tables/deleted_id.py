@@ -9,7 +9,7 @@ from imaged.tables.metadata import metadata
 
 
 class DeletedIdRow(TypedDict):
-    """A row of `image_deleted_id`."""
+    """The ID of an image that has been removed."""
 
     id: Id
     deleted_us: int

@@ -6,7 +6,7 @@ or will hold the data, or is "" if there is none.
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
@@ -15,7 +15,7 @@ from imaged.tables.metadata import metadata
 
 
 class ImageRow(TypedDict):
-    """A row of `image_image`."""
+    """An image record, with or without data."""
 
     id: Id
     name: Name | None
@@ -33,8 +33,8 @@ class ImageRow(TypedDict):
     checksum: Annotated[str | None, column(32)]
     os_hash_algo: str | None
     os_hash_value: Annotated[str | None, column(128)]
-    properties: Any
-    tags: Any
+    properties: dict[str, str]
+    tags: list[str]
     created_us: int
     updated_us: int
     task_id: str | None

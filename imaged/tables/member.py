@@ -11,7 +11,7 @@ from imaged.tables.metadata import metadata
 
 
 class MemberRow(TypedDict):
-    """A row of `image_member`."""
+    """A project's membership of a shared image."""
 
     id: Id
     image_id: Annotated[str, reference("image_image.id")]

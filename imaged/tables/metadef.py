@@ -5,16 +5,17 @@ Objects, properties and tags share one table, because only their bodies differ.
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
+from core.json_types import JsonObject
 from core.sql.table import Id, Name, column, define_table, reference
 from imaged.tables.metadata import metadata
 
 
 class NamespaceRow(TypedDict):
-    """A row of `image_metadef_namespace`."""
+    """A named collection of metadata definitions."""
 
     id: Id
     namespace: Annotated[str, column(80)]
@@ -36,13 +37,13 @@ namespace = define_table(
 
 
 class DefinitionRow(TypedDict):
-    """A row of `image_metadef_definition`."""
+    """An object, property or tag in a namespace."""
 
     id: Id
     namespace_id: Annotated[str, reference("image_metadef_namespace.id")]
     kind: Annotated[str, column(32)]
     name: Name
-    body: Any
+    body: JsonObject  # The client's definition (a JSON Schema fragment) without its name.
     created_us: int
     updated_us: int
 
@@ -56,7 +57,7 @@ definition = define_table(
 
 
 class AssociationRow(TypedDict):
-    """A row of `image_metadef_association`."""
+    """A resource type to which a namespace applies."""
 
     id: Id
     namespace_id: Annotated[str, reference("image_metadef_namespace.id")]

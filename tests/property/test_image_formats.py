@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from core.api.fault import Fault
 from core.api.query import Query
+from core.api.validation import validate
 from core.errors import Refused
 from core.http.ssrf import check, check_literal, embedded, parse_url
 from imaged import listing
@@ -19,7 +20,7 @@ from imaged.content import data_runs
 from imaged.formats.detect import detect, rejection_reason
 from imaged.formats.finding import READ_BYTES_MAX, VIRTUAL_BYTES_MAX, Finding
 from imaged.ingest.format_check import READ_COUNT_MAX
-from imaged.metadefs.schemas import CHECK_NAMESPACE
+from imaged.metadefs.bodies import NamespaceBody
 from imaged.patch import MEDIA_TYPES, parse, parse_pointer
 from tests.support import disk_images
 
@@ -185,7 +186,7 @@ def test_any_image_query_parses_or_returns_400(raw: str) -> None:
 
 @given(JSON)
 def test_any_namespace_validates_or_returns_400(body: object) -> None:
-    result_or_none(lambda: CHECK_NAMESPACE(body, ""), 400)
+    result_or_none(lambda: validate(body, NamespaceBody), 400)
 
 
 @given(st.text(max_size=100), st.sampled_from(["", "http://", "https://", "http://[", "ftp://"]))

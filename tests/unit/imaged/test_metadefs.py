@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from core.api.validation import validate
+from imaged.metadefs.bodies import NamespaceBody
 from imaged.metadefs.defaults import NAMESPACES, load
-from imaged.metadefs.schemas import CHECK_NAMESPACE
 from tests.support.image_harness import ImageHarness
 
 NAMESPACES_PATH = "/v2/metadefs/namespaces"
@@ -212,7 +213,7 @@ def test_new_cloud_has_definitions_for_every_resource_type(site: ImageHarness) -
             assert namespace_view["properties"]
             assert all(property_["title"] for property_ in namespace_view["properties"].values())
     for body in NAMESPACES:
-        CHECK_NAMESPACE(body, "")
+        validate(body, NamespaceBody)
     for entry in site.call("GET", NAMESPACES_PATH).body["namespaces"][1:]:
         path = f"{NAMESPACES_PATH}/{entry['namespace']}"
         unprotected = {"namespace": entry["namespace"], "visibility": "public", "protected": False}
