@@ -2,40 +2,48 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from typing import Final
 
 import msgspec
 
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from stackd import admin_rights
 from stackd.db import exports, stacks
 from stackd.fault import TemplateFault
+from stackd.request_bodies import StackBody
 from stackd.restore import SNAPSHOT_KEY
 from stackd.service import Service
+from stackd.tables.documents import ExportedResource, StackExport
+from stackd.tables.resource import ResourceRow, blank_resource
+from stackd.tables.stack import StackRow
 from stackd.template.hot import check_limits, load_document, section
 
-DEFINITION_FIELDS = ("template", "environment", "files")
+DEFINITION_FIELDS: Final = ("template", "environment", "files")
 NO_RESOURCE_ID = "Resource ID was not provided."  # Heat's message.
 # Heat exports a nested stack without a `resource_id`. This stands in until the stack is adopted.
 NESTED_STACK = "(nested stack)"
 
 
-async def export_stack(db: Connection, row: Row) -> Row:
+async def export_stack(db: Connection, row: StackRow) -> StackExport:
     """Return a stack in Heat's `abandon` and `export` format.
 
     Nested stacks appear among its resources.
     """
     nested_rows = await rows.filter_in(db, stacks.TABLE, "owner_id", [row["id"]], "created_us")
     nested_by_id = {nested["id"]: nested for nested in nested_rows if not nested["deleted_us"]}
-    resources: Row = {}
+    resources: dict[str, ExportedResource] = {}
     for resource in await stacks.list_resources(db, row["id"]):
         if resource["replaced"]:
             continue
         resources[resource["name"]] = {
-            **{name: resource[name] for name in ("name", "type", "action", "status", "metadata")},
+            "name": resource["name"],
+            "type": resource["type"],
+            "action": resource["action"],
+            "status": resource["status"],
+            "metadata": resource["metadata"],
             "resource_id": resource["physical_id"],
             "resource_data": resource["data"],
         }
@@ -43,14 +51,21 @@ async def export_stack(db: Connection, row: Row) -> Row:
             nested_export = await export_stack(db, nested_by_id[resource["physical_id"]])
             resources[resource["name"]]["resources"] = nested_export["resources"]
     return {
-        **{name: row[name] for name in ("name", "id", "action", "status", "project_id", "tags")},
-        **{name: row["definition"][name] for name in DEFINITION_FIELDS},
+        "name": row["name"],
+        "id": row["id"],
+        "action": row["action"],
+        "status": row["status"],
+        "project_id": row["project_id"],
+        "tags": row["tags"],
+        "template": row["definition"]["template"],
+        "environment": row["definition"]["environment"],
+        "files": row["definition"]["files"],
         "stack_user_project_id": row["project_id"],
         "resources": resources,
     }
 
 
-async def abandon_stack(db: Connection, service: Service, row: Row) -> None:
+async def abandon_stack(db: Connection, service: Service, row: StackRow) -> None:
     """Mark a stack and its nested stacks as deleted, leaving the physical resources."""
     nested_rows = await rows.filter_in(db, stacks.TABLE, "owner_id", [row["id"]], "created_us")
     for nested in nested_rows:
@@ -58,15 +73,16 @@ async def abandon_stack(db: Connection, service: Service, row: Row) -> None:
             await abandon_stack(db, service, nested)
     await rows.delete(db, stacks.RESOURCES, stacks.RESOURCES.c.stack_id == row["id"])
     await exports.remove(db, row["id"])
-    deleted_columns = {
+    deleted_columns: Partial[StackRow] = {
+        "reason": "Stack was abandoned",
         "action": stacks.DELETE,
         "status": stacks.COMPLETE,
         "deleted_us": service.now_us(),
     }
-    await stacks.update_stack(db, service, row, **deleted_columns, reason="Stack was abandoned")
+    await stacks.update_stack(db, service, row, **deleted_columns)
 
 
-def merge_adopt_data(body: Mapping[str, Any]) -> tuple[Row, Row]:
+def merge_adopt_data(body: StackBody) -> tuple[StackBody, JsonObject]:
     """Merge `adopt_stack_data` into a request body.
 
     Returns:
@@ -77,7 +93,7 @@ def merge_adopt_data(body: Mapping[str, Any]) -> tuple[Row, Row]:
     """
     adopt_data = body.get("adopt_stack_data")
     if not adopt_data:
-        return dict(body), {}
+        return body, {}
     # Try JSON first, because with its files the data may exceed the template size limit.
     try:
         data = msgspec.json.decode(adopt_data) if isinstance(adopt_data, str) else adopt_data
@@ -90,34 +106,30 @@ def merge_adopt_data(body: Mapping[str, Any]) -> tuple[Row, Row]:
     check_limits(resources, "adopt_stack_data")
     for name, resource in resources.items():
         section(section(resource, name).get("resource_data"), f"{name}.resource_data")
-    return {**body, **{name: data[name] for name in DEFINITION_FIELDS if data.get(name)}}, resources
+    merged = body.copy()
+    for field in DEFINITION_FIELDS:
+        if data.get(field):
+            merged[field] = data[field]
+    return merged, resources
 
 
-async def adopt(db: Connection, service: Service, stack: Row, resources: Row) -> None:
+async def adopt(db: Connection, service: Service, stack: StackRow, resources: JsonObject) -> None:
     """Insert a database row for each existing resource that a new stack adopts.
 
     Call this before the stack's first reconcile pass. Images and backups from stack snapshots are
     not adopted; they still belong to the original stack.
     """
     now_us = service.now_us()
-    resource_rows = [
+    resource_rows: list[ResourceRow] = [
         {
+            **blank_resource(),
             "id": service.new_id(),
             "stack_id": stack["id"],
             "name": str(name)[:255],
             "type": str(resource.get("type"))[:255],
             "resolved_type": "OS::Heat::None",
             "physical_id": str(resource.get("resource_id") or NESTED_STACK)[:255],
-            "action": stacks.INIT,
-            "status": stacks.COMPLETE,
-            "reason": "",
-            "revision": 0,
-            "replaced": False,
             "deletion_policy": "Retain",  # Until the physical resource has been found.
-            "properties": {},
-            "attributes": {},
-            "metadata": {},
-            "requires": [],
             "data": {
                 **_adoptable_data(resource, name),
                 **({"within": resource["resources"]} if resource.get("resources") else {}),
@@ -133,7 +145,7 @@ async def adopt(db: Connection, service: Service, stack: Row, resources: Row) ->
     await rows.insert_all(db, stacks.RESOURCES, resource_rows)
 
 
-def _adoptable_data(resource: Row, name: str) -> Row:
+def _adoptable_data(resource: JsonObject, name: str) -> JsonObject:
     data = section(resource.get("resource_data"), f"{name}.resource_data")
     return {
         key: value

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from core.auth.identity import Identity
-from core.sql.rows import Row
+from stackd.tables.documents import StoredDefinition
+from stackd.tables.stack import StackRow
 
 Admins = tuple[str, ...]  # User IDs.
 # Resource data key, set if no administrator has confirmed that the resource belongs to the stack.
@@ -33,7 +34,7 @@ def contributing_admins(identity: Identity, project_id: str, *others: Iterable[s
     return tuple(sorted({identity.user_id}.union(*earlier_groups)))
 
 
-def hides_values_from(definition: Row, identity: Identity, project_id: str) -> bool:
+def hides_values_from(definition: StoredDefinition, identity: Identity, project_id: str) -> bool:
     """Return True if the caller may not see the hidden values that an administrator supplied.
 
     An example is the password of a user that the stack creates. Project administrators see them.
@@ -41,10 +42,11 @@ def hides_values_from(definition: Row, identity: Identity, project_id: str) -> b
     return bool(definition.get("hiders")) and not contributing_admins(identity, project_id)
 
 
-def admins_of(stack: Row) -> Admins:
+def admins_of(stack: StackRow) -> Admins:
     """Return the IDs of the administrators whose rights the stack's current operation uses.
 
     The result is empty if a non-administrator contributed to the operation.
     """
-    key = "removers" if stack["action"] == "DELETE" else "admins"
-    return tuple(stack["definition"].get(key) or ())
+    if stack["action"] == "DELETE":
+        return tuple(stack["definition"].get("removers") or ())
+    return tuple(stack["definition"].get("admins") or ())

@@ -6,18 +6,30 @@ It accesses the project's containers over HTTP with a project member's token.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Protocol
+from typing import Any, Protocol, TypedDict
 from urllib.parse import quote, unquote, urlsplit
 
 from core.errors import Refused, Unavailable
 from core.http.client import Reply
-from core.sql.rows import Row
 
 TEMPLATE_BYTES_MAX = 1 << 20
 
 
 # Returns a token for a project ID and a user ID.
 TokenOf = Callable[[str, str], Awaitable[str]]
+
+
+class Owner(TypedDict):
+    """The project and user for which a request is made. A stack's row has these keys."""
+
+    project_id: str
+    user_id: str
+
+
+class Caller(Owner):
+    """An API caller. `is_narrow` is True for a trust or a credential with access rules."""
+
+    is_narrow: bool
 
 
 class HttpClient(Protocol):
@@ -37,7 +49,7 @@ class Containers:
 
     async def request(
         self,
-        stack: Row,
+        stack: Owner,
         method: str,
         path: str,
         body: bytes = b"",
@@ -67,7 +79,7 @@ class Containers:
             raise Unavailable("Neighbour", text)
         raise Refused("Refused", text)
 
-    async def fetch_template(self, stack: Row, url: str) -> str:
+    async def fetch_template(self, stack: Owner, url: str) -> str:
         """Fetch a template from an object in the stack's project.
 
         The `aws` command uploads large and nested templates there.
@@ -97,7 +109,7 @@ class Containers:
         return reply.body.decode(errors="replace")
 
 
-def account_of(stack: Row) -> str:
+def account_of(stack: Owner) -> str:
     """Return the object store account of a stack's project."""
     return f"AUTH_{stack['project_id']}"
 

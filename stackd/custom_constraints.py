@@ -16,7 +16,7 @@ from typing import Any
 from urllib.parse import quote
 
 from core.errors import Conflict, NotFound, Refused
-from core.sql.rows import Row
+from core.json_types import JsonObject
 from stackd.fault import TemplateFault
 from stackd.resources.base import ResourceContext
 from stackd.template.definition import ResolvedTemplate
@@ -63,15 +63,23 @@ FORMAT_VALIDATORS: Mapping[str, Callable[[str], Any]] = {
 
 
 async def check(
-    context: ResourceContext, resolved: ResolvedTemplate, before: Mapping[str, Any] | None = None
+    context: ResourceContext,
+    resolved: ResolvedTemplate,
+    before: Mapping[str, Any] | None = None,
+    *,
+    is_narrow: bool = False,
 ) -> None:
     """Raise TemplateFault if a parameter value violates its custom constraint.
 
-    Empty values and values unchanged from `before` are not checked.
+    Empty values and values unchanged from `before` are not checked. `is_narrow` means that the
+    caller has a restricted credential, for which no resource is looked up.
     """
     checks = await context.service.offload(_collect_checks, resolved, before or {})
     for (name, constraint_name, value), constraint in checks.items():
         location = f"Parameter '{name}' is invalid"
+        # A restricted credential cannot create stacks and must not read with member rights.
+        if is_narrow and (constraint_name in DIRECT_LOOKUPS or constraint_name in LIST_LOOKUPS):
+            continue
         if not await _is_satisfied(context, constraint_name, value, location):
             subject = (
                 "it" if resolved.template.parameters[name].get("hidden") else f'"{value[:255]}"'
@@ -84,13 +92,13 @@ async def check(
 
 def _collect_checks(
     resolved: ResolvedTemplate, before: Mapping[str, Any]
-) -> dict[tuple[str, str, str], Row]:
+) -> dict[tuple[str, str, str], JsonObject]:
     """Return the constraints to check, keyed by (parameter name, kind, value).
 
     Raises:
         TemplateFault: There are more than CHECKS_MAX checks.
     """
-    checks: dict[tuple[str, str, str], Row] = {}
+    checks: dict[tuple[str, str, str], JsonObject] = {}
     count = 0
     for name, value in resolved.parameters.items():
         if value is UNKNOWN or value == before.get(name):
@@ -113,11 +121,6 @@ async def _is_satisfied(
     try:
         if constraint_name in FORMAT_VALIDATORS:
             return bool(await context.service.offload(FORMAT_VALIDATORS[constraint_name], value))
-        if context.stack.get("is_narrow") and (
-            constraint_name in DIRECT_LOOKUPS or constraint_name in LIST_LOOKUPS
-        ):
-            # A restricted credential cannot create stacks and must not read with member rights.
-            return True
         if constraint_name in DIRECT_LOOKUPS:
             return bool(
                 await context.request(

@@ -11,9 +11,9 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from stackd import quota
 from stackd.db import stacks
+from stackd.tables.documents import StoredDefinition
 from stackd.template.definition import StackDefinition
 from stackd.template.hot import VERSION_KEY, VERSIONS
 
@@ -22,19 +22,16 @@ RETAINED_MAX = 1000
 BATCH_SIZE = 500  # Rows per DELETE statement.
 
 
-def retained_definition(definition: Row) -> Row:
+def retained_definition(definition: StoredDefinition) -> StoredDefinition:
     """Return the definition to retain for a deleted stack, without its files.
 
     A large definition is replaced by an empty one, so that deleted stacks use no more storage than
     the project's quota.
     """
-    without_files = {**definition, "files": {}}
+    without_files: StoredDefinition = {**definition, "files": {}}
     is_small = quota.size_of(without_files) <= quota.QUOTA_BYTES // RETAINED_MAX
-    return (
-        without_files
-        if is_small
-        else dict(msgspec.to_builtins(StackDefinition({VERSION_KEY: VERSIONS[-1]})))
-    )
+    empty: StoredDefinition = msgspec.to_builtins(StackDefinition({VERSION_KEY: VERSIONS[-1]}))
+    return without_files if is_small else empty
 
 
 async def purge_deleted(db: Connection, now_us: int, retained_max: int = RETAINED_MAX) -> None:
@@ -52,8 +49,6 @@ async def purge_deleted(db: Connection, now_us: int, retained_max: int = RETAINE
         .subquery()
     )
     is_expired = (deleted.c.deleted_us < now_us - RETENTION_US) | (deleted.c.place > retained_max)
-    expired_ids = [
-        row["id"] for row in await rows.fetch_all(db, sa.select(deleted.c.id).where(is_expired))
-    ]
+    expired_ids = await rows.fetch_values(db, sa.select(deleted.c.id).where(is_expired))
     for start in range(0, len(expired_ids), BATCH_SIZE):
         await rows.delete(db, table, table.c.id.in_(expired_ids[start : start + BATCH_SIZE]))

@@ -55,10 +55,8 @@ async def fits_quota(db: Connection, project_id: str, extra_bytes: int) -> bool:
     """Return True if the project's quota allows `extra_bytes` more."""
     table = stack.stack
     not_deleted = (table.c.project_id == project_id, table.c.deleted_us == 0)
-    stack_rows = await rows.fetch_all(
-        db, sa.select(table.c.id, table.c.summary).where(*not_deleted)
-    )
-    used_bytes = sum(row["summary"].get("bytes", 0) * DEFINITIONS_PER_STACK for row in stack_rows)
+    summaries = await rows.fetch_values(db, sa.select(table.c.summary).where(*not_deleted))
+    used_bytes = sum(summary.get("bytes", 0) * DEFINITIONS_PER_STACK for summary in summaries)
     for sized_table in (snapshot.snapshot, change_set.change_set):
         in_project = sized_table.c.stack_id.in_(sa.select(table.c.id).where(*not_deleted))
         used_bytes += int(

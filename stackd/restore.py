@@ -12,19 +12,22 @@ use their image or backup.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
-from core.sql.rows import Row
+from stackd.tables.documents import ExportedResource, RestoreOrder, StoredDefinition
+from stackd.tables.resource import ResourceRow
+from stackd.tables.snapshot import SnapshotRow
 from stackd.template.environment import is_template
 
-SNAPSHOT_KEY = "snapshot"  # Key in resource data: the image or backup from the last snapshot.
+# Key in resource data: the image or backup from the last snapshot.
+SNAPSHOT_KEY: Final = "snapshot"
 # Key in resource data: the mark of the restore that created or overwrote it.
 MARK = "restored"
 # Keys in group data that determine membership, in addition to the template.
 MEMBERSHIP = ("size", "gone")
 
 
-def build_order(snapshot: Row, mark: str) -> Row:
+def build_order(snapshot: SnapshotRow, mark: str) -> RestoreOrder:
     """Build the plan (restore order) for restoring a stack from `snapshot`.
 
     `mark` is the unique ID of this restore attempt. Each restored resource records the mark, so
@@ -37,13 +40,13 @@ def build_order(snapshot: Row, mark: str) -> Row:
     }
 
 
-def _restore_entries(resources: Row) -> Row:
+def _restore_entries(resources: dict[str, ExportedResource]) -> dict[str, RestoreOrder]:
     """Return, by resource name, the image or backup from which to restore each resource.
 
     The entry of a nested stack holds the entries of its resources. The entry of a group also holds
     its size and its removed members.
     """
-    entries = {}
+    entries: dict[str, RestoreOrder] = {}
     for name, resource in resources.items():
         data = resource["resource_data"]
         if SNAPSHOT_KEY in data:
@@ -59,12 +62,12 @@ def _restore_entries(resources: Row) -> Row:
     return entries
 
 
-def order_of(definition: Row | None) -> Row:
+def order_of(definition: StoredDefinition | None) -> RestoreOrder:
     """Return the snapshot restore plan (restore order) in a stored stack definition, or {}."""
-    return (definition or {}).get("restoring") or {}
+    return (definition.get("restoring") if definition else None) or {}
 
 
-def without_mark(definition: Row) -> Row:
+def without_mark(definition: StoredDefinition) -> StoredDefinition:
     """Return the definition changed so that its snapshot restore overwrites no existing resource.
 
     This clears `mark`, the ID of the restore attempt. Resources that must be created anyway still
@@ -77,7 +80,7 @@ def without_mark(definition: Row) -> Row:
     )
 
 
-def entry_for(restoring: Row, name: str, type_name: str) -> Row:
+def entry_for(restoring: RestoreOrder, name: str, type_name: str) -> RestoreOrder:
     """Return one resource's part of the snapshot restore plan `restoring`.
 
     The result is empty if the plan has no resource of this name and type. For a nested stack, the
@@ -91,18 +94,18 @@ def entry_for(restoring: Row, name: str, type_name: str) -> Row:
     return {**restoring, "resources": {}, **entry} if is_same_type else {}
 
 
-def is_pending(entry: Row, row: Row) -> bool:
+def is_pending(entry: RestoreOrder, row: ResourceRow) -> bool:
     """Return True if the restore must still overwrite this existing resource."""
     has_failed = (row["action"], row["status"]) == ("UPDATE", "FAILED")
     return bool(entry.get("mark")) and (row["data"].get(MARK) != entry["mark"] or has_failed)
 
 
-def is_half_created(row: Row) -> bool:
+def is_half_created(row: ResourceRow) -> bool:
     """Return True if a restore started creating this resource but did not finish."""
     return MARK in row["data"] and row["action"] == "CREATE" and row["status"] != "COMPLETE"
 
 
-def restore_properties(entry: Row, properties: Mapping[str, Any]) -> Mapping[str, Any]:
+def restore_properties(entry: RestoreOrder, properties: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the properties that recreate a resource from its snapshot's image or backup.
 
     `properties` is returned unchanged if the snapshot has no image or backup of the resource. It is

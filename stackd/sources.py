@@ -7,6 +7,8 @@ resources built from them never get administrator rights.
 
 from __future__ import annotations
 
+from stackd.containers import Owner
+
 import asyncio
 from collections.abc import Iterator, Mapping
 from functools import cache
@@ -19,9 +21,9 @@ from core.errors import Refused, Unavailable
 from core.http.download import Fetcher
 from core.http.external_client import GuardedClient
 from core.http.ssrf import Network
-from core.sql.rows import Row
-from stackd.containers import path_of
+from stackd.containers import Caller, path_of
 from stackd.fault import TemplateFault
+from stackd.request_bodies import DefinitionBody
 from stackd.service import Service
 from stackd.template.definition import StackDefinition, build_definition, check_request
 from stackd.template.environment import is_template
@@ -33,10 +35,8 @@ FILES_MAX, BYTES_MAX, TIMEOUT_S = 200, 4 << 20, 30
 SCHEMES = ("http://", "https://")
 
 
-async def fetch_text(service: Service, owner: Row, url: str) -> str:
+async def fetch_text(service: Service, owner: Owner, url: str) -> str:
     """Return the text at `url`.
-
-    `owner` holds the project and user IDs.
 
     Raises:
         Refused: The text could not be fetched.
@@ -78,7 +78,7 @@ def _redacted_url(url: str) -> str:
 
 
 async def definition_from_request(
-    service: Service, owner: Row, body: Row, previous: StackDefinition | None = None
+    service: Service, owner: Caller, body: DefinitionBody, previous: StackDefinition | None = None
 ) -> tuple[StackDefinition, bool]:
     """Build a request's stack definition, fetching all files that it references.
 
@@ -128,7 +128,7 @@ async def definition_from_request(
     return definition, bool(fetched)
 
 
-async def _list_objects(service: Service, owner: Row, container: str) -> list[str]:
+async def _list_objects(service: Service, owner: Caller, container: str) -> list[str]:
     """Return the object names in a container, excluding folders.
 
     Raises:

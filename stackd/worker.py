@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from core.jobs.queue import JobRow
 from core.jobs.worker import Finish, JobHandler, Reschedule, Worker
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.engine.converge import reconcile_stack_tree
 from stackd.purge import purge_deleted
@@ -15,7 +15,7 @@ PAUSE_S_MAX = 5.0  # Longest pause between reconcile passes during a slow operat
 PASSES_MAX = 50  # Reconcile passes before yielding to other jobs.
 
 
-async def reconcile_job(service: Service, job_row: Row) -> Finish:
+async def reconcile_job(service: Service, job_row: JobRow) -> Finish:
     """Run reconcile passes on the job's root stack until its operation ends or has to wait.
 
     Return a callback for the end of the job, which enqueues another job if a new operation was

@@ -2,34 +2,36 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any, TypedDict
 
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
 from core.api.route import Route
-from core.api.schema import ObjectSchema, any_object, array, text
+from core.api.validation import length
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from stackd.api import hidden_parameters
 from stackd.api.lookup import require_own_project
 from stackd.db import software_configs
 from stackd.fault import StackFault
 from stackd.service import Service
+from stackd.tables.config import ConfigListing, ConfigRow
 
 TABLE = software_configs.TABLE
 CONFIGS_PATH = "/v1/{project_id}/software_configs"
-REQUEST_BODY = ObjectSchema(
-    {
-        "name": text(1, 255),
-        "group": text(0, 255),
-        "config": text(),
-        "inputs": array(any_object),
-        "outputs": array(any_object),
-        "options": any_object,
-    }
-)
+
+
+class ConfigBody(TypedDict, total=False):
+    """A request to create a software config."""
+
+    name: Annotated[str, length(1, 255)]
+    group: Annotated[str, length(0, 255)]
+    config: str
+    inputs: list[JsonObject]
+    outputs: list[JsonObject]
+    options: JsonObject
 
 
 class Configs:
@@ -50,14 +52,14 @@ class Configs:
                 "software_configs:create",
                 self.create,
                 200,
-                REQUEST_BODY,
+                ConfigBody,
                 body_bytes_max=software_configs.CONFIG_BYTES_MAX,
             ),
             Route("GET", item_path, "software_configs:show", self.show),
             Route("DELETE", item_path, "software_configs:delete", self.delete, 204),
         ]
 
-    async def _load_from_path(self, db: Connection, call: ApiRequest) -> Row:
+    async def _load_from_path(self, db: Connection, call: ApiRequest) -> ConfigRow:
         require_own_project(call)
         row = await rows.by_id(db, TABLE, call.variables["config_id"])
         if row is None or row["project_id"] != call.identity.project_id:
@@ -68,29 +70,24 @@ class Configs:
     async def index(self, call: ApiRequest) -> dict[str, Any]:
         """List the project's software configs."""
         require_own_project(call)
-        columns = [TABLE.c[name] for name in ("id", "name", "group", "created_us")]
+        columns = [TABLE.c[name] for name in ConfigListing.__annotations__]
         statement = sa.select(*columns).where(TABLE.c.project_id == call.identity.project_id)
         async with self._database.read() as db:
-            config_rows = await rows.fetch_all(
-                db, statement.order_by(TABLE.c.created_us, TABLE.c.id)
+            config_rows = await rows.fetch_as(
+                db, ConfigListing, statement.order_by(TABLE.c.created_us, TABLE.c.id)
             )
-        return {
-            "software_configs": [
-                software_configs.render_config(row, brief=True) for row in config_rows
-            ]
-        }
+        return {"software_configs": [software_configs.render_summary(row) for row in config_rows]}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a software config."""
         require_own_project(call)
+        body = call.body_as(ConfigBody)
         row = software_configs.new_row(
-            self._service, call.identity.project_id, call.body.get("name") or ""
+            self._service, call.identity.project_id, body.get("name", "")
         )
-        row |= {
-            name: call.body[name]
-            for name in ("group", "config", "inputs", "outputs", "options")
-            if name in call.body
-        }
+        row |= {"group": body.get("group", row["group"]), "config": body.get("config", "")}
+        row |= {"inputs": body.get("inputs", []), "outputs": body.get("outputs", [])}
+        row["options"] = body.get("options", {})
         async with self._database.write() as db:
             await software_configs.insert(db, row)
         return {"software_config": software_configs.render_config(row)}

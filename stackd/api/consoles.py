@@ -10,12 +10,12 @@ from typing import Any
 from urllib.parse import quote
 
 from core.api.call import ApiRequest
-from core.sql.rows import Row
 from stackd.resources.base import error_message_of
 from stackd.resources.nova_api import BASE
 from stackd.resources.registry import EXTERNAL_TYPE, RESOURCE_TYPES
 from stackd.resources.server import Server
 from stackd.service import Service
+from stackd.tables.resource import ResourceRow
 from stackd.template.definition import CONSOLE_URLS, ResolvedTemplate
 from stackd.template.functions import attributes_in
 
@@ -23,16 +23,16 @@ PROTOCOLS = {"novnc": "vnc", "serial": "serial"}
 
 
 async def with_console_urls(
-    service: Service, call: ApiRequest, resolved: ResolvedTemplate, resource_rows: list[Row]
-) -> list[Row]:
+    service: Service, call: ApiRequest, resolved: ResolvedTemplate, resource_rows: list[ResourceRow]
+) -> list[ResourceRow]:
     """Return the resources, adding console URLs to servers whose outputs use them."""
     values = [output.value for output in resolved.template.outputs.values()]
     requested = {name for name, attribute in attributes_in(values) if attribute == CONSOLE_URLS}
-    results = []
+    results: list[ResourceRow] = []
     for row in resource_rows:
         resource_type, console_attributes = (
             RESOURCE_TYPES.get(
-                row["properties"].get("kind")
+                row["properties"].get("kind", "")
                 if row["resolved_type"] == EXTERNAL_TYPE
                 else row["resolved_type"]
             ),
@@ -46,12 +46,12 @@ async def with_console_urls(
     return results
 
 
-async def _url(service: Service, call: ApiRequest, row: Row, name: str) -> str:
+async def _url(service: Service, call: ApiRequest, row: ResourceRow, name: str) -> str:
     """Return a console URL, or an error message in Heat's format."""
     # Only the endpoint that received the request has checked the access rules.
     if call.identity.access_limited:
         return "Cannot get console url: credentials with access rules must use the Compute API"
-    path = f"{BASE}/servers/{quote(row['physical_id'], safe='')}/remote-consoles"
+    path = f"{BASE}/servers/{quote(str(row['physical_id']), safe='')}/remote-consoles"
     body = {"remote_console": {"protocol": PROTOCOLS[name], "type": name}}
     status, response = await service.apps.request(call, "POST", path, body, version="compute 2.6")
     if status >= 300:

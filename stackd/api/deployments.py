@@ -6,47 +6,42 @@ reports their results.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any, Final, TypedDict
 
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
 from core.api.route import Route
-from core.api.schema import ObjectSchema, any_object, nullable, text
+from core.api.validation import length
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from stackd.api import hidden_parameters
 from stackd.api.lookup import require_own_project
 from stackd.db import software_configs, software_deployments
 from stackd.db.software_configs import time_text
 from stackd.fault import StackFault
 from stackd.service import Service
+from stackd.tables.deployment import DeploymentRow
 
 TABLE = software_deployments.TABLE
 DEPLOYMENTS_PATH = "/v1/{project_id}/software_deployments"
 DEPLOYMENTS_MAX = 1000  # Per project.
 PER_SERVER_MAX = 100  # Per server, because its agent reads them all in one request.
 STATUSES = frozenset({"IN_PROGRESS", "COMPLETE", "FAILED"})
-REQUEST_BODY = ObjectSchema(
-    {
-        "config_id": text(1, 64),
-        "server_id": text(1, 255),
-        "action": nullable(text(0, 64)),
-        "status": nullable(text(0, 64)),
-        "status_reason": nullable(text(0, 65_536)),
-        "input_values": nullable(any_object),
-        "output_values": nullable(any_object),
-    }
-)
-UPDATABLE_FIELDS = (
-    "config_id",
-    "action",
-    "status",
-    "status_reason",
-    "input_values",
-    "output_values",
-)
+
+
+class DeploymentBody(TypedDict, total=False):
+    """A request to create or update a deployment. A null value leaves its field unchanged."""
+
+    config_id: Annotated[str, length(1, 64)]
+    server_id: Annotated[str, length(1, 255)]
+    action: Annotated[str, length(0, 64)] | None
+    status: Annotated[str, length(0, 64)] | None
+    status_reason: Annotated[str, length(0, 65_536)] | None
+    input_values: JsonObject | None
+    output_values: JsonObject | None
 
 
 class Deployments:
@@ -67,7 +62,7 @@ class Deployments:
                 "software_deployments:create",
                 self.create,
                 200,
-                REQUEST_BODY,
+                DeploymentBody,
             ),
             Route(
                 "GET",
@@ -76,11 +71,13 @@ class Deployments:
                 self.metadata,
             ),
             Route("GET", item_path, "software_deployments:show", self.show),
-            Route("PUT", item_path, "software_deployments:update", self.update, 200, REQUEST_BODY),
+            Route(
+                "PUT", item_path, "software_deployments:update", self.update, 200, DeploymentBody
+            ),
             Route("DELETE", item_path, "software_deployments:delete", self.delete, 204),
         ]
 
-    async def _load_from_path(self, db: Connection, call: ApiRequest) -> Row:
+    async def _load_from_path(self, db: Connection, call: ApiRequest) -> DeploymentRow:
         require_own_project(call)
         name = call.variables["deployment_id"]
         row = await rows.by_id(db, TABLE, name)
@@ -88,17 +85,20 @@ class Deployments:
             raise StackFault(404, "NotFound", f"Deployment with id {name[:80]} not found")
         return row
 
-    async def _validated_fields(self, db: Connection, call: ApiRequest) -> Row:
+    async def _validated_fields(self, db: Connection, call: ApiRequest) -> Partial[DeploymentRow]:
         """Return the validated fields of the request body.
 
         Raises:
             StackFault: 400 for an invalid status, or 404 if the software config does not exist.
         """
-        fields = {
-            name: value
-            for name, value in call.body.items()
-            if name in UPDATABLE_FIELDS and value is not None
-        }
+        body = call.body_as(DeploymentBody)
+        fields: Partial[DeploymentRow] = {}
+        for text_field in ("config_id", "action", "status", "status_reason"):
+            if text_field in body and (text := body[text_field]) is not None:
+                fields[text_field] = text
+        for object_field in ("input_values", "output_values"):
+            if object_field in body and (values := body[object_field]) is not None:
+                fields[object_field] = values
         if fields.get("status") and fields["status"] not in STATUSES:
             raise StackFault(400, "ValueError", f"Invalid status {fields['status'][:40]}")
         if "config_id" in fields:
@@ -110,7 +110,7 @@ class Deployments:
 
     async def _server_deployments(
         self, db: Connection, call: ApiRequest, server_id: str | None
-    ) -> list[Row]:
+    ) -> list[DeploymentRow]:
         conditions = [TABLE.c.project_id == call.identity.project_id]
         if server_id is not None:
             conditions.append(TABLE.c.server_id == server_id)
@@ -139,17 +139,18 @@ class Deployments:
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a deployment of a software config on a server."""
         require_own_project(call)
+        body, project_id = call.body_as(DeploymentBody), call.identity.project_id
         for name in ("config_id", "server_id"):
-            if name not in call.body:
+            if name not in body:
                 raise StackFault(400, "ValueError", f"{name} is missing")
         async with self._database.write() as db:
             fields = await self._validated_fields(db, call)
-            fields["server_id"] = call.body["server_id"]
-            row = software_deployments.new_row(self._service, call.identity.project_id, **fields)
-            filters = {"project_id": row["project_id"]}
-            await software_configs.check_row_limit(db, TABLE, DEPLOYMENTS_MAX, **filters)
-            filters["server_id"] = row["server_id"]
-            await software_configs.check_row_limit(db, TABLE, PER_SERVER_MAX, **filters)
+            fields |= {"project_id": project_id, "server_id": body["server_id"]}
+            row = software_deployments.new_row(self._service, **fields)
+            in_project = TABLE.c.project_id == project_id
+            on_server = in_project & (TABLE.c.server_id == row["server_id"])
+            await software_configs.check_row_limit(db, TABLE, DEPLOYMENTS_MAX, in_project)
+            await software_configs.check_row_limit(db, TABLE, PER_SERVER_MAX, on_server)
             await rows.insert(db, TABLE, row)
         return {"software_deployment": _render(row)}
 
@@ -163,9 +164,8 @@ class Deployments:
         """Change a deployment's config or record its result."""
         async with self._database.write() as db:
             row = await self._load_from_path(db, call)
-            changes = await self._validated_fields(db, call) | {
-                "updated_us": self._service.now_us()
-            }
+            changes = await self._validated_fields(db, call)
+            changes["updated_us"] = self._service.now_us()
             await rows.update(db, TABLE, row["id"], changes)
         return {"software_deployment": _render({**row, **changes})}
 
@@ -176,10 +176,12 @@ class Deployments:
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
 
-def _render(row: Row) -> Row:
-    names = ("id", "config_id", "server_id", "action", "status", "status_reason")
+def _render(row: DeploymentRow) -> JsonObject:
+    names: Final = ("id", "config_id", "server_id", "action", "status", "status_reason")
     return {
-        **{name: row[name] for name in (*names, "input_values", "output_values")},
+        **{name: row[name] for name in names},
+        "input_values": row["input_values"],
+        "output_values": row["output_values"],
         "creation_time": time_text(row["created_us"]),
         "updated_time": time_text(row["updated_us"]),
     }

@@ -13,11 +13,13 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from core.api.call import ApiRequest
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
 from stackd.admin_rights import hides_values_from
 from stackd.db import stacks
 from stackd.fault import TemplateFault
+from stackd.tables.documents import ExportedResource, StackExport, StoredDefinition
+from stackd.tables.stack import StackRow
 from stackd.template import masking
 from stackd.template.definition import secrets_of
 from stackd.template.environment import is_template
@@ -36,7 +38,7 @@ def is_read_only(call: ApiRequest) -> bool:
     return not call.is_allowed("stacks:export", {"project_id": call.identity.project_id})
 
 
-async def must_withhold(db: Connection, call: ApiRequest, row: Row) -> bool:
+async def must_withhold(db: Connection, call: ApiRequest, row: StackRow) -> bool:
     """Return True if hidden parameters must be withheld from the caller.
 
     Current and past hidden parameters count, including those of parent and nested stacks.
@@ -53,19 +55,19 @@ def mask_values(values: Mapping[str, Any]) -> dict[str, Any]:
     return dict.fromkeys(values, HIDDEN)
 
 
-async def masked_template_of(db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
+async def masked_template_of(db: Connection, call: ApiRequest, row: StackRow) -> dict[str, Any]:
     """Return a stack's template, masking the hidden values that the caller may not see.
 
     Read-only callers do not see the defaults of hidden parameters. If `may_derive_from_hidden` is
     true, the whole template is masked, because it may contain the parent stack's hidden values.
     """
-    raw_template: dict[str, Any] = row["definition"]["template"]
+    raw_template = row["definition"]["template"]
     if await may_derive_from_hidden(db, call, row):
         return mask_values(raw_template)
     return without_defaults(raw_template) if is_read_only(call) else raw_template
 
 
-async def may_derive_from_hidden(db: Connection, call: ApiRequest, row: Row) -> bool:
+async def may_derive_from_hidden(db: Connection, call: ApiRequest, row: StackRow) -> bool:
     """Return True if a stack's whole template and all its parameters must be withheld.
 
     This applies to a current or former nested stack if `must_withhold` is true. The parent stack
@@ -106,7 +108,7 @@ def _templates(files: Mapping[str, str]) -> Iterator[tuple[str, dict[str, Any]]]
             yield name, load_document(files[name])
 
 
-def nested_hidden_defaults(definition: Row) -> dict[str, Any]:
+def nested_hidden_defaults(definition: StoredDefinition) -> dict[str, Any]:
     """Return the `parameter_defaults` that nested templates declare as hidden.
 
     This can be slow for large inputs.
@@ -121,7 +123,7 @@ def nested_hidden_defaults(definition: Row) -> dict[str, Any]:
     }
 
 
-def definition_for_member(definition: Row) -> Row:
+def definition_for_member(definition: StoredDefinition) -> StoredDefinition:
     """Return an administrator's stack definition without hidden values.
 
     This includes values hidden by nested templates. It can be slow for large inputs.
@@ -129,7 +131,7 @@ def definition_for_member(definition: Row) -> Row:
     return without_hidden(definition, nested_hidden_defaults(definition))
 
 
-def export_for_member(exported: Row) -> Row:
+def export_for_member(exported: StackExport) -> StackExport:
     """Mask an export or snapshot of an administrator's stack for a member.
 
     This can be slow for large inputs.
@@ -144,27 +146,23 @@ def export_for_member(exported: Row) -> Row:
     return {**without_hidden(exported, nested_hidden), "resources": resources}
 
 
-def _mask_resources(resources: Row, secrets: masking.SecretMatcher) -> Row:
-    return {
-        name: {
-            **resource,
-            "metadata": mask_values(resource["metadata"]),
-            "resource_data": {
-                # `MultipartMime` stores its assembled user data under "text".
-                key: HIDDEN if key == "text" else masking.masked(part, secrets)
-                for key, part in resource["resource_data"].items()
-            },
-            **(
-                {"resources": _mask_resources(resource["resources"], secrets)}
-                if "resources" in resource
-                else {}
-            ),
+def _mask_resources(
+    resources: dict[str, ExportedResource], secrets: masking.SecretMatcher
+) -> dict[str, ExportedResource]:
+    masked = {name: resource.copy() for name, resource in resources.items()}
+    for resource in masked.values():
+        resource["metadata"] = mask_values(resource["metadata"])
+        resource["resource_data"] = {
+            # `MultipartMime` stores its assembled user data under "text".
+            key: HIDDEN if key == "text" else masking.masked(part, secrets)
+            for key, part in resource["resource_data"].items()
         }
-        for name, resource in resources.items()
-    }
+        if "resources" in resource:
+            resource["resources"] = _mask_resources(resource["resources"], secrets)
+    return masked
 
 
-def masked_config(call: ApiRequest, document: Row) -> Row:
+def masked_config(call: ApiRequest, document: JsonObject) -> JsonObject:
     """Return a software config, masked if the caller has read-only access.
 
     Every config is masked, because the service cannot determine which ones contain hidden values. A
@@ -183,7 +181,7 @@ def masked_config(call: ApiRequest, document: Row) -> Row:
     return {**document, "config": HIDDEN, "inputs": inputs, "options": options}
 
 
-def masked_deployment(call: ApiRequest, document: Row) -> Row:
+def masked_deployment(call: ApiRequest, document: JsonObject) -> JsonObject:
     """Return a deployment, masked if the caller has read-only access.
 
     Outputs and failure reasons are masked too, because the agent may echo its inputs.

@@ -8,8 +8,9 @@ from core.api.call import ApiRequest
 from core.api.fault import forbidden
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from stackd.containers import Caller
 from stackd.db import stacks
+from stackd.tables.stack import StackRow
 
 
 def require_own_project(call: ApiRequest) -> None:
@@ -19,7 +20,7 @@ def require_own_project(call: ApiRequest) -> None:
     call.allow(of={"project_id": call.identity.project_id})
 
 
-async def find_stack(db: Connection, call: ApiRequest) -> Row:
+async def find_stack(db: Connection, call: ApiRequest) -> StackRow:
     """Return the stack named in the path.
 
     Administrators can also find other projects' stacks.
@@ -60,7 +61,7 @@ async def find_stack(db: Connection, call: ApiRequest) -> Row:
     return row
 
 
-def stack_owner(call: ApiRequest) -> Row:
+def stack_owner(call: ApiRequest) -> Caller:
     """Return the caller's identity in the format that is stored for a stack's owner.
 
     `is_narrow` is True if the caller uses a trust or a credential with access rules. Such a caller

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, TypedDict
 
 import sqlalchemy as sa
 
@@ -12,11 +12,11 @@ from core.api.body import decode_json
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.route import PUBLIC, Route
-from core.api.schema import any_object
 from core.fair_lock import REQUESTER
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from stackd.admin_rights import admins_of, contributing_admins
 from stackd.api import hidden_parameters, view
 from stackd.api.lookup import find_stack
@@ -30,6 +30,8 @@ from stackd.resources.base import ResourceContext
 from stackd.resources.registry import resource_type_of
 from stackd.resources.server_properties import SOFTWARE_CONFIG
 from stackd.service import Service
+from stackd.tables.resource import ResourceRow
+from stackd.tables.stack import StackRef, StackRow
 
 STACK_ACTIONS = {"suspend": stacks.SUSPEND, "resume": stacks.RESUME, "check": stacks.CHECK}
 ACTIONS = (*STACK_ACTIONS, "cancel_update", "cancel_without_rollback")
@@ -42,6 +44,13 @@ EVENT_FILTERS = {
     **{name: name for name in ("resource_name", "resource_type")},
     **{f"resource_{name}": name for name in ("action", "status")},
 }
+
+
+class MarkBody(TypedDict, total=False):
+    """A request to mark a resource. The handler checks the types, for Heat's error message."""
+
+    mark_unhealthy: Any
+    resource_status_reason: Any
 
 
 class Resources:
@@ -61,7 +70,7 @@ class Resources:
             Route("GET", item_path, "resource:show", self.show),
             Route("GET", f"{item_path}/metadata", "resource:metadata", self.metadata),
             Route(
-                "PATCH", item_path, "resource:mark_unhealthy", self.mark_unhealthy, 200, any_object
+                "PATCH", item_path, "resource:mark_unhealthy", self.mark_unhealthy, 200, MarkBody
             ),
             Route("POST", f"{item_path}/signal", "resource:signal", self.signal, 200),
             *(
@@ -73,7 +82,7 @@ class Resources:
             Route("GET", f"{item_path}/events", "events:index", self.events),
             Route("GET", f"{item_path}/events/{{event_id}}", "events:show", self.event),
             Route(
-                "POST", f"{STACK_PATH}/actions", "actions:action", self.run_action, 200, any_object
+                "POST", f"{STACK_PATH}/actions", "actions:action", self.run_action, 200, JsonObject
             ),
         ]
 
@@ -105,11 +114,13 @@ class Resources:
                 | {"required_by": sorted(dependents[stack["id"], resource["name"]])}
                 | parents.get(stack["id"], {})
                 for stack, resource in stack_resources
-                if all(resource[column] in values for column, values in filters.items())
+                if all(resource.get(column) in values for column, values in filters.items())
             ]
         }
 
-    async def _with_nested(self, db: Connection, row: Row, depth: int) -> list[tuple[Row, Row]]:
+    async def _with_nested(
+        self, db: Connection, row: StackRow, depth: int
+    ) -> list[tuple[StackRow, ResourceRow]]:
         stack_resources = [
             (row, resource) for resource in _visible(await stacks.list_resources(db, row["id"]))
         ]
@@ -122,7 +133,9 @@ class Resources:
                     stack_resources += await self._with_nested(db, nested_stack, depth - 1)
         return stack_resources
 
-    async def _load_from_path(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
+    async def _load_from_path(
+        self, db: Connection, call: ApiRequest
+    ) -> tuple[StackRow, ResourceRow]:
         """Return the stack and resource named in the path. Raises Fault 404."""
         stack, name = await find_stack(db, call), call.variables["resource_name"]
         for row in await stacks.resources_by_name(db, stack["id"], name):
@@ -172,7 +185,8 @@ class Resources:
 
     async def mark_unhealthy(self, call: ApiRequest) -> None:
         """Mark a resource as unhealthy, so that the next update replaces it, or unmark it."""
-        if not isinstance(call.body.get("mark_unhealthy"), bool):
+        body = call.body_as(MarkBody)
+        if not isinstance(is_unhealthy := body.get("mark_unhealthy"), bool):
             raise bad_request("Missing mandatory (mark_unhealthy) key from mark unhealthy request")
         async with self._database.write() as db:
             stack, row = await self._load_from_path(db, call)
@@ -189,12 +203,15 @@ class Resources:
                     "causes its replacement"
                 )
                 raise StackFault(403, "Forbidden", text)
-            is_unhealthy = call.body["mark_unhealthy"]
             if not is_unhealthy and (row["action"], row["status"]) != (stacks.CHECK, stacks.FAILED):
                 return  # The resource is not marked as unhealthy.
             status = stacks.FAILED if is_unhealthy else stacks.COMPLETE
-            reason = str(call.body.get("resource_status_reason") or "marked by the user")[:255]
-            columns: Row = {"action": stacks.CHECK, "status": status, "reason": reason}
+            reason = str(body.get("resource_status_reason") or "marked by the user")[:255]
+            columns: Partial[ResourceRow] = {
+                "action": stacks.CHECK,
+                "status": status,
+                "reason": reason,
+            }
             columns["data"] = {**row["data"], "marked": is_unhealthy}
             await rows.update(db, stacks.RESOURCES, row["id"], columns)
             await stacks.record_event(db, self._service, stack, {**row, **columns})
@@ -216,7 +233,9 @@ class Resources:
             _, row = await self._load_from_path(db, call)
         await self._deliver_signal(row, payload)
 
-    async def _clear_hook(self, db: Connection, stack: Row, row: Row, hook: str) -> None:
+    async def _clear_hook(
+        self, db: Connection, stack: StackRow, row: ResourceRow, hook: str
+    ) -> None:
         """Clear a hook so that the paused action continues. Raises Fault 400 if it is not set."""
         pending_hook = row["data"].get("hook")
         if not pending_hook or pending_hook[0] != hook:
@@ -226,11 +245,11 @@ class Resources:
         await rows.update(
             db, stacks.RESOURCES, row["id"], {"data": {**data, "cleared": pending_hook}}
         )
-        event_row = {**row, "reason": f"Hook {hook} is cleared"}
+        event_row: ResourceRow = {**row, "reason": f"Hook {hook} is cleared"}
         await stacks.record_event(db, self._service, stack, event_row)
         await stacks.wake_worker(db, self._service, stack["root_id"])
 
-    async def _load_by_secret(self, call: ApiRequest) -> Row:
+    async def _load_by_secret(self, call: ApiRequest) -> ResourceRow:
         """Return the resource whose ID and secret are in the signal URL. Raises Fault 404."""
         # The caller is unauthenticated, so this must not block writers.
         async with self._database.read() as db:
@@ -264,7 +283,7 @@ class Resources:
         payload = _signal_data(call)
         await self._deliver_signal(await self._load_by_secret(call), payload)
 
-    async def _deliver_signal(self, resource: Row, payload: Row) -> None:
+    async def _deliver_signal(self, resource: ResourceRow, payload: JsonObject) -> None:
         """Deliver a signal, masking hidden values in its event text.
 
         Masking can take seconds, so it happens before the write transaction.
@@ -287,7 +306,7 @@ class Resources:
             )
 
     async def _apply_signal(
-        self, db: Connection, row: Row, payload: Row, masked_reason: str
+        self, db: Connection, row: ResourceRow, payload: JsonObject, masked_reason: str
     ) -> None:
         """Apply a signal to a resource, record an event and wake the stack's worker.
 
@@ -301,7 +320,7 @@ class Resources:
         await resource_type.apply_signal(
             db, ResourceContext(self._service, stack, {**row, "data": data}, row["properties"])
         )
-        event_row = {
+        event_row: ResourceRow = {
             **row,
             "action": "SIGNAL",
             "status": stacks.COMPLETE,
@@ -332,11 +351,9 @@ class Resources:
             tree = stacks.tree(root["id"], depth)
             in_tree = event_columns.stack_id.in_(tree)
             if marker := call.query.get("marker"):
-                last = await rows.fetch_one(
-                    db, sa.select(*order).where(in_tree, event_columns.id == marker)
-                )
-                if last is not None:
-                    sort_key, marker_key = sa.tuple_(*order), tuple(last.values())
+                marked = sa.select(*order).where(in_tree, event_columns.id == marker)
+                if (last := (await db.execute(marked)).first()) is not None:
+                    sort_key, marker_key = sa.tuple_(*order), tuple(last)
                     conditions.append(
                         sort_key < marker_key if descending else sort_key > marker_key
                     )
@@ -348,7 +365,7 @@ class Resources:
             )
             event_rows = await rows.fetch_all(db, ordered)
             names = sa.select(*stacks.TABLE.c["id", "name", "project_id"])
-            stack_rows = await rows.fetch_all(db, names.where(stacks.TABLE.c.id.in_(tree)))
+            stack_rows = await rows.fetch_as(db, StackRef, names.where(stacks.TABLE.c.id.in_(tree)))
         by_id = {stack["id"]: stack for stack in stack_rows}
         # Heat's client builds the path of a nested stack from the name in this field.
         for row in event_rows:
@@ -383,9 +400,10 @@ class Resources:
 
     async def run_action(self, call: ApiRequest) -> ApiResponse:
         """Run a stack action: check, suspend, resume, or cancel with or without rollback."""
-        if len(call.body) != 1:
+        body = call.body_as(JsonObject)
+        if len(body) != 1:
             raise bad_request("Action specified must be exactly one of " + ", ".join(ACTIONS))
-        action = next(iter(call.body))
+        action = next(iter(body))
         if action not in ACTIONS:
             raise bad_request(f"Invalid action {action[:40]} specified")
         async with self._database.write() as db:
@@ -405,7 +423,9 @@ class Resources:
                 await stacks.enqueue(db, self._service, row)
         return ApiResponse(None)
 
-    async def _cancel_action(self, db: Connection, row: Row, columns: Row) -> None:
+    async def _cancel_action(
+        self, db: Connection, row: StackRow, columns: Partial[StackRow]
+    ) -> None:
         """Stop the work of a cancelled action. `columns` holds the stack's new values."""
         if row["action"] == stacks.SNAPSHOT:
             await snapshots.end(db, self._service, row, stacks.FAILED, columns["reason"])
@@ -424,7 +444,7 @@ class Resources:
         stack deletion retries these deletions. Deletions already started in other services
         continue.
         """
-        interrupted = {"status": stacks.FAILED, "reason": stacks.INTERRUPTED}
+        interrupted: Partial[ResourceRow] = {"status": stacks.FAILED, "reason": stacks.INTERRUPTED}
         resource_columns, table = stacks.RESOURCES.c, stacks.TABLE.c
         being_deleted = (
             resource_columns.action == stacks.DELETE,
@@ -445,11 +465,16 @@ class Resources:
                 await rows.update(db, stacks.RESOURCES, resource["id"], interrupted)
             if nested is not None and nested["status"] == stacks.IN_PROGRESS:
                 await stacks.update_stack(
-                    db, self._service, nested, **interrupted, revision=nested["revision"] + 1
+                    db,
+                    self._service,
+                    nested,
+                    status=stacks.FAILED,
+                    reason=stacks.INTERRUPTED,
+                    revision=nested["revision"] + 1,
                 )
                 await stacks.interrupt(db, self._service, nested["id"])
 
-    def _action_columns(self, row: Row, action: str) -> Row:
+    def _action_columns(self, row: StackRow, action: str) -> Partial[StackRow]:
         """Return the column changes that start a suspend, resume or check.
 
         The result is empty if the suspend or resume is already complete.
@@ -464,20 +489,20 @@ class Resources:
         return {"action": action, "status": stacks.IN_PROGRESS, "reason": reason}
 
 
-def _is_paused_retired(resource: Row) -> bool:
+def _is_paused_retired(resource: ResourceRow) -> bool:
     """Return True if a replaced or removed resource waits at a pre-delete or post-delete hook."""
     hook = resource["data"].get("hook") or [""]
     return bool(resource["replaced"] and hook[0].endswith("-delete"))
 
 
-async def _paused_retired(db: Connection, stack_id: str, name: str) -> list[Row]:
+async def _paused_retired(db: Connection, stack_id: str, name: str) -> list[ResourceRow]:
     columns = stacks.RESOURCES.c
     conditions = columns.stack_id == stack_id, columns.name == name, columns.replaced
     retired = await rows.fetch_all(db, stacks.RESOURCES.select().where(*conditions))
     return list(filter(_is_paused_retired, retired))
 
 
-def _visible(resources: list[Row]) -> list[Row]:
+def _visible(resources: list[ResourceRow]) -> list[ResourceRow]:
     """Return the resources that the API shows for a stack.
 
     These are the current resources, plus removed resources whose deletion is paused at a hook.
@@ -488,7 +513,7 @@ def _visible(resources: list[Row]) -> list[Row]:
     return [*current.values(), *(row for name, row in paused.items() if name not in current)]
 
 
-def _signal_data(call: ApiRequest) -> Row:
+def _signal_data(call: ApiRequest) -> JsonObject:
     """Return the signal's data. Clients send `null` or no body for none. Raises Fault 400."""
     try:
         payload = decode_json(call.raw) if call.raw.strip() else None
@@ -499,7 +524,7 @@ def _signal_data(call: ApiRequest) -> Row:
     return payload or {}
 
 
-async def _parent_resources(db: Connection, stack: Row) -> dict[str, Row]:
+async def _parent_resources(db: Connection, stack: StackRow) -> dict[str, JsonObject]:
     """Return the `parent_resource` field for each nested stack of a tree, by stack ID."""
     columns, table = stacks.RESOURCES.c, stacks.TABLE.c
     statement = sa.select(table.id, columns.name).where(
@@ -507,12 +532,11 @@ async def _parent_resources(db: Connection, stack: Row) -> dict[str, Row]:
         columns.stack_id == table.owner_id,
         columns.physical_id == table.id,
     )
-    return {
-        row["id"]: {"parent_resource": row["name"]} for row in await rows.fetch_all(db, statement)
-    }
+    parents = await rows.fetch_tuples(db, statement)
+    return {stack_id: {"parent_resource": name} for stack_id, name in parents}
 
 
-def _without_values(row: Row) -> Row:
+def _without_values(row: ResourceRow) -> ResourceRow:
     return {**row, "attributes": hidden_parameters.mask_values(row["attributes"])}
 
 
@@ -548,7 +572,7 @@ def _filters(call: ApiRequest, columns: Mapping[str, str]) -> dict[str, list[str
     return values_by_column
 
 
-def _cancel_columns(row: Row, *, roll_back: bool) -> Row:
+def _cancel_columns(row: StackRow, *, roll_back: bool) -> Partial[StackRow]:
     """Return the column changes for a cancelled stack action.
 
     Raises:
@@ -562,6 +586,7 @@ def _cancel_columns(row: Row, *, roll_back: bool) -> Row:
             f"Cannot roll back stack {row['name']}: the update has succeeded and is deleting "
             "the old resources. Wait for it to finish, or cancel it without rollback."
         )
-    if roll_back and row["action"] in {stacks.UPDATE, stacks.RESTORE}:
-        return {"action": stacks.ROLLBACK, "reason": text, "definition": row["previous_definition"]}
+    previous = row["previous_definition"]
+    if roll_back and row["action"] in {stacks.UPDATE, stacks.RESTORE} and previous is not None:
+        return {"action": stacks.ROLLBACK, "reason": text, "definition": previous}
     return {"status": stacks.FAILED, "reason": text}

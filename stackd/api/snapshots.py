@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, TypedDict, Unpack
 
 from core.api.call import ApiRequest, ApiResponse
+from core.api.fields import ShortText
 from core.api.route import Route
-from core.api.schema import ObjectSchema, nullable, text
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
-from stackd import abandon_adopt, restore
+from core.sql.table import Partial
+from stackd import restore
 from stackd.admin_rights import contributing_admins, hides_values_from
 from stackd.api import hidden_parameters
 from stackd.api.lookup import find_stack
@@ -25,11 +26,19 @@ from stackd.engine import rollback
 from stackd.fault import StackFault, TemplateFault, invalid
 from stackd.resources.server_properties import creates_volumes
 from stackd.service import Service
+from stackd.tables.documents import StackExport, StoredDefinition
+from stackd.tables.snapshot import SnapshotListing, SnapshotRow
+from stackd.tables.stack import StackRow
 
-REQUEST_BODY = ObjectSchema({"name": nullable(text(0, 255))})
 # Types that snapshots do not support. EC2 and scaling group instances have no property to restore
 # from an image or backup. A CloudFormation stack's template URL may change before the restore.
 UNSUPPORTED_TYPES = ("AWS::EC2::", "AWS::AutoScaling::Instance", "AWS::CloudFormation::Stack")
+
+
+class SnapshotBody(TypedDict, total=False):
+    """A request to create a snapshot."""
+
+    name: ShortText | None
 
 
 class Snapshots:
@@ -44,7 +53,7 @@ class Snapshots:
         list_path, item_path = f"{STACK_PATH}/snapshots", f"{STACK_PATH}/snapshots/{{snapshot_id}}"
         return [
             Route("GET", list_path, "stacks:list_snapshots", self.index),
-            Route("POST", list_path, "stacks:snapshot", self.create, 200, REQUEST_BODY),
+            Route("POST", list_path, "stacks:snapshot", self.create, 200, SnapshotBody),
             Route("GET", item_path, "stacks:show_snapshot", self.show),
             Route("DELETE", item_path, "stacks:delete_snapshot", self.delete, 204),
             Route(
@@ -56,7 +65,9 @@ class Snapshots:
             ),
         ]
 
-    async def _load_from_path(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
+    async def _load_from_path(
+        self, db: Connection, call: ApiRequest
+    ) -> tuple[StackRow, SnapshotRow]:
         """Return the stack and snapshot named in the path. Raises Fault 404."""
         stack, name = await find_stack(db, call), call.variables["snapshot_id"]
         row = await rows.by_id(db, snapshots.TABLE, name)
@@ -69,7 +80,7 @@ class Snapshots:
         """List a stack's snapshots without their data."""
         async with self._database.read() as db:
             snapshot_rows = await snapshots.list_for_stack(db, (await find_stack(db, call))["id"])
-        return {"snapshots": [render_snapshot({**row, "data": None}) for row in snapshot_rows]}
+        return {"snapshots": [render_snapshot(row, {}) for row in snapshot_rows]}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one snapshot with its data."""
@@ -79,10 +90,8 @@ class Snapshots:
             member_data = await self._service.offload(
                 hidden_parameters.export_for_member, row["data"]
             )
-            row["data"] = await self._service.offload(
-                masked, {"definition": row["data"]}, member_data
-            )
-        return {"snapshot": render_snapshot(row)}
+            row["data"] = await self._service.offload(masked, row["data"], member_data)
+        return {"snapshot": render_snapshot(row, row["data"])}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Start a snapshot, which creates server images and volume backups."""
@@ -91,15 +100,16 @@ class Snapshots:
             stack = await find_stack(db, call)
             check_not_in_progress(stack)
             await _check_snapshot_supported(db, stack)
-            name = call.body.get("name") or f"snapshot-{stack['name']}"[:255]
+            name = call.body_as(SnapshotBody).get("name") or f"snapshot-{stack['name']}"[:255]
             row = await snapshots.begin(db, self._service, stack, name)
-            await self._start_action(db, stack, stacks.SNAPSHOT)
-        return render_snapshot(row)
+            await self._start_action(db, stack, action=stacks.SNAPSHOT)
+        return render_snapshot(row, row["data"])
 
-    async def _start_action(self, db: Connection, stack: Row, action: str, **columns: Any) -> None:
-        columns |= {"action": action, "status": stacks.IN_PROGRESS}
+    async def _start_action(
+        self, db: Connection, stack: StackRow, **columns: Unpack[Partial[StackRow]]
+    ) -> None:
+        columns |= {"status": stacks.IN_PROGRESS, "reason": f"Stack {columns['action']} started"}
         columns |= {"revision": stack["revision"] + 1, "started_us": self._service.now_us()}
-        columns["reason"] = f"Stack {action} started"
         stack = await stacks.update_stack(db, self._service, stack, **columns)
         await stacks.enqueue(db, self._service, stack)
 
@@ -129,14 +139,19 @@ class Snapshots:
         admins = contributing_admins(
             call.identity, stack["project_id"], row["data"].get("admins", ())
         )
-        definition = {name: row["data"][name] for name in abandon_adopt.DEFINITION_FIELDS}
-        definition |= {name: row["data"].get(name, ()) for name in ("hiders", "secrets")}
-        definition |= {"admins": admins, "region": self._service.region}
-        definition["restoring"] = restore.build_order(row, self._service.new_id())
+        definition: StoredDefinition = {
+            "template": row["data"]["template"],
+            "environment": row["data"]["environment"],
+            "files": row["data"]["files"],
+            "hiders": row["data"].get("hiders", ()),
+            "secrets": row["data"].get("secrets", ()),
+            "admins": admins,
+            "region": self._service.region,
+            "restoring": restore.build_order(row, self._service.new_id()),
+        }
+        restored: StackRow = {**stack, "definition": definition}
         try:
-            await self._service.offload(
-                validate_stack, self._service, {**stack, "definition": definition}
-            )
+            await self._service.offload(validate_stack, self._service, restored)
         except TemplateFault as error:
             raise invalid(error) from None
         async with self._database.write() as db:
@@ -148,15 +163,18 @@ class Snapshots:
                 )
                 raise StackFault(400, "NotSupported", message)
             await change_owner(self._service, db, call, stack)
-            columns = {
-                "definition": definition,
-                "previous_definition": restore.without_mark(stack["definition"]),
-            }
-            await self._start_action(db, stack, stacks.RESTORE, **columns)
+            previous = restore.without_mark(stack["definition"])
+            await self._start_action(
+                db,
+                stack,
+                action=stacks.RESTORE,
+                definition=definition,
+                previous_definition=previous,
+            )
         return ApiResponse(None)
 
 
-async def _check_snapshot_supported(db: Connection, stack: Row) -> None:
+async def _check_snapshot_supported(db: Connection, stack: StackRow) -> None:
     """Raise Fault 501 if the stack has anything that a snapshot cannot restore."""
     message = ""
     if is_cloudformation(stack["definition"]["template"]):
@@ -177,13 +195,12 @@ async def _check_snapshot_supported(db: Connection, stack: Row) -> None:
         raise StackFault(501, "NotSupported", message)
 
 
-def render_snapshot(row: Row) -> Row:
-    """Return the API representation of a snapshot."""
-    document = {name: row[name] for name in ("id", "name", "status", "data")}
-    document["creation_time"] = time_text(row["created_us"])
-    data = {
-        name: value
-        for name, value in (row["data"] or {}).items()
-        if name not in snapshots.PROVENANCE_FIELDS
+def render_snapshot(row: SnapshotListing, data: StackExport) -> JsonObject:
+    """Return the API representation of a snapshot. `data` is empty in a listing."""
+    shown = {name: value for name, value in data.items() if name not in snapshots.PROVENANCE_FIELDS}
+    return {
+        **{name: row[name] for name in ("id", "name", "status")},
+        "data": shown or None,
+        "creation_time": time_text(row["created_us"]),
+        "status_reason": row["reason"],
     }
-    return {**document, "status_reason": row["reason"], "data": data or None}

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from core.api.call import ApiRequest
 from core.errors import Refused
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from stackd.admin_rights import hides_values_from
 from stackd.api import hidden_parameters, view
 from stackd.db import stacks
@@ -14,6 +15,8 @@ from stackd.fault import (
     StackFault,
 )
 from stackd.service import Service
+from stackd.tables.documents import StackExport
+from stackd.tables.stack import StackRow
 from stackd.template.definition import (
     secrets_of,
 )
@@ -22,22 +25,21 @@ from stackd.template.hidden_values import without_secrets
 SUPERSEDABLE_ACTIONS = (stacks.CREATE, stacks.UPDATE)
 
 
-def visible_export(call: ApiRequest, row: Row, exported: Row) -> Row:
+def visible_export(call: ApiRequest, row: StackRow, exported: StackExport) -> JsonObject:
     """Return a stack export, masked if the stack hides values from the caller."""
-    is_visible = not hides_values_from(row["definition"], call.identity, row["project_id"])
-    return (
-        exported if is_visible else view.masked(row, hidden_parameters.export_for_member(exported))
-    )
+    if hides_values_from(row["definition"], call.identity, row["project_id"]):
+        exported = view.masked(row["definition"], hidden_parameters.export_for_member(exported))
+    return dict(exported)
 
 
-def masked_error(call: ApiRequest, row: Row, error: Refused) -> StackFault:
+def masked_error(call: ApiRequest, row: StackRow, error: Refused) -> StackFault:
     """Return a 400 error for a stack update, with hidden values masked for the caller."""
     is_hidden = hides_values_from(row["definition"], call.identity, row["project_id"])
     secrets = secrets_of(stacks.load_definition(row["definition"])) if is_hidden else ()
     return StackFault(400, error.code, without_secrets(error.message, secrets))
 
 
-def check_updatable(row: Row) -> bool:
+def check_updatable(row: StackRow) -> bool:
     """Check that a stack can be updated, and return True if that supersedes a running action.
 
     A new update supersedes a create or update in progress. The result is False for an idle stack.
@@ -68,7 +70,7 @@ def require_unrestricted(call: ApiRequest) -> None:
         raise StackFault(403, "Forbidden", message)
 
 
-async def change_owner(service: Service, db: Connection, call: ApiRequest, row: Row) -> None:
+async def change_owner(service: Service, db: Connection, call: ApiRequest, row: StackRow) -> None:
     """Make the caller the owner of the stack and all of its nested stacks.
 
     An administrator from another project takes over only if the current owner has no role left in
@@ -80,7 +82,9 @@ async def change_owner(service: Service, db: Connection, call: ApiRequest, row: 
         )
 
 
-async def new_owner_columns(service: Service, db: Connection, call: ApiRequest, row: Row) -> Row:
+async def new_owner_columns(
+    service: Service, db: Connection, call: ApiRequest, row: StackRow
+) -> Partial[StackRow]:
     """Return the owner columns to set, or an empty dict if the owner stays."""
     project_id = row["project_id"]
     is_same_project = call.identity.project_id == project_id
@@ -89,7 +93,7 @@ async def new_owner_columns(service: Service, db: Connection, call: ApiRequest, 
     return {"user_id": call.identity.user_id, "user_name": call.identity.user_name}
 
 
-def check_not_in_progress(row: Row) -> None:
+def check_not_in_progress(row: StackRow) -> None:
     """Raise Fault 409 if an action is in progress, or 404 if the stack is deleted."""
     if row["deleted_us"]:
         raise stacks.not_found(row["id"])

@@ -5,18 +5,19 @@ from __future__ import annotations
 import msgspec
 
 from core.api.call import ApiRequest
-from core.sql.rows import Row
 from stackd import sources
 from stackd.admin_rights import contributing_admins
 from stackd.api.lookup import stack_owner
 from stackd.api.stack_validation import stored_definition
 from stackd.db import exports
+from stackd.request_bodies import StackBody
 from stackd.service import Service
+from stackd.tables.documents import StoredDefinition
 from stackd.template.definition import ResolvedTemplate, StackDefinition
 
 
 async def requested_definition(
-    service: Service, call: ApiRequest, body: Row, previous: StackDefinition | None = None
+    service: Service, call: ApiRequest, body: StackBody, previous: StackDefinition | None = None
 ) -> StackDefinition:
     """Build the stack definition from a request, adding the exports that the stack can import.
 
@@ -46,13 +47,13 @@ async def requested_definition(
 
 async def definition_to_store(
     service: Service, call: ApiRequest, definition: StackDefinition, resolved: ResolvedTemplate
-) -> Row:
+) -> StoredDefinition:
     """Return the stack definition to store for a create or update request.
 
     The definition loses its administrator rights if it imports a value from a stack to which a
     non-administrator contributed.
     """
-    stored: Row = await service.offload(stored_definition, definition, resolved)
+    stored = await service.offload(stored_definition, definition, resolved)
     if stored["admins"] and stored["imports"]:
         project_id = call.variables["project_id"]
         contributors = await exports.contributors_of(service, project_id, list(stored["imports"]))

@@ -8,7 +8,6 @@ import sqlalchemy as sa
 
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
-from core.sql.rows import Row
 from stackd.db import stacks
 
 LIST_MAX = 1000
@@ -55,9 +54,9 @@ def list_order(call: ApiRequest) -> tuple[sa.ColumnElement[Any], ...]:
     return sort_column if call.query.get("sort_dir") == "asc" else sort_column.desc(), table.c.id
 
 
-def has_tags(call: ApiRequest, row: Row) -> bool:
-    """Return True if a stack matches the request's tag filters."""
-    stack_tags, query = set(row["tags"]), call.query
+def has_tags(call: ApiRequest, tags: list[str]) -> bool:
+    """Return True if a stack's tags match the request's tag filters."""
+    stack_tags, query = set(tags), call.query
 
     def filter_tags(name: str) -> set[str]:
         return set((query.get(name) or "").split(",")) - {""}

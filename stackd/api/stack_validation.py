@@ -7,9 +7,10 @@ from typing import Any
 import msgspec
 
 from core.api.fault import bad_request
-from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.service import Service
+from stackd.tables.documents import StoredDefinition
+from stackd.tables.stack import StackRow
 from stackd.template.definition import (
     ResolvedTemplate,
     StackDefinition,
@@ -17,16 +18,18 @@ from stackd.template.definition import (
 from stackd.validation.nested import validate_tree
 
 
-def stored_definition(definition: StackDefinition, resolved: ResolvedTemplate) -> Row:
+def stored_definition(definition: StackDefinition, resolved: ResolvedTemplate) -> StoredDefinition:
     """Return the definition to store, with only the imports that the template uses."""
     for name in resolved.template.outputs:
         resolved.output(name)
     imports = {name: definition.imports[name] for name in sorted(resolved.imported_names)}
-    stored: Row = msgspec.to_builtins(msgspec.structs.replace(definition, imports=imports))
+    stored: StoredDefinition = msgspec.to_builtins(
+        msgspec.structs.replace(definition, imports=imports)
+    )
     return stored
 
 
-def validate_stack(service: Service, row: Row) -> ResolvedTemplate:
+def validate_stack(service: Service, row: StackRow) -> ResolvedTemplate:
     """Resolve a stack's template and validate all resources. Raises TemplateFault."""
     resolved = stacks.resolve_template(row)
     validate_tree(service, row, resolved)

@@ -17,10 +17,10 @@ import sqlalchemy as sa
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.schema import ObjectSchema, boolean, integer, nullable, text
 from core.errors import Refused
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
+from core.sql.table import Partial
 from stackd import abandon_adopt, custom_constraints, quota, restore
 from stackd.admin_rights import contributing_admins, hides_values_from
 from stackd.api import hidden_parameters, view
@@ -52,8 +52,12 @@ from stackd.fault import (
     TemplateFault,
     invalid,
 )
+from stackd.request_bodies import StackBody
 from stackd.resources.base import ResourceContext
 from stackd.service import Service
+from stackd.tables.documents import StoredDefinition
+from stackd.tables.resource import ResourceRow, blank_resource
+from stackd.tables.stack import StackListing, StackRow
 from stackd.template.definition import (
     ResolvedTemplate,
     secrets_of,
@@ -65,14 +69,6 @@ from stackd.validation.outline import PLACEHOLDER_ID, ResourceBudget, outline
 from stackd.validation.preview_nested import check_update_supported, preview_tree
 
 NAME = re.compile(r"[a-zA-Z][a-zA-Z0-9_.-]{0,254}")
-TIMEOUT_MINUTES_MAX = 1440
-REQUEST_BODY = ObjectSchema(
-    {
-        "stack_name": text(1, 255),
-        "timeout_mins": nullable(integer(1, TIMEOUT_MINUTES_MAX)),
-        "disable_rollback": nullable(boolean),
-    }
-)
 SOURCE_FIELDS = {
     "template",
     "template_url",
@@ -87,7 +83,7 @@ NO_OUTPUTS = stacks.Outputs({}, {})
 class _Change(NamedTuple):
     """Result of an update request: the definition to store and the stack's exports."""
 
-    definition: Row
+    definition: StoredDefinition
     exported: dict[str, Any]
 
 
@@ -102,7 +98,7 @@ class Stacks:
         """Return the stack routes."""
 
         def route(method: str, path: str, rule: str, handler: Any, success: int = 200) -> Route:
-            body = REQUEST_BODY if method in {"POST", "PUT", "PATCH"} else None
+            body = StackBody if method in {"POST", "PUT", "PATCH"} else None
             return Route(
                 method,
                 path,
@@ -165,11 +161,12 @@ class Stacks:
             call.allow("stacks:global_index")
         async with self._database.read() as db:
             statement = sa.select(table.c.id, table.c.tags).where(*list_conditions(call))
-            candidates = await rows.fetch_all(db, statement.order_by(*list_order(call)))
-            stack_ids = [row["id"] for row in candidates if has_tags(call, row)]
+            candidates = await rows.fetch_tuples(db, statement.order_by(*list_order(call)))
+            stack_ids = [stack_id for stack_id, tags in candidates if has_tags(call, tags)]
             page = list_page(call, stack_ids)
             page_statement = view.SELECT_SUMMARY.where(table.c.id.in_(page))
-            rows_by_id = {row["id"]: row for row in await rows.fetch_all(db, page_statement)}
+            page_rows = await rows.fetch_as(db, StackListing, page_statement)
+        rows_by_id = {row["id"]: row for row in page_rows}
         response: dict[str, Any] = {
             "stacks": [view.render_summary(call, rows_by_id[stack_id]) for stack_id in page]
         }
@@ -179,26 +176,28 @@ class Stacks:
         """Validate and store a new stack, then start creating or adopting it."""
         try:
             body, adopted_resources = await self._service.offload(
-                abandon_adopt.merge_adopt_data, call.body
+                abandon_adopt.merge_adopt_data, call.body_as(StackBody)
             )
         except TemplateFault as error:
             raise invalid(error) from None
         row, _ = await self._new_stack(call, body)
-        if call.body.get("adopt_stack_data"):
+        if body.get("adopt_stack_data"):
             row |= {"action": stacks.ADOPT, "reason": "Stack ADOPT started"}
         async with self._database.write() as db:
             await stacks.insert(db, self._service, row)
             await abandon_adopt.adopt(db, self._service, row, adopted_resources)
         self._service.wake()
-        body = {"stack": {"id": row["id"], "links": view.links(call, row)}}
-        return ApiResponse(body, headers=(("Location", view.url(call, row)),))
+        response = {"stack": {"id": row["id"], "links": view.links(call, row)}}
+        return ApiResponse(response, headers=(("Location", view.url(call, row)),))
 
-    async def _new_stack(self, call: ApiRequest, body: Row) -> tuple[Row, ResolvedTemplate]:
+    async def _new_stack(
+        self, call: ApiRequest, body: StackBody
+    ) -> tuple[StackRow, ResolvedTemplate]:
         """Return a validated new stack row and its resolved template. Raises Fault 400."""
         require_own_project(call)
         require_unrestricted(call)
         identity = call.identity
-        name = str(body.get("stack_name") or "")
+        name = body.get("stack_name", "")
         if not NAME.fullmatch(name):
             message = (
                 f"Invalid stack name {name[:80]} must contain only alphanumeric or _-. "
@@ -207,9 +206,9 @@ class Stacks:
             raise StackFault(400, "StackValidationFailed", message)
         row = stacks.new_row(
             self._service,
-            name,
-            identity.project_id,
-            identity.user_id,
+            name=name,
+            project_id=identity.project_id,
+            user_id=identity.user_id,
             user_name=identity.user_name,
             timeout_min=body.get("timeout_mins"),
             disable_rollback=body.get("disable_rollback", True) is not False,
@@ -220,7 +219,7 @@ class Stacks:
             row["definition"] = msgspec.to_builtins(definition)
             resolved = await self._service.offload(validate_stack, self._service, row)
             await custom_constraints.check(
-                ResourceContext(self._service, row, {"data": {}}, {}), resolved
+                ResourceContext(self._service, row, blank_resource(), {}), resolved
             )
             row["definition"] = await definition_to_store(self._service, call, definition, resolved)
         except TemplateFault as error:
@@ -229,17 +228,17 @@ class Stacks:
 
     async def preview(self, call: ApiRequest) -> dict[str, Any]:
         """Return the stack and resources that a create request would produce."""
-        row, resolved = await self._new_stack(call, call.body)
+        row, resolved = await self._new_stack(call, call.body_as(StackBody))
         try:
             resource_previews = await self._service.offload(outline, self._service, row, resolved)
         except TemplateFault as error:
             raise invalid(error) from None
-        document = await self._service.offload(
-            view.render_stack, call, {**row, "id": PLACEHOLDER_ID}, resolved, NO_OUTPUTS
+        row["id"] = PLACEHOLDER_ID
+        document = await self._service.offload(view.render_stack, call, row, resolved, NO_OUTPUTS
         )
         secrets = await self._service.offload(secrets_of, stacks.load_definition(row["definition"]))
         resource_previews = await self._service.offload(
-            view.masked, {"definition": {"secrets": secrets}}, resource_previews
+            view.masked, StoredDefinition(secrets=secrets), resource_previews
         )
         return {"stack": {**document, "resources": resource_previews}}
 
@@ -258,11 +257,11 @@ class Stacks:
         return {"stack": document}
 
     async def _requested_change(
-        self, call: ApiRequest, row: Row, resource_rows: list[Row]
+        self, call: ApiRequest, row: StackRow, resource_rows: list[ResourceRow]
     ) -> _Change:
         """Validate an update request and return the resulting change. Raises Fault 400."""
         stacks.require_root_stack(row)
-        body = call.body
+        body = call.body_as(StackBody)
         stored = row["definition"]
         if SOURCE_FIELDS & body.keys() and hides_values_from(
             stored, call.identity, row["project_id"]
@@ -270,7 +269,7 @@ class Stacks:
             # A member's template could output the hidden values.
             stored = await self._service.offload(
                 view.masked,
-                row,
+                row["definition"],
                 await self._service.offload(hidden_parameters.definition_for_member, stored),
             )
         previous = stacks.load_definition(stored)
@@ -294,17 +293,18 @@ class Stacks:
             requested = msgspec.structs.replace(
                 requested, restoring=restore.order_of(base_definition)
             )
-            updated_row = {**row, "definition": msgspec.to_builtins(requested)}
+            updated_row: StackRow = {**row, "definition": msgspec.to_builtins(requested)}
             resolved = await self._service.offload(validate_stack, self._service, updated_row)
             if (before := await self._service.offload(view.resolve_or_none, row)) is not None:
                 check_immutable(resolved.template, before.parameters, resolved.parameters)
-            context = ResourceContext(
-                self._service,
-                {**updated_row, **stack_owner(call), "project_id": row["project_id"]},
-                {"data": {}},
-                {},
+            caller = stack_owner(call)
+            updated_row["user_id"] = caller["user_id"]
+            await custom_constraints.check(
+                ResourceContext(self._service, updated_row, blank_resource(), {}),
+                resolved,
+                before.parameters if before else None,
+                is_narrow=caller["is_narrow"],
             )
-            await custom_constraints.check(context, resolved, before.parameters if before else None)
             resolved.reset_budget(resolved.evaluate)
             # Called only to raise on unsupported changes.
             await self._service.offload(preview.changes, resolved, resource_rows)
@@ -321,7 +321,7 @@ class Stacks:
         With `show_nested`, resources of nested stacks are included.
         """
         # With `converge`, other services are queried, as in a real update.
-        if call.body.get("converge"):
+        if call.body_as(StackBody).get("converge"):
             require_unrestricted(call)
         async with self._database.read() as db:
             row = await find_stack(db, call)
@@ -332,7 +332,7 @@ class Stacks:
             raise stacks.not_found(row["id"])
         change = await self._requested_change(call, row, resource_rows)
         try:
-            updated_row = {
+            updated_row: StackRow = {
                 **row,
                 **owner_columns,
                 "action": stacks.UPDATE,
@@ -343,11 +343,11 @@ class Stacks:
             )
         except Refused as error:
             raise await self._service.offload(masked_error, call, row, error) from None
-        resource_changes = await self._service.offload(view.masked_changes, *top_level)
-        for nested, changes in nested_levels if call.query.flag("show_nested") else ():
-            location = {"stack_name": nested["name"], "parent_resource": nested["parent_resource"]}
+        resource_changes = await self._service.offload(view.masked_changes, top_level)
+        for level in nested_levels if call.query.flag("show_nested") else ():
+            location = {"stack_name": level.stack_name, "parent_resource": level.parent_resource}
             for change_type, entries in (
-                await self._service.offload(view.masked_changes, nested, changes)
+                await self._service.offload(view.masked_changes, level)
             ).items():
                 resource_changes[change_type] += [entry | location for entry in entries]
         for entry in itertools.chain(*resource_changes.values()) if is_withheld else ():
@@ -365,7 +365,7 @@ class Stacks:
             owner_columns = await new_owner_columns(self._service, db, call, row)
         change = await self._requested_change(call, row, resource_rows)
         try:
-            updated = {
+            updated: StackRow = {
                 **row,
                 **owner_columns,
                 "action": stacks.UPDATE,
@@ -390,11 +390,11 @@ class Stacks:
                     409, "ActionInProgress", f"Stack {row['name']} was modified concurrently."
                 )
             await exports.check_not_imported(db, row, change.exported)
-            now_us, body = self._service.now_us(), call.body
+            now_us, body = self._service.now_us(), call.body_as(StackBody)
             # A stack in INIT has only a change set, so its first update creates it.
             is_new = row["action"] == stacks.INIT
             action = stacks.CREATE if is_new else stacks.UPDATE
-            columns: Row = {
+            columns: Partial[StackRow] = {
                 "definition": change.definition,
                 "previous_definition": None if is_new else restore.without_mark(previous),
                 "action": action,
@@ -408,8 +408,8 @@ class Stacks:
                 columns["tags"] = parse_tags(body["tags"])
             if body.get("timeout_mins"):
                 columns["timeout_min"] = body["timeout_mins"]
-            if body.get("disable_rollback") is not None:
-                columns["disable_rollback"] = body["disable_rollback"]
+            if (disable_rollback := body.get("disable_rollback")) is not None:
+                columns["disable_rollback"] = disable_rollback
             grown_bytes = quota.size_of(change.definition) - row["summary"].get("bytes", 0)
             if grown_bytes > 0:
                 await quota.check(db, row["project_id"], grown_bytes)
@@ -429,7 +429,7 @@ class Stacks:
             if row["action"] == stacks.DELETE and row["status"] == stacks.IN_PROGRESS:
                 return
             await exports.check_not_imported(db, row)
-            columns: Row = {
+            columns: Partial[StackRow] = {
                 "action": stacks.DELETE,
                 "status": stacks.IN_PROGRESS,
                 "reason": "Stack DELETE started",
@@ -447,17 +447,17 @@ class Stacks:
                 db, self._service, await stacks.update_stack(db, self._service, row, **columns)
             )
 
-    async def export(self, call: ApiRequest) -> Row:
+    async def export(self, call: ApiRequest) -> JsonObject:
         """Return the data that another cloud or stack needs to adopt this stack."""
         async with self._database.read() as db:
             row = await find_stack(db, call)
             exported = await abandon_adopt.export_stack(db, row)
             is_withheld = await hidden_parameters.may_derive_from_hidden(db, call, row)
-        exported = await self._service.offload(visible_export, call, row, exported)
+        visible = await self._service.offload(visible_export, call, row, exported)
         parts = ("template", "environment") if is_withheld else ()
-        return exported | {part: hidden_parameters.mask_values(exported[part]) for part in parts}
+        return visible | {part: hidden_parameters.mask_values(visible[part]) for part in parts}
 
-    async def abandon(self, call: ApiRequest) -> Row:
+    async def abandon(self, call: ApiRequest) -> JsonObject:
         """Export the stack and delete it, leaving its physical resources in place."""
         require_unrestricted(call)
         async with self._database.write() as db:
@@ -476,7 +476,7 @@ class Stacks:
         async with self._database.read() as db:
             row = await find_stack(db, call)
             raw_template = await hidden_parameters.masked_template_of(db, call, row)
-        return await self._service.offload(view.masked, row, raw_template)
+        return await self._service.offload(view.masked, row["definition"], raw_template)
 
     async def environment(self, call: ApiRequest) -> dict[str, Any]:
         """Return the stack's environment with hidden values masked.
@@ -485,7 +485,7 @@ class Stacks:
         masked, because a nested stack may declare them as hidden.
         """
         row, is_withheld = await self._load_for_caller(call)
-        document = dict(row["definition"]["environment"])
+        document = row["definition"]["environment"].copy()
         resolved = await self._service.offload(view.resolve_or_none, row)
         hidden = {*document["parameters"], *document["parameter_defaults"]}
         if resolved is not None and not is_withheld:
@@ -506,7 +506,10 @@ class Stacks:
             document[part] = {
                 name: HIDDEN if name in hidden else value for name, value in document[part].items()
             }
-        return {"event_sinks": [], **await self._service.offload(view.masked, row, document)}
+        return {
+            "event_sinks": [],
+            **await self._service.offload(view.masked, row["definition"], document),
+        }
 
     async def files(self, call: ApiRequest) -> dict[str, str]:
         """Return the stack's files."""
@@ -515,13 +518,13 @@ class Stacks:
             return await self._service.offload(hidden_parameters.files_without_defaults, files)
         return files
 
-    async def _load_for_caller(self, call: ApiRequest) -> tuple[Row, bool]:
+    async def _load_for_caller(self, call: ApiRequest) -> tuple[StackRow, bool]:
         """Return the stack and whether its inputs must be withheld from the caller."""
         async with self._database.read() as db:
             row = await find_stack(db, call)
             return row, await hidden_parameters.may_derive_from_hidden(db, call, row)
 
-    async def _load_stack(self, call: ApiRequest) -> Row:
+    async def _load_stack(self, call: ApiRequest) -> StackRow:
         async with self._database.read() as db:
             return await find_stack(db, call)
 
@@ -531,7 +534,7 @@ class Stacks:
         return resolved, await self._outputs(call, row, resolved)
 
     async def _outputs(
-        self, call: ApiRequest, row: Row, resolved: ResolvedTemplate
+        self, call: ApiRequest, row: StackRow, resolved: ResolvedTemplate
     ) -> stacks.Outputs:
         if not resolved.template.outputs:
             return NO_OUTPUTS
@@ -544,7 +547,7 @@ class Stacks:
         ):
             # A nested template's author cannot know which values the parent stack hides.
             values = await self._service.offload(
-                view.masked, row, list(stack_outputs.values.values())
+                view.masked, row["definition"], list(stack_outputs.values.values())
             )
             return stack_outputs._replace(
                 values=dict(zip(stack_outputs.values, values, strict=True))

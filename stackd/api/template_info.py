@@ -10,8 +10,6 @@ import msgspec
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.schema import any_object
-from core.sql.rows import Row
 from core.sql.table import NAME_CHARS
 from stackd import custom_constraints, sources
 from stackd.admin_rights import contributing_admins
@@ -21,6 +19,7 @@ from stackd.cloudformation.template import VERSIONS as AMAZON_VERSIONS
 from stackd.db import stacks
 from stackd.db.software_configs import time_text
 from stackd.fault import StackFault, TemplateFault, invalid
+from stackd.request_bodies import DefinitionBody
 from stackd.resources import unsupported
 from stackd.resources.base import (
     IN_PLACE,
@@ -32,6 +31,8 @@ from stackd.resources.base import (
 )
 from stackd.resources.registry import RESOURCE_TYPES
 from stackd.service import Service
+from stackd.tables.resource import blank_resource
+from stackd.tables.stack import StackRow
 from stackd.template.definition import ResolvedTemplate, StackDefinition
 from stackd.template.hot import ALIASES, VERSIONS, Template, did_you_mean
 from stackd.template.languages import parse_template, template_version
@@ -73,7 +74,7 @@ class TemplateInfo:
                 "stacks:validate_template",
                 reject_deep_nesting(self.validate),
                 200,
-                any_object,
+                DefinitionBody,
                 body_bytes_max=BODY_BYTES_MAX,
             ),
             Route("GET", f"{base_path}/resource_types", "stacks:list_resource_types", self.types),
@@ -111,16 +112,20 @@ class TemplateInfo:
         Custom constraints are checked only for values that the request supplies.
         """
         require_own_project(call)
-        warning_codes = _ignored_errors(call)
+        warning_codes, caller = _ignored_errors(call), stack_owner(call)
         try:
             definition, _ = await sources.definition_from_request(
-                self._service, stack_owner(call), call.body
+                self._service, caller, call.body_as(DefinitionBody)
             )
             result, resolved = await self._service.offload(
                 self._validate, call, definition, warning_codes
             )
             admins = contributing_admins(call.identity, call.identity.project_id)
-            stack = {**stack_owner(call), "action": stacks.INIT, "definition": {"admins": admins}}
+            stack = stacks.placeholder(
+                project_id=caller["project_id"],
+                user_id=caller["user_id"],
+                definition={"admins": admins},
+            )
             supplied = {
                 *definition.environment.parameters,
                 *definition.environment.parameter_defaults,
@@ -129,7 +134,10 @@ class TemplateInfo:
                 name: value for name, value in resolved.parameters.items() if name not in supplied
             }
             await custom_constraints.check(
-                ResourceContext(self._service, stack, {"data": {}}, {}), resolved, defaulted
+                ResourceContext(self._service, stack, blank_resource(), {}),
+                resolved,
+                defaulted,
+                is_narrow=caller["is_narrow"],
             )
         except TemplateFault as error:
             raise invalid(error) from None
@@ -150,16 +158,16 @@ class TemplateInfo:
                 for name, schema in template.parameters.items()
                 if is_missing(schema, supplied.get(name, schema.get("default")))
             ]
-            placeholder_row = {
-                "name": "validated",
-                "id": PLACEHOLDER_ID,
-                "project_id": call.identity.project_id,
-            }
-            pseudo_parameters = stacks.pseudo_parameters(placeholder_row)
-            resolved = ResolvedTemplate(
-                definition, pseudo_parameters, evaluate=YaqlEvaluator(), unknown=unknown
+            stack = stacks.placeholder(
+                name="validated", id=PLACEHOLDER_ID, project_id=call.identity.project_id
             )
-            stack = {**placeholder_row, "definition": msgspec.to_builtins(definition)}
+            resolved = ResolvedTemplate(
+                definition,
+                stacks.pseudo_parameters(stack),
+                evaluate=YaqlEvaluator(),
+                unknown=unknown,
+            )
+            stack["definition"] = msgspec.to_builtins(definition)
             warnings = nested_validation.validate(self._service, stack, resolved, warning_codes)
         except TemplateFault as error:
             raise invalid(error) from None
@@ -195,7 +203,7 @@ class TemplateInfo:
 
     def _nested_parameters(
         self,
-        stack: Row,
+        stack: StackRow,
         resolved: ResolvedTemplate,
         budget: ResourceBudget,
         depth: int,

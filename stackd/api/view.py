@@ -11,8 +11,8 @@ import sqlalchemy as sa
 
 from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Handler
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.db.software_configs import time_text
 from stackd.fault import TemplateFault
@@ -21,11 +21,16 @@ from stackd.resources.base import physical_resource_name
 from stackd.resources.nested import NestedStack
 from stackd.resources.registry import resource_type_of
 from stackd.service import Service
+from stackd.tables.documents import StoredDefinition
+from stackd.tables.event import EventRow
+from stackd.tables.resource import ResourceRow
+from stackd.tables.stack import StackListing, StackRef, StackRow
 from stackd.template import masking
 from stackd.template.definition import ResolvedTemplate
 from stackd.template.hot import Output
 from stackd.template.masking import HIDDEN
 from stackd.validation.preview import Changes
+from stackd.validation.preview_nested import Level
 
 SIGNAL_KEY_PATTERN = r"rsw1\.[\w=-]+"
 
@@ -41,8 +46,8 @@ async def mask_credentials(service: Service, call: ApiRequest, value: Any) -> An
         resources.c.stack_id.in_(project_stacks),
     )
     async with service.database.read() as db:
-        key_rows = await rows.fetch_all(db, sa.select(resources.c.data).where(*is_access_key))
-    keys = (re.escape(key_row["data"]["key"]) for key_row in key_rows if key_row["data"].get("key"))
+        key_data = await rows.fetch_values(db, sa.select(resources.c.data).where(*is_access_key))
+    keys = (re.escape(data["key"]) for data in key_data if data.get("key"))
     return await service.offload(
         masking.masked, value, re.compile("|".join((SIGNAL_KEY_PATTERN, *keys)))
     )
@@ -59,30 +64,32 @@ def with_masked_credentials(service: Service, handler: Handler) -> Handler:
     return wrapper
 
 
-def url(call: ApiRequest, row: Row, *subpath: str) -> str:
+def url(call: ApiRequest, row: StackRef, *subpath: str) -> str:
     """Return the URL of a stack or of a path below it."""
     parts = ("v1", row["project_id"], "stacks", quote(row["name"], safe=""), row["id"], *subpath)
     return call.url(*parts)
 
 
-def links(call: ApiRequest, row: Row, *subpath: str) -> list[dict[str, str]]:
+def links(call: ApiRequest, row: StackRef, *subpath: str) -> list[dict[str, str]]:
     """Return the `links` list of a stack in Heat's format."""
     return [{"href": url(call, row, *subpath), "rel": "self"}]
 
 
-def masked(row: Row, value: Any) -> Any:
-    """Return `value` with the hidden values that the stack received from its parent masked.
+def masked(definition: StoredDefinition, value: Any) -> Any:
+    """Return `value` with the hidden values that a stack received from its parent masked.
 
     This can be slow for large templates.
     """
-    secrets = row["definition"].get("secrets")
+    secrets = definition.get("secrets")
     return masking.masked(value, masking.SecretMatcher(secrets)) if secrets else value
 
 
-def masked_changes(row: Row, preview: Changes) -> Changes:
+def masked_changes(level: Level) -> Changes:
     """Mask hidden values in an update preview, leaving its keys unchanged."""
+    preview = level.changes
     values = masked(
-        row, [[list(entry.values()) for entry in entries] for entries in preview.values()]
+        {"secrets": level.secrets},
+        [[list(entry.values()) for entry in entries] for entries in preview.values()],
     )
     return {
         change_type: [
@@ -92,16 +99,10 @@ def masked_changes(row: Row, preview: Changes) -> Changes:
     }
 
 
-SELECT_SUMMARY = sa.select(  # All stack columns except the definitions, which can be megabytes.
-    *(
-        column
-        for column in stacks.TABLE.c
-        if column.name not in {"definition", "previous_definition"}
-    )
-)
+SELECT_SUMMARY = sa.select(*(stacks.TABLE.c[name] for name in StackListing.__annotations__))
 
 
-def render_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_summary(call: ApiRequest, row: StackListing) -> dict[str, Any]:
     """Return a stack's list entry. Callers that see all projects also get its project."""
     project_field = {"project": row["project_id"]} if call.is_allowed("stacks:global_index") else {}
     return {
@@ -139,7 +140,7 @@ def output(resolved: ResolvedTemplate, name: str, outputs: stacks.Outputs) -> di
 
 
 def render_stack(
-    call: ApiRequest, row: Row, resolved: ResolvedTemplate | None, outputs: stacks.Outputs
+    call: ApiRequest, row: StackRow, resolved: ResolvedTemplate | None, outputs: stacks.Outputs
 ) -> dict[str, Any]:
     """Return a stack's details, including its parameters and outputs."""
     parameters = dict(stacks.pseudo_parameters(row))
@@ -153,13 +154,14 @@ def render_stack(
         for name, text in texts.items():
             is_json = resolved.template.parameters[name]["type"] == "json" and name not in hidden
             # Secrets are matched in the plain text form, before JSON encoding.
-            if is_json and masked(row, text) == text:
+            if is_json and masked(row["definition"], text) == text:
                 texts[name] = json.dumps(values[name])
-        parameters |= masked(row, texts)
+        parameters |= masked(row["definition"], texts)
         output_documents = [output(resolved, name, outputs) for name in resolved.template.outputs]
     description = "" if resolved is None else resolved.template.description
     return {
-        **render_summary(call, {**row, "summary": {"description": description}}),
+        **render_summary(call, row),
+        "description": description,
         "parameters": parameters,
         "outputs": output_documents,
         "template_description": description or "No description",
@@ -182,9 +184,11 @@ def text_of(value: Any) -> str:
     return value if isinstance(value, str) else str(value)
 
 
-def resource(call: ApiRequest, stack: Row, row: Row, *, detail: bool = False) -> dict[str, Any]:
+def resource(
+    call: ApiRequest, stack: StackRow, row: ResourceRow, *, detail: bool = False
+) -> dict[str, Any]:
     """Return the API representation of a stack resource."""
-    document = {
+    document: JsonObject = {
         "resource_name": row["name"],
         "logical_resource_id": row["name"],
         "physical_resource_id": row["physical_id"] or "",
@@ -202,8 +206,8 @@ def resource(call: ApiRequest, stack: Row, row: Row, *, detail: bool = False) ->
     if row["physical_id"] and isinstance(
         resource_type_of(row["resolved_type"], row["name"]), NestedStack
     ):
-        nested = {
-            **stack,
+        nested: StackRef = {
+            "project_id": stack["project_id"],
             "name": physical_resource_name(stack["name"], row),
             "id": row["physical_id"],
         }
@@ -213,7 +217,9 @@ def resource(call: ApiRequest, stack: Row, row: Row, *, detail: bool = False) ->
     return document
 
 
-def event(call: ApiRequest, stack: Row, row: Row, *extra_links: dict[str, str]) -> dict[str, Any]:
+def event(
+    call: ApiRequest, stack: StackRef, row: EventRow, *extra_links: dict[str, str]
+) -> dict[str, Any]:
     """Return the API representation of an event. `extra_links` holds additional links."""
     name = quote(row["resource_name"], safe="")
     return {
@@ -233,7 +239,7 @@ def event(call: ApiRequest, stack: Row, row: Row, *extra_links: dict[str, str]) 
     }
 
 
-def resolve_or_none(row: Row) -> ResolvedTemplate | None:
+def resolve_or_none(row: StackRow) -> ResolvedTemplate | None:
     """Return a stack's resolved template, or None if the template is invalid."""
     try:
         return stacks.resolve_template(row)

@@ -26,7 +26,6 @@ from core.api.query_protocol import (
 from core.api.route import OWN, Route
 from core.errors import Refused
 from core.sql import rows
-from core.sql.rows import Row
 from stackd.api import hidden_parameters
 from stackd.api.view import mask_credentials, masked, resolve_or_none, text_of
 from stackd.cloudformation import change_sets, view
@@ -41,12 +40,15 @@ from stackd.cloudformation.params import (
     request_body,
     reusable_stack,
 )
+from stackd.containers import Owner
 from stackd.db import exports, stacks
 from stackd.fault import (
     TOO_DEEP,
     TemplateFault,
 )
 from stackd.service import Service
+from stackd.tables.resource import ResourceRow
+from stackd.tables.stack import StackRef, StackRow
 from stackd.template.hot import load_document
 from stackd.template.languages import parse_template
 from stackd.template.value_checks import (
@@ -195,7 +197,7 @@ class CloudFormation:
         Raises QueryFault on failure. `aws cloudformation deploy --s3-bucket` uploads large
         templates there.
         """
-        owner = {"project_id": call.identity.project_id, "user_id": call.identity.user_id}
+        owner: Owner = {"project_id": call.identity.project_id, "user_id": call.identity.user_id}
         try:
             return await self._service.containers.fetch_template(owner, url)
         except Refused as error:
@@ -271,7 +273,7 @@ class CloudFormation:
                 )
                 statement = sa.select(table.c.id).where(*conditions, table.c.owner_id.is_(None))
                 statement = statement.order_by(table.c.created_us.desc(), table.c.id)
-                stack_ids = [row["id"] for row in await rows.fetch_all(db, statement)]
+                stack_ids = await rows.fetch_values(db, statement)
         # Describe the stacks one at a time, because they can be large.
         descriptions = [await self._describe_by_id(call, stack_id) for stack_id in stack_ids]
         return {"Stacks": [description for description in descriptions if description is not None]}
@@ -289,7 +291,7 @@ class CloudFormation:
                 entry["ParameterValue"] = view.HIDDEN
             for entry in description["Outputs"]:
                 entry["OutputValue"] = await self._service.offload(
-                    masked, row, entry["OutputValue"]
+                    masked, row["definition"], entry["OutputValue"]
                 )
         return description
 
@@ -301,8 +303,13 @@ class CloudFormation:
             table.c.created_us.desc(), table.c.id
         )
         async with self._database.read() as db:
-            stack_rows = await rows.fetch_all(db, statement.limit(stacks.STACKS_MAX))
-        summaries = [view.summary(row, self._region) for row in stack_rows]
+            stack_rows = await rows.fetch_as(
+                db, view.SummaryRow, statement.limit(stacks.STACKS_MAX)
+            )
+        summaries = [
+            view.summary(row, self._region, has_previous=bool(row["has_previous"]))
+            for row in stack_rows
+        ]
         return {
             "StackSummaries": [
                 summary
@@ -322,7 +329,7 @@ class CloudFormation:
 
     # -- Resources --------------------------------------------------------------------------------
 
-    async def _resources(self, call: ApiRequest, name: Any) -> tuple[Row, list[Row]]:
+    async def _resources(self, call: ApiRequest, name: Any) -> tuple[StackRow, list[ResourceRow]]:
         async with self._database.read() as db:
             stack = await find_stack(db, call, name)
             resource_rows = await stacks.list_resources(db, stack["id"])
@@ -358,12 +365,12 @@ class CloudFormation:
             stacks.RESOURCES, stacks.TABLE, stack_columns.id == resource_columns.stack_id
         )
         async with self._database.read() as db:
-            row = await rows.fetch_one(
-                db, statement.where(*conditions, stack_columns.deleted_us == 0)
+            stack_ids = await rows.fetch_values(
+                db, statement.where(*conditions, stack_columns.deleted_us == 0).limit(1)
             )
-        if row is None:
+        if not stack_ids:
             raise invalid(f"Stack for {physical_id[:200]} does not exist")
-        return str(row["id"])
+        return stack_ids[0]
 
     async def resource(self, call: ApiRequest, params: Params) -> Params:
         """Handle DescribeStackResource."""
@@ -400,7 +407,7 @@ class CloudFormation:
             elif stack_id is None:
                 raise invalid("StackName is missing")
         if not params.get("ChangeSetName"):
-            body = await self._service.offload(masked, row, body)
+            body = await self._service.offload(masked, row["definition"], body)
         elif hidden_parameters.is_read_only(call):
             raw = (
                 await self._service.offload(load_document, body) if isinstance(body, str) else body
@@ -462,8 +469,11 @@ class CloudFormation:
         async with self._database.read() as db:
             export_rows = await exports.list_for_project(db, call.identity.project_id)
             stack_ids = {export_row["stack_id"] for export_row in export_rows}
-            statement = view.SELECT_SUMMARY.where(stacks.TABLE.c.id.in_(stack_ids))
-            stacks_by_id = {row["id"]: row for row in await rows.fetch_all(db, statement)}
+            statement = sa.select(*stacks.TABLE.c["id", "name", "project_id"])
+            exporters = await rows.fetch_as(
+                db, StackRef, statement.where(stacks.TABLE.c.id.in_(stack_ids))
+            )
+        stacks_by_id = {row["id"]: row for row in exporters}
         return {
             "Exports": [
                 {
@@ -488,7 +498,7 @@ class CloudFormation:
         return {"Imports": importers[name]}
 
 
-def _describe_stack(row: Row, resource_rows: Sequence[Row], region: str) -> Params:
+def _describe_stack(row: StackRow, resource_rows: Sequence[ResourceRow], region: str) -> Params:
     """Return a stack's description, including its outputs."""
     resolved = resolve_or_none(row)
     if resolved is None or row["deleted_us"]:

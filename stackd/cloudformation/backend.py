@@ -10,10 +10,11 @@ from core.api.call import ApiRequest
 from core.api.query_protocol import QueryFault, invalid
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from stackd.cloudformation.names import id_in
 from stackd.db import stacks
 from stackd.service import Service
+from stackd.tables.change_set import StackRequest
+from stackd.tables.stack import StackRow
 
 ORCHESTRATION_PATH = "/orchestration/v1"
 
@@ -37,7 +38,7 @@ async def call_orchestration(
     raise invalid(message)
 
 
-async def find_stack(db: Connection, call: ApiRequest, name: Any) -> Row:
+async def find_stack(db: Connection, call: ApiRequest, name: Any) -> StackRow:
     """Find a stack by name, ID or ARN.
 
     Deleted stacks are found only by ID or ARN.
@@ -60,7 +61,9 @@ async def find_stack(db: Connection, call: ApiRequest, name: Any) -> Row:
     return row
 
 
-async def update_stack(service: Service, call: ApiRequest, row: Row, body: Any) -> None:
+async def update_stack(
+    service: Service, call: ApiRequest, row: StackRow, body: StackRequest
+) -> None:
     """Update a stack. As in AWS, a stack in DELETE_FAILED raises QueryFault."""
     if (row["action"], row["status"]) == (stacks.DELETE, stacks.FAILED):
         raise invalid(f"Stack:{row['name']} is in DELETE_FAILED state and can not be updated.")

@@ -10,7 +10,6 @@ import msgspec
 from core.api.call import ApiRequest
 from core.api.query_protocol import QueryFault, invalid
 from core.sql import rows
-from core.sql.rows import Row
 from stackd.admin_rights import contributing_admins
 from stackd.api.view import resolve_or_none
 from stackd.cloudformation import change_sets, view
@@ -26,6 +25,9 @@ from stackd.cloudformation.params import (
 )
 from stackd.db import exports, stacks
 from stackd.service import Service
+from stackd.tables.change_set import ChangeSetRow, StackRequest
+from stackd.tables.documents import StoredDefinition
+from stackd.tables.stack import StackRow
 from stackd.template.definition import ResolvedTemplate, StackDefinition, build_definition
 from stackd.template.yaql_client import YaqlEvaluator
 from stackd.validation import preview
@@ -56,7 +58,7 @@ class ChangeSetActions:
         if is_true(params.get("IncludeNestedStacks")):
             raise invalid("IncludeNestedStacks is not supported")
         row = await self._target_stack(call, params, is_new=change_set_type == "CREATE")
-        body = request_body(params, row and reusable_stack(call, row))
+        body = request_body(params, None if row is None else reusable_stack(call, row))
         if "OnStackFailure" in params:
             body["disable_rollback"] = disables_rollback(params["OnStackFailure"])
         elif change_set_type == "CREATE":
@@ -86,18 +88,27 @@ class ChangeSetActions:
             )
             if not changes and not await self._service.offload(changes_nothing, row, body):
                 changes = [{"Type": "Resource"}]  # Only the outputs change.
-        columns = {"kind": change_set_type, "description": str(params.get("Description") or "")}
+        description = str(params.get("Description") or "")
         async with self._database.write() as db:
             if row is None:
                 row = self._review_stack_row(call, params["StackName"], body, definition)
                 await stacks.insert(db, self._service, row)
             change_set_row = await change_sets.insert(
-                db, self._service, row, name, body, changes, **columns
+                db,
+                self._service,
+                row,
+                name,
+                body,
+                changes,
+                kind=change_set_type,
+                description=description,
             )
         arn = change_set_arn(name, change_set_row["id"], row["project_id"], self._region)
         return {"Id": arn, "StackId": view.arn_of(row, self._region)}
 
-    async def _target_stack(self, call: ApiRequest, params: Params, *, is_new: bool) -> Row | None:
+    async def _target_stack(
+        self, call: ApiRequest, params: Params, *, is_new: bool
+    ) -> StackRow | None:
         """Return the stack that a change set targets, or None for a new stack.
 
         Raises:
@@ -119,15 +130,15 @@ class ChangeSetActions:
         return row
 
     def _review_stack_row(
-        self, call: ApiRequest, name: str, body: Row, definition: StackDefinition
-    ) -> Row:
+        self, call: ApiRequest, name: str, body: StackRequest, definition: StackDefinition
+    ) -> StackRow:
         """Build the row of a new stack that has no resources until its change set is executed."""
         identity = call.identity
         return stacks.new_row(
             self._service,
-            name,
-            identity.project_id,
-            identity.user_id,
+            name=name,
+            project_id=identity.project_id,
+            user_id=identity.user_id,
             user_name=identity.user_name,
             action=stacks.INIT,
             status=stacks.COMPLETE,
@@ -137,7 +148,7 @@ class ChangeSetActions:
             disable_rollback=False,
         )
 
-    async def _change_set(self, call: ApiRequest, params: Params) -> tuple[Row, Row]:
+    async def _change_set(self, call: ApiRequest, params: Params) -> tuple[ChangeSetRow, StackRow]:
         """Return the requested change set and its stack. Raises QueryFault if not found."""
         name = str(params.get("ChangeSetName"))
         async with self._database.read() as db:
@@ -154,15 +165,18 @@ class ChangeSetActions:
     async def describe_change_set(self, call: ApiRequest, params: Params) -> Params:
         """Handle DescribeChangeSet."""
         row, stack = await self._change_set(call, params)
-        definition = msgspec.to_builtins(
+        definition: StoredDefinition = msgspec.to_builtins(
             await self._service.offload(build_definition, row["request"])
         )
-        updated_row = {**stack, "definition": {**stack["definition"], **definition, "imports": {}}}
+        updated_row: StackRow = {
+            **stack,
+            "definition": {**stack["definition"], **definition, "imports": {}},
+        }
         resolved = await self._service.offload(resolve_or_none, updated_row)
         return {
             **view.change_set(stack, row, self._region),
             "Parameters": [] if resolved is None else view.parameters(resolved),
-            "Tags": view.tags_of({"tags": row["request"].get("tags", stack["tags"])}),
+            "Tags": view.tags_of(row["request"].get("tags", stack["tags"])),
             "Changes": [change for change in row["changes"] if "ResourceChange" in change],
         }
 
@@ -189,7 +203,7 @@ class ChangeSetActions:
             status = row["status"] if row["revision"] == stack["revision"] else "OBSOLETE"
             text = f"ChangeSet [{arn}] cannot be executed in its current status of [{status}]"
             raise QueryFault("InvalidChangeSetStatus", text)
-        body = dict(row["request"])
+        body = row["request"].copy()
         if "DisableRollback" in params:
             body["disable_rollback"] = is_true(params["DisableRollback"])
         await update_stack(self._service, call, stack, body)

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Unpack
+
+from typing import TypedDict
 
 import sqlalchemy as sa
 
 from core.api.query_protocol import QueryFault
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from stackd import quota
 from stackd.cloudformation.names import id_in
 from stackd.service import Service
 from stackd.tables import change_set
+from stackd.tables.change_set import ChangeSetListing, ChangeSetRow, StackRequest
+from stackd.tables.stack import StackRow
 
 TABLE = change_set.change_set
 AVAILABLE, UNAVAILABLE = "AVAILABLE", "UNAVAILABLE"
@@ -25,25 +29,34 @@ NO_CHANGES = (
 CHANGE_SETS_MAX = 100  # Per stack.
 
 
-async def list_for_stack(db: Connection, stack_id: str) -> list[Row]:
+class ChangeSetLabels(TypedDict):
+    """The type and description that the client gives a change set."""
+
+    kind: str
+    description: str
+
+
+async def list_for_stack(db: Connection, stack_id: str) -> list[ChangeSetListing]:
     """Return a stack's change sets, oldest first.
 
     The request and the changes are omitted, because they can be megabytes.
     """
-    columns = [column for column in TABLE.c if column.name not in {"request", "changes"}]
+    columns = [TABLE.c[name] for name in ChangeSetListing.__annotations__]
     statement = sa.select(*columns).where(TABLE.c.stack_id == stack_id)
-    return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
+    return await rows.fetch_as(
+        db, ChangeSetListing, statement.order_by(TABLE.c.created_us, TABLE.c.id)
+    )
 
 
 async def insert(
     db: Connection,
     service: Service,
-    stack: Row,
+    stack: StackRow,
     name: str,
-    request: Row,
-    changes: Any,
-    **columns: Any,
-) -> Row:
+    request: StackRequest,
+    changes: list[JsonObject],
+    **columns: Unpack[ChangeSetLabels],
+) -> ChangeSetRow:
     """Insert a change set, replacing a failed change set of the same name.
 
     `aws cloudformation deploy` derives the name from the current time in seconds, so two
@@ -64,11 +77,11 @@ async def insert(
         )
     size_bytes = quota.size_of([request, changes])
     await quota.check(db, stack["project_id"], size_bytes)
-    row = {
+    row: ChangeSetRow = {
         "id": service.new_id(),
         "stack_id": stack["id"],
         "name": name,
-        "description": "",
+        **columns,
         "status": COMPLETE if changes else FAILED,
         "reason": "" if changes else NO_CHANGES,
         "execution": AVAILABLE if changes else UNAVAILABLE,
@@ -77,13 +90,12 @@ async def insert(
         "size_bytes": size_bytes,
         "revision": stack["revision"],
         "created_us": service.now_us(),
-        **columns,
     }
     await rows.insert(db, TABLE, row)
     return row
 
 
-async def get(db: Connection, name: str, stack_id: str | None) -> Row:
+async def get(db: Connection, name: str, stack_id: str | None) -> ChangeSetRow:
     """Return a change set by ARN, or by name within a stack. Raises QueryFault if not found."""
     if name.startswith("arn:"):
         row = await rows.by_id(db, TABLE, id_in(name))

@@ -6,9 +6,10 @@ from typing import Any
 
 from core.api.call import ApiRequest
 from core.api.query_protocol import invalid
-from core.sql.rows import Row
 from stackd.admin_rights import hides_values_from
 from stackd.db import stacks
+from stackd.tables.change_set import StackRequest
+from stackd.tables.stack import StackRow
 from stackd.template.hidden_values import without_hidden
 from stackd.template.hot import load_document
 
@@ -24,7 +25,7 @@ STRING_LISTS = {"Capabilities", "StackStatusFilter"}
 Params = dict[str, Any]
 
 
-def request_body(params: Params, stack: Row | None) -> Row:
+def request_body(params: Params, stack: StackRow | None) -> StackRequest:
     """Convert CloudFormation parameters to an Orchestration API request body.
 
     Raises:
@@ -46,7 +47,7 @@ def request_body(params: Params, stack: Row | None) -> Row:
             parameters[name] = parameter.get("ParameterValue", "")
         elif name in previous_values:
             parameters[name] = previous_values[name]
-    body = {"template": template, "parameters": parameters}
+    body: StackRequest = {"template": template, "parameters": parameters}
     if params.get("TemplateURL"):
         body["admins"] = ()  # Any project member could have written that object.
     elif previous is not None and reuses_previous:
@@ -56,7 +57,7 @@ def request_body(params: Params, stack: Row | None) -> Row:
     return body
 
 
-def reusable_stack(call: ApiRequest, row: Row) -> Row:
+def reusable_stack(call: ApiRequest, row: StackRow) -> StackRow:
     """Return a stack row without the hidden values that the caller may not reuse."""
     if hides_values_from(row["definition"], call.identity, row["project_id"]):
         return {**row, "definition": without_hidden(row["definition"])}
@@ -89,7 +90,7 @@ def disables_rollback(value: Any) -> bool:
     return DISABLE_ROLLBACK_BY_ON_FAILURE[value]
 
 
-def changes_nothing(row: Row, body: Row) -> bool:
+def changes_nothing(row: StackRow, body: StackRequest) -> bool:
     """Return True if a request would not change the stack."""
     template = body["template"]
     template = load_document(template) if isinstance(template, str) else template

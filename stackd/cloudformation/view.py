@@ -8,11 +8,14 @@ from typing import Any
 import msgspec
 import sqlalchemy as sa
 
-from core.sql.rows import Row
 from stackd.api import view
 from stackd.cloudformation.names import change_set_arn, stack_arn
 from stackd.db import stacks
 from stackd.db.software_configs import time_text
+from stackd.tables.change_set import ChangeSetListing
+from stackd.tables.event import EventRow
+from stackd.tables.resource import ResourceRow
+from stackd.tables.stack import StackListing, StackRef, StackRow
 from stackd.template.definition import ResolvedTemplate
 from stackd.template.hot import Template
 
@@ -28,38 +31,47 @@ PARAMETER_TYPES = {  # HOT parameter type -> CloudFormation type.
 
 
 _HAS_PREVIOUS = sa.func.substr(sa.cast(stacks.TABLE.c.previous_definition, sa.Text), 1, 1) == "{"
-# Here `previous_definition` is only a flag, set when `status_of` needs it.
+
 SELECT_SUMMARY = view.SELECT_SUMMARY.add_columns(
     sa.case((stacks.TABLE.c.action == stacks.ROLLBACK, _HAS_PREVIOUS), else_=None).label(
-        "previous_definition"
+        "has_previous"
     )
 )
 
 
-def status_of(row: Row) -> str:
-    """Return the CloudFormation status name for a stack's action and status."""
+class SummaryRow(StackListing):
+    """A result of `SELECT_SUMMARY`."""
+
+    has_previous: bool | None  # Whether a stack that rolls back has a previous definition.
+
+
+def status_of(row: StackListing | EventRow, *, has_previous: bool) -> str:
+    """Return the CloudFormation status name for a stack's action and status.
+
+    `has_previous` is True if the stack has a previous definition.
+    """
     action, status = row["action"], row["status"]
     if action == stacks.INIT:
         return "REVIEW_IN_PROGRESS"
-    if action == stacks.ROLLBACK and row["previous_definition"]:
+    if action == stacks.ROLLBACK and has_previous:
         return f"UPDATE_ROLLBACK_{status}"
     if action not in {stacks.CREATE, stacks.UPDATE, stacks.DELETE, stacks.ROLLBACK}:
         return f"UPDATE_{status}"
     return f"{action}_{status}"
 
 
-def arn_of(row: Row, region: str) -> str:
+def arn_of(row: StackRef, region: str) -> str:
     """Return a stack's ARN."""
     return stack_arn(row["name"], row["id"], row["project_id"], region)
 
 
-def tags_of(row: Row) -> list[dict[str, str]]:
+def tags_of(tags: list[str]) -> list[dict[str, str]]:
     """Convert a stack's `key=value` tags to Key and Value pairs."""
-    pairs = (tag.partition("=") for tag in row["tags"])
+    pairs = (tag.partition("=") for tag in tags)
     return [{"Key": name, "Value": value} for name, _, value in pairs]
 
 
-def summary(row: Row, region: str) -> dict[str, Any]:
+def summary(row: StackListing, region: str, *, has_previous: bool) -> dict[str, Any]:
     """Return a stack's entry for `ListStacks`."""
     return {
         "StackId": arn_of(row, region),
@@ -68,21 +80,21 @@ def summary(row: Row, region: str) -> dict[str, Any]:
         "CreationTime": time_text(row["created_us"]),
         "LastUpdatedTime": time_text(row["updated_us"]),
         "DeletionTime": time_text(row["deleted_us"]),
-        "StackStatus": status_of(row),
+        "StackStatus": status_of(row, has_previous=has_previous),
         "StackStatusReason": row["reason"],
         "DriftInformation": {"StackDriftStatus": "NOT_CHECKED"},
     }
 
 
 def stack(
-    row: Row,
+    row: StackRow,
     region: str,
     resolved: ResolvedTemplate | None,
     output_values: Mapping[str, Any],
     exported: Mapping[str, str],
 ) -> dict[str, Any]:
     """Return a stack's entry for `DescribeStacks`. `exported` maps output names to export names."""
-    document = summary(row, region)
+    document = summary(row, region, has_previous=bool(row["previous_definition"]))
     document["Description"] = document.pop("TemplateDescription")
     document |= {
         "DisableRollback": row["disable_rollback"],
@@ -91,7 +103,7 @@ def stack(
         "Capabilities": [],
         "RollbackConfiguration": {},
         "TimeoutInMinutes": row["timeout_min"],
-        "Tags": tags_of(row),
+        "Tags": tags_of(row["tags"]),
     }
     if resolved is None:
         return document
@@ -105,7 +117,10 @@ def stack(
         for name, output in resolved.template.outputs.items()
         if output_values.get(name) is not None
     ]
-    return document | {"Parameters": view.masked(row, parameters(resolved)), "Outputs": outputs}
+    return document | {
+        "Parameters": view.masked(row["definition"], parameters(resolved)),
+        "Outputs": outputs,
+    }
 
 
 def parameters(resolved: ResolvedTemplate) -> list[dict[str, str]]:
@@ -117,7 +132,9 @@ def parameters(resolved: ResolvedTemplate) -> list[dict[str, str]]:
     ]
 
 
-def resource(stack_row: Row, row: Row, region: str, *, detail: bool = False) -> dict[str, Any]:
+def resource(
+    stack_row: StackRow, row: ResourceRow, region: str, *, detail: bool = False
+) -> dict[str, Any]:
     """Return the CloudFormation representation of a stack resource."""
     time_field = "LastUpdatedTimestamp" if detail else "Timestamp"
     document = {
@@ -136,7 +153,7 @@ def resource(stack_row: Row, row: Row, region: str, *, detail: bool = False) -> 
     )
 
 
-def event(stack_row: Row, row: Row, region: str) -> dict[str, Any]:
+def event(stack_row: StackRow, row: EventRow, region: str) -> dict[str, Any]:
     """Return the CloudFormation representation of a stack event."""
     is_stack_event = row["physical_id"] == stack_row["id"]
     return {
@@ -147,7 +164,7 @@ def event(stack_row: Row, row: Row, region: str) -> dict[str, Any]:
         "PhysicalResourceId": arn_of(stack_row, region) if is_stack_event else row["physical_id"],
         "ResourceType": STACK_TYPE if is_stack_event else row["resource_type"],
         "Timestamp": time_text(row["created_us"]),
-        "ResourceStatus": status_of({**stack_row, **row})
+        "ResourceStatus": status_of(row, has_previous=bool(stack_row["previous_definition"]))
         if is_stack_event
         else f"{row['action']}_{row['status']}",
         "ResourceStatusReason": row["reason"],
@@ -213,7 +230,7 @@ def _details(names: Collection[str], replaced: bool) -> list[dict[str, Any]]:  #
     ]
 
 
-def change_set(stack_row: Row, row: Row, region: str) -> dict[str, Any]:
+def change_set(stack_row: StackRow, row: ChangeSetListing, region: str) -> dict[str, Any]:
     """Return the summary of a change set."""
     return {
         "ChangeSetId": change_set_arn(row["name"], row["id"], stack_row["project_id"], region),

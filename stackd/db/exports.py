@@ -14,19 +14,20 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from stackd.admin_rights import Admins
 from stackd.fault import StackFault
 from stackd.service import Service
 from stackd.tables import export
 from stackd.tables import stack as stack_table
+from stackd.tables.export import ExportRow
+from stackd.tables.stack import StackRow
 from stackd.template.definition import StackDefinition
 
 TABLE, STACKS = export.export, stack_table.stack
 IMPORT_FUNCTION = b'"Fn::ImportValue"'
 
 
-async def list_for_project(db: Connection, project_id: str) -> list[Row]:
+async def list_for_project(db: Connection, project_id: str) -> list[ExportRow]:
     """Return a project's exports, ordered by name."""
     statement = sa.select(TABLE).where(TABLE.c.project_id == project_id).order_by(TABLE.c.name)
     return await rows.fetch_all(db, statement)
@@ -43,14 +44,14 @@ async def importers(
     statement = (
         sa.select(STACKS.c.name, STACKS.c.summary).where(*not_deleted).order_by(STACKS.c.name)
     )
-    for row in await rows.fetch_all(db, statement):
-        for name in importers_by_export.keys() & set(row["summary"]["imports"]):
-            importers_by_export[name].append(row["name"])
+    for stack_name, summary in await rows.fetch_tuples(db, statement):
+        for name in importers_by_export.keys() & set(summary["imports"]):
+            importers_by_export[name].append(stack_name)
     return importers_by_export
 
 
 async def check_not_imported(
-    db: Connection, stack: Row, remaining: Mapping[str, Any] | None = None
+    db: Connection, stack: StackRow, remaining: Mapping[str, Any] | None = None
 ) -> None:
     """Raise Fault 400 if an export that the stack would drop is still imported.
 
@@ -65,7 +66,9 @@ async def check_not_imported(
             raise StackFault(400, "ValidationError", text)
 
 
-async def publish(db: Connection, service: Service, stack: Row, values: Mapping[str, Any]) -> str:
+async def publish(
+    db: Connection, service: Service, stack: StackRow, values: Mapping[str, Any]
+) -> str:
     """Replace a stack's exports. Return an error message, or "" on success."""
     for name in values:
         existing = await rows.filter_by(db, TABLE, project_id=stack["project_id"], name=name)
@@ -73,8 +76,14 @@ async def publish(db: Connection, service: Service, stack: Row, values: Mapping[
             return f"Export with name {name} is already exported by another stack"
     await remove(db, stack["id"])
     for name, value in values.items():
-        row = {"id": service.new_id(), "project_id": stack["project_id"], "name": name}
-        await rows.insert(db, TABLE, {**row, "value": value, "stack_id": stack["id"]})
+        row: ExportRow = {
+            "id": service.new_id(),
+            "project_id": stack["project_id"],
+            "name": name,
+            "value": value,
+            "stack_id": stack["id"],
+        }
+        await rows.insert(db, TABLE, row)
     return ""
 
 
@@ -96,10 +105,8 @@ async def contributors_of(
         .where(TABLE.c.project_id == project_id, TABLE.c.name.in_(names))
     )
     async with service.database.read() as db:
-        return [
-            tuple(row["definition"].get("admins") or ())
-            for row in await rows.fetch_all(db, statement)
-        ]
+        definitions = await rows.fetch_values(db, statement)
+    return [tuple(definition.get("admins") or ()) for definition in definitions]
 
 
 async def with_imports_and_region(

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from typing import Final, TypedDict
 
 import sqlalchemy as sa
 
 from core.errors import NotFound
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from stackd import abandon_adopt, quota, restore
 from stackd.db import stacks
 from stackd.fault import StackFault
@@ -22,6 +24,10 @@ from stackd.resources.base import ResourceContext
 from stackd.restore import SNAPSHOT_KEY
 from stackd.service import Service
 from stackd.tables import snapshot
+from stackd.tables.documents import ExportedResource
+from stackd.tables.resource import blank_resource
+from stackd.tables.snapshot import SnapshotListing, SnapshotRow
+from stackd.tables.stack import StackRow
 
 TABLE = snapshot.snapshot
 # Definition fields that record the contributors and the hidden values.
@@ -29,21 +35,34 @@ PROVENANCE_FIELDS = ("admins", "hiders", "secrets")
 SNAPSHOTS_MAX = 32  # Per stack.
 
 
-async def list_for_stack(db: Connection, stack_id: str) -> list[Row]:
+class SnapshotResource(TypedDict):
+    """The columns of a resource that a snapshot needs."""
+
+    id: str
+    name: str
+    resolved_type: str
+    data: JsonObject
+    properties: JsonObject
+
+
+async def list_for_stack(db: Connection, stack_id: str) -> list[SnapshotListing]:
     """Return a stack's snapshots, oldest first, without their possibly large data."""
-    columns = [column for column in TABLE.c if column.name != "data"]
+    columns = [TABLE.c[name] for name in SnapshotListing.__annotations__]
     statement = sa.select(*columns).where(TABLE.c.stack_id == stack_id)
-    return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
+    return await rows.fetch_as(
+        db, SnapshotListing, statement.order_by(TABLE.c.created_us, TABLE.c.id)
+    )
 
 
-async def tree_resources(db: Connection, stack_id: str) -> list[Row]:
+async def tree_resources(db: Connection, stack_id: str) -> list[SnapshotResource]:
     """Return the snapshot-related columns of all resources, including nested ones."""
     columns = stacks.RESOURCES.c
-    statement = sa.select(*columns["id", "name", "resolved_type", "data", "properties"])
-    return await rows.fetch_all(db, statement.where(columns.stack_id.in_(stacks.tree(stack_id))))
+    statement = sa.select(*(columns[name] for name in SnapshotResource.__annotations__))
+    in_tree = columns.stack_id.in_(stacks.tree(stack_id))
+    return await rows.fetch_as(db, SnapshotResource, statement.where(in_tree))
 
 
-async def begin(db: Connection, service: Service, stack: Row, name: str) -> Row:
+async def begin(db: Connection, service: Service, stack: StackRow, name: str) -> SnapshotRow:
     """Insert and return an empty IN_PROGRESS stack snapshot, whose data `end` stores later.
 
     Raises:
@@ -53,7 +72,7 @@ async def begin(db: Connection, service: Service, stack: Row, name: str) -> Row:
         text = f"You have reached the maximum snapshots per stack, {SNAPSHOTS_MAX}."
         raise StackFault(403, "RequestLimitExceeded", text)
     await quota.check(db, stack["project_id"], stack["summary"].get("bytes", 0))
-    row = {
+    row: SnapshotRow = {
         "id": service.new_id(),
         "stack_id": stack["id"],
         "name": name,
@@ -72,7 +91,7 @@ async def begin(db: Connection, service: Service, stack: Row, name: str) -> Row:
     return row
 
 
-async def end(db: Connection, service: Service, stack: Row, status: str, reason: str) -> None:
+async def end(db: Connection, service: Service, stack: StackRow, status: str, reason: str) -> None:
     """Finish the root stack's snapshot with the current state of its resources.
 
     On failure, nested stacks are stopped, so that they create no orphaned images or backups.
@@ -82,16 +101,19 @@ async def end(db: Connection, service: Service, stack: Row, status: str, reason:
     if stack["owner_id"] is not None:
         return
     data = await abandon_adopt.export_stack(db, await stacks.get(db, stack["id"]))
-    data |= {name: stack["definition"].get(name, ()) for name in PROVENANCE_FIELDS}
+    data["admins"] = stack["definition"].get("admins", ())
+    data["hiders"] = stack["definition"].get("hiders", ())
+    data["secrets"] = stack["definition"].get("secrets", ())
     conditions = (TABLE.c.stack_id == stack["id"], TABLE.c.status == stacks.IN_PROGRESS)
-    changes = {"status": status, "reason": reason, "data": data, "size_bytes": quota.size_of(data)}
+    changes: Partial[SnapshotRow] = {"status": status, "reason": reason, "data": data}
+    changes["size_bytes"] = quota.size_of(data)
     await rows.update_where(db, TABLE, changes, *conditions)
 
 
-async def remove(db: Connection, service: Service, stack: Row, row: Row) -> None:
+async def remove(db: Connection, service: Service, stack: StackRow, row: SnapshotRow) -> None:
     """Delete a snapshot with its images and backups. Raises Refused or Unavailable."""
     for name, artifact in _artifacts(row["data"].get("resources") or {}):
-        context = ResourceContext(service, stack, {"name": name, "data": {}}, {})
+        context = ResourceContext(service, stack, {**blank_resource(), "name": name}, {})
         with contextlib.suppress(NotFound):
             await context.request("DELETE", f"{artifact['path']}/{artifact['id']}")
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
@@ -100,18 +122,16 @@ async def remove(db: Connection, service: Service, stack: Row, row: Row) -> None
 async def end_restore(db: Connection, stack_id: str) -> None:
     """Stop a stack and its nested stacks from restoring resources from a snapshot."""
     table = stacks.TABLE
-    statement = sa.select(*table.c["id", "definition"]).where(table.c.id.in_(stacks.tree(stack_id)))
-    for stack_row in await rows.fetch_all(db, statement):
-        if restore.order_of(stack_row["definition"]):
-            await rows.update(
-                db,
-                table,
-                stack_row["id"],
-                {"definition": {**stack_row["definition"], "restoring": {}}},
-            )
+    statement = sa.select(table.c.id, table.c.definition).where(
+        table.c.id.in_(stacks.tree(stack_id))
+    )
+    for row_id, definition in await rows.fetch_tuples(db, statement):
+        if restore.order_of(definition):
+            definition["restoring"] = {}
+            await rows.update(db, table, row_id, {"definition": definition})
 
 
-def _artifacts(resources: Row) -> Iterator[tuple[str, Row]]:
+def _artifacts(resources: dict[str, ExportedResource]) -> Iterator[tuple[str, JsonObject]]:
     """Yield (resource name, image or backup) for these and all nested resources."""
     for name, resource in resources.items():
         if artifact := resource["resource_data"].get(SNAPSHOT_KEY):

@@ -5,14 +5,15 @@ from __future__ import annotations
 import datetime as dt
 
 import msgspec
-import sqlalchemy as sa
 
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import R, Table
 from stackd.fault import StackFault
 from stackd.service import Service
 from stackd.tables import config
+from stackd.tables.config import ConfigListing, ConfigRow
 
 TABLE = config.config
 CONFIGS_MAX = 1000  # Per project.
@@ -20,7 +21,7 @@ CONFIGS_MAX = 1000  # Per project.
 CONFIG_BYTES_MAX = 512 << 10
 
 
-def new_row(service: Service, project_id: str, name: str) -> Row:
+def new_row(service: Service, project_id: str, name: str) -> ConfigRow:
     """Return a new software config row with empty content."""
     return {
         "id": service.new_id(),
@@ -36,18 +37,19 @@ def new_row(service: Service, project_id: str, name: str) -> Row:
     }
 
 
-async def insert(db: Connection, row: Row) -> None:
+async def insert(db: Connection, row: ConfigRow) -> None:
     """Insert a software config. Raises Fault 403 if it is too long or over the limit."""
     if len(row["config"]) > CONFIG_BYTES_MAX:
         text = f"The configuration is longer than {CONFIG_BYTES_MAX} characters."
         raise StackFault(403, "RequestLimitExceeded", text)
-    await check_row_limit(db, TABLE, CONFIGS_MAX, project_id=row["project_id"])
+    await check_row_limit(db, TABLE, CONFIGS_MAX, TABLE.c.project_id == row["project_id"])
     await rows.insert(db, TABLE, row)
 
 
-async def check_row_limit(db: Connection, table: sa.Table, limit: int, **filters: str) -> None:
-    """Raise Fault 403 if `limit` rows with these column values already exist."""
-    conditions = [table.c[name] == value for name, value in filters.items()]
+async def check_row_limit(
+    db: Connection, table: Table[R], limit: int, *conditions: rows.Condition
+) -> None:
+    """Raise Fault 403 if `limit` rows that match the conditions already exist."""
     if await rows.count(db, table, *conditions) >= limit:
         text = (
             f"The limit of {limit} {table.name.partition('_')[2]}s has been reached: delete some."
@@ -62,11 +64,14 @@ def time_text(time_us: int | None) -> str | None:
     return dt.datetime.fromtimestamp(time_us // 1_000_000, dt.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def render_config(row: Row, *, brief: bool = False) -> Row:
-    """Return the API representation of a software config."""
+def render_summary(row: ConfigListing) -> JsonObject:
+    """Return a software config's list entry."""
     document = {name: row[name] for name in ("id", "name", "group")}
-    document["creation_time"] = time_text(row["created_us"])
-    if brief:
-        return document
+    return {**document, "creation_time": time_text(row["created_us"])}
+
+
+def render_config(row: ConfigRow) -> JsonObject:
+    """Return the API representation of a software config."""
+    document = render_summary(row)
     document |= {name: row[name] for name in ("config", "inputs", "outputs", "options")}
     return document | ({"config": msgspec.json.decode(row["config"])} if row["structured"] else {})

@@ -3,27 +3,32 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, Unpack
 
 import msgspec
 
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from stackd.db import software_configs
 from stackd.service import Service
 from stackd.tables import deployment
+from stackd.tables.config import ConfigRow
+from stackd.tables.deployment import DeploymentRow
 
 TABLE = deployment.deployment
 COMPONENT = "component"  # Config group from which the agent selects one config.
 STDOUT, STDERR, STATUS_CODE = "deploy_stdout", "deploy_stderr", "deploy_status_code"
 
 
-def new_row(service: Service, project_id: str, **columns: Any) -> Row:
-    """Return a new deployment row in the INIT state."""
+def new_row(service: Service, **columns: Unpack[Partial[DeploymentRow]]) -> DeploymentRow:
+    """Return a new deployment row in the INIT state. `columns` overrides the defaults."""
     return {
         "id": service.new_id(),
-        "project_id": project_id,
+        "project_id": "",
+        "config_id": "",
+        "server_id": "",
         "action": "INIT",
         "status": "COMPLETE",
         "status_reason": "",
@@ -35,7 +40,9 @@ def new_row(service: Service, project_id: str, **columns: Any) -> Row:
     }
 
 
-async def agent_configs(db: Connection, deployment_rows: Iterable[Row]) -> list[Row]:
+async def agent_configs(
+    db: Connection, deployment_rows: Iterable[DeploymentRow]
+) -> list[JsonObject]:
     """Return the deployments' configs with input values, in the agent's format."""
     deployment_rows = list(deployment_rows)
     config_ids = {row["config_id"] for row in deployment_rows}
@@ -53,14 +60,17 @@ async def agent_configs(db: Connection, deployment_rows: Iterable[Row]) -> list[
             "id": row["config_id"],
             "deployment_id": row["id"],
             "inputs": with_values(
-                (configs_by_id.get(row["config_id"]) or {}).get("inputs") or (), row["input_values"]
+                configs_by_id[row["config_id"]]["inputs"]
+                if row["config_id"] in configs_by_id
+                else (),
+                row["input_values"],
             ),
         }
         for row in deployment_rows
     ]
 
 
-def with_values(inputs: Iterable[Row], values: Mapping[str, Any]) -> list[Row]:
+def with_values(inputs: Iterable[JsonObject], values: Mapping[str, Any]) -> list[JsonObject]:
     """Return a config's inputs with values. Undeclared values become extra inputs."""
     declared = [
         {
@@ -78,7 +88,7 @@ def with_values(inputs: Iterable[Row], values: Mapping[str, Any]) -> list[Row]:
     ]
 
 
-def actions_of(source: Row) -> set[str]:
+def actions_of(source: ConfigRow) -> set[str]:
     """Return the stack actions, such as CREATE, for which a SoftwareComponent has a config.
 
     The set is empty if the software config row `source` is not a SoftwareComponent.
@@ -89,7 +99,9 @@ def actions_of(source: Row) -> set[str]:
     return {action for config in configs for action in config["actions"]}
 
 
-def result_columns(outputs: Iterable[Row], signal: Mapping[str, Any]) -> Row:
+def result_columns(
+    outputs: Iterable[JsonObject], signal: Mapping[str, Any]
+) -> Partial[DeploymentRow]:
     """Return a deployment's column changes for its agent's result signal.
 
     `outputs` lists the outputs that its config declares.

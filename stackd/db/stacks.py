@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Iterable
+from typing import Any, NamedTuple, Unpack
 
 import msgspec
 import sqlalchemy as sa
 
 from core.jobs.queue import Job, JobQueue, Requester
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection, after_commit
-from core.sql.rows import Row
+from core.sql.table import Partial
 from stackd import quota
 from stackd.fault import StackFault
 from stackd.service import Service
 from stackd.tables import deployment, event, job, resource, stack
+from stackd.tables.deployment import DeploymentRow
+from stackd.tables.documents import StoredDefinition
+from stackd.tables.resource import ResourceRow
+from stackd.tables.stack import StackRef, StackRow, StackSummary
 from stackd.template import masking
 from stackd.template.definition import (
     PseudoParameters,
@@ -54,8 +59,7 @@ RETIRED_DEPENDENCIES = (
 NEEDS_UPDATE = "needs_update"  # A rollback has exchanged resources inside this nested stack.
 PORTS_RELEASED = "released"  # The resource has detached its ports for a replacement.
 UPDATE_REJECTED = "rejected"  # [revision, reason] of an update that was rejected before it began.
-# Key in a stack's `previous_definition`: the time of the state to which a rollback returns.
-ROLLBACK_POINT_US = "rollback_point_us"
+
 NO_DEADLINE_S = 10 * 365 * 86_400
 DEPTH_MAX = 5
 STACKS_MAX = 512  # Per project, excluding nested stacks.
@@ -65,17 +69,23 @@ LAST_EVENT = sa.select(sa.func.max(EVENTS.c.number)).where(
 )
 
 
-def new_row(service: Service, name: str, project_id: str, user_id: str, **columns: Any) -> Row:
-    """Return a row for a new stack. `columns` overrides the defaults."""
+def new_row(service: Service, **columns: Unpack[Partial[StackRow]]) -> StackRow:
+    """Return a row for a new root stack. `columns` overrides the defaults."""
     now_us, stack_id = service.now_us(), service.new_id()
+    row = placeholder(id=stack_id, root_id=stack_id, created_us=now_us, started_us=now_us)
+    return {**row, **columns}
+
+
+def placeholder(**columns: Unpack[Partial[StackRow]]) -> StackRow:
+    """Return a row for a stack that is only validated. `columns` overrides the defaults."""
     return {
-        "id": stack_id,
-        "name": name,
-        "project_id": project_id,
-        "user_id": user_id,
+        "id": "",
+        "name": "",
+        "project_id": "",
+        "user_id": "",
         "user_name": "",
         "owner_id": None,
-        "root_id": stack_id,
+        "root_id": "",
         "action": CREATE,
         "status": IN_PROGRESS,
         "reason": "Stack CREATE started",
@@ -85,15 +95,16 @@ def new_row(service: Service, name: str, project_id: str, user_id: str, **column
         "timeout_min": None,
         "disable_rollback": True,
         "tags": [],
-        "created_us": now_us,
+        "created_us": 0,
         "updated_us": None,
-        "started_us": now_us,
+        "started_us": 0,
         "deleted_us": 0,
+        "summary": {"description": "", "imports": []},
         **columns,
     }
 
 
-def summary(definition: Row, *, had_hidden: bool = False) -> Row:
+def summary(definition: StoredDefinition, *, had_hidden: bool = False) -> StackSummary:
     """Return the summary that listings use instead of the possibly large definition.
 
     `had_hidden` means that the stack had hidden parameters before, whose values may remain in its
@@ -102,26 +113,23 @@ def summary(definition: Row, *, had_hidden: bool = False) -> Row:
     template = definition.get("template") or {}
     description = template.get("description") or template.get("Description") or ""
     imports = sorted(definition.get("imports") or {})
-    stack_summary = {
+    return {
         "description": str(description),
         "imports": imports,
         "bytes": quota.size_of(definition),
-    }
-    return {
-        **stack_summary,
         "hides": had_hidden or bool(definition.get("secrets") or hidden_in(template)),
     }
 
 
 async def has_hidden_parameters(db: Connection, root_id: str) -> bool:
     """Return True if a root stack or any nested stack has or had hidden parameters."""
-    stack_rows = await rows.fetch_all(
+    summaries = await rows.fetch_values(
         db, sa.select(TABLE.c.summary).where(TABLE.c.root_id == root_id)
     )
-    return any(stack_row["summary"].get("hides", True) for stack_row in stack_rows)
+    return any(stack_summary.get("hides", True) for stack_summary in summaries)
 
 
-def without_hidden(row: Row, reason: str) -> str:
+def without_hidden(row: StackRow, reason: str) -> str:
     """Mask hidden values in a message from a service or guest.
 
     Every reader of the stack can see these messages.
@@ -130,7 +138,7 @@ def without_hidden(row: Row, reason: str) -> str:
     return str(masking.masked(reason, masking.SecretMatcher(secrets))) if secrets else reason
 
 
-async def get(db: Connection, stack_id: str) -> Row:
+async def get(db: Connection, stack_id: str) -> StackRow:
     """Return a stack by ID. Raises Fault 404 if it does not exist."""
     row = await rows.by_id(db, TABLE, stack_id)
     if row is None:
@@ -154,12 +162,12 @@ def tree(stack_id: str, depth: int = DEPTH_MAX) -> sa.CompoundSelect[Any]:
     return sa.union_all(*levels)
 
 
-async def list_resources(db: Connection, *stack_ids: str) -> list[Row]:
+async def list_resources(db: Connection, *stack_ids: str) -> list[ResourceRow]:
     """Return the resources of these stacks, oldest first."""
     return await rows.filter_in(db, RESOURCES, "stack_id", stack_ids, "created_us", "id")
 
 
-async def resources_by_name(db: Connection, stack_id: str, *names: str) -> list[Row]:
+async def resources_by_name(db: Connection, stack_id: str, *names: str) -> list[ResourceRow]:
     """Return a stack's current resources with these names, oldest first."""
     columns = RESOURCES.c
     statement = RESOURCES.select().where(columns.stack_id == stack_id, columns.name.in_(names))
@@ -167,7 +175,7 @@ async def resources_by_name(db: Connection, stack_id: str, *names: str) -> list[
     return sorted(matches, key=lambda row: (row["created_us"], row["id"]))
 
 
-async def insert(db: Connection, service: Service, row: Row) -> None:
+async def insert(db: Connection, service: Service, row: StackRow) -> None:
     """Insert a new stack. If it is a root stack with status IN_PROGRESS, also enqueue its job.
 
     Raises:
@@ -189,7 +197,7 @@ async def insert(db: Connection, service: Service, row: Row) -> None:
         await enqueue(db, service, row)
 
 
-def require_root_stack(row: Row) -> None:
+def require_root_stack(row: StackRow) -> None:
     """Raise Fault 409 for a nested stack. Only root stacks have jobs and accept changes."""
     if row["owner_id"] is not None:
         raise StackFault(
@@ -199,7 +207,7 @@ def require_root_stack(row: Row) -> None:
         )
 
 
-async def enqueue(db: Connection, service: Service, row: Row, *, force: bool = False) -> None:
+async def enqueue(db: Connection, service: Service, row: StackRow, *, force: bool = False) -> None:
     """Ensure that a stack has a job and wake its worker.
 
     `force` adds a job even if one exists. Use it when the existing job is about to end.
@@ -227,7 +235,9 @@ async def wake_worker(db: Connection, service: Service, root_id: str) -> None:
     after_commit(db, "stack", service.wake)
 
 
-async def update_stack(db: Connection, service: Service, row: Row, **columns: Any) -> Row:
+async def update_stack(
+    db: Connection, service: Service, row: StackRow, **columns: Unpack[Partial[StackRow]]
+) -> StackRow:
     """Update a stack's columns, recording an event for a new action or status."""
     if "definition" in columns:
         columns["summary"] = summary(
@@ -239,10 +249,10 @@ async def update_stack(db: Connection, service: Service, row: Row, **columns: An
         if columns["previous_definition"] is not None:
             columns["previous_definition"] = {
                 **columns["previous_definition"],
-                ROLLBACK_POINT_US: service.now_us(),
+                "rollback_point_us": service.now_us(),
             }
     await rows.update(db, TABLE, row["id"], columns)
-    after = {**row, **columns}
+    after: StackRow = {**row, **columns}
     if {"action", "status"} & columns.keys():
         await record_event(db, service, after, None)
     return after
@@ -250,9 +260,9 @@ async def update_stack(db: Connection, service: Service, row: Row, **columns: An
 
 async def set_rollback_point(db: Connection, stack_id: str) -> None:
     """Make the current resources of a stack tree the state to which a rollback returns."""
-    for group in await groups_with_removals(db, stack_id):
-        del group["data"][REMOVED_BEFORE_UPDATE]
-        await rows.update(db, RESOURCES, group["id"], {"data": group["data"]})
+    for group_id, data in await groups_with_removals(db, stack_id):
+        del data[REMOVED_BEFORE_UPDATE]
+        await rows.update(db, RESOURCES, group_id, {"data": data})
     retired = RESOURCES.select().where(
         RESOURCES.c.stack_id.in_(tree(stack_id)), RESOURCES.c.replaced
     )
@@ -265,8 +275,8 @@ async def set_rollback_point(db: Connection, stack_id: str) -> None:
         )
 
 
-async def groups_with_removals(db: Connection, stack_id: str) -> list[Row]:
-    """Return the resource groups in a stack tree whose member removals a rollback must undo.
+async def groups_with_removals(db: Connection, stack_id: str) -> list[tuple[str, JsonObject]]:
+    """Return the ID and data of the groups in a tree whose member removals a rollback must undo.
 
     These groups have applied `removal_policies` since the last `set_rollback_point`.
     """
@@ -274,11 +284,8 @@ async def groups_with_removals(db: Connection, stack_id: str) -> list[Row]:
     statement = sa.select(columns.id, columns.data).where(
         columns.stack_id.in_(tree(stack_id)), columns.resolved_type == "OS::Heat::ResourceGroup"
     )
-    return [
-        group
-        for group in await rows.fetch_all(db, statement)
-        if REMOVED_BEFORE_UPDATE in group["data"]
-    ]
+    groups = await rows.fetch_tuples(db, statement)
+    return [(group_id, data) for group_id, data in groups if REMOVED_BEFORE_UPDATE in data]
 
 
 async def interrupt(db: Connection, service: Service, owner_id: str) -> None:
@@ -289,7 +296,7 @@ async def interrupt(db: Connection, service: Service, owner_id: str) -> None:
     in_progress = RESOURCES.c.stack_id == owner_id, RESOURCES.c.status == IN_PROGRESS
     waiting = sa.select(RESOURCES.c.id).where(*in_progress)
     table = deployment.deployment
-    columns = {
+    columns: Partial[DeploymentRow] = {
         "status": FAILED,
         "status_reason": "The operation was interrupted because the stack failed.",
     }
@@ -299,18 +306,18 @@ async def interrupt(db: Connection, service: Service, owner_id: str) -> None:
     in_stack_action = RESOURCES.c.action.in_(
         STACK_ACTIONS
     )  # Nothing polls these resources any more, and the next action must query them again.
-    interrupted = {"status": FAILED, "reason": INTERRUPTED}
+    interrupted: Partial[ResourceRow] = {"status": FAILED, "reason": INTERRUPTED}
     await rows.update_where(db, RESOURCES, interrupted, *in_progress, in_stack_action)
     for nested in await rows.filter_in(db, TABLE, "owner_id", [owner_id], "created_us"):
         if nested["status"] == IN_PROGRESS and nested["action"] != DELETE:
             text = f"Stack {nested['action']} cancelled: the parent stack failed"
-            changes = {"status": FAILED, "reason": text, "revision": nested["revision"] + 1}
-            await update_stack(db, service, nested, **changes)
+            revision = nested["revision"] + 1
+            await update_stack(db, service, nested, status=FAILED, reason=text, revision=revision)
             await interrupt(db, service, nested["id"])
 
 
 async def record_event(
-    db: Connection, service: Service, stack_row: Row, resource_row: Row | None
+    db: Connection, service: Service, stack_row: StackRow, resource_row: ResourceRow | None
 ) -> None:
     """Record an event for a stack, or for one of its resources."""
     number = int((await db.execute(LAST_EVENT, {"stack": stack_row["id"]})).scalar() or 0) + 1
@@ -337,12 +344,12 @@ async def record_event(
         )
 
 
-def with_files(row: Row, files: Mapping[str, str]) -> Row:
+def with_files(row: StackRow, files: dict[str, str]) -> StackRow:
     """Return a nested stack's row with the root stack's files, which are stored once."""
     return {**row, "definition": {**row["definition"], "files": files}}
 
 
-def pseudo_parameters(row: Row) -> PseudoParameters:
+def pseudo_parameters(row: StackRef) -> PseudoParameters:
     """Return the `OS::` pseudo parameters of a stack."""
     return {
         "OS::stack_name": row["name"],
@@ -351,12 +358,12 @@ def pseudo_parameters(row: Row) -> PseudoParameters:
     }
 
 
-def load_definition(raw: Mapping[str, Any]) -> StackDefinition:
+def load_definition(raw: StoredDefinition) -> StackDefinition:
     """Convert a stored definition to a StackDefinition."""
     return msgspec.convert(raw, StackDefinition)
 
 
-def resolve_template(row: Row) -> ResolvedTemplate:
+def resolve_template(row: StackRow) -> ResolvedTemplate:
     """Return a stack's resolved template. Raises TemplateFault if it is invalid."""
     return ResolvedTemplate(
         load_definition(row["definition"]), pseudo_parameters(row), evaluate=YaqlEvaluator()
@@ -370,12 +377,12 @@ class Outputs(NamedTuple):
     failures: dict[str, str]
 
 
-def outputs(row: Row, resource_rows: Iterable[Row]) -> Outputs:
+def outputs(row: StackRow, resource_rows: Iterable[ResourceRow]) -> Outputs:
     """Evaluate a stack's outputs from its resources. This can be slow."""
     return outputs_of(resolve_template(row), resource_rows)
 
 
-def outputs_of(resolved: ResolvedTemplate, resource_rows: Iterable[Row]) -> Outputs:
+def outputs_of(resolved: ResolvedTemplate, resource_rows: Iterable[ResourceRow]) -> Outputs:
     """Evaluate the outputs of an already resolved template."""
     resolved.add_resource_data(resource_rows)
     values = {name: resolved.output(name) for name in resolved.template.outputs}

@@ -15,14 +15,13 @@ import graphlib
 import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Mapping
-from typing import Any
 
 import sqlalchemy as sa
 
 from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from stackd.admin_rights import admins_of
 from stackd.cloudformation import change_sets
 from stackd.db import exports, snapshots, stacks
@@ -68,6 +67,8 @@ from stackd.resources.registry import (
     resource_type_of,
 )
 from stackd.service import Service
+from stackd.tables.resource import ResourceRow
+from stackd.tables.stack import StackRow
 from stackd.template.definition import ResolvedTemplate
 from stackd.template.resolver import UNKNOWN
 from stackd.template.yaql_client import YaqlEvaluator
@@ -110,7 +111,7 @@ async def reconcile_stack_tree(service: Service, root_id: str) -> bool | None:
 class ConvergePass(ReconcilePass):
     """Reconcile pass that creates, updates, rolls back or deletes a stack."""
 
-    async def reconcile(self, resource_rows: list[Row]) -> None:
+    async def reconcile(self, resource_rows: list[ResourceRow]) -> None:
         """Poll the resources in progress, then start the operations that are ready."""
         for row in resource_rows:
             if row["status"] == IN_PROGRESS and not await self._poll_and_continue(row):
@@ -122,7 +123,7 @@ class ConvergePass(ReconcilePass):
         else:
             await self._converge(resource_rows)
 
-    async def _poll_and_continue(self, row: Row) -> bool:
+    async def _poll_and_continue(self, row: ResourceRow) -> bool:
         """Poll a resource. Return False if its deletion failed, which ends the pass."""
         await self._poll_resource(row)
         if row["action"] == DELETE and row["status"] == IN_PROGRESS and self._timed_out():
@@ -137,7 +138,7 @@ class ConvergePass(ReconcilePass):
 
     # -- Create and update ------------------------------------------------------------------------
 
-    async def _converge(self, resource_rows: list[Row]) -> None:
+    async def _converge(self, resource_rows: list[ResourceRow]) -> None:
         resolved = await self.service.offload(stacks.resolve_template, self.stack)
         revision = self.stack["revision"]
         current = {row["name"]: row for row in resource_rows if not row["replaced"]}
@@ -167,7 +168,7 @@ class ConvergePass(ReconcilePass):
         await self._refresh_attributes(resolved, current)
         await self._complete(resolved)
 
-    async def _clean_up(self, resources: list[Row], dropped: set[str]) -> bool:
+    async def _clean_up(self, resources: list[ResourceRow], dropped: set[str]) -> bool:
         """Delete the resources that updates replaced or removed, including in nested stacks.
 
         `dropped` names the removed resources. A nested stack takes part in the dependency order as
@@ -178,7 +179,7 @@ class ConvergePass(ReconcilePass):
         """
         async with self.service.database.read() as db:
             pending = await retirement.stacks_to_clean_up(db, self.stack["id"])
-        to_delete = []
+        to_delete: list[ResourceRow] = []
         for row in resources:
             if row["replaced"] or row["name"] in dropped:
                 if not self.survives_rollback(row):
@@ -189,15 +190,15 @@ class ConvergePass(ReconcilePass):
                 to_delete.append({**row, "action": CLEAN_UP})
         return await self._delete_resources(to_delete)
 
-    async def _clean_up_nested(self, row: Row) -> bool:
+    async def _clean_up_nested(self, row: ResourceRow) -> bool:
         """Advance the cleanup of one nested stack. Return False if the cleanup has failed."""
         async with self.service.database.read() as db:
-            nested = await stacks.get(db, row["physical_id"])
+            nested = await stacks.get(db, row["physical_id"] or "")
             resources = await stacks.list_resources(db, nested["id"])
         nested = stacks.with_files(nested, self.stack["definition"]["files"])
         if not admins_of(self.stack):  # The nested stack may date from an administrator's update.
             nested["definition"]["admins"] = ()
-        nested |= {name: self.stack[name] for name in ("started_us", "timeout_min")}
+        nested |= {"started_us": self.stack["started_us"], "timeout_min": self.stack["timeout_min"]}
         cleanup = NestedCleanup(self.service, nested, self)
         if await cleanup.run(resources):
             if RETIRED_DEPENDENCIES in row["data"]:
@@ -209,13 +210,13 @@ class ConvergePass(ReconcilePass):
             await self._set_stack_status(FAILED, failure_message(UPDATE, row, cleanup.failure))
         return not cleanup.failure
 
-    async def commit_if_irreversible(self, db: Connection, row: Row) -> None:
+    async def commit_if_irreversible(self, db: Connection, row: ResourceRow) -> None:
         """Disable rollback of the current update if deleting resource `row` may lose data."""
         resource_type = resource_type_of(row["resolved_type"], row["name"])
         if isinstance(resource_type, NestedStack) or not resource_type.only_waits:
             await retirement.commit_update(db, self.stack)
 
-    def survives_rollback(self, row: Row) -> bool:
+    def survives_rollback(self, row: ResourceRow) -> bool:
         """Return True if the root stack is rolling back and must not delete `row`."""
         return retirement.survives_rollback(self.stack, row)
 
@@ -223,7 +224,7 @@ class ConvergePass(ReconcilePass):
         self,
         updater: ResourceUpdater,
         resolved: ResolvedTemplate,
-        current: dict[str, Row],
+        current: dict[str, ResourceRow],
         converged: set[str],
     ) -> None:
         """Start ready resources in batches, in dependency order.
@@ -264,7 +265,7 @@ class ConvergePass(ReconcilePass):
                 return
             resolved.reset_budget(YaqlEvaluator())
 
-    def _must_pause(self, row: Row | None, predecessors: Iterable[Row]) -> bool:
+    def _must_pause(self, row: ResourceRow | None, predecessors: Iterable[ResourceRow]) -> bool:
         """Return True if a group member must still wait for the pause between batches.
 
         This is the case if this operation changed a predecessor within the last `pause_s` seconds.
@@ -278,7 +279,7 @@ class ConvergePass(ReconcilePass):
 
     # -- Operations in progress -------------------------------------------------------------------
 
-    async def _poll_resource(self, row: Row) -> None:
+    async def _poll_resource(self, row: ResourceRow) -> None:
         """Poll a resource and record whether it is now ready, deleted or failed."""
         resource_type = resource_type_of(row["resolved_type"], row["name"])
         context = self.context_for(row)
@@ -315,7 +316,7 @@ class ConvergePass(ReconcilePass):
 
     # -- Deletion ---------------------------------------------------------------------------------
 
-    async def _delete_resources(self, to_delete: list[Row]) -> bool:
+    async def _delete_resources(self, to_delete: list[ResourceRow]) -> bool:
         """Delete resources in reverse dependency order.
 
         Return True once all are gone. Further batches start while deletions complete immediately.
@@ -342,7 +343,7 @@ class ConvergePass(ReconcilePass):
             to_delete = [row for row in to_delete if row["action"] != "GONE"]
         return True
 
-    async def _start_delete(self, row: Row) -> bool:
+    async def _start_delete(self, row: ResourceRow) -> bool:
         """Start deleting a resource if possible. Return False if the pass must stop."""
         if row["action"] == CLEAN_UP:
             return await self._clean_up_nested(row)
@@ -368,9 +369,12 @@ class ConvergePass(ReconcilePass):
         except Refused as error:
             # After NeedsAdmin, the resource's health is unchanged.
             if not isinstance(error, NeedsAdmin):
-                failed = {"action": DELETE, "status": FAILED, "reason": error.message}
                 await self.set_resource_status(
-                    row, **failed, extra_data={DELETE_REJECTED: not is_broken(row)}
+                    row,
+                    action=DELETE,
+                    status=FAILED,
+                    reason=error.message,
+                    extra_data={DELETE_REJECTED: not is_broken(row)},
                 )
             reason = await self.service.offload(stacks.without_hidden, self.stack, error.message)
             await self._set_stack_status(FAILED, failure_message(DELETE, row, reason))
@@ -381,14 +385,18 @@ class ConvergePass(ReconcilePass):
             return False
         return True
 
-    async def _request_delete(self, resource_type: ResourceType, row: Row) -> None:
+    async def _request_delete(self, resource_type: ResourceType, row: ResourceRow) -> None:
         if row["deletion_policy"] == "Snapshot":
             await self._snapshot_before_delete(resource_type, row)
         async with self.transaction() as db:
             context = self.context_for(await self.reload(db, row))
             await resource_type.remove(context)
             context.data.pop(DELETE_REJECTED, None)
-            columns = {"action": DELETE, "status": IN_PROGRESS, "data": context.data}
+            columns: Partial[ResourceRow] = {
+                "action": DELETE,
+                "status": IN_PROGRESS,
+                "data": context.data,
+            }
             columns["reason"] = "state changed"
             await rows.update(db, RESOURCES, row["id"], columns)
             await stacks.record_event(db, self.service, self.stack, {**row, **columns})
@@ -396,7 +404,7 @@ class ConvergePass(ReconcilePass):
         row |= columns
         self.made_progress = True
 
-    async def _snapshot_before_delete(self, resource_type: ResourceType, row: Row) -> None:
+    async def _snapshot_before_delete(self, resource_type: ResourceType, row: ResourceRow) -> None:
         """Take the image or backup that the Snapshot deletion policy retains.
 
         Raises:
@@ -422,9 +430,14 @@ class ConvergePass(ReconcilePass):
         if not is_snapshot_done:
             raise Conflict("Busy", "its snapshot is still in progress")
 
-    async def _delete_row(self, row: Row, *, is_retained: bool = False) -> None:
+    async def _delete_row(self, row: ResourceRow, *, is_retained: bool = False) -> None:
         """Delete the row of a resource that is gone or, with `is_retained`, is left in place."""
-        event_row = {**row, "action": DELETE, "status": COMPLETE, "reason": "state changed"}
+        event_row: ResourceRow = {
+            **row,
+            "action": DELETE,
+            "status": COMPLETE,
+            "reason": "state changed",
+        }
         async with self.transaction() as db:
             if is_retained:
                 with contextlib.suppress(NotFound):
@@ -443,7 +456,7 @@ class ConvergePass(ReconcilePass):
         """Fail the operation, rolling back if that is enabled."""
         await self._fail([], reason)
 
-    async def _fail(self, failed: list[Row], reason: str = "") -> None:
+    async def _fail(self, failed: list[ResourceRow], reason: str = "") -> None:
         """Fail the stack with the first failure's reason, and roll back if enabled."""
         async with self.transaction() as db:
             await stacks.interrupt(db, self.service, self.stack["id"])
@@ -458,23 +471,19 @@ class ConvergePass(ReconcilePass):
         if not rolls_back or self.stack["owner_id"] is not None:
             await self._set_stack_status(FAILED, failure_reason)
             return
-        rollback_columns = (
-            {}
-            if self.stack["previous_definition"] is None
-            else {"definition": self.stack["previous_definition"]}
-        )
-        rollback_columns |= {
+        rollback_columns: Partial[StackRow] = {
+            "action": ROLLBACK,
             "revision": self.stack["revision"] + 1,
             "started_us": self.service.now_us(),
         }
+        if self.stack["previous_definition"] is not None:
+            rollback_columns["definition"] = self.stack["previous_definition"]
         async with self.transaction() as db:
             await rollback.undo(db, self.stack["id"])
-            await self._set_stack_status(
-                IN_PROGRESS, failure_reason, action=ROLLBACK, **rollback_columns
-            )
+            await self._set_stack_status(IN_PROGRESS, failure_reason, rollback_columns)
 
     async def _refresh_attributes(
-        self, resolved: ResolvedTemplate, current: Mapping[str, Row]
+        self, resolved: ResolvedTemplate, current: Mapping[str, ResourceRow]
     ) -> None:
         """Re-read the attributes that outputs use, now that all resources exist.
 
@@ -518,7 +527,7 @@ class ConvergePass(ReconcilePass):
         async with self.transaction() as db:
             await exports.remove(db, self.stack["id"])
             await change_sets.delete_for_stack(db, self.stack["id"])
-        deleted_columns: Row = {}
+        deleted_columns: Partial[StackRow] = {}
         if self.stack["action"] == DELETE:
             if not await self._delete_snapshots():
                 return
@@ -529,7 +538,7 @@ class ConvergePass(ReconcilePass):
                 "previous_definition": None,
             }
         text = f"Stack {self.stack['action']} completed successfully"
-        await self._set_stack_status(COMPLETE, text, **deleted_columns)
+        await self._set_stack_status(COMPLETE, text, deleted_columns)
 
     async def _delete_snapshots(self) -> bool:
         """Delete the stack's snapshots and return True once they are all gone."""
@@ -557,12 +566,12 @@ class NestedCleanup(ConvergePass):
     operation, and its failure fails that operation.
     """
 
-    def __init__(self, service: Service, stack: Row, parent: ConvergePass) -> None:
+    def __init__(self, service: Service, stack: StackRow, parent: ConvergePass) -> None:
         super().__init__(service, stack)
         self._parent = parent
         self.failure = ""
 
-    async def run(self, resources: list[Row]) -> bool:
+    async def run(self, resources: list[ResourceRow]) -> bool:
         """Continue deleting replaced and removed resources. Return True once none is left."""
         for row in resources:
             if (
@@ -579,14 +588,16 @@ class NestedCleanup(ConvergePass):
         async with self._parent.transaction() as db:
             yield db
 
-    async def commit_if_irreversible(self, db: Connection, row: Row) -> None:
+    async def commit_if_irreversible(self, db: Connection, row: ResourceRow) -> None:
         """Disable rollback of the root stack's update if deleting resource `row` may lose data."""
         await self._parent.commit_if_irreversible(db, row)
 
-    def survives_rollback(self, row: Row) -> bool:
+    def survives_rollback(self, row: ResourceRow) -> bool:
         """Return True if the root stack is rolling back and must not delete `row`."""
         return self._parent.survives_rollback(row)
 
-    async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:
+    async def _set_stack_status(
+        self, status: str, reason: str, columns: Partial[StackRow] | None = None
+    ) -> None:
         del status, columns  # Called only on failure, which the parent pass reports.
         self.failure = reason

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from core.sql import rows
-from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.db.stacks import (
     COMPLETE,
@@ -14,16 +13,18 @@ from stackd.engine.reconcile_pass import ReconcilePass
 from stackd.engine.resource_state import (
     pause_reason,
 )
+from stackd.tables.resource import ResourceRow
+from stackd.tables.stack import StackRow
 
 
-def has_hook(stack: Row, name: str, hook: str) -> bool:
+def has_hook(stack: StackRow, name: str, hook: str) -> bool:
     """Return True if the stack's environment sets `hook` on the resource `name`."""
     environment = stacks.load_definition(stack["definition"]).environment
     return hook in environment.resource_setting(name, "hooks")
 
 
 async def is_paused_by_hook(
-    reconcile_pass: ReconcilePass, hook: str, desired: Row, row: Row | None
+    reconcile_pass: ReconcilePass, hook: str, desired: ResourceRow, row: ResourceRow | None
 ) -> bool:
     """Return True if a resource is paused at a hook, until an `unset_hook` signal."""
     hook_marker, data = [hook, reconcile_pass.stack["revision"]], {} if row is None else row["data"]

@@ -9,13 +9,14 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import AsyncIterator
-from typing import Any
+from typing import Final, Unpack
 
 import sqlalchemy as sa
 
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from stackd.db import stacks
 from stackd.db.stacks import FAILED, RESOURCES
 from stackd.fault import (
@@ -25,6 +26,8 @@ from stackd.fault import (
 )
 from stackd.resources.base import ResourceContext
 from stackd.service import Service
+from stackd.tables.resource import ResourceRow
+from stackd.tables.stack import StackRow
 from stackd.template.hidden_values import without_secrets
 
 log = logging.getLogger("ringstack.stacks")
@@ -37,7 +40,7 @@ OWNER_HAS_NO_ROLE = (
     "The stack owner no longer has a role in this project. Update or delete the stack as a "
     "project member to take ownership."
 )
-STATE_COLUMNS = ("revision", "action", "status")
+STATE_COLUMNS: Final = ("revision", "action", "status")
 SELECT_STATE = sa.select(*stacks.TABLE.c[STATE_COLUMNS]).where(
     stacks.TABLE.c.id == sa.bindparam("stack_id")
 )
@@ -53,7 +56,7 @@ class Superseded(Exception):
 class ReconcilePass:
     """Base class of all reconcile passes. Subclasses implement `reconcile`."""
 
-    def __init__(self, service: Service, stack: Row) -> None:
+    def __init__(self, service: Service, stack: StackRow) -> None:
         self.service, self.stack = service, stack
         self.made_progress = False
         self._slice_end_us = service.now_us() + TIME_SLICE_US
@@ -84,7 +87,7 @@ class ReconcilePass:
         """Fail the stack, because no later pass could make progress."""
         await self._set_stack_status(FAILED, reason)
 
-    async def reconcile(self, resource_rows: list[Row]) -> None:
+    async def reconcile(self, resource_rows: list[ResourceRow]) -> None:
         """Perform all work that is possible now on these resources. Raises Superseded."""
         raise NotImplementedError
 
@@ -96,12 +99,12 @@ class ReconcilePass:
             Superseded: The stack's revision, action or status has changed since the pass began.
         """
         async with self.service.database.shared_transaction() as db:
-            latest = await rows.fetch_one(db, SELECT_STATE, {"stack_id": self.stack["id"]})
-            if latest != {name: self.stack[name] for name in STATE_COLUMNS}:
+            latest = (await db.execute(SELECT_STATE, {"stack_id": self.stack["id"]})).first()
+            if latest is None or tuple(latest) != tuple(self.stack[name] for name in STATE_COLUMNS):
                 raise Superseded
             yield db
 
-    async def reload(self, db: Connection, row: Row) -> Row:
+    async def reload(self, db: Connection, row: ResourceRow) -> ResourceRow:
         """Re-read a resource's row, including signals received since it was loaded.
 
         Raises:
@@ -112,7 +115,7 @@ class ReconcilePass:
             raise Superseded
         return latest
 
-    def context_for(self, row: Row) -> ResourceContext:
+    def context_for(self, row: ResourceRow) -> ResourceContext:
         """Return the context in which a resource type acts on the stored resource `row`."""
         return ResourceContext(self.service, self.stack, row, row["properties"])
 
@@ -124,17 +127,28 @@ class ReconcilePass:
         minutes = self.stack["timeout_min"] or DEFAULT_TIMEOUT_MINUTES
         return bool(self.service.now_us() > self.stack["started_us"] + minutes * 60_000_000)
 
-    async def set_resource_status(self, row: Row, **columns: Any) -> None:
+    async def set_resource_status(
+        self,
+        row: ResourceRow,
+        *,
+        extra_data: JsonObject | None = None,
+        **columns: Unpack[Partial[ResourceRow]],
+    ) -> None:
         """Record the result of a resource operation, masking hidden values in the reason."""
         if "reason" in columns:
             columns["reason"] = await self.service.offload(
                 stacks.without_hidden, self.stack, columns["reason"]
             )
         async with self.transaction() as db:
-            await self._record(db, row, **columns)
+            await self._record(db, row, extra_data=extra_data, **columns)
 
     async def _record(
-        self, db: Connection, row: Row, *, extra_data: Row | None = None, **columns: Any
+        self,
+        db: Connection,
+        row: ResourceRow,
+        *,
+        extra_data: JsonObject | None = None,
+        **columns: Unpack[Partial[ResourceRow]],
     ) -> None:
         """Record a result in an open transaction, merging `extra_data` into the resource data."""
         if extra_data:
@@ -145,15 +159,16 @@ class ReconcilePass:
         await stacks.record_event(db, self.service, self.stack, row)
         self.made_progress = True
 
-    async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:
+    async def _set_stack_status(
+        self, status: str, reason: str, columns: Partial[StackRow] | None = None
+    ) -> None:
         """Set the stack's status and reason at the end of an operation."""
+        changes: Partial[StackRow] = {"status": status, "reason": reason}
         async with self.transaction() as db:
-            await stacks.update_stack(
-                db, self.service, self.stack, status=status, reason=reason, **columns
-            )
+            await stacks.update_stack(db, self.service, self.stack, **changes | (columns or {}))
         self.made_progress = True
 
 
-def failure_message(action: str, row: Row, reason: str) -> str:
+def failure_message(action: str, row: ResourceRow, reason: str) -> str:
     """Return a failure reason that names the failed resource."""
     return f"Resource {action} failed: resources.{row['name']}: {reason}"

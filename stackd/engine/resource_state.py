@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from core.sql.rows import Row
 from stackd.db.stacks import (
     COMPLETE,
     DELETE,
@@ -17,9 +16,10 @@ from stackd.db.stacks import (
 from stackd.resources.registry import (
     resource_type_of,
 )
+from stackd.tables.resource import ResourceRow
 
 
-def dependencies_of(row: Row) -> set[str]:
+def dependencies_of(row: ResourceRow) -> set[str]:
     """Return the names of the resources that may be deleted only after resource `row`.
 
     For a nested stack, this includes the dependencies of its retired resources, which an update has
@@ -28,7 +28,9 @@ def dependencies_of(row: Row) -> set[str]:
     return {*row["requires"], *row["data"].get(RETIRED_DEPENDENCIES, ())}
 
 
-def unused_associations(dropped: list[Row], resources: list[Row]) -> list[Row]:
+def unused_associations(
+    dropped: list[ResourceRow], resources: list[ResourceRow]
+) -> list[ResourceRow]:
     """Return the attachments and associations in `dropped` that can be deleted early.
 
     No other resource depends on them. Deleting them early frees their volume or address for a
@@ -44,9 +46,9 @@ def unused_associations(dropped: list[Row], resources: list[Row]) -> list[Row]:
     ]
 
 
-def failed_resources(resources: Iterable[Row], revision: int) -> list[Row]:
+def failed_resources(resources: Iterable[ResourceRow], revision: int) -> list[ResourceRow]:
     """Return the resources that failed, or whose update was rejected, in stack `revision`."""
-    failed = []
+    failed: list[ResourceRow] = []
     for row in resources:
         rejected_in, reason = row["data"].get(UPDATE_REJECTED, (None, ""))
         if rejected_in == revision:
@@ -61,7 +63,7 @@ def pause_reason(hook: str) -> str:
     return f"{hook.partition('-')[2].upper()} paused until Hook {hook} is cleared"
 
 
-def is_paused(row: Row | None, revision: int) -> bool:
+def is_paused(row: ResourceRow | None, revision: int) -> bool:
     """Return True if a create or update hook still pauses a resource.
 
     Such a resource does not need to be evaluated again.
@@ -75,7 +77,7 @@ def is_paused(row: Row | None, revision: int) -> bool:
     )
 
 
-def is_converged(row: Row, revision: int) -> bool:
+def is_converged(row: ResourceRow, revision: int) -> bool:
     """Return True if a resource is COMPLETE for stack `revision` and no hook pauses it.
 
     The resources that depend on it can then start.
@@ -85,17 +87,17 @@ def is_converged(row: Row, revision: int) -> bool:
     )
 
 
-def is_partly_updated(row: Row) -> bool:
+def is_partly_updated(row: ResourceRow) -> bool:
     """Return True if an update failed on a resource that physically exists."""
     return (row["action"], row["status"]) == (UPDATE, FAILED) and row["physical_id"] is not None
 
 
-def is_deleting(row: Row) -> bool:
+def is_deleting(row: ResourceRow) -> bool:
     """Return True if the deletion of a resource is in progress."""
     return bool(row["action"] == DELETE and row["status"] == IN_PROGRESS)
 
 
-def is_in_progress(row: Row | None, revision: int) -> bool:
+def is_in_progress(row: ResourceRow | None, revision: int) -> bool:
     """Return True if a resource has an operation that must finish before another can start.
 
     If the resource type only waits (`only_waits`), such as a wait condition, an operation from an

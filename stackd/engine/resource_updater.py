@@ -10,8 +10,9 @@ from typing import Any
 import sqlalchemy as sa
 
 from core.errors import NotFound, Refused, Unavailable
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
+from core.sql.table import Partial
 from stackd import abandon_adopt, restore
 from stackd.admin_rights import admins_of
 from stackd.db import stacks
@@ -56,6 +57,8 @@ from stackd.resources.registry import (
     resource_type_of,
 )
 from stackd.restore import MARK
+from stackd.tables.documents import RestoreOrder
+from stackd.tables.resource import ResourceRow, blank_resource
 from stackd.template.definition import ResolvedTemplate
 from stackd.template.hot import RESOURCES_MAX, ResourceDefinition
 
@@ -68,10 +71,10 @@ TOO_MANY_RESOURCES = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
 class ResourceUpdater:
     """Helper of one reconcile pass that starts the create, update or replacement of resources."""
 
-    def __init__(self, reconcile: ReconcilePass, resource_rows: Iterable[Row]) -> None:
+    def __init__(self, reconcile: ReconcilePass, resource_rows: Iterable[ResourceRow]) -> None:
         self._pass = reconcile
         self._service, self._stack = reconcile.service, reconcile.stack
-        self._retired = defaultdict[str, list[Row]](list)  # By resource name, oldest first.
+        self._retired = defaultdict[str, list[ResourceRow]](list)  # By resource name, oldest first.
         for row in resource_rows:
             if row["replaced"]:
                 self._retired[row["name"]].append(row)
@@ -100,7 +103,7 @@ class ResourceUpdater:
         return RESOURCES.c.stack_id.in_(tree)
 
     async def start(
-        self, resolved: ResolvedTemplate, definition: ResourceDefinition, row: Row | None
+        self, resolved: ResolvedTemplate, definition: ResourceDefinition, row: ResourceRow | None
     ) -> None:
         """Start creating or updating a resource. A rejected request fails the resource."""
         name = definition.name
@@ -138,7 +141,11 @@ class ResourceUpdater:
             )
 
     async def _create_or_update(
-        self, resolved: ResolvedTemplate, resource_type: ResourceType, desired: Row, row: Row | None
+        self,
+        resolved: ResolvedTemplate,
+        resource_type: ResourceType,
+        desired: ResourceRow,
+        row: ResourceRow | None,
     ) -> None:
         """Start the action that turns the current resource `row` into the definition `desired`."""
         name, type_name, properties = (
@@ -186,11 +193,15 @@ class ResourceUpdater:
             if not await self._reclaim_ports(row):
                 return
             changes = dict.fromkeys(resource_type.reapplied_properties, IN_PLACE) | changes
-        pending_restore = restored if restore.is_pending(restored, row) else {}
+        pending_restore: RestoreOrder = restored if restore.is_pending(restored, row) else {}
         await self._update(resource_type, row, desired, changes, pending_restore)
 
     async def _replace(
-        self, resolved: ResolvedTemplate, resource_type: ResourceType, desired: Row, row: Row | None
+        self,
+        resolved: ResolvedTemplate,
+        resource_type: ResourceType,
+        desired: ResourceRow,
+        row: ResourceRow | None,
     ) -> None:
         """Replace resource `row`, if any, with a resource that matches `desired`.
 
@@ -210,7 +221,12 @@ class ResourceUpdater:
             )
 
     async def _reinstate(
-        self, desired: Row, row: Row | None, restored: Row, *, exact: bool = False
+        self,
+        desired: ResourceRow,
+        row: ResourceRow | None,
+        restored: RestoreOrder,
+        *,
+        exact: bool = False,
     ) -> bool:
         """Replace `row` with a retired resource that matches `desired`; return False if none does.
 
@@ -225,7 +241,7 @@ class ResourceUpdater:
         self._pass.made_progress = True  # The next pass updates it like any other current resource.
         return True
 
-    async def _reclaim_ports(self, row: Row) -> bool:
+    async def _reclaim_ports(self, row: ResourceRow) -> bool:
         """Detach the ports of the reinstated server `row` from the servers that replaced it.
 
         Return True once the ports are free. If `row` is unhealthy, mark it failed and return False.
@@ -235,12 +251,12 @@ class ResourceUpdater:
             return False
         return all([await self._prepare_for_replace(other) for other in self._retired[row["name"]]])
 
-    async def _reject(self, row: Row, reason: str) -> None:
+    async def _reject(self, row: ResourceRow, reason: str) -> None:
         """Record that the update of a resource was rejected, which fails the stack operation.
 
         As in Heat, the resource's own status does not change, because it was not modified.
         """
-        event = {**row, "action": UPDATE, "status": FAILED, "reason": reason}
+        event: ResourceRow = {**row, "action": UPDATE, "status": FAILED, "reason": reason}
         async with self._pass.transaction() as db:
             data = (await self._pass.reload(db, row))["data"]
             data[UPDATE_REJECTED] = [self._stack["revision"], reason]
@@ -248,7 +264,7 @@ class ResourceUpdater:
             await stacks.record_event(db, self._service, self._stack, event)
         self._pass.made_progress = True
 
-    async def _was_deleted_externally(self, row: Row) -> bool:
+    async def _was_deleted_externally(self, row: ResourceRow) -> bool:
         """Return True if a resource was deleted out of band, and mark it for replacement."""
         if not exists(row) and not is_partly_updated(row):
             return False
@@ -265,31 +281,26 @@ class ResourceUpdater:
 
     def _new_row(
         self, definition: ResourceDefinition, type_name: str, dependencies: Iterable[str]
-    ) -> Row:
+    ) -> ResourceRow:
         now_us = self._service.now_us()
         return {
+            **blank_resource(),
             "id": self._service.new_id(),
             "stack_id": self._stack["id"],
             "name": definition.name,
             "type": definition.type,
             "resolved_type": type_name,
-            "physical_id": None,
             "action": CREATE,
             "status": IN_PROGRESS,
             "reason": "state changed",
             "revision": self._stack["revision"],
-            "replaced": False,
             "deletion_policy": definition.deletion_policy,
-            "properties": {},
-            "attributes": {},
-            "metadata": {},
             "requires": sorted(dependencies),
-            "data": {},
             "created_us": now_us,
             "updated_us": now_us,
         }
 
-    async def _prepare_for_replace(self, row: Row) -> bool:
+    async def _prepare_for_replace(self, row: ResourceRow) -> bool:
         """Make `row` release anything that its replacement needs. Return True once it has.
 
         While a server detaches its ports, it is flagged so that a rollback reattaches them. Any
@@ -310,7 +321,7 @@ class ResourceUpdater:
                         db, RESOURCES, row["id"], {"data": {**data, PORTS_RELEASED: True}}
                     )
                 elif not is_broken(row):
-                    columns = {
+                    columns: Partial[ResourceRow] = {
                         "action": CHECK,
                         "status": FAILED,
                         "reason": "the resource is being replaced",
@@ -324,8 +335,8 @@ class ResourceUpdater:
     async def _create(
         self,
         resource_type: ResourceType,
-        desired: Row,
-        previous: Row | None,
+        desired: ResourceRow,
+        previous: ResourceRow | None,
         properties: Mapping[str, Any],
     ) -> None:
         """Atomically create a resource, insert its row and mark `previous` as replaced."""
@@ -345,73 +356,77 @@ class ResourceUpdater:
             await stacks.record_event(db, self._service, self._stack, desired)
         self._pass.made_progress = True
 
-    async def _adopt(self, resource_type: ResourceType, row: Row, desired: Row) -> None:
+    async def _adopt(
+        self, resource_type: ResourceType, row: ResourceRow, desired: ResourceRow
+    ) -> None:
         """Adopt a physical resource that another stack abandoned."""
         if row["physical_id"] == abandon_adopt.NESTED_STACK and not isinstance(
             resource_type, NestedStack
         ):
             raise Refused("NotFound", abandon_adopt.NO_RESOURCE_ID)
         row = {**row, "resolved_type": desired["resolved_type"], "type": desired["type"]}
-        preserved = ("id", "physical_id", "data", "created_us")
-        columns = {name: value for name, value in desired.items() if name not in preserved}
         extra_data = await resource_type.prepare_update(
             ResourceContext(self._service, self._stack, row, desired["properties"])
         )
         async with self._pass.transaction() as db:
-            latest = {
+            latest: ResourceRow = {
                 **await self._pass.reload(db, row),
                 "resolved_type": row["resolved_type"],
                 "type": row["type"],
             }
             context = ResourceContext(self._service, self._stack, latest, desired["properties"])
             context.data |= extra_data
-            columns |= {
+            adopted: ResourceRow = {
+                **desired,
+                "id": row["id"],
+                "created_us": row["created_us"],
                 "physical_id": await resource_type.adopt(context),
                 "data": context.data,
                 "action": ADOPT,
             }
-            await rows.update(db, RESOURCES, row["id"], columns)
-            await stacks.record_event(db, self._service, self._stack, {**row, **columns})
+            await rows.update(db, RESOURCES, row["id"], adopted)
+            await stacks.record_event(db, self._service, self._stack, adopted)
         self._pass.made_progress = True
 
     async def _update(
         self,
         resource_type: ResourceType,
-        row: Row,
-        desired: Row,
+        row: ResourceRow,
+        desired: ResourceRow,
         changes: Mapping[str, str],
-        pending_restore: Row,
+        pending_restore: RestoreOrder,
     ) -> None:
         """Update a resource in place. If no property changed, usually only its row is written.
 
         The physical resource is also updated if it has failed or is flagged with NEEDS_UPDATE. A
         non-empty `pending_restore` names the snapshot data that overwrites the resource's contents.
         """
-        copied_columns = {
-            "revision",
-            "deletion_policy",
-            "metadata",
-            "requires",
-            "resolved_type",
-            "type",
+        type_columns: Partial[ResourceRow] = {
+            "resolved_type": desired["resolved_type"],
+            "type": desired["type"],
+            "metadata": desired["metadata"],
         }
-        if resource_type.admin_only and not admins_of(self._stack):
-            # A user without permission to delete the resource may not change its deletion policy.
-            copied_columns -= {"deletion_policy"}
-        columns = {name: desired[name] for name in (*copied_columns, "properties")}
+        columns: Partial[ResourceRow] = {
+            **type_columns,
+            "revision": desired["revision"],
+            "requires": desired["requires"],
+            "properties": desired["properties"],
+        }
+        # A user without permission to delete the resource may not change its deletion policy.
+        if not resource_type.admin_only or admins_of(self._stack):
+            columns["deletion_policy"] = desired["deletion_policy"]
         properties = restore.restore_properties(pending_restore, desired["properties"])
         needs_update = bool(changes) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
-        type_columns, extra_data = (
-            {name: desired[name] for name in ("resolved_type", "type", "metadata")},
-            dict[str, Any](),
-        )
+        extra_data: JsonObject = {}
         if needs_update:
             extra_data = await resource_type.prepare_update(
-                ResourceContext(self._service, self._stack, row | type_columns, properties)
+                ResourceContext(self._service, self._stack, {**row, **type_columns}, properties)
             )
         async with self._pass.transaction() as db:
             latest = await self._pass.reload(db, row)
-            context = ResourceContext(self._service, self._stack, latest | type_columns, properties)
+            context = ResourceContext(
+                self._service, self._stack, {**latest, **type_columns}, properties
+            )
             context.data |= extra_data
             for flag in (NEEDS_UPDATE, UPDATE_REJECTED, PORTS_RELEASED):
                 context.data.pop(flag, None)
@@ -425,7 +440,7 @@ class ResourceUpdater:
                 )
                 context.data |= {MARK: pending_restore["mark"]} if pending_restore else {}
                 columns |= {"action": UPDATE, "status": IN_PROGRESS}
-                columns |= {name: desired[name] for name in ("updated_us", "reason")}
+                columns |= {"updated_us": desired["updated_us"], "reason": desired["reason"]}
             if properties != latest["properties"]:
                 await references.record(context, resource_type)
                 ignored_changes.record(context, resource_type, desired["properties"])
@@ -435,9 +450,12 @@ class ResourceUpdater:
                 await stacks.record_event(db, self._service, self._stack, {**row, **columns})
         self._pass.made_progress = True
 
-    async def _record_failure(self, desired: Row, row: Row | None, reason: str) -> None:
+    async def _record_failure(
+        self, desired: ResourceRow, row: ResourceRow | None, reason: str
+    ) -> None:
         """Record a resource as failed, whether or not it existed before."""
-        failed = {"status": FAILED, "reason": reason, "revision": self._stack["revision"]}
+        failed: Partial[ResourceRow] = {"status": FAILED, "reason": reason}
+        failed["revision"] = self._stack["revision"]
         async with self._pass.transaction() as db:
             if row is None:
                 desired |= failed

@@ -13,7 +13,6 @@ import sqlalchemy as sa
 from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from stackd import restore
 from stackd.db import stacks
 from stackd.db.stacks import DELETE, REPLACED_EARLIER, RESOURCES
@@ -21,12 +20,12 @@ from stackd.resources import references
 from stackd.resources.base import UNSUPPORTED, NeedsAdmin, ResourceContext
 from stackd.resources.registry import is_broken, plan_update, resource_type_of
 from stackd.resources.rest_resource import RestResource
+from stackd.tables.documents import RestoreOrder
+from stackd.tables.resource import ResourceRow
+from stackd.tables.stack import StackRow
 
-# Key in a root stack's `previous_definition`: the revision that can no longer be rolled back.
-COMMITTED = "committed_revision"
 
-
-async def retire(db: Connection, resources: Iterable[Row]) -> None:
+async def retire(db: Connection, resources: Iterable[ResourceRow]) -> None:
     """Set the `replaced` flag on `resources`, so that they are no longer current in their stack.
 
     The physical resources remain until the update's cleanup, so a rollback can reinstate them.
@@ -55,8 +54,12 @@ async def health_problem(context: ResourceContext) -> str:
 
 
 async def find_reusable(
-    retired: Iterable[ResourceContext], requested: Row, restored: Row, *, exact: bool = False
-) -> Row | None:
+    retired: Iterable[ResourceContext],
+    requested: ResourceRow,
+    restored: RestoreOrder,
+    *,
+    exact: bool = False,
+) -> ResourceRow | None:
     """Return the healthy retired resource that best matches a definition, or None.
 
     An exact match is preferred to a match that needs an in-place update, and newer resources to
@@ -85,7 +88,7 @@ async def find_reusable(
     return None
 
 
-async def reinstate(db: Connection, retired: Row, current: Row | None) -> None:
+async def reinstate(db: Connection, retired: ResourceRow, current: ResourceRow | None) -> None:
     """Put the previously replaced resource `retired` back in use, and mark `current` as replaced.
 
     If `current` has no physical resource, its row is deleted instead.
@@ -109,12 +112,12 @@ async def stacks_to_clean_up(db: Connection, stack_id: str) -> set[str]:
     statement = sa.select(RESOURCES.c.stack_id).where(
         RESOURCES.c.stack_id.in_(tree), RESOURCES.c.replaced
     )
-    level = {row["stack_id"] for row in await rows.fetch_all(db, statement.distinct())} - {stack_id}
+    level = set(await rows.fetch_values(db, statement.distinct())) - {stack_id}
     pending: set[str] = set()
     while level:
         pending |= level
-        owners = await rows.fetch_all(db, sa.select(table.owner_id).where(table.id.in_(level)))
-        level = {row["owner_id"] for row in owners} - pending - {stack_id}
+        owners = await rows.fetch_values(db, sa.select(table.owner_id).where(table.id.in_(level)))
+        level = {owner_id for owner_id in owners if owner_id} - pending - {stack_id}
     return pending
 
 
@@ -128,7 +131,7 @@ async def drop_retired_dependencies(db: Connection, row_id: str) -> None:
         await rows.update(db, RESOURCES, row_id, {"data": row["data"]})
 
 
-def survives_rollback(root: Row, resource: Row) -> bool:
+def survives_rollback(root: StackRow, resource: ResourceRow) -> bool:
     """Return True if `root` is rolling back and must not delete `resource`.
 
     A rollback preserves healthy resources that existed before the update began. This matters if an
@@ -138,16 +141,17 @@ def survives_rollback(root: Row, resource: Row) -> bool:
     """
     if root["action"] != stacks.ROLLBACK or resource["action"] == DELETE:
         return False
-    is_older = resource["created_us"] < root["definition"].get(stacks.ROLLBACK_POINT_US, 0)
+    is_older = resource["created_us"] < root["definition"].get("rollback_point_us", 0)
     return is_older and resource["physical_id"] is not None and not is_broken(resource)
 
 
-def is_committed(stack: Row) -> bool:
+def is_committed(stack: StackRow) -> bool:
     """Return True if the update in progress has begun to delete the resources that it retired."""
-    return bool((stack["previous_definition"] or {}).get(COMMITTED) == stack["revision"])
+    previous = stack["previous_definition"]
+    return previous is not None and previous.get("committed_revision") == stack["revision"]
 
 
-async def commit_update(db: Connection, stack: Row) -> None:
+async def commit_update(db: Connection, stack: StackRow) -> None:
     """Make a root stack's update final, so that it can no longer be rolled back.
 
     This is required before the update deletes its first retired resource, because a rollback could
@@ -159,7 +163,7 @@ async def commit_update(db: Connection, stack: Row) -> None:
     """
     if stack["owner_id"] is not None or stack["action"] != stacks.UPDATE or is_committed(stack):
         return
-    previous = {**restore.without_mark(stack["definition"]), COMMITTED: stack["revision"]}
+    previous = restore.without_mark(stack["definition"]) | {"committed_revision": stack["revision"]}
     await rows.update(db, stacks.TABLE, stack["id"], {"previous_definition": previous})
     await stacks.set_rollback_point(db, stack["id"])
     stack["previous_definition"] = previous

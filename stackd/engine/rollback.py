@@ -7,21 +7,21 @@ from collections.abc import Callable
 
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.db.stacks import REPLACED_EARLIER
 from stackd.resources.registry import is_broken
+from stackd.tables.resource import ResourceRow
 
 
 async def restore_replaced(
-    db: Connection, stack_id: str, should_revert: Callable[[Row, list[Row]], bool]
+    db: Connection, stack_id: str, should_revert: Callable[[ResourceRow, list[ResourceRow]], bool]
 ) -> None:
     """Reinstate the predecessor of each resource for which `should_revert` returns True.
 
     `should_revert` receives the resource and the replaced ones of the same name. Nested stacks are
     included.
     """
-    table, retired_by_name = stacks.RESOURCES, defaultdict[tuple[str, str], list[Row]](list)
+    table, retired_by_name = stacks.RESOURCES, defaultdict[tuple[str, str], list[ResourceRow]](list)
     statement = table.select().where(table.c.stack_id.in_(stacks.tree(stack_id)))
     resource_rows = await rows.fetch_all(db, statement.order_by(table.c.created_us, table.c.id))
     for old in resource_rows:
@@ -44,7 +44,9 @@ async def restore_replaced(
     await _require_update(db, resource_rows, changed_stacks)
 
 
-async def _require_update(db: Connection, resources: list[Row], stack_ids: set[str]) -> None:
+async def _require_update(
+    db: Connection, resources: list[ResourceRow], stack_ids: set[str]
+) -> None:
     """Set NEEDS_UPDATE on the resources that represent these nested stacks and their ancestors.
 
     Without the flag, the next pass would skip any whose properties are unchanged.
@@ -58,7 +60,7 @@ async def _require_update(db: Connection, resources: list[Row], stack_ids: set[s
             stack_ids.add(row["stack_id"])
 
 
-def _original_resource(retired: list[Row]) -> Row | None:
+def _original_resource(retired: list[ResourceRow]) -> ResourceRow | None:
     """Choose the retired resource that a rollback reinstates, or None if none is healthy.
 
     The resource that was current when the last update began is preferred. The fallback is the
@@ -78,7 +80,7 @@ async def undo(db: Connection, stack_id: str) -> None:
     await restore_replaced(
         db, stack_id, lambda _, retired: any(REPLACED_EARLIER not in row["data"] for row in retired)
     )
-    for group in await stacks.groups_with_removals(db, stack_id):
-        group["data"]["gone"] = group["data"].pop(stacks.REMOVED_BEFORE_UPDATE)
-        group["data"][stacks.NEEDS_UPDATE] = True
-        await rows.update(db, stacks.RESOURCES, group["id"], {"data": group["data"]})
+    for group_id, data in await stacks.groups_with_removals(db, stack_id):
+        data["gone"] = data.pop(stacks.REMOVED_BEFORE_UPDATE)
+        data[stacks.NEEDS_UPDATE] = True
+        await rows.update(db, stacks.RESOURCES, group_id, {"data": data})

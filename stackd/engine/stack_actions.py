@@ -8,7 +8,7 @@ from typing import Any
 
 from core.errors import Refused, Unavailable
 from core.sql import rows
-from core.sql.rows import Row
+from core.sql.table import Partial
 from stackd.db import snapshots, stacks
 from stackd.db.stacks import (
     CHECK,
@@ -28,6 +28,8 @@ from stackd.fault import (
 )
 from stackd.resources.base import NeedsAdmin, ResourceContext
 from stackd.resources.registry import is_broken, is_same_type, resource_type_of
+from stackd.tables.resource import ResourceRow
+from stackd.tables.stack import StackRow
 from stackd.template.definition import ResolvedTemplate
 
 log = logging.getLogger("ringstack.stacks")
@@ -36,7 +38,7 @@ log = logging.getLogger("ringstack.stacks")
 class StackActionPass(ReconcilePass):
     """Pass that acts on resources in dependency order, or in reverse for suspend."""
 
-    async def reconcile(self, resource_rows: list[Row]) -> None:
+    async def reconcile(self, resource_rows: list[ResourceRow]) -> None:
         """Advance the action on each resource, and set the stack's final status when all are done.
 
         Resources in progress are polled first. Then each resource whose predecessors have finished
@@ -86,7 +88,9 @@ class StackActionPass(ReconcilePass):
             status, reason = FAILED, f"{action.title()} timed out"
         await self._set_stack_status(status, reason)
 
-    async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:
+    async def _set_stack_status(
+        self, status: str, reason: str, columns: Partial[StackRow] | None = None
+    ) -> None:
         """Store the final status of the stack action.
 
         For a snapshot action, also store that status in the snapshot, whether it succeeded or
@@ -97,10 +101,10 @@ class StackActionPass(ReconcilePass):
                 await snapshots.end(db, self.service, self.stack, status, reason)
             elif status == FAILED:
                 await stacks.interrupt(db, self.service, self.stack["id"])
-            await super()._set_stack_status(status, reason, **columns)
+            await super()._set_stack_status(status, reason, columns)
 
-    async def _start_action(self, row: Row) -> None:
-        columns: Row = {"action": self.stack["action"], "status": IN_PROGRESS}
+    async def _start_action(self, row: ResourceRow) -> None:
+        columns: Partial[ResourceRow] = {"action": self.stack["action"], "status": IN_PROGRESS}
         columns |= {"reason": "state changed", "revision": self.stack["revision"]}
         try:
             async with self.transaction() as db:
@@ -121,7 +125,7 @@ class StackActionPass(ReconcilePass):
             columns |= {"status": FAILED if is_real_failure else COMPLETE, "reason": error.message}
             await self.set_resource_status(row, **columns)
 
-    async def _poll_action(self, row: Row) -> None:
+    async def _poll_action(self, row: ResourceRow) -> None:
         try:
             if await resource_type_of(row["resolved_type"], row["name"]).check_action_complete(
                 self.context_for(row), row["action"]
@@ -137,7 +141,7 @@ class StackActionPass(ReconcilePass):
             await self.set_resource_status(row, status=FAILED, reason=reason)
 
 
-def _predecessors(resource_rows: list[Row], *, backwards: bool) -> dict[str, set[str]]:
+def _predecessors(resource_rows: list[ResourceRow], *, backwards: bool) -> dict[str, set[str]]:
     """Return the names of the resources that must precede each resource."""
     predecessors = defaultdict[str, set[str]](set)
     for row in resource_rows:
@@ -169,7 +173,7 @@ async def drifted_properties(
     )
 
 
-def exists(row: Row) -> bool:
+def exists(row: ResourceRow) -> bool:
     """Return True if a resource was created or adopted and can be queried.
 
     A resource with a failed or unfinished change does not count.

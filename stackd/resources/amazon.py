@@ -11,10 +11,10 @@ from typing import Any, ClassVar
 
 from core.errors import NotFound
 from core.sql import rows
-from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceType
+from stackd.tables.resource import ResourceRow
 from stackd.template.hot import did_you_mean
 from stackd.template.resolver import UNKNOWN, has_unknown
 
@@ -55,7 +55,9 @@ def validate_map(value: Any, allowed_keys: Iterable[str], location: str) -> Mapp
     return value
 
 
-async def find_stack_resource(context: ResourceContext, physical_id: str, type_name: str) -> Row:
+async def find_stack_resource(
+    context: ResourceContext, physical_id: str, type_name: str
+) -> ResourceRow:
     """Return the project's stack resource with this physical ID and type.
 
     Raises:

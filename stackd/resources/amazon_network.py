@@ -17,8 +17,8 @@ from urllib.parse import quote
 import sqlalchemy as sa
 
 from core.errors import NotFound, Refused
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources import network
@@ -36,6 +36,7 @@ from stackd.resources.base import (
     ResourceType,
 )
 from stackd.resources.network import BASE
+from stackd.tables.resource import ResourceRow
 
 VPC, ROUTE_TABLE, GATEWAY = "AWS::EC2::VPC", "AWS::EC2::RouteTable", "AWS::EC2::InternetGateway"
 SUBNET = "AWS::EC2::Subnet"
@@ -221,7 +222,7 @@ async def default_network(context: ResourceContext) -> str | None:
     Raises:
         Refused: Several networks qualify.
     """
-    networks: dict[str, Row] = {}
+    networks: dict[str, JsonObject] = {}
     for owner_filter in (f"project_id={context.stack['project_id']}", "shared=true"):
         path = f"{BASE}/networks?{owner_filter}&router:external=false&admin_state_up=true"
         networks |= {
@@ -236,7 +237,7 @@ async def default_network(context: ResourceContext) -> str | None:
         columns.stack_id.in_(project_stacks), columns.resolved_type.in_(NETWORK_TYPES)
     )
     async with context.service.database.read() as db:
-        stack_network_ids = {row["physical_id"] for row in await rows.fetch_all(db, statement)}
+        stack_network_ids = set(await rows.fetch_values(db, statement))
     unmanaged_ids = [
         name
         for name, candidate in networks.items()
@@ -350,12 +351,12 @@ class Route(ResourceType):
             await context.request("PUT", path, body)
 
 
-async def get_port(context: ResourceContext, server: str | None, port: str | None) -> Row:
+async def get_port(context: ResourceContext, server: str | None, port: str | None) -> JsonObject:
     """Return a port by ID, or else the server's first port. Raises NotFound."""
     if port:
-        port_body: Row = (await context.request("GET", f"{BASE}/ports/{quote(port, safe='')}"))[
-            "port"
-        ]
+        port_body: JsonObject = (
+            await context.request("GET", f"{BASE}/ports/{quote(port, safe='')}")
+        )["port"]
         return port_body
     server_ports = (
         await context.request("GET", f"{BASE}/ports?device_id={quote(str(server), safe='')}")
@@ -461,7 +462,7 @@ class Eip(ResourceType):
             "PublicIp": response["floatingip"]["floating_ip_address"],
         }
 
-    def reference(self, row: Row) -> Any:
+    def reference(self, row: ResourceRow) -> Any:
         """Return the IP address."""
         return row["attributes"].get("PublicIp")
 

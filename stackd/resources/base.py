@@ -17,11 +17,13 @@ from urllib.parse import quote
 import msgspec
 
 from core.errors import Conflict, NotFound, Refused, Unavailable
+from core.json_types import JsonObject
 from core.sql.database import Connection
-from core.sql.rows import Row
 from stackd import admin_rights
 from stackd.fault import TemplateFault
 from stackd.service import Service
+from stackd.tables.resource import ResourceRow
+from stackd.tables.stack import StackRow
 from stackd.template.hot import did_you_mean
 from stackd.template.resolver import UNKNOWN, has_unknown
 
@@ -95,7 +97,7 @@ def not_implemented(*names: str) -> dict[str, Property]:
 ID_PATTERN = re.compile(r"default|[0-9a-f]{32}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
-def physical_resource_name(stack_name: str, row: Row) -> str:
+def physical_resource_name(stack_name: str, row: ResourceRow) -> str:
     """Return the generated name for an unnamed resource or a nested stack."""
     return f"{stack_name}-{row['name']}-{row['id'][:12].replace('-', '')}"[:255]
 
@@ -107,7 +109,7 @@ class ResourceContext:
     """
 
     def __init__(
-        self, service: Service, stack: Row, row: Row, properties: Mapping[str, Any]
+        self, service: Service, stack: StackRow, row: ResourceRow, properties: Mapping[str, Any]
     ) -> None:
         self.service, self.stack, self.row = service, stack, row
         self.properties = properties
@@ -305,8 +307,8 @@ class ResourceType:
         return self.properties[name].change or UNSUPPORTED
 
     def preview_attributes(
-        self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
-    ) -> Row:
+        self, current_attributes: JsonObject, after: Mapping[str, Any], changed: Collection[str]
+    ) -> JsonObject:
         """Predict the attributes after an in-place update of the `changed` properties.
 
         Attributes that will change are UNKNOWN.
@@ -395,7 +397,7 @@ class ResourceType:
         del context, action
         return True
 
-    def handle_signal(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
+    def handle_signal(self, data: JsonObject, payload: Mapping[str, Any]) -> tuple[JsonObject, str]:
         """Return the resource's data after a signal, and the reason for its event.
 
         Raises:
@@ -423,7 +425,7 @@ class ResourceType:
         del context
         return {}
 
-    def reference(self, row: Row) -> Any:
+    def reference(self, row: ResourceRow) -> Any:
         """Return the value of `get_resource` for this resource."""
         return row["physical_id"]
 

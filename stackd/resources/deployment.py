@@ -12,13 +12,16 @@ from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
 from core.errors import NotFound, Refused
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from stackd.db import software_configs, software_deployments, stacks
 from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, ResourceType
 from stackd.resources.nested import ResourceGroup
 from stackd.resources.wait_conditions import Handle
+from stackd.tables.config import ConfigRow
+from stackd.tables.deployment import DeploymentRow
 from stackd.template.definition import MORE_ATTRIBUTES_LATER
 from stackd.template.resolver import UNKNOWN
 
@@ -86,7 +89,8 @@ class Deployment(Handle):
             if action not in (software_deployments.actions_of(source) or values["actions"]):
                 return
             config = software_configs.new_row(context.service, context.stack["project_id"], "")
-            config |= {name: source[name] for name in ("group", "outputs", "options", "structured")}
+            config |= {"group": source["group"], "structured": source["structured"]}
+            config |= {"outputs": source["outputs"], "options": source["options"]}
             config["name"] = values["name"] or source["name"] or context.generated_name()
             config["inputs"] = software_deployments.with_values(
                 source["inputs"], values["input_values"]
@@ -94,7 +98,7 @@ class Deployment(Handle):
             config["config"] = self.config_text(source, config["inputs"], values)
             await rows.insert(db, software_configs.TABLE, config)
             expects_signal = values["signal_transport"] != NO_SIGNAL
-            columns = {
+            columns: Partial[DeploymentRow] = {
                 "config_id": config["id"],
                 "action": action,
                 "status": "IN_PROGRESS" if expects_signal else "COMPLETE",
@@ -105,9 +109,8 @@ class Deployment(Handle):
             existing = await rows.by_id(db, table, context.row["id"])
             if existing is None:
                 columns |= {"id": context.row["id"], "server_id": values["server"]}
-                row = software_deployments.new_row(
-                    context.service, context.stack["project_id"], **columns
-                )
+                columns["project_id"] = context.stack["project_id"]
+                row = software_deployments.new_row(context.service, **columns)
                 await rows.insert(db, table, row)
             else:
                 await rows.update(db, table, existing["id"], columns)
@@ -115,7 +118,7 @@ class Deployment(Handle):
                     db, software_configs.TABLE, software_configs.TABLE.c.id == existing["config_id"]
                 )
 
-    async def _source_config(self, db: Connection, context: ResourceContext) -> Row:
+    async def _source_config(self, db: Connection, context: ResourceContext) -> ConfigRow:
         """Return the referenced software config, or an empty one if none is set."""
         name = context.properties["config"]
         if not name:
@@ -125,7 +128,7 @@ class Deployment(Handle):
             raise NotFound("NotFound", f"Software config with id {name[:80]} not found")
         return config_row
 
-    def _builtin_inputs(self, context: ResourceContext, action: str) -> list[Row]:
+    def _builtin_inputs(self, context: ResourceContext, action: str) -> list[JsonObject]:
         """Return the `deploy_*` inputs for the agent's hooks, including the signal URL."""
         stack, properties = context.stack, context.properties
         values = {
@@ -139,12 +142,14 @@ class Deployment(Handle):
             values |= {"deploy_signal_id": self.url(context), "deploy_signal_verb": "POST"}
         return [{"name": name, "type": "String", "value": value} for name, value in values.items()]
 
-    def config_text(self, source: Row, inputs: list[Row], values: Mapping[str, Any]) -> str:
+    def config_text(
+        self, source: ConfigRow, inputs: list[JsonObject], values: Mapping[str, Any]
+    ) -> str:
         """Return the config text to deploy."""
         del inputs, values
-        return str(source["config"])
+        return source["config"]
 
-    async def _load_deployment(self, context: ResourceContext) -> Row | None:
+    async def _load_deployment(self, context: ResourceContext) -> DeploymentRow | None:
         async with context.service.database.read() as db:
             return await rows.by_id(db, software_deployments.TABLE, context.row["id"])
 
@@ -164,7 +169,7 @@ class Deployment(Handle):
             raise Refused("Failed", f"Deployment to server failed: {row['status_reason']}")
         return bool(row["status"] == "COMPLETE")
 
-    def handle_signal(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
+    def handle_signal(self, data: JsonObject, payload: Mapping[str, Any]) -> tuple[JsonObject, str]:
         """Store the agent's result signal in the resource's data."""
         code = str(payload.get(software_deployments.STATUS_CODE) or 0)
         result_text = "succeeded" if code == "0" else f"failed ({code})"
@@ -178,13 +183,13 @@ class Deployment(Handle):
         if row is None or row["status"] != "IN_PROGRESS":
             return
         config = await rows.by_id(db, software_configs.TABLE, row["config_id"])
-        columns = software_deployments.result_columns((config or {}).get("outputs") or (), signal)
+        columns = software_deployments.result_columns((config["outputs"] if config else ()), signal)
         columns["updated_us"] = context.service.now_us()
         await rows.update(db, software_deployments.TABLE, row["id"], columns)
 
     def preview_attributes(
-        self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
-    ) -> Row:
+        self, current_attributes: JsonObject, after: Mapping[str, Any], changed: Collection[str]
+    ) -> JsonObject:
         """Mark all attributes as unknown if the update runs the deployment again."""
         del changed
         if after["actions"] is not UNKNOWN and stacks.UPDATE not in after["actions"]:
@@ -196,7 +201,7 @@ class Deployment(Handle):
         async with context.service.database.read() as db:
             row = await rows.by_id(db, software_deployments.TABLE, context.row["id"])
             config = await rows.by_id(db, software_configs.TABLE, row["config_id"]) if row else None
-        outputs = [str(output.get("name")) for output in (config or {}).get("outputs") or ()]
+        outputs = [str(output.get("name")) for output in (config["outputs"] if config else ())]
         return dict.fromkeys((*self.attributes, *outputs)) | (row["output_values"] if row else {})
 
     async def remove(self, context: ResourceContext) -> None:
@@ -241,7 +246,9 @@ class StructuredDeployment(Deployment):
         ),
     }
 
-    def config_text(self, source: Row, inputs: list[Row], properties: Mapping[str, Any]) -> str:
+    def config_text(
+        self, source: ConfigRow, inputs: list[JsonObject], properties: Mapping[str, Any]
+    ) -> str:
         """Return the config with its input values filled in.
 
         Raises:
@@ -256,7 +263,7 @@ class StructuredDeployment(Deployment):
             software_deployments.substitute_inputs(config, properties["input_key"], values)
         )
 
-    async def _source_config(self, db: Connection, context: ResourceContext) -> Row:
+    async def _source_config(self, db: Connection, context: ResourceContext) -> ConfigRow:
         """Return the referenced config, or an empty structured config if none is set."""
         config_row = await super()._source_config(db, context)
         return (

@@ -11,8 +11,8 @@ from typing import Any, ClassVar
 
 from core.env import Env
 from core.errors import NotFound, Refused
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
 from stackd.db import software_configs, software_deployments
 from stackd.fault import TemplateFault
 from stackd.resources.base import (
@@ -26,6 +26,7 @@ from stackd.resources.base import (
     not_implemented,
     optional_strings,
 )
+from stackd.tables.resource import ResourceRow
 from stackd.template import user_data
 from stackd.template.hot import section
 from stackd.template.parameters import TYPES, convert_value
@@ -132,7 +133,7 @@ class RandomString(ResourceType):
         """Return the generated string as `value`."""
         return {"value": context.data["value"]}
 
-    def reference(self, row: Row) -> Any:
+    def reference(self, row: ResourceRow) -> Any:
         """Return the generated string."""
         return row["data"]["value"]
 
@@ -154,8 +155,8 @@ class Value(ResourceType):
         return validated
 
     def preview_attributes(
-        self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
-    ) -> Row:
+        self, current_attributes: JsonObject, after: Mapping[str, Any], changed: Collection[str]
+    ) -> JsonObject:
         del current_attributes, changed
         return {"value": after["value"]}
 
@@ -185,19 +186,20 @@ class SoftwareConfig(ResourceType):
     async def create(self, context: ResourceContext) -> str:
         """Insert the software config row."""
         values = context.properties
-        parts = {name: values.get(name) for name in ("inputs", "outputs", "options")}
         config_row = software_configs.new_row(
             context.service, context.stack["project_id"], context.generated_name()
         )
-        config_row |= {name: value for name, value in parts.items() if value is not None}
         config_row |= {
+            "inputs": values.get("inputs") or [],
+            "outputs": values.get("outputs") or [],
+            "options": values.get("options") or {},
             "config": self.config_text(values),
             "group": values.get("group") or self.group,
         }
         config_row["structured"] = self.structured
         async with context.service.database.write() as db:
             await software_configs.insert(db, config_row)
-        return str(config_row["id"])
+        return config_row["id"]
 
     async def adopt(self, context: ResourceContext) -> str:
         """Insert a new copy of the config, because the original may be in use."""
@@ -455,8 +457,8 @@ class TestResource(TimedResource):
         return True
 
     def preview_attributes(
-        self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
-    ) -> Row:
+        self, current_attributes: JsonObject, after: Mapping[str, Any], changed: Collection[str]
+    ) -> JsonObject:
         del changed
         extra_attributes = after["attributes"]
         if extra_attributes is UNKNOWN:

@@ -11,8 +11,8 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from core.sql.rows import Row
 from stackd.resources.base import ResourceContext, ResourceType
+from stackd.tables.resource import ResourceRow
 from stackd.template.resolver import has_unknown
 
 # Key in a resource's data: by property name, a digest of the value that is still in effect.
@@ -40,7 +40,7 @@ def record(
         context.data[IN_EFFECT] = in_effect
 
 
-def still_in_effect(row: Row, requested: Mapping[str, Any]) -> dict[str, Any]:
+def still_in_effect(row: ResourceRow, requested: Mapping[str, Any]) -> dict[str, Any]:
     """Return the `requested` properties whose values the real resource already has.
 
     The resource still has these values because an earlier update ignored a change to them.

@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import quote
 
 from core.errors import Conflict, NotFound
-from core.sql.rows import Row
+from core.json_types import JsonObject
 from stackd.resources.amazon_network import external_network
 from stackd.resources.base import ResourceContext
 from stackd.resources.network import BASE as NETWORKS
@@ -97,7 +97,7 @@ async def sync_volumes(context: ResourceContext) -> bool:
     return True
 
 
-async def _volume(context: ResourceContext, volume_id: str) -> Row:
+async def _volume(context: ResourceContext, volume_id: str) -> JsonObject:
     return dict(
         (await context.request("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"]
     )
@@ -114,7 +114,7 @@ async def set_security_groups(context: ResourceContext, names: Sequence[str]) ->
             await context.request("POST", f"{SERVERS}/{context.id}/action", body)
 
 
-async def attached_interfaces(context: ResourceContext) -> list[Row]:
+async def attached_interfaces(context: ResourceContext) -> list[JsonObject]:
     """Return the instance's interface attachments as the Compute API lists them."""
     reply = await context.request("GET", f"{SERVERS}/{context.id}/os-interface")
     return list(reply["interfaceAttachments"])

@@ -13,8 +13,9 @@ from typing import Any, ClassVar
 import msgspec
 
 from core.errors import NotFound, Refused
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
+from core.sql.table import Partial
 from stackd import abandon_adopt, admin_rights, custom_constraints, quota, restore
 from stackd.db import stacks
 from stackd.fault import TemplateFault
@@ -35,6 +36,9 @@ from stackd.resources.nested_members import (
 )
 from stackd.resources.update_policy import BATCH, ROLLING, batch_size
 from stackd.restore import MEMBERSHIP
+from stackd.tables.documents import RestoreOrder
+from stackd.tables.resource import ResourceRow
+from stackd.tables.stack import StackRef, StackRow
 from stackd.template.definition import (
     MEMBERS,
     MORE_ATTRIBUTES_LATER,
@@ -95,7 +99,7 @@ class NestedStack(ResourceType):
         )
 
     def _resolve_nested(self, context: ResourceContext) -> ResolvedTemplate:
-        placeholder_row = {
+        placeholder_row: StackRef = {
             "name": context.generated_name(),
             "id": "",
             "project_id": context.stack["project_id"],
@@ -112,9 +116,9 @@ class NestedStack(ResourceType):
         await self._check_depth(context)
         nested = stacks.new_row(
             context.service,
-            context.generated_name(),
-            parent["project_id"],
-            parent["user_id"],
+            name=context.generated_name(),
+            project_id=parent["project_id"],
+            user_id=parent["user_id"],
             owner_id=parent["id"],
             root_id=parent["root_id"],
             timeout_min=self.timeout_min(context),
@@ -122,7 +126,7 @@ class NestedStack(ResourceType):
         )
         async with context.service.database.write() as db:
             await stacks.insert(db, context.service, nested)
-        return str(nested["id"])
+        return nested["id"]
 
     async def adopt(self, context: ResourceContext) -> str:
         """Create a new nested stack that adopts the abandoned one's resources."""
@@ -136,11 +140,10 @@ class NestedStack(ResourceType):
 
     def timeout_min(self, context: ResourceContext) -> int | None:
         """Return the nested stack's timeout, which by default is the parent's."""
-        minutes: int | None = context.stack["timeout_min"]
-        return minutes
+        return context.stack["timeout_min"]
 
     async def _start_stack_action(
-        self, context: ResourceContext, nested: Row, action: str, **columns: Any
+        self, context: ResourceContext, nested: StackRow, action: str, columns: Partial[StackRow]
     ) -> None:
         """Start an action on the nested stack."""
         columns |= {"action": action, "status": stacks.IN_PROGRESS}
@@ -151,7 +154,7 @@ class NestedStack(ResourceType):
 
     async def start_action(self, context: ResourceContext, action: str) -> None:
         """Start the same action on the nested stack."""
-        await self._start_stack_action(context, await self.nested_stack(context), action)
+        await self._start_stack_action(context, await self.nested_stack(context), action, {})
 
     async def check_action_complete(self, context: ResourceContext, action: str) -> bool:
         """Return True once the nested stack has completed the action."""
@@ -166,7 +169,7 @@ class NestedStack(ResourceType):
         if depth > stacks.DEPTH_MAX:
             raise Refused("RequestLimitExceeded", f"Recursion depth exceeds {stacks.DEPTH_MAX}.")
 
-    async def nested_stack(self, context: ResourceContext) -> Row:
+    async def nested_stack(self, context: ResourceContext) -> StackRow:
         """Return the nested stack's row. Raises NotFound if it was deleted."""
         async with context.service.database.read() as db:
             row = await rows.by_id(db, stacks.TABLE, context.id)
@@ -201,24 +204,21 @@ class NestedStack(ResourceType):
         grown_bytes = quota.size_of(definition) - nested["summary"].get("bytes", 0)
         async with context.service.database.read() as db:
             await quota.check_nested(db, nested["project_id"], grown_bytes)
-        await self._start_stack_action(context, nested, stacks.UPDATE, definition=definition)
+        await self._start_stack_action(context, nested, stacks.UPDATE, {"definition": definition})
 
     async def remove(self, context: ResourceContext) -> None:
         """Start deleting the nested stack and its resources."""
         nested = await self.nested_stack(context)
         if nested["action"] != stacks.DELETE or nested["status"] == stacks.FAILED:
             removers = admin_rights.admins_of(context.stack)
-            definition = {**nested["definition"], "files": {}, "removers": removers}
-            await self._start_stack_action(context, nested, stacks.DELETE, definition=definition)
+            definition = nested["definition"] | {"files": {}, "removers": removers}
+            await self._start_stack_action(
+                context, nested, stacks.DELETE, {"definition": definition}
+            )
 
     async def prepare_retain(self, context: ResourceContext) -> None:
         """Turn the nested stack into a root stack that users can update and delete."""
         nested = await self.nested_stack(context)
-        root_columns: Row = {
-            "owner_id": None,
-            "root_id": nested["id"],
-            "definition": nested["definition"],
-        }
         async with context.service.database.write() as db:
             # The stack may contain values derived from its former parent's hidden parameters.
             hides = await stacks.has_hidden_parameters(db, nested["root_id"])
@@ -229,7 +229,14 @@ class NestedStack(ResourceType):
                 level_ids = [nested_stack["id"] for nested_stack in children]
                 in_level = stacks.TABLE.c.id.in_(level_ids)
                 await rows.update_where(db, stacks.TABLE, {"root_id": nested["id"]}, in_level)
-            new_root = await stacks.update_stack(db, context.service, nested, **root_columns)
+            new_root = await stacks.update_stack(
+                db,
+                context.service,
+                nested,
+                owner_id=None,
+                root_id=nested["id"],
+                definition=nested["definition"],
+            )
             if new_root["status"] == stacks.IN_PROGRESS:
                 await stacks.enqueue(db, context.service, new_root)
 
@@ -244,15 +251,17 @@ class NestedStack(ResourceType):
         return False
 
     def preview_attributes(
-        self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
-    ) -> Row:
+        self, current_attributes: JsonObject, after: Mapping[str, Any], changed: Collection[str]
+    ) -> JsonObject:
         """Mark all attributes as unknown, for previews that skip the nested stack."""
         del after, changed
         return dict.fromkeys(current_attributes.keys() - {OUTPUT_ERRORS, MEMBERS}, UNKNOWN) | {
             MORE_ATTRIBUTES_LATER: True
         }
 
-    def predict_attributes(self, context: ResourceContext, resolved: ResolvedTemplate) -> Row:
+    def predict_attributes(
+        self, context: ResourceContext, resolved: ResolvedTemplate
+    ) -> JsonObject:
         """Predict the attributes from the nested template as resolved by a preview."""
         values = {name: resolved.predict_output(name) for name in resolved.template.outputs}
         predicted = {"stack_name": context.generated_name(), "OS::stack_id": context.id, **values}
@@ -377,7 +386,7 @@ class TemplateResource(NestedStack):
         files, name = context.stack["definition"]["files"], context.row["resolved_type"]
         if name not in files:
             raise TemplateFault(f'the template "{name}" is not among the files')
-        return str(files[name])
+        return files[name]
 
     def sample_definition(self, context: ResourceContext) -> StackDefinition | None:
         """Return the full definition, or None while the property names are unknown."""
@@ -410,7 +419,7 @@ class TemplateResource(NestedStack):
                     values[key] = EMPTY_VALUES.get(str(declared[key].get("type")), "")
         return self._build_definition(context, template, values)
 
-    def reference(self, row: Row) -> Any:
+    def reference(self, row: ResourceRow) -> Any:
         """Return the `OS::stack_id` output, or else the nested stack's ID."""
         return row["attributes"].get("OS::stack_id") or row["physical_id"]
 
@@ -535,13 +544,15 @@ class ResourceGroup(NestedStack):
             context.data.setdefault(stacks.REMOVED_BEFORE_UPDATE, sorted(before))
             context.data["gone"] = sorted(removed | (before if is_append else before & to_remove))
 
-    async def member_rows(self, context: ResourceContext) -> list[Row]:
+    async def member_rows(self, context: ResourceContext) -> list[ResourceRow]:
         """Return the rows of the group's current members."""
         async with context.service.database.read() as db:
             resource_rows = await stacks.list_resources(db, context.id)
         return [row for row in resource_rows if not row["replaced"]]
 
-    def predict_attributes(self, context: ResourceContext, resolved: ResolvedTemplate) -> Row:
+    def predict_attributes(
+        self, context: ResourceContext, resolved: ResolvedTemplate
+    ) -> JsonObject:
         """Predict the group's attributes.
 
         Attributes added by subclasses are unknown if any member changes.
@@ -565,7 +576,7 @@ class ResourceGroup(NestedStack):
         return {**attributes, "removed_rsrc_list": sorted(removed_members(context), key=int)}
 
 
-def _restore_order(context: ResourceContext) -> Row:
+def _restore_order(context: ResourceContext) -> RestoreOrder:
     """Return this nested stack's part of the plan for an unfinished snapshot restore, or {}."""
     return restore.entry_for(
         restore.order_of(context.stack["definition"]), context.row["name"], context.row["type"]

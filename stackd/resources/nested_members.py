@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.sql.rows import Row
 from stackd.resources.base import (
     ResourceContext,
 )
+from stackd.tables.resource import ResourceRow
 from stackd.template.definition import (
     REFERENCE,
     ResolvedTemplate,
@@ -16,12 +16,12 @@ from stackd.template.functions import attributes_in
 from stackd.template.resolver import UNKNOWN
 
 
-def member_reference(row: Row) -> Any:
+def member_reference(row: ResourceRow) -> Any:
     """Return a resource's reference ID."""
     return row["data"].get("reference", row["physical_id"])
 
 
-def member_attributes(row: Row) -> dict[str, Any]:
+def member_attributes(row: ResourceRow) -> dict[str, Any]:
     """Return a nested resource's attributes and reference for its parent."""
     return {**row["attributes"], REFERENCE: member_reference(row)}
 

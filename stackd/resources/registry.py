@@ -6,7 +6,6 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cache, partial
 from typing import Any, ClassVar
 
-from core.sql.rows import Row
 from stackd.db.stacks import CHECK, DELETE_REJECTED, INTERRUPTED_REASONS
 from stackd.fault import TemplateFault
 from stackd.resources import (
@@ -44,6 +43,8 @@ from stackd.resources.base import (
 )
 from stackd.resources.rest_resource import RestResource
 from stackd.restore import SNAPSHOT_KEY, is_pending
+from stackd.tables.documents import RestoreOrder
+from stackd.tables.resource import ResourceRow
 from stackd.template.definition import CONSOLE_URLS, ResolvedTemplate
 from stackd.template.environment import is_template
 from stackd.template.functions import attributes_in
@@ -111,7 +112,7 @@ class External(ResourceType):
 EXTERNAL_TYPE, EXTERNAL = "OS::external", External()
 
 
-def check_external(target: str, row: Row) -> None:
+def check_external(target: str, row: ResourceRow) -> None:
     """Raise TemplateFault if a managed resource would become external.
 
     The change would count as a replacement and delete the original resource.
@@ -284,7 +285,11 @@ def _check_attribute(
 
 
 def plan_update(
-    row: Row, target: str, after: Mapping[str, Any], live: Mapping[str, Any], restored: Row
+    row: ResourceRow,
+    target: str,
+    after: Mapping[str, Any],
+    live: Mapping[str, Any],
+    restored: RestoreOrder,
 ) -> tuple[bool, dict[str, str]]:
     """Return whether a resource can be updated in place, and its property changes.
 
@@ -347,7 +352,7 @@ def check_supported(
         raise UnsupportedUpdate(message, kind="NotSupported")
 
 
-def is_broken(row: Row) -> bool:
+def is_broken(row: ResourceRow) -> bool:
     """Return True if a resource must be replaced regardless of its properties.
 
     This applies if its creation failed, a check found it unhealthy, or a user marked it unhealthy.

@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 from urllib.parse import quote
 
 from core.errors import Conflict, NotFound, Refused
-from core.sql.rows import Row
+from core.json_types import JsonObject
 from stackd.db.stacks import CHECK
 from stackd.resources.base import IN_PLACE, ResourceContext, ResourceType
 
@@ -153,8 +153,8 @@ class RestResource(ResourceType):
             raise Refused("Failed", self.failure_reason(current))
 
     def preview_attributes(
-        self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
-    ) -> Row:
+        self, current_attributes: JsonObject, after: Mapping[str, Any], changed: Collection[str]
+    ) -> JsonObject:
         """Mark changed attributes as unknown under both their API and Heat names."""
         names = {self.names.get(name, name) for name in changed}
         names |= {name for name, field_name in self.attribute_fields.items() if field_name in names}

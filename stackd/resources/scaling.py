@@ -11,9 +11,10 @@ from collections.abc import Mapping
 from typing import Any, ClassVar
 
 from core.errors import NotFound, Refused
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from stackd import abandon_adopt, restore
 from stackd.db import stacks
 from stackd.fault import TemplateFault
@@ -21,6 +22,8 @@ from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, 
 from stackd.resources.nested import GROUP_SIZE_MAX, ResourceGroup
 from stackd.resources.update_policy import BATCH_SCHEMA, ROLLING
 from stackd.resources.wait_conditions import Handle
+from stackd.tables.resource import ResourceRow
+from stackd.tables.stack import StackRow
 from stackd.template.resolver import UNKNOWN
 
 AMAZON_GROUP = "AWS::AutoScaling::AutoScalingGroup"
@@ -138,7 +141,7 @@ class ScalingPolicy(Handle):
         """Return the signal URL as both `alarm_url` and `signal_url`."""
         return dict.fromkeys(("alarm_url", "signal_url"), self.url(context))
 
-    def handle_signal(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
+    def handle_signal(self, data: JsonObject, payload: Mapping[str, Any]) -> tuple[JsonObject, str]:
         """Accept any signal, except one that reports a state other than `alarm`."""
         state = str(payload.get("current") or payload.get("state") or "alarm").lower()
         if state != "alarm":
@@ -164,13 +167,14 @@ class ScalingPolicy(Handle):
         group.data["scaled_us"] = service.now_us()
         await GROUP.update(group, {})
         group.data["before"] = before
-        columns = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS, "data": group.data}
+        updating: Partial[ResourceRow] = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
+        columns = updating | {"data": group.data}
         await rows.update(db, stacks.RESOURCES, row["id"], columns)
         await stacks.record_event(
             db, service, stack, {**row, **columns, "reason": f"{before} -> {after}"}
         )
         while True:  # Mark every enclosing stack as updating too.
-            changes: Row = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
+            changes: Partial[StackRow] = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
             changes |= {"reason": f"Scaling group {row['name']}", "started_us": service.now_us()}
             # On failure, roll back to this definition, not an older one.
             changes["previous_definition"] = stack["definition"]
@@ -182,12 +186,11 @@ class ScalingPolicy(Handle):
             resource_rows = await stacks.list_resources(db, stack["id"])
             for resource_row in resource_rows:
                 if resource_row["physical_id"] == nested_id:
-                    updating = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
                     await rows.update(db, stacks.RESOURCES, resource_row["id"], updating)
         await stacks.enqueue(db, service, stack)
 
 
-async def _load_group(db: Connection, context: ResourceContext) -> tuple[Row, Row]:
+async def _load_group(db: Connection, context: ResourceContext) -> tuple[ResourceRow, StackRow]:
     """Return the rows of the group that a scaling policy resizes and of the stack containing it.
 
     Raises:
@@ -208,7 +211,7 @@ async def _load_group(db: Connection, context: ResourceContext) -> tuple[Row, Ro
     return matches[0], stack
 
 
-def _check_scalable(stack: Row) -> None:
+def _check_scalable(stack: StackRow) -> None:
     """Raise Refused if the stack's state does not allow scaling.
 
     This covers stacks that are being changed, deleted, suspended or partly restored, so that an
@@ -229,7 +232,7 @@ def _check_scalable(stack: Row) -> None:
         raise Refused("NoAction", text)
 
 
-def _has_unfinished_update(stack: Row) -> bool:
+def _has_unfinished_update(stack: StackRow) -> bool:
     is_failed = (stack["action"], stack["status"]) == (stacks.UPDATE, stacks.FAILED)
     if not is_failed or stack["owner_id"] is not None or stack["previous_definition"] is None:
         return False

@@ -10,9 +10,9 @@ from urllib.parse import quote
 import sqlalchemy as sa
 
 from core.errors import Conflict, NotFound, Refused, Unavailable
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from stackd.db import software_deployments
 from stackd.db.stacks import CHECK, CREATE, FAILED, RESUME, SNAPSHOT, SUSPEND
 from stackd.fault import TemplateFault
@@ -457,8 +457,8 @@ class Server(RestResource):
         return action == CHECK or server["status"] == STATUS_AFTER_ACTION[action]
 
     def preview_attributes(
-        self, attributes: Row, after: Mapping[str, Any], changed: Collection[str]
-    ) -> Row:
+        self, attributes: JsonObject, after: Mapping[str, Any], changed: Collection[str]
+    ) -> JsonObject:
         """Predict the attributes after an update. New networks change the addresses."""
         address_attributes = ("addresses", "first_address") if "networks" in changed else ()
         return super().preview_attributes(attributes, after, {*changed, *address_attributes})

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from core.errors import Conflict, NotFound
-from core.sql.rows import Row
+from core.json_types import JsonObject
 from stackd.resources.base import (
     ResourceContext,
 )
@@ -64,10 +64,10 @@ async def _create_port(
     return port_id
 
 
-async def attached_interfaces(context: ResourceContext) -> list[Row]:
+async def attached_interfaces(context: ResourceContext) -> list[JsonObject]:
     """Return the server's current interface attachments."""
     path = f"{BASE}/servers/{context.id}/os-interface"
-    attachments: list[Row] = (await context.request("GET", path))["interfaceAttachments"]
+    attachments: list[JsonObject] = (await context.request("GET", path))["interfaceAttachments"]
     return attachments
 
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from core.errors import Refused
-from core.sql.rows import Row
+from core.json_types import JsonObject
 from stackd.resources.base import (
     REQUIRED_STRING,
     Property,
@@ -60,7 +60,7 @@ class NetworkSpec(NamedTuple):
     subnet: str = ""
     address: str = ""
 
-    def matches(self, interface: Row) -> bool:
+    def matches(self, interface: JsonObject) -> bool:
         """Return True if `interface` matches this specification. Pure."""
         if self.port:
             return bool(interface["port_id"] == self.port)

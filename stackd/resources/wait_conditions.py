@@ -15,10 +15,11 @@ from typing import Any, ClassVar
 import msgspec
 
 from core.errors import NotFound, Refused
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, ResourceType
+from stackd.tables.resource import ResourceRow
 
 SIGNAL_URL = "http://169.254.169.254/signal"
 PREFIX = "rsw1."  # Lets log redaction recognise the secret (core/observability/redaction.py).
@@ -84,7 +85,7 @@ class Handle(ResourceType):
         attributes = {"endpoint": url, "token": "", "curl_cli": f"curl -i -X POST {headers} {url}"}
         return {**attributes, "signal": {"alarm_url": url}}
 
-    def handle_signal(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
+    def handle_signal(self, data: JsonObject, payload: Mapping[str, Any]) -> tuple[JsonObject, str]:
         """Return the resource data with the signal recorded, and the event message.
 
         Raises:
@@ -95,7 +96,7 @@ class Handle(ResourceType):
             raise Refused(
                 "BadSignal", f'the status must be SUCCESS or FAILURE, not "{status[:40]}"'
             )
-        stored_signals: Row = data.get("signals") or {}
+        stored_signals: JsonObject = data.get("signals") or {}
         name = str(payload.get("id") or payload.get("UniqueId") or len(stored_signals) + 1)[:255]
         signal_data = payload.get("data", payload.get("Data"))
         reason = str(payload.get("reason") or payload.get("Reason") or f"Signal {name} received")[
@@ -122,7 +123,7 @@ class CfnHandle(Handle):
 
     properties: ClassVar = {}
 
-    def reference(self, row: Row) -> Any:
+    def reference(self, row: ResourceRow) -> Any:
         """Return the signal URL."""
         return row["attributes"].get("endpoint")
 
@@ -151,7 +152,7 @@ class SwiftHandle(Handle):
         signal_url = self.url(context)
         return {"endpoint": signal_url, "token": "", "curl_cli": f"curl -i -X PUT '{signal_url}'"}
 
-    def reference(self, row: Row) -> Any:
+    def reference(self, row: ResourceRow) -> Any:
         """Return the signal URL."""
         return row["attributes"].get("endpoint")
 
@@ -168,7 +169,7 @@ class Condition(ResourceType):
     }
     attributes: ClassVar = {"data": "the signal data as JSON, by signal ID"}
 
-    async def _signals(self, context: ResourceContext) -> dict[str, Row]:
+    async def _signals(self, context: ResourceContext) -> dict[str, JsonObject]:
         handle = str(context.properties[self.property_names[0]])
         name = handle.split("/")[4] if "/" in handle else handle
         async with context.service.database.read() as db:
@@ -221,7 +222,7 @@ class CfnCondition(Condition):
     }
 
 
-def secret_matches(row: Row, secret: str) -> bool:
+def secret_matches(row: ResourceRow, secret: str) -> bool:
     """Return True if `secret` matches the handle's secret. Pure."""
     expected = str(row["data"].get("secret") or "")
     return bool(expected) and hmac.compare_digest(expected.encode(), secret.encode())

@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any, TypedDict
+from typing import TypedDict
 
+from core.json_types import JsonObject
 from core.sql.table import Id, Indexed, Name, Text, define_table
 from stackd.tables.metadata import metadata
 
 
+class ConfigListing(TypedDict):
+    """The columns of a software config that a listing shows."""
+
+    id: str
+    name: str
+    group: str
+    created_us: int
+
+
 class ConfigRow(TypedDict):
-    """A row of `stack_config`."""
+    """A software config. The client chooses the keys of its inputs, outputs and options."""
 
     id: Id
     project_id: Indexed
@@ -17,9 +27,9 @@ class ConfigRow(TypedDict):
     group: Name
     config: Text
     structured: bool
-    inputs: Any
-    outputs: Any
-    options: Any
+    inputs: list[JsonObject]
+    outputs: list[JsonObject]
+    options: JsonObject
     created_us: int
 
 

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
+from core.json_types import JsonObject
 from core.sql.table import Id, Indexed, Name, Text, column, define_table
 from stackd.tables.metadata import metadata
 
 
 class DeploymentRow(TypedDict):
-    """A row of `stack_deployment`."""
+    """The assignment of a software config to a server, and its agent's result."""
 
     id: Id
     project_id: Indexed
@@ -18,8 +19,8 @@ class DeploymentRow(TypedDict):
     action: str
     status: str
     status_reason: Text
-    input_values: Any
-    output_values: Any
+    input_values: JsonObject
+    output_values: JsonObject
     created_us: int
     updated_us: int | None
 

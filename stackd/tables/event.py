@@ -11,7 +11,7 @@ from stackd.tables.metadata import metadata
 
 
 class EventRow(TypedDict):
-    """A row of `stack_event`."""
+    """A change in the action or status of a stack or resource."""
 
     id: Id
     stack_id: Annotated[str, reference("stack_stack.id", index=True)]

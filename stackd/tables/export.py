@@ -14,12 +14,12 @@ from stackd.tables.metadata import metadata
 
 
 class ExportRow(TypedDict):
-    """A row of `stack_export`."""
+    """A stack output that is exported under a name."""
 
     id: Id
     project_id: str
     name: Name
-    value: Any
+    value: Any  # Any JSON value that the template produces.
     stack_id: Annotated[str, reference("stack_stack.id", index=True)]
 
 

@@ -15,12 +15,13 @@ from __future__ import annotations
 
 from typing import Annotated, Any, TypedDict
 
+from core.json_types import JsonObject
 from core.sql.table import Id, Name, Text, define_table, reference
 from stackd.tables.metadata import metadata
 
 
 class ResourceRow(TypedDict):
-    """A row of `stack_resource`."""
+    """A current or retired resource of a stack."""
 
     id: Id
     stack_id: Annotated[str, reference("stack_stack.id", index=True)]
@@ -34,13 +35,38 @@ class ResourceRow(TypedDict):
     revision: int
     replaced: bool
     deletion_policy: str
-    properties: Any
-    attributes: Any
-    metadata: Any
-    requires: Any
-    data: Any
+    properties: JsonObject
+    attributes: JsonObject
+    metadata: Any  # Usually an object, but a template function may produce any value.
+    requires: list[str]
+    data: JsonObject
     created_us: int
     updated_us: int
+
+
+def blank_resource() -> ResourceRow:
+    """Return a row with empty values, as the basis of a new or merely previewed resource."""
+    return {
+        "id": "",
+        "stack_id": "",
+        "name": "",
+        "type": "",
+        "resolved_type": "",
+        "physical_id": None,
+        "action": "INIT",
+        "status": "COMPLETE",
+        "reason": "",
+        "revision": 0,
+        "replaced": False,
+        "deletion_policy": "Delete",
+        "properties": {},
+        "attributes": {},
+        "metadata": {},
+        "requires": [],
+        "data": {},
+        "created_us": 0,
+        "updated_us": 0,
+    }
 
 
 resource = define_table("stack_resource", metadata, ResourceRow)

@@ -6,21 +6,32 @@ images and backups of its resources.
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 from core.sql.table import Id, Name, Text, define_table, reference
+from stackd.tables.documents import StackExport
 from stackd.tables.metadata import metadata
 
 
+class SnapshotListing(TypedDict):
+    """The columns of a snapshot that a listing shows."""
+
+    id: str
+    name: str
+    status: str
+    reason: str
+    created_us: int
+
+
 class SnapshotRow(TypedDict):
-    """A row of `stack_snapshot`."""
+    """A stack snapshot. `data` is empty while the snapshot is in progress."""
 
     id: Id
     stack_id: Annotated[str, reference("stack_stack.id", index=True)]
     name: Name
     status: str
     reason: Text
-    data: Any
+    data: StackExport
     size_bytes: int
     created_us: int
 

@@ -11,16 +11,49 @@
 
 from __future__ import annotations
 
-from typing import Any, TypedDict
+from typing import NotRequired, TypedDict
 
 import sqlalchemy as sa
 
 from core.sql.table import Id, Indexed, Name, Text, define_table
+from stackd.tables.documents import StoredDefinition
 from stackd.tables.metadata import metadata
 
 
+class StackSummary(TypedDict):
+    """Facts derived from a stack's definition. Rows of older releases lack the last two."""
+
+    description: str
+    imports: list[str]
+    bytes: NotRequired[int]  # The size of the definition.
+    hides: NotRequired[bool]
+
+
+class StackRef(TypedDict):
+    """The columns that identify a stack in URLs, ARNs and pseudo parameters."""
+
+    id: str
+    name: str
+    project_id: str
+
+
+class StackListing(StackRef):
+    """The columns that a listing shows. They exclude the definitions, which can be megabytes."""
+
+    user_name: str
+    owner_id: str | None
+    action: str
+    status: str
+    reason: str
+    tags: list[str]
+    created_us: int
+    updated_us: int | None
+    deleted_us: int
+    summary: StackSummary
+
+
 class StackRow(TypedDict):
-    """A row of `stack_stack`."""
+    """A root stack or a nested stack."""
 
     id: Id
     name: Name
@@ -33,16 +66,16 @@ class StackRow(TypedDict):
     status: str
     reason: Text
     revision: int
-    definition: Any
-    previous_definition: Any | None
+    definition: StoredDefinition
+    previous_definition: StoredDefinition | None
     timeout_min: int | None
     disable_rollback: bool
-    tags: Any
+    tags: list[str]
     created_us: int
     updated_us: int | None
     started_us: int
     deleted_us: int
-    summary: Any
+    summary: StackSummary
 
 
 stack = define_table(

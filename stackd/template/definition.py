@@ -14,13 +14,14 @@ from typing import Any
 
 import msgspec
 
-from core.sql.rows import Row
 from stackd import restore
 from stackd.admin_rights import Admins
 from stackd.fault import (
     TOO_DEEP,
     TemplateFault,
 )
+from stackd.tables.documents import RestoreOrder
+from stackd.tables.resource import ResourceRow
 from stackd.template import parameters
 from stackd.template.environment import Environment, is_template, merge_environments
 from stackd.template.functions import attributes_in
@@ -95,7 +96,7 @@ class StackDefinition(msgspec.Struct, frozen=True):
     # Values for `resource_facade`: settings of the parent resource that this stack implements.
     facade: dict[str, Any] = {}
     # Restore order, kept until the stack is complete. See `stackd.restore`.
-    restoring: dict[str, Any] = {}
+    restoring: RestoreOrder = {}
 
 
 def check_request(body: Mapping[str, Any]) -> None:
@@ -323,7 +324,7 @@ class ResolvedTemplate:
                 except TemplateFault as error:
                     raise TemplateFault(error.message, path, kind=error.code) from None
 
-    def add_resource_data(self, resources: Iterable[Row]) -> None:
+    def add_resource_data(self, resources: Iterable[ResourceRow]) -> None:
         """Store the values that `get_resource` and `get_attr` return for these resources.
 
         Resources that are not COMPLETE or that have been replaced are skipped.
@@ -373,7 +374,7 @@ class ResolvedTemplate:
             else ""
         )
 
-    def restore_entry(self, name: str) -> Row:
+    def restore_entry(self, name: str) -> RestoreOrder:
         """Return a resource's part of the plan for an unfinished snapshot restore, or {}."""
         return restore.entry_for(self.restoring, name, self.resources[name].type)
 

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any
+from typing import Any, TypeVar
+
+from stackd.tables.documents import StoredDefinition
 
 SECRET_PREFIX_CHARS = 8  # Length of the prefix by which a hidden value is recognised.
+
+Definition = TypeVar("Definition", bound=StoredDefinition)
 
 
 def without_secrets(reason: str, secrets: Iterable[str]) -> str:
@@ -32,21 +37,21 @@ def hidden_in(template: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def without_hidden(
-    definition: Mapping[str, Any], also_hidden: Iterable[str] = ()
-) -> dict[str, Any]:
+def without_hidden(definition: Definition, also_hidden: Iterable[str] = ()) -> Definition:
     """Return a stored definition without the values of hidden parameters.
 
     Parameters named in `also_hidden` are removed too.
     """
     hidden, environment = (
         {*hidden_in(definition["template"]), *also_hidden},
-        dict(definition["environment"]),
+        definition["environment"].copy(),
     )
     for part in ("parameters", "parameter_defaults"):
-        values = environment.get(part) or {}
+        values = environment[part]
         environment[part] = {name: value for name, value in values.items() if name not in hidden}
-    return {**definition, "environment": environment}
+    result = copy.copy(definition)
+    result["environment"] = environment
+    return result
 
 
 def strings_in(value: Any) -> Iterator[str]:

@@ -8,18 +8,20 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Collection, Iterator
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
 from core.errors import Refused
-from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources.base import ResourceContext
 from stackd.resources.nested import NestedStack, TemplateResource
 from stackd.resources.registry import resolve_resource, resource_type_of, validate_resources
 from stackd.service import Service
+from stackd.tables.documents import StoredDefinition
+from stackd.tables.resource import ResourceRow, blank_resource
+from stackd.tables.stack import StackRow
 from stackd.template import parameters
 from stackd.template.definition import MORE_ATTRIBUTES_LATER, ResolvedTemplate, StackDefinition
 from stackd.template.hot import RESOURCES_MAX, load_document
@@ -37,7 +39,7 @@ CONDITION_KEYS = ("conditions", "Conditions", "condition")
 IF_FUNCTIONS = ("if", "Fn::If")
 
 
-def validate_tree(service: Service, stack: Row, resolved: ResolvedTemplate) -> None:
+def validate_tree(service: Service, stack: StackRow, resolved: ResolvedTemplate) -> None:
     """Validate the resources of a stack and of all its nested stacks.
 
     Raises:
@@ -47,7 +49,7 @@ def validate_tree(service: Service, stack: Row, resolved: ResolvedTemplate) -> N
 
 
 def validate(
-    service: Service, stack: Row, resolved: ResolvedTemplate, warning_codes: Collection[str]
+    service: Service, stack: StackRow, resolved: ResolvedTemplate, warning_codes: Collection[str]
 ) -> dict[str, str]:
     """Validate a stack's resources, and the parameters that they pass to template files.
 
@@ -75,7 +77,7 @@ def validate(
 
 
 def _nested_resources(
-    service: Service, stack: Row, resolved: ResolvedTemplate, skip: Collection[str] = ()
+    service: Service, stack: StackRow, resolved: ResolvedTemplate, skip: Collection[str] = ()
 ) -> Iterator[tuple[str, NestedStack, ResourceContext]]:
     """Yield the template path, type and context of each nested stack resource."""
     resolved.reset_budget(resolved.evaluate)
@@ -85,20 +87,20 @@ def _nested_resources(
             continue
         _, resource_type, properties = resolve_resource(resolved, name)
         assert isinstance(resource_type, NestedStack), "external_id is rejected for nested stacks"
-        row: Row = {
+        row: ResourceRow = {
+            **blank_resource(),
             "id": PLACEHOLDER_ID,
             "name": name,
             "type": resource.type,
             "resolved_type": type_name,
         }
-        row |= {"physical_id": None, "data": {}}
         label = type_name if isinstance(resource_type, TemplateResource) else "nested_stack"
         path = f"resources.{name}<{label}>"
         yield path, resource_type, ResourceContext(service, stack, row, properties)
 
 
 class _TreeValidator:
-    def __init__(self, service: Service, stack: Row) -> None:
+    def __init__(self, service: Service, stack: StackRow) -> None:
         self._service, self._files = service, stack["definition"]["files"]
         read_chars = sum(map(len, self._files.values())) + json_size(
             stack["definition"]["environment"]
@@ -107,7 +109,7 @@ class _TreeValidator:
         self._resources_left, self._chars_left = RESOURCES_MAX, CHARS_MAX
         self._evaluate = YaqlEvaluator(EXPRESSIONS_S)
 
-    def check(self, stack: Row, resolved: ResolvedTemplate, depth: int) -> None:
+    def check(self, stack: StackRow, resolved: ResolvedTemplate, depth: int) -> None:
         """Validate a stack recursively, raising TemplateFault for the first error."""
         validate_resources(resolved, is_nested=bool(depth))
         self._chars_left -= resolved.output_size if depth else 0
@@ -149,7 +151,7 @@ class _TreeValidator:
             definition.environment, parameters=values | dict.fromkeys(unknown_names, "")
         )
         definition = msgspec.structs.replace(definition, files=self._files, environment=environment)
-        nested = {
+        nested: StackRow = {
             **context.stack,
             "name": context.generated_name(),
             "definition": _as_stored(definition),
@@ -171,10 +173,11 @@ def _unknown_as_parameter(value: Any) -> Any:
     return {"get_param": MORE_ATTRIBUTES_LATER} if value is UNKNOWN else value
 
 
-def _as_stored(definition: StackDefinition) -> Row:
+def _as_stored(definition: StackDefinition) -> StoredDefinition:
     """Convert a definition to its stored form, keeping UNKNOWN, which JSON lacks."""
     environment = msgspec.structs.asdict(definition.environment)
-    return {**msgspec.structs.asdict(definition), "environment": environment}
+    stored = {**msgspec.structs.asdict(definition), "environment": environment}
+    return cast("StoredDefinition", stored)
 
 
 def _prefix_error(path: str, error: Refused) -> TemplateFault:

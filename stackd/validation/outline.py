@@ -10,13 +10,15 @@ from typing import Any
 
 import msgspec
 
-from core.sql.rows import Row
+from core.json_types import JsonObject
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources.base import ResourceContext
 from stackd.resources.nested import SIZE_PROPERTIES, UPDATE_POLICY, NestedStack, TemplateResource
 from stackd.resources.registry import resolve_resource
 from stackd.service import Service
+from stackd.tables.resource import ResourceRow, blank_resource
+from stackd.tables.stack import StackRow
 from stackd.template.definition import ResolvedTemplate
 from stackd.template.hot import RESOURCES_MAX
 from stackd.template.languages import parse_template
@@ -68,8 +70,8 @@ class ResourceBudget:
 
 
 def resolve_nested(
-    service: Service, stack: Row, resolved: ResolvedTemplate, name: str
-) -> tuple[Row, ResolvedTemplate] | None:
+    service: Service, stack: StackRow, resolved: ResolvedTemplate, name: str
+) -> tuple[StackRow, ResolvedTemplate] | None:
     """Return the row and resolved template of the nested stack of resource `name`.
 
     Return None if the resource is not a nested stack or its template cannot be resolved yet.
@@ -79,13 +81,13 @@ def resolve_nested(
         resource_type, properties
     ):
         return None
-    row: Row = {
+    row: ResourceRow = {
+        **blank_resource(),
         "id": PLACEHOLDER_ID,
         "name": name,
         "type": resolved.resources[name].type,
         "resolved_type": type_name,
     }
-    row |= {"physical_id": None, "data": {}}
     try:
         definition = resource_type.nested_definition(
             ResourceContext(service, stack, row, to_preview_value(properties))
@@ -98,8 +100,8 @@ def resolve_nested(
         unknown_names = [key for key, value in values.items() if value == to_preview_value(UNKNOWN)]
         environment = msgspec.structs.replace(environment, parameters=values)
         definition = msgspec.structs.replace(definition, files=files, environment=environment)
-        nested = {
-            **{key: stack[key] for key in ("project_id", "id")},
+        nested: StackRow = {
+            **stack,
             "name": f"{stack['name']}-{name}",
             "definition": msgspec.to_builtins(definition),
         }
@@ -113,7 +115,7 @@ def resolve_nested(
         return None
 
 
-def _has_unknown_structure(resource_type: NestedStack, properties: Row) -> bool:
+def _has_unknown_structure(resource_type: NestedStack, properties: JsonObject) -> bool:
     """Return True if a property that determines the nested template is not known yet."""
     if isinstance(resource_type, TemplateResource):  # Its properties are only parameter values.
         return False
@@ -122,7 +124,7 @@ def _has_unknown_structure(resource_type: NestedStack, properties: Row) -> bool:
     )
 
 
-def outline(service: Service, stack: Row, resolved: ResolvedTemplate) -> list[Any]:
+def outline(service: Service, stack: StackRow, resolved: ResolvedTemplate) -> list[Any]:
     """List all resources in the format of Heat's preview.
 
     A nested stack is represented by the list of its own resources.
@@ -135,7 +137,7 @@ def outline(service: Service, stack: Row, resolved: ResolvedTemplate) -> list[An
 
 def _outline(
     service: Service,
-    stack: Row,
+    stack: StackRow,
     resolved: ResolvedTemplate,
     parent: str,
     budget: ResourceBudget,

@@ -6,7 +6,7 @@ import graphlib
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from core.sql.rows import Row
+from core.json_types import JsonObject
 from stackd.db.stacks import COMPLETE, FAILED, INIT, NEEDS_UPDATE
 from stackd.resources.nested import NestedStack
 from stackd.resources.registry import (
@@ -16,6 +16,7 @@ from stackd.resources.registry import (
     resolve_resource,
     resource_type_of,
 )
+from stackd.tables.resource import ResourceRow
 from stackd.template.definition import MORE_ATTRIBUTES_LATER, ResolvedTemplate
 from stackd.template.resolver import UNKNOWN
 
@@ -38,7 +39,7 @@ def to_preview_value(value: Any) -> Any:
     return [to_preview_value(item) for item in value] if isinstance(value, list) else value
 
 
-def changes(resolved: ResolvedTemplate, resource_rows: Iterable[Row]) -> Changes:
+def changes(resolved: ResolvedTemplate, resource_rows: Iterable[ResourceRow]) -> Changes:
     """Return how and why an update changes each resource, ignoring nested stacks.
 
     Raises:
@@ -50,15 +51,13 @@ def changes(resolved: ResolvedTemplate, resource_rows: Iterable[Row]) -> Changes
     return result
 
 
-def record_prediction(resolved: ResolvedTemplate, row: Row, attributes: Row) -> None:
+def record_prediction(resolved: ResolvedTemplate, row: ResourceRow, attributes: JsonObject) -> None:
     """Record the predicted attributes of a resource that the update keeps.
 
     The reference of a nested stack may come from one of its outputs.
     """
-    resource_type, after = (
-        resource_type_of(row["resolved_type"], row["name"]),
-        {**row, "attributes": attributes},
-    )
+    resource_type = resource_type_of(row["resolved_type"], row["name"])
+    after: ResourceRow = {**row, "attributes": attributes}
     data = (
         {"reference": resource_type.reference(after)}
         if isinstance(resource_type, NestedStack)
@@ -69,10 +68,10 @@ def record_prediction(resolved: ResolvedTemplate, row: Row, attributes: Row) -> 
 
 def steps(
     resolved: ResolvedTemplate,
-    resource_rows: Iterable[Row],
+    resource_rows: Iterable[ResourceRow],
     result: Changes,
-    live: Mapping[str, Row] | None,
-) -> Iterator[tuple[Row, NestedStack, dict[str, Any]]]:
+    live: Mapping[str, JsonObject] | None,
+) -> Iterator[tuple[ResourceRow, NestedStack, dict[str, Any]]]:
     """Add each resource's planned change to `result`, in the format that `changes` returns.
 
     The generator yields at each nested stack that is updated in place. The caller may then preview
@@ -85,10 +84,8 @@ def steps(
     result |= {name: [] for name in (UNCHANGED, UPDATED, REPLACED, ADDED, DELETED)}
     for name in graphlib.TopologicalSorter(resolved.dependencies).static_order():
         type_name, resource_type, after = resolve_resource(resolved, name)
-        row, entry = (
-            current.get(name),
-            {"resource_name": name, "resource_type": resolved.resources[name].type},
-        )
+        row = current.get(name)
+        entry: JsonObject = {"resource_name": name, "resource_type": resolved.resources[name].type}
         if row is None or row["action"] == INIT:
             result[ADDED].append({**entry, "properties": to_preview_value(after)})
             continue

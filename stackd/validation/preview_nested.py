@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import logging
+from typing import NamedTuple
 
 import msgspec
 
 from core.errors import NotFound, Refused
-from core.sql.rows import Row
+from core.json_types import JsonObject
 from stackd.db import stacks
 from stackd.engine.stack_actions import drifted_properties
 from stackd.resources import references
@@ -15,6 +16,8 @@ from stackd.resources.amazon_stack import AmazonStack
 from stackd.resources.base import ResourceContext
 from stackd.resources.registry import UnsupportedUpdate, resolve_resource, resource_type_of
 from stackd.service import Service
+from stackd.tables.resource import ResourceRow
+from stackd.tables.stack import StackRow
 from stackd.template.definition import ResolvedTemplate, secrets_of
 from stackd.template.resolver import Evaluate, has_unknown
 from stackd.template.yaql_client import YaqlEvaluator
@@ -23,10 +26,17 @@ from stackd.validation.outline import ResourceBudget
 
 log = logging.getLogger("ringstack.stacks")
 
-Level = tuple[Row, preview.Changes]  # A stack and the changes to its resources.
+
+class Level(NamedTuple):
+    """The changes to the resources of one stack, and the hidden values to mask in them."""
+
+    stack_name: str
+    parent_resource: str  # Empty for the root stack.
+    secrets: tuple[str, ...]
+    changes: preview.Changes
 
 
-async def preview_tree(service: Service, stack: Row, budget: ResourceBudget) -> list[Level]:
+async def preview_tree(service: Service, stack: StackRow, budget: ResourceBudget) -> list[Level]:
     """Preview the update in `stack` and in all nested stacks updated in place.
 
     A nested stack is skipped if its properties are unknown or its template has not been fetched.
@@ -41,7 +51,12 @@ async def preview_tree(service: Service, stack: Row, budget: ResourceBudget) -> 
 
 
 async def _preview_stack(
-    service: Service, stack: Row, budget: ResourceBudget, evaluate: Evaluate, result: list[Level]
+    service: Service,
+    stack: StackRow,
+    budget: ResourceBudget,
+    evaluate: Evaluate,
+    result: list[Level],
+    parent_resource: str = "",
 ) -> ResolvedTemplate:
     """Preview the update of a stack and its nested stacks, appending their changes to `result`.
 
@@ -57,7 +72,7 @@ async def _preview_stack(
     await service.offload(budget.charge, resolved)
     secrets = await service.offload(secrets_of, definition)
     changes: preview.Changes = {}
-    result.append(({**stack, "definition": {"secrets": secrets}}, changes))
+    result.append(Level(stack["name"], parent_resource, secrets, changes))
     live = (
         await _drift_by_row(service, stack, resolved, resource_rows) if resolved.converges else {}
     )
@@ -75,15 +90,17 @@ async def _preview_stack(
         nested_definition = msgspec.to_builtins(
             await service.offload(resource_type.nested_definition, context)
         )
-        nested = {
+        nested: StackRow = {
             **await resource_type.nested_stack(context),
             "definition": nested_definition,
-            "parent_resource": row["name"],
+            # These determine the nested stack's rights.
+            "user_id": stack["user_id"],
+            "action": stack["action"],
         }
-        # These determine the nested stack's rights.
-        nested |= {name: stack[name] for name in ("user_id", "action")}
         nested = stacks.with_files(nested, stack["definition"]["files"])
-        nested_template = await _preview_stack(service, nested, budget, evaluate, result)
+        nested_template = await _preview_stack(
+            service, nested, budget, evaluate, result, row["name"]
+        )
         preview.record_prediction(
             resolved,
             row,
@@ -93,8 +110,8 @@ async def _preview_stack(
 
 
 async def _unchanged_references(
-    service: Service, stack: Row, resolved: ResolvedTemplate, resources: list[Row]
-) -> dict[str, Row]:
+    service: Service, stack: StackRow, resolved: ResolvedTemplate, resources: list[ResourceRow]
+) -> dict[str, JsonObject]:
     """Return, by resource row ID, the changed properties that still refer to the same object.
 
     An example is an image that changes from its name to its ID. Values that depend on another
@@ -116,7 +133,7 @@ async def _unchanged_references(
     return result
 
 
-async def check_update_supported(service: Service, stack: Row) -> None:
+async def check_update_supported(service: Service, stack: StackRow) -> None:
     """Raise UnsupportedUpdate if the update changes an immutable property.
 
     The check covers the same nested stacks as a preview. The engine repeats it for each resource.
@@ -138,8 +155,8 @@ async def check_update_supported(service: Service, stack: Row) -> None:
 
 
 async def _drift_by_row(
-    service: Service, stack: Row, resolved: ResolvedTemplate, resource_rows: list[Row]
-) -> dict[str, Row]:
+    service: Service, stack: StackRow, resolved: ResolvedTemplate, resource_rows: list[ResourceRow]
+) -> dict[str, JsonObject]:
     """Return the drifted properties by resource ID.
 
     If a resource no longer exists, its row in `resource_rows` is set to CHECK FAILED in memory, as
