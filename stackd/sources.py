@@ -7,8 +7,6 @@ resources built from them never get administrator rights.
 
 from __future__ import annotations
 
-from stackd.containers import Owner
-
 import asyncio
 from collections.abc import Iterator, Mapping
 from functools import cache
@@ -21,7 +19,7 @@ from core.errors import Refused, Unavailable
 from core.http.download import Fetcher
 from core.http.external_client import GuardedClient
 from core.http.ssrf import Network
-from stackd.containers import Caller, path_of
+from stackd.containers import Caller, Owner, path_of
 from stackd.fault import TemplateFault
 from stackd.request_bodies import DefinitionBody
 from stackd.service import Service

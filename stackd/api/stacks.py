@@ -234,8 +234,7 @@ class Stacks:
         except TemplateFault as error:
             raise invalid(error) from None
         row["id"] = PLACEHOLDER_ID
-        document = await self._service.offload(view.render_stack, call, row, resolved, NO_OUTPUTS
-        )
+        document = await self._service.offload(view.render_stack, call, row, resolved, NO_OUTPUTS)
         secrets = await self._service.offload(secrets_of, stacks.load_definition(row["definition"]))
         resource_previews = await self._service.offload(
             view.masked, StoredDefinition(secrets=secrets), resource_previews

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Unpack
-
-from typing import TypedDict
+from typing import TypedDict, Unpack
 
 import sqlalchemy as sa
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from typing import Final, TypedDict
+from typing import TypedDict
 
 import sqlalchemy as sa
 

@@ -54,18 +54,11 @@ from stackd.engine.resource_state import (
 )
 from stackd.engine.resource_updater import ResourceUpdater
 from stackd.engine.stack_actions import StackActionPass
-from stackd.fault import (
-    PROGRAMMING_ERRORS,
-    TemplateFault,
-    report_internal_error,
-)
+from stackd.fault import PROGRAMMING_ERRORS, TemplateFault, report_internal_error
 from stackd.purge import retained_definition
 from stackd.resources.base import NeedsAdmin, ResourceType
 from stackd.resources.nested import NestedStack
-from stackd.resources.registry import (
-    is_broken,
-    resource_type_of,
-)
+from stackd.resources.registry import is_broken, resource_type_of
 from stackd.service import Service
 from stackd.tables.resource import ResourceRow
 from stackd.tables.stack import StackRow

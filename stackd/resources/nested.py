@@ -16,7 +16,7 @@ from core.errors import NotFound, Refused
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.table import Partial
-from stackd import abandon_adopt, admin_rights, custom_constraints, quota, restore
+from stackd import abandon_adopt, admin_rights, custom_constraints, quota
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources.base import (
@@ -27,16 +27,16 @@ from stackd.resources.base import (
     ResourceType,
 )
 from stackd.resources.nested_members import (
+    apply_snapshot_membership,
     member_attributes,
     member_reference,
     referenced_members,
     removed_members,
     resolved_members,
+    restore_order,
     substitute_index,
 )
 from stackd.resources.update_policy import BATCH, ROLLING, batch_size
-from stackd.restore import MEMBERSHIP
-from stackd.tables.documents import RestoreOrder
 from stackd.tables.resource import ResourceRow
 from stackd.tables.stack import StackRef, StackRow
 from stackd.template.definition import (
@@ -305,7 +305,7 @@ class NestedStack(ResourceType):
             hiders=parent.hiders,
             facade={"metadata": {}, "deletion_policy": "Delete", "update_policy": {}}
             | context.properties.get(FACADE, {}),
-            restoring=_restore_order(context),
+            restoring=restore_order(context),
         )
 
 
@@ -523,12 +523,12 @@ class ResourceGroup(NestedStack):
 
     async def prepare_create(self, context: ResourceContext) -> None:
         """Load the membership from a snapshot being restored, then validate the group."""
-        context.data |= _restore_order(context).get("members", {})
+        context.data |= restore_order(context).get("members", {})
         await super().prepare_create(context)
 
     async def plan_nested_update(self, context: ResourceContext) -> None:
         """Apply `removal_policies`, which list members by name or by reference ID."""
-        if _apply_snapshot_membership(context):
+        if apply_snapshot_membership(context):
             return
         if policies := context.properties.get("removal_policies"):
             to_remove = {
@@ -574,27 +574,6 @@ class ResourceGroup(NestedStack):
         members = {row["name"]: member_attributes(row) for row in member_rows}
         attributes = {"refs": list(refs.values()), "refs_map": refs, MEMBERS: members}
         return {**attributes, "removed_rsrc_list": sorted(removed_members(context), key=int)}
-
-
-def _restore_order(context: ResourceContext) -> RestoreOrder:
-    """Return this nested stack's part of the plan for an unfinished snapshot restore, or {}."""
-    return restore.entry_for(
-        restore.order_of(context.stack["definition"]), context.row["name"], context.row["type"]
-    )
-
-
-def _apply_snapshot_membership(context: ResourceContext) -> bool:
-    """If the group is being restored, use the snapshot's member list and return True.
-
-    If the restore failed and a normal update follows, the member list from before it is used again.
-    """
-    restored, before = _restore_order(context), context.data.pop("unrestored", None)
-    members = {name: context.data.pop(name) for name in MEMBERSHIP if name in context.data}
-    if before is not None and context.row["status"] == stacks.FAILED:
-        members = before
-    is_restoring = restore.is_pending(restored, context.row)
-    context.data |= {**restored["members"], "unrestored": members} if is_restoring else members
-    return is_restoring
 
 
 def outputs_in(text: str) -> set[str]:

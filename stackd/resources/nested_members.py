@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from stackd import restore
+from stackd.db import stacks
 from stackd.resources.base import (
     ResourceContext,
 )
+from stackd.restore import MEMBERSHIP
+from stackd.tables.documents import RestoreOrder
 from stackd.tables.resource import ResourceRow
 from stackd.template.definition import (
     REFERENCE,
@@ -59,3 +63,24 @@ def substitute_index(value: Any, index_var: str, number: str) -> Any:
             for name, item in value.items()
         }
     return value
+
+
+def restore_order(context: ResourceContext) -> RestoreOrder:
+    """Return this nested stack's part of the plan for an unfinished snapshot restore, or {}."""
+    return restore.entry_for(
+        restore.order_of(context.stack["definition"]), context.row["name"], context.row["type"]
+    )
+
+
+def apply_snapshot_membership(context: ResourceContext) -> bool:
+    """If the group is being restored, use the snapshot's member list and return True.
+
+    If the restore failed and a normal update follows, the member list from before it is used again.
+    """
+    restored, before = restore_order(context), context.data.pop("unrestored", None)
+    members = {name: context.data.pop(name) for name in MEMBERSHIP if name in context.data}
+    if before is not None and context.row["status"] == stacks.FAILED:
+        members = before
+    is_restoring = restore.is_pending(restored, context.row)
+    context.data |= {**restored["members"], "unrestored": members} if is_restoring else members
+    return is_restoring
