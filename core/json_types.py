@@ -1,4 +1,4 @@
-"""The type of JSON objects that have no fixed keys."""
+"""The type of JSON objects that have no fixed keys. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Types of the JSON documents that stacks and snapshots store."""
+"""Types of the JSON documents that stacks and snapshots store. Pure."""
 
 from __future__ import annotations
 

@@ -36,6 +36,8 @@ ALLOWED_VALUES = {
     "core.http.server.header_text",  # Only decodes a header.
     "core.http.server.is_header_name",  # Only inspects a string.
     "core.sql.rows.Row",
+    "core.sql.table.R",
+    "imaged.tables.image.ImageRow",
     "meterd.metrics.reading.MeasuresQuery",
     "objectd.index.interface.BAD_ROW",
     "objectd.index.interface.Index",
@@ -43,6 +45,9 @@ ALLOWED_VALUES = {
     "proxy.large_objects.LINKS_MAX",
     "proxy.large_objects.LINK_SUFFIX",
     "proxy.large_objects.Segment",
+    "stackd.tables.resource.ResourceRow",
+    "stackd.tables.snapshot.SnapshotRow",
+    "stackd.tables.stack.StackRow",
     "store.contract.Check",
     "store.register_types.NewRecord",
     "proxy.swift.errors.SwiftError",
