@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from blockd.operations.export_placement import node_of
 from blockd.service import BACKEND
 from core.errors import Conflict
 from core.sql import rows
@@ -65,24 +64,25 @@ async def rename(db: Connection, old: str, new: str) -> None:
         await db.execute(
             table.update().where(column == old + suffix).values({column: new + suffix})
         )
-    for row in (
-        await rows.fetch_all(db, sa.select(AGGREGATES)) if AGGREGATES.name in table_names else ()
-    ):
-        hosts = [new if host == old else host for host in row["hosts"]]
-        await db.execute(
-            AGGREGATES.update().where(AGGREGATES.c.id == row["id"]).values(hosts=hosts)
-        )
-    # The node continues to serve its exports for other machines and for shelved servers.
-    for row in (
-        await rows.fetch_all(db, sa.select(ATTACHMENTS)) if ATTACHMENTS.name in table_names else ()
-    ):
-        if node_of(row) == old:
-            connection = {**row["connection"], "data": {**row["connection"]["data"], "node": new}}
+    if AGGREGATES.name in table_names:
+        statement = sa.select(AGGREGATES.c.id, AGGREGATES.c.hosts)
+        for aggregate_id, old_hosts in await rows.fetch_tuples(db, statement):
+            hosts = [new if host == old else host for host in old_hosts]
             await db.execute(
-                ATTACHMENTS.update()
-                .where(ATTACHMENTS.c.id == row["id"])
-                .values(connection=connection)
+                AGGREGATES.update().where(AGGREGATES.c.id == aggregate_id).values(hosts=hosts)
             )
+    if ATTACHMENTS.name in table_names:
+        # The node continues to serve its exports for other machines and for shelved servers.
+        statement = sa.select(ATTACHMENTS.c.id, ATTACHMENTS.c.connection)
+        for attachment_id, connection in await rows.fetch_tuples(db, statement):
+            data = (connection or {}).get("data") or {}
+            if data.get("node") == old:
+                renamed = {**connection, "data": {**data, "node": new}}
+                await db.execute(
+                    ATTACHMENTS.update()
+                    .where(ATTACHMENTS.c.id == attachment_id)
+                    .values(connection=renamed)
+                )
 
 
 async def _tables(db: Connection) -> set[str]:

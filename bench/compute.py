@@ -13,7 +13,7 @@ import argparse
 import resource
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +32,8 @@ from computed.rules import RULES
 from computed.scheduler import select_host
 from computed.service import Service
 from computed.tables import provider as providers
+from computed.tables.flavor import FlavorRow
+from computed.tables.server import ServerRow
 from core.auth.identity import Identity
 from core.auth.policy import Policy
 from core.auth.token import audit_text
@@ -39,7 +41,7 @@ from core.http.server import Request, Response
 from core.real import RealEnv
 from core.runtime.daemon import tune_gc
 from core.sql.database import Connection, Database
-from core.sql.rows import Row, insert, update
+from core.sql.rows import insert, update
 from networkd.port_api import PortAPI
 
 ROUNDS = 200
@@ -62,18 +64,18 @@ def admin_identity(env: RealEnv) -> Identity:
     )
 
 
-def flavor_row(service: Service) -> Row:
+def flavor_row(service: Service) -> FlavorRow:
     return flavors.new_row(service, "1", "m1", ram_mb=512, vcpus=1, disk_gb=1)
 
 
-def server_row(service: Service, number: int, host: str, flavor: Row) -> Row:
+def server_row(service: Service, number: int, host: str, flavor: FlavorRow) -> ServerRow:
     """Return the row of a running server."""
     spec = transaction.CreateRequest(
-        {"name": f"server-{number}"},
+        {"name": f"server-{number}", "flavorRef": flavor["id"]},
         flavor,
         None,
         {},
-        [{"device": "vda"}],
+        [create_request.disk_row(service, "image", "i" * 32, device="vda")],
         nic_request.Nics([]),
         ["default"],
         "",
@@ -125,10 +127,10 @@ async def fill(service: Service, host_count: int, server_count: int) -> None:
 
 
 async def _insert_servers(
-    db: Connection, service: Service, numbers: range, ids: list[str], flavor: Row
+    db: Connection, service: Service, numbers: range, ids: list[str], flavor: FlavorRow
 ) -> None:
     """Insert servers in bulk, because their creation is not being measured."""
-    rows_by_table: dict[sa.Table, list[Row]] = {}
+    rows_by_table: dict[sa.Table, list[Mapping[str, object]]] = {}
     for number in numbers:
         host_index = number % len(ids)
         row = server_row(service, number + 1, f"host-{host_index:04}", flavor)
@@ -146,16 +148,31 @@ async def _insert_servers(
         )
 
 
-def rows_for_server(service: Service, row: Row, host_id: str) -> Iterator[tuple[sa.Table, Row]]:
+def rows_for_server(
+    service: Service, row: ServerRow, host_id: str
+) -> Iterator[tuple[sa.Table, Mapping[str, object]]]:
     """Yield the rows of a server, its allocations, one interface and one disk."""
     now_us = service.now_us()
     yield servers.TABLE, row
-    owner = {"project_id": PROJECT, "user_id": "u", "kind": "INSTANCE", "generation": 1}
-    yield providers.consumer, {"id": row["id"], "updated_us": now_us, **owner}
+    consumer: providers.ConsumerRow = {
+        "id": row["id"],
+        "project_id": PROJECT,
+        "user_id": "u",
+        "kind": "INSTANCE",
+        "generation": 1,
+        "updated_us": now_us,
+    }
+    yield providers.consumer, consumer
     for name, used in CLAIM.items():
-        claim = {"consumer_id": row["id"], "provider_id": host_id, "resource_class": name}
-        allocation_row = {"id": service.new_id(), "used": used, "updated_us": now_us, **claim}
-        yield providers.allocation, allocation_row
+        allocation: providers.AllocationRow = {
+            "id": service.new_id(),
+            "consumer_id": row["id"],
+            "provider_id": host_id,
+            "resource_class": name,
+            "used": used,
+            "updated_us": now_us,
+        }
+        yield providers.allocation, allocation
     nic = nic_request.nic_row(service, "n" * 32, network_name="private", mac="fa:16:3e:00:00:01")
     nic |= {
         "server_id": row["id"],

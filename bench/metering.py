@@ -67,6 +67,8 @@ async def fill(installation: Installation, host_count: int, server_count: int) -
     query = sa.select(servers.TABLE.c.host, servers.TABLE.c.id, servers.NICS.c.port_id)
     async with database.read() as db:
         for host, server_id, port_id in await db.execute(query.select_from(joined)):
+            assert host is not None, "`compute.fill` places every server"
+            assert port_id is not None, "`compute.fill` gives every interface a port"
             taps_by_host[host][server_id] = tap_name(port_id)
     await database.close()
     return dict(taps_by_host)

@@ -9,11 +9,13 @@ second check, some seconds later, reports it again (`apid.check.compare.persiste
 
 from __future__ import annotations
 
+from typing import cast
+
 import msgspec
 
 from apid.check.compare import Difference, compare, persistent_differences
 from apid.check.gather import gather
-from apid.check.repair import REPAIRERS, Services
+from apid.check.repair import REPAIRERS, Finding, Services
 from core import limits
 from core.api.app import error_response
 from core.api.fault import JSON, Fault
@@ -92,7 +94,7 @@ class Checker:
             ):
                 continue
             try:
-                await REPAIRERS[difference.code](self._services, difference.about)
+                await REPAIRERS[difference.code](self._services, cast("Finding", difference.about))
             except RingstackError as error:
                 failed.append(f"{difference.text}: {error.message}")
             else:

@@ -11,7 +11,7 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from enum import Enum
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypedDict
 
 import sqlalchemy as sa
 
@@ -20,6 +20,9 @@ import imaged.job_queue
 from blockd.db import attachments, backups, snapshots, volumes
 from blockd.service import Service as BlockService
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
+from blockd.tables.backup import BackupRow
+from blockd.tables.snapshot import SnapshotRow
+from blockd.tables.volume import VolumeRow
 from computed.db import claims, hosts, servers
 from computed.hostsync import sent_state
 from computed.jobs.devices import binding_of
@@ -32,7 +35,7 @@ from core.errors import Conflict
 from core.jobs.queue import Job, Requester
 from core.sql import rows
 from core.sql.database import Connection, after_commit
-from core.sql.rows import Row
+from core.sql.table import Table
 from imaged.db import images
 from imaged.service import Service
 from networkd.db import ports
@@ -72,11 +75,30 @@ class Services(NamedTuple):
         return RequestContext(self.block.policy, SERVICE)
 
 
-# The second argument is the row that the rule's query returned (`Difference.finding`).
-Repairer = Callable[[Services, Any], Awaitable[None]]
+class Finding(TypedDict, total=False):
+    """The row that a rule's query returned (`Difference.about`); each rule has some of the keys."""
+
+    id: str
+    status: str
+    kind: str
+    subject: str
+    host: str
+    node: str
+    server_id: str
+    port_id: str
+    device_id: str
+    volume_id: str
+    pin: str
+    for_id: str
+    consumer_id: str
+    provider_id: str
+    resource_class: str
 
 
-async def delete_attachment(services: Services, finding: Row) -> None:
+Repairer = Callable[[Services, Finding], Awaitable[None]]
+
+
+async def delete_attachment(services: Services, finding: Finding) -> None:
     """Delete an attachment that no existing server uses."""
     await _check_unused(services, finding["id"])
     await services.compute.volumes.close_export(finding["id"])
@@ -94,7 +116,7 @@ async def _check_unused(services: Services, attachment_id: str) -> None:
             raise Conflict("Used", f"attachment {attachment_id} is in use by a server")
 
 
-async def close_export(services: Services, finding: Row) -> None:
+async def close_export(services: Services, finding: Finding) -> None:
     """Close an export that has no attachment."""
     async with services.block.database.read() as db:
         if await rows.by_id(db, attachments.TABLE, finding["id"]):
@@ -102,7 +124,7 @@ async def close_export(services: Services, finding: Row) -> None:
     await services.block.nodes.exports(finding["node"]).close(finding["id"])
 
 
-async def recompute_status(services: Services, finding: Row) -> None:
+async def recompute_status(services: Services, finding: Finding) -> None:
     """Recompute a volume's status from its attachments."""
     async with services.write(finding["id"]) as db:
         await attachments.recompute_status(db, services.block, finding["id"])
@@ -116,7 +138,7 @@ class ResourceType(NamedTuple):
     """
 
     name: str
-    table: sa.Table
+    table: Table[VolumeRow] | Table[SnapshotRow] | Table[BackupRow]
     move: Callable[..., Awaitable[bool]]
     ends: Sequence[Enum]
 
@@ -147,7 +169,7 @@ BACKUP = ResourceType(
 
 
 async def end_transitional_status(
-    resource_type: ResourceType, services: Services, finding: Row
+    resource_type: ResourceType, services: Services, finding: Finding
 ) -> None:
     """Repair a resource that is stuck in a status such as `creating` and has no job.
 
@@ -156,8 +178,8 @@ async def end_transitional_status(
     """
     block, resource_id = services.block, finding["id"]
     async with services.write(resource_id) as db:
-        row = await rows.by_id(db, resource_type.table, resource_id)
-        if row is not None and row["status"] == "deleting":
+        table = resource_type.table
+        if await rows.count(db, table, table.c.id == resource_id, table.c.status == "deleting"):
             job = f"{resource_type.name}.delete"
             await blockd.db.job_queue.add(
                 db, block, services.service_context, job, resource_id, deadline_s=DELETE_S
@@ -168,7 +190,7 @@ async def end_transitional_status(
                 return
 
 
-async def remove_data(services: Services, finding: Row) -> None:
+async def remove_data(services: Services, finding: Finding) -> None:
     """Queue a job that deletes a volume's data from the storage cluster.
 
     The job leaves the data in place if a block storage resource still refers to it.
@@ -179,7 +201,7 @@ async def remove_data(services: Services, finding: Row) -> None:
         )
 
 
-async def remove_pin(services: Services, finding: Row) -> None:
+async def remove_pin(services: Services, finding: Finding) -> None:
     """Queue a job that deletes a leftover pin of the block storage service.
 
     A pin keeps one position in a volume's write log readable, as a snapshot requires.
@@ -195,7 +217,7 @@ async def remove_pin(services: Services, finding: Row) -> None:
         )
 
 
-async def remove_image_data(services: Services, finding: Row) -> None:
+async def remove_image_data(services: Services, finding: Finding) -> None:
     """Queue a job that deletes the volume that stored an image's data, if no image uses it."""
     async with services.write(finding["id"]) as db:
         await imaged.job_queue.queue_discard(
@@ -203,7 +225,7 @@ async def remove_image_data(services: Services, finding: Row) -> None:
         )
 
 
-async def recover_image(services: Services, finding: Row) -> None:
+async def recover_image(services: Services, finding: Finding) -> None:
     """Queue a job that rolls back an abandoned upload or resumes an image deletion."""
     async with services.write(finding["id"]) as db:
         row = await rows.by_id(db, images.TABLE, finding["id"])
@@ -216,13 +238,13 @@ async def recover_image(services: Services, finding: Row) -> None:
         await imaged.job_queue.add(db, services.images, job)
 
 
-async def sync_interface(services: Services, finding: Row) -> None:
+async def sync_interface(services: Services, finding: Finding) -> None:
     """Update a server interface from its port, or remove it if the port is deleted."""
     async with services.write(finding["server_id"]) as db:
         await on_ports_changed(services.compute, db, [finding["port_id"]])
 
 
-async def bind_port(services: Services, finding: Row) -> None:
+async def bind_port(services: Services, finding: Finding) -> None:
     """Bind an unbound port to the server that uses it."""
     compute = services.compute
     async with services.write(finding["server_id"]) as db:
@@ -230,32 +252,32 @@ async def bind_port(services: Services, finding: Row) -> None:
         await compute.networks.bind_port(db, compute.context(), finding["port_id"], binding)
 
 
-async def release_port(services: Services, finding: Row) -> None:
+async def release_port(services: Services, finding: Finding) -> None:
     """Unbind a port from a server that does not use it."""
     async with services.write(finding["server_id"]) as db:
         await services.compute.networks.release_port(db, finding["id"], finding["server_id"])
 
 
-async def remove_retained_port(services: Services, finding: Row) -> None:
+async def remove_retained_port(services: Services, finding: Finding) -> None:
     """Instruct a host to remove a port that is no longer in the database."""
     async with services.write(finding["id"]) as db:
         await services.compute.networks.remove_retained(db, finding["host"], finding["id"])
 
 
-async def remove_port(services: Services, finding: Row) -> None:
+async def remove_port(services: Services, finding: Finding) -> None:
     """Delete a port that belonged to a deleted router or floating IP."""
     async with services.write() as db:
         await services.compute.networks.delete_port(db, finding["id"], finding["device_id"])
 
 
-async def drop_references_to_deleted_port(services: Services, finding: Row) -> None:
+async def drop_references_to_deleted_port(services: Services, finding: Finding) -> None:
     """Remove all references to a deleted port."""
     async with services.write() as db:
         if await rows.by_id(db, ports.TABLE, finding["port_id"]) is None:
             await ports.delete_port(db, finding["port_id"])
 
 
-async def delete_server(services: Services, finding: Row) -> None:
+async def delete_server(services: Services, finding: Finding) -> None:
     """Resume the deletion of a server."""
     compute = services.compute
     async with services.write(finding["id"]) as db:
@@ -268,47 +290,56 @@ async def delete_server(services: Services, finding: Row) -> None:
         after_commit(db, "compute", compute.wake)
 
 
-async def remove_guest(services: Services, finding: Row) -> None:
+async def remove_guest(services: Services, finding: Finding) -> None:
     """Instruct a host to remove a guest that has no server record."""
     compute = services.compute
     async with services.write(finding["id"]) as db:
         row = await rows.by_id(db, servers.TABLE, finding["id"])
         if row is not None and not row["deleted_us"]:
             raise Conflict("Used", f"server {finding['id']} exists")
-        sent_row = {"id": compute.new_id(), "host": finding["host"], "server_id": finding["id"]}
-        await rows.insert(db, sent_state.TABLE, {**sent_row, "devices": []})
+        await rows.insert(
+            db,
+            sent_state.TABLE,
+            {
+                "id": compute.new_id(),
+                "host": finding["host"],
+                "server_id": finding["id"],
+                "devices": [],
+            },
+        )
         servers.notify_host(db, compute, finding["host"])
 
 
-async def create_allocation(services: Services, finding: Row) -> None:
+async def create_allocation(services: Services, finding: Finding) -> None:
     """Allocate the resources of a server's flavor on its host."""
     async with services.write(finding["id"]) as db:
         server = await servers.get(db, finding["id"])
         host = await hosts.get_by_name(db, server["host"] or "")
         if host is not None and not await claims.get_allocations(db, server["id"]):
             needed = (await select_host.build_request_spec(db, server)).resources
-            owner = {
+            owner: claims.Owner = {
                 "kind": "INSTANCE",
-                **{name: server[name] for name in ("project_id", "user_id")},
+                "project_id": server["project_id"],
+                "user_id": server["user_id"],
             }
             await claims.set_allocations(
                 db, services.compute, server["id"], {host["id"]: dict(needed)}, owner=owner
             )
 
 
-async def delete_allocation(services: Services, finding: Row) -> None:
+async def delete_allocation(services: Services, finding: Finding) -> None:
     """Release the allocation of a deleted server or finished migration."""
     async with services.write(finding["consumer_id"]) as db:
         await claims.release(db, services.compute, finding["consumer_id"])
 
 
-async def recount_usage(services: Services, finding: Row) -> None:
+async def recount_usage(services: Services, finding: Finding) -> None:
     """Recompute a host's resource usage as the sum of its allocations."""
     async with services.write() as db:
         await claims.recount(db, finding["provider_id"], finding["resource_class"])
 
 
-async def delete_job(services: Services, finding: Row) -> None:
+async def delete_job(services: Services, finding: Finding) -> None:
     """Delete unclaimed jobs for a resource that no longer exists."""
     async with services.write() as db:
         for queue in QUEUES:

@@ -17,7 +17,6 @@ from core.api.validation import between, closed, length
 from core.auth.identity import Identity
 from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.table import Partial
 
 LimitValue = Annotated[int, between(-1, 2**31 - 1)]
 
@@ -277,11 +276,12 @@ class Limits:
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update a limit."""
         call.allow()
-        changes: Partial[LimitRow] = {**call.body_as(_UpdateBody)["limit"]}
+        attributes = call.body_as(_UpdateBody)["limit"]
         async with self._database.write() as db:
             row = await limits.get(db, call.variables["limit_id"])
-            await limits.update(db, row, changes, self._model)
-        row.update(changes)
+            row["resource_limit"] = attributes.get("resource_limit", row["resource_limit"])
+            row["description"] = attributes.get("description", row["description"])
+            await limits.update(db, row, self._model)
         return {"limit": render(call, row)}
 
     async def delete(self, call: ApiRequest) -> None:

@@ -158,8 +158,12 @@ async def create(db: Connection, row: LimitRow, model: str) -> None:
     await check(db, row["id"], model)
 
 
-async def update(db: Connection, row: LimitRow, changes: Partial[LimitRow], model: str) -> None:
-    """Update a limit, or raise a 403 Fault if the new value violates the enforcement `model`."""
+async def update(db: Connection, row: LimitRow, model: str) -> None:
+    """Store a limit's value and description, or raise a 403 Fault if they violate `model`."""
+    changes: Partial[LimitRow] = {
+        "resource_limit": row["resource_limit"],
+        "description": row["description"],
+    }
     await rows.update(db, LIMITS, row["id"], changes)
     await check(db, row["id"], model)
 
