@@ -38,7 +38,7 @@ async def prepare(service: Service) -> None:
 def routes_of(service: Service) -> list[Route]:
     """Return all routes of the Networking API."""
     networks, subnets, routers = Networks(service), Subnets(service), Routers(service)
-    tagged: list[Resource] = [
+    tagged: list[Resource[Any, Any]] = [
         networks,
         subnets,
         routers,

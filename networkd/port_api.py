@@ -14,14 +14,14 @@ import sqlalchemy as sa
 
 from core.api.context import RequestContext
 from core.auth.service_token import SERVICE
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from networkd.api.listing import View
-from networkd.api.ports import HOST_ID, Ports, port_view
+from networkd.api.ports import HOST_ID, Ports, PortValues, port_view
 from networkd.api.resource import pop_owner_project, target_of, touch
 from networkd.contract import Subnet
-from networkd.converters import decode_attributes
 from networkd.db import networks, ports, security_groups
 from networkd.fault import in_use, resource_not_found
 from networkd.hostsync import sent_state
@@ -31,7 +31,9 @@ from networkd.ipam import quarantine
 from networkd.service import Service
 from networkd.states import PortEvent
 from networkd.tables import network, router
-from networkd.tables.port import port_group
+from networkd.tables.network import NetworkRow
+from networkd.tables.port import PortRow, port_group
+from networkd.tables.security_group import SecurityGroupRow
 
 
 class Network(msgspec.Struct, frozen=True):
@@ -167,9 +169,7 @@ class PortAPI:
         """Return the names of the given networks that exist, by ID, without checking access."""
         table = network.network
         statement = sa.select(table.c.id, table.c.name).where(table.c.id.in_(ids))
-        return (
-            {row["id"]: row["name"] for row in await rows.fetch_all(db, statement)} if ids else {}
-        )
+        return dict(await rows.fetch_tuples(db, statement)) if ids else {}
 
     async def port(self, db: Connection, context: RequestContext, port_id: str) -> Port:
         """Return a port that the caller may see, or raise NotFound."""
@@ -209,16 +209,16 @@ class PortAPI:
             Conflict: The request conflicts with existing state.
         """
         caller = context.with_policy(self._service.policy)
-        body: Row = {"network_id": network_id, "device_id": binding.device_id}
+        body: JsonObject = {"network_id": network_id, "device_id": binding.device_id}
         if binding.hostname:
             body["dns_name"] = binding.hostname
         if group_ids:
             body["security_groups"] = list(group_ids)
         if address:
             body["fixed_ips"] = [{"ip_address": address}]
-        values = {
-            **decode_attributes(self._ports.attributes, body, new=True),
-            "project_id": pop_owner_project(caller, {"project_id": project_id}),
+        owner = pop_owner_project(caller, {"project_id": project_id})
+        values: PortValues = {
+            **self._ports.attributes.decode_new(body, owner),
             **_binding_attributes(binding),
         }
         (name,) = await self._ports.create_checked(db, caller, [(values, list(body))])
@@ -274,7 +274,8 @@ class PortAPI:
         """
         row = await rows.by_id(db, ports.TABLE, port_id)
         if row is not None and row["device_id"] == device_id:
-            unbound = {**_binding_attributes(Binding("", "", "")), "dns_name": ""}
+            unbound = _binding_attributes(Binding("", "", ""))
+            unbound["dns_name"] = ""
             await self._change(db, self._service_context(), row, unbound)
             if released:
                 await quarantine.lift(db, row)
@@ -303,7 +304,7 @@ class PortAPI:
             Conflict: The port or router exists in the database.
         """
         for table in (ports.TABLE, router.router):
-            if await rows.by_id(db, table, resource_id) is not None:
+            if await rows.count(db, table, table.c.id == resource_id):
                 raise in_use(
                     "PortInUse",
                     f"{resource_id} exists in the database, so it cannot be removed as a "
@@ -323,11 +324,13 @@ class PortAPI:
         """
         caller = context.with_policy(self._service.policy)
         row, view = await self._ports.get_with_view(db, caller, port_id)
-        changes = {"security_groups": list(group_ids)}
+        changes: Partial[PortValues] = {"security_groups": list(group_ids)}
         self._ports.authorize_update(caller, target_of(view), changes)
         await self._change(db, caller, row, changes)
 
-    async def _change(self, db: Connection, caller: RequestContext, row: Row, changes: Row) -> None:
+    async def _change(
+        self, db: Connection, caller: RequestContext, row: PortRow, changes: Partial[PortValues]
+    ) -> None:
         async with changing(db, self._service, "port", row["id"]):
             await self._ports.update(db, caller, row, changes)
         await touch(db, self._service, ports.TABLE, row["id"])
@@ -337,7 +340,7 @@ class PortAPI:
         return RequestContext(self._service.policy, SERVICE)
 
 
-def _binding_attributes(binding: Binding) -> Row:
+def _binding_attributes(binding: Binding) -> Partial[PortValues]:
     """Convert a binding to port attributes."""
     return {
         "device_id": binding.device_id,
@@ -350,7 +353,7 @@ def _is_bound_elsewhere(device_id: str, binding: Binding) -> bool:
     return device_id not in {"", binding.device_id}
 
 
-def _check_dns_name(port: Row, binding: Binding) -> None:
+def _check_dns_name(port: PortRow, binding: Binding) -> None:
     """Raise Conflict if the port has a `dns_name` that differs from the server's host name.
 
     Nova raises the same error, PortNotUsableDNS.
@@ -364,7 +367,7 @@ def _check_dns_name(port: Row, binding: Binding) -> None:
         )
 
 
-def _group_id(group_rows: Sequence[Row], name: str) -> str:
+def _group_id(group_rows: Sequence[SecurityGroupRow], name: str) -> str:
     """Resolve a group name or ID, raising NotFound if absent or Conflict if ambiguous."""
     matches = [row["id"] for row in group_rows if row["id"] == name] or [
         row["id"] for row in group_rows if row["name"] == name
@@ -377,10 +380,10 @@ def _group_id(group_rows: Sequence[Row], name: str) -> str:
             f"Multiple security groups found matching '{name[:80]}'. Use an ID to be more "
             "specific.",
         )
-    return str(matches[0])
+    return matches[0]
 
 
-async def _networks(db: Connection, network_rows: Sequence[Row]) -> list[Network]:
+async def _networks(db: Connection, network_rows: Sequence[NetworkRow]) -> list[Network]:
     """Convert network rows to `Network` values, with subnets listed oldest first."""
     physical_mtus = await networks.get_physical_mtus(db)
     subnets: dict[str, list[str]] = {row["id"]: [] for row in network_rows}
@@ -406,7 +409,7 @@ async def _ports(db: Connection, views: Sequence[View]) -> list[Port]:
     names = [view["id"] for view in views]
     floating_by_port: dict[str, list[str]] = {}
     for row in await rows.filter_in(db, router.floatingip, "port_id", names, "created_us", "id"):
-        floating_by_port.setdefault(row["port_id"], []).append(row["floating_ip_address"])
+        floating_by_port.setdefault(row["port_id"] or "", []).append(row["floating_ip_address"])
     return [_port(view, floating_by_port.get(view["id"], ())) for view in views]
 
 

@@ -7,12 +7,14 @@ code. It may also have one remote: a prefix, a security group or an address grou
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Mapping
-from typing import Any
+from typing import Annotated
 
-from networkd.converters import integer, invalid_value
+from core.api.fault import Fault
+from core.api.fields import Integer
+from core.api.validation import between, coerce, validate
 from networkd.fault import NetworkFault, bad_request
 from networkd.protocols import NUMBERS, number_of
+from networkd.tables.security_group import SecurityGroupRuleRow
 
 WITH_PORTS = frozenset({"tcp", "udp", "sctp", "dccp", "udplite", "6", "17", "132", "33", "136"})
 ICMP = frozenset({"icmp", "icmpv6", "ipv6-icmp", "1", "58"})
@@ -21,18 +23,12 @@ ONLY_V6 = frozenset(
     {"41", "43", "44", "58", "59", "60"}
     | {"icmpv6", "ipv6-encap", "ipv6-frag", "ipv6-icmp", "ipv6-nonxt", "ipv6-opts", "ipv6-route"}
 )
-IDENTITY_FIELDS = (
-    "direction",
-    "ethertype",
-    "protocol",
-    "port_range_min",
-    "port_range_max",
-    "remote_ip_prefix",
-)
-ALL_IDENTITY_FIELDS = (*IDENTITY_FIELDS, "remote_group_id", "remote_address_group_id")
 
 
-def protocol(value: Any, name: str) -> str | None:
+PortNumber = Annotated[Integer, between(0, 65_535)]
+
+
+def _protocol(value: object) -> str | None:
     """Normalise a protocol name or number to a string, or to None for any protocol.
 
     An unsupported protocol raises a 400 fault.
@@ -46,7 +42,6 @@ def protocol(value: Any, name: str) -> str | None:
         return text
     if text.isascii() and text.isdigit() and len(text) < 4 and int(text) < 256:
         return str(int(text))
-    del name
     raise bad_request(
         f"Security group rule protocol {str(value)[:80]} not supported. Only protocol values "
         f"{sorted(NUMBERS)} and integer representations [0 to 255] are supported.",
@@ -54,23 +49,22 @@ def protocol(value: Any, name: str) -> str | None:
     )
 
 
-def port_value(value: Any, name: str) -> int | None:
+def _port_value(value: object) -> int | None:
     """Validate a port number or an ICMP type or code, or raise a 400 fault."""
     if value is None:
         return None
     try:
-        return int(integer(0, 65_535)(value, name))
-    except NetworkFault:
+        return validate(value, PortNumber)
+    except Fault:
         raise _rule_error("InvalidPortValue", f"Invalid value for port {str(value)[:80]}") from None
 
 
-def ethertype(value: Any, name: str) -> str:
+def _ethertype(value: object) -> str:
     """Normalise `IPv4` or `IPv6`, ignoring case. Other values raise a 400 fault."""
     normalised = (
         {"ipv4": "IPv4", "ipv6": "IPv6"}.get(value.lower()) if isinstance(value, str) else None
     )
     if normalised is None:
-        del name
         raise bad_request(
             f"Security group rule for ethertype '{str(value)[:80]}' not supported. Allowed "
             "values are ['IPv4', 'IPv6'].",
@@ -79,8 +73,8 @@ def ethertype(value: Any, name: str) -> str:
     return normalised
 
 
-def prefix(value: Any, name: str) -> str | None:
-    """Validate a remote prefix, or raise a 400 fault.
+def _prefix(value: object) -> str | None:
+    """Validate a remote prefix, or raise ValueError.
 
     A single address becomes a full-length prefix.
     """
@@ -90,9 +84,15 @@ def prefix(value: Any, name: str) -> str | None:
         try:
             net = ipaddress.ip_network(value, strict=False)
         except ValueError:
-            raise invalid_value(name, value, "is not a valid CIDR") from None
+            raise ValueError("is not a valid CIDR") from None
         return value if "/" in value else str(net)
-    raise invalid_value(name, value, "is not a valid CIDR")
+    raise ValueError("is not a valid CIDR")
+
+
+Protocol = Annotated[str | None, coerce(_protocol)]
+PortValue = Annotated[int | None, coerce(_port_value)]
+Ethertype = Annotated[str, coerce(_ethertype)]
+RemotePrefix = Annotated[str | None, coerce(_prefix)]
 
 
 def normalize_prefix(text: str | None) -> str | None:
@@ -100,7 +100,7 @@ def normalize_prefix(text: str | None) -> str | None:
     return None if text is None else str(ipaddress.ip_network(text, strict=False))
 
 
-def check(rule: Mapping[str, Any]) -> None:
+def check(rule: SecurityGroupRuleRow) -> None:
     """Raise a 400 fault if the fields of a rule are inconsistent."""
     kind = rule["protocol"]
     version = 4 if rule["ethertype"] == "IPv4" else 6
@@ -171,21 +171,22 @@ def _rule_error(kind: str, message: str) -> NetworkFault:
     return bad_request(message, f"SecurityGroup{kind}")
 
 
-def are_equivalent(rule: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
+def are_equivalent(rule: SecurityGroupRuleRow, other: SecurityGroupRuleRow) -> bool:
     """Return True if two rules of a group are equivalent."""
-    return all(
-        _comparable_value(name, rule) == _comparable_value(name, other)
-        for name in ALL_IDENTITY_FIELDS
-    )
+    return _identity(rule) == _identity(other)
 
 
-def _comparable_value(name: str, rule: Mapping[str, Any]) -> Any:
-    value = rule[name]
-    if name == "remote_ip_prefix":
-        cidr = normalize_prefix(value)
-        return None if cidr in {"0.0.0.0/0", "::/0"} else cidr
-    if name == "protocol" and value is not None:
+def _identity(rule: SecurityGroupRuleRow) -> tuple[object, ...]:
+    cidr = normalize_prefix(rule["remote_ip_prefix"])
+    return (
+        rule["direction"],
+        rule["ethertype"],
         # Neutron does not treat `ip` as a duplicate of a rule without a protocol.
-        number = number_of(value, rule["ethertype"])
-        return "ip" if number is None else number
-    return value
+        rule["protocol"] is None,
+        number_of(rule["protocol"], rule["ethertype"]),
+        rule["port_range_min"],
+        rule["port_range_max"],
+        None if cidr in {"0.0.0.0/0", "::/0"} else cidr,
+        rule["remote_group_id"],
+        rule["remote_address_group_id"],
+    )

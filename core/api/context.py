@@ -44,9 +44,7 @@ class RequestContext:
         self.microversion = microversion
         self.allowed = rule in {PUBLIC, OWN}
         self.not_found_is_public = False  # If set, a caller without access may still get a 404.
-        self.row_cache: dict[
-            tuple[str, str], dict[str, Any]
-        ] = {}  # Per-request cache of rows, keyed by kind and ID.
+        self.row_cache: dict[tuple[str, str], object] = {}  # Rows, by kind and ID.
         self._decisions: dict[str, bool] = {}
         self._policy = policy
         self._identity = identity

@@ -3,45 +3,52 @@
 from __future__ import annotations
 
 import ipaddress
-from typing import Any, ClassVar
+from typing import Annotated
 
 from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.route import Route
+from core.api.validation import coerce
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from networkd.api.attributes import (
+    CREATE_ONLY,
+    STANDARD_READ_ONLY,
+    Attributes,
+    Default,
+    NamedValues,
+    parse_value,
+)
 from networkd.api.listing import View
 from networkd.api.resource import (
-    NAMED,
-    STANDARD,
-    TAGGED,
     Resource,
     check_revision,
     standard_view,
     target_of,
     touch,
 )
-from networkd.converters import READ_ONLY, Attribute, address_or_cidr, array, cidr
 from networkd.db import security_groups
 from networkd.fault import NetworkFault, bad_request, in_use, malformed
+from networkd.fields import AddressOrCidr, Cidr, UniqueArray
 from networkd.hostsync.invalidation import changing
 from networkd.tables import security_group
-
-
-def prefix(value: Any, name: str) -> str:
-    """Validate a CIDR. A single address becomes a full-length prefix."""
-    return str(ipaddress.ip_network(address_or_cidr(value, name)))
-
+from networkd.tables.security_group import AddressGroupRow
 
 # As in Neutron, only `add_addresses` and `remove_addresses` accept a bare address.
-ADDRESSES = array(cidr)
-CHANGED_ADDRESSES = array(prefix)
+Prefix = Annotated[AddressOrCidr, coerce(lambda text: str(ipaddress.ip_network(text)))]
+Prefixes = UniqueArray[Prefix]
 # Per group. Hosts receive all of a group's addresses for each rule that references it.
 ADDRESSES_MAX = 1000
 
 
-class AddressGroups(Resource):
+class AddressGroupValues(NamedValues):
+    """The values of a new address group."""
+
+    addresses: Annotated[UniqueArray[Cidr], Default([]), CREATE_ONLY]
+
+
+class AddressGroups(Resource[AddressGroupRow, AddressGroupValues]):
     """Request handlers for address groups."""
 
     singular = "address_group"
@@ -50,31 +57,25 @@ class AddressGroups(Resource):
     display_name = "Address group"
     table = security_group.address_group
     sql_filters = ("name",)
-    attributes: ClassVar = {
-        **STANDARD,
-        **NAMED,
-        **TAGGED,
-        "addresses": Attribute(ADDRESSES, [], put=False),
-        "shared": READ_ONLY,
-    }
+    attributes = Attributes(AddressGroupValues, *STANDARD_READ_ONLY, "shared")
 
     def routes(self) -> list[Route]:
         """Return the standard routes plus those that add and remove addresses."""
         item_path = f"{self.path}/{{id}}"
         return [
             *super().routes(),
-            Route("PUT", f"{item_path}/add_addresses", "add_addresses", self.add, 200, _any),
+            Route("PUT", f"{item_path}/add_addresses", "add_addresses", self.add, 200, JsonObject),
             Route(
                 "PUT",
                 f"{item_path}/remove_addresses",
                 "remove_addresses",
                 self.remove_addresses,
                 200,
-                _any,
+                JsonObject,
             ),
         ]
 
-    async def render_views(self, db: Connection, group_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, group_rows: list[AddressGroupRow]) -> list[View]:
         del db
         return [
             {
@@ -87,14 +88,16 @@ class AddressGroups(Resource):
             for row in group_rows
         ]
 
-    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+    async def create(
+        self, db: Connection, context: RequestContext, values: AddressGroupValues
+    ) -> str:
         """Create an address group with its initial addresses."""
         del context
-        row = self.new_row(values)
+        row: AddressGroupRow = {**self.new_named_row(values), "addresses": values["addresses"]}
         await rows.insert(db, self.table, row)
-        return str(row["id"])
+        return row["id"]
 
-    async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
+    async def delete(self, db: Connection, context: RequestContext, row: AddressGroupRow) -> None:
         """Delete an address group, unless a security group rule references it."""
         if await rows.count(
             db, security_groups.RULES, security_groups.RULES.c.remote_address_group_id == row["id"]
@@ -109,14 +112,14 @@ class AddressGroups(Resource):
         item = call.body.get(self.singular, call.body)
         if not isinstance(item, dict) or set(item) != {"addresses"}:
             raise malformed("The body must be an address group with its addresses.")
-        addresses: list[str] = CHANGED_ADDRESSES(item["addresses"], "addresses")
+        addresses = parse_value(item["addresses"], Prefixes, "addresses")
         if not addresses:
             raise bad_request("No addresses were specified.")
         return addresses
 
     async def _set_addresses(
-        self, db: Connection, call: ApiRequest, row: Row, addresses: list[str]
-    ) -> dict[str, Any]:
+        self, db: Connection, call: ApiRequest, row: AddressGroupRow, addresses: list[str]
+    ) -> JsonObject:
         check_revision(call, row)
         if len(addresses) > ADDRESSES_MAX:
             raise bad_request(f"An address group can have at most {ADDRESSES_MAX} addresses.")
@@ -124,7 +127,7 @@ class AddressGroups(Resource):
         await touch(db, self.service, self.table, row["id"])
         return {"address_group": await self.render_one(db, call, row["id"])}
 
-    async def add(self, call: ApiRequest) -> dict[str, Any]:
+    async def add(self, call: ApiRequest) -> JsonObject:
         """Add addresses to a group, rejecting any that it already contains."""
         requested = self._parse_body(call)
         name = call.variables["id"]
@@ -143,7 +146,7 @@ class AddressGroups(Resource):
                 )
             return await self._set_addresses(db, call, row, [*row["addresses"], *requested])
 
-    async def remove_addresses(self, call: ApiRequest) -> dict[str, Any]:
+    async def remove_addresses(self, call: ApiRequest) -> JsonObject:
         """Remove addresses from a group.
 
         Any address that is not in the group causes a 404.
@@ -166,7 +169,3 @@ class AddressGroups(Resource):
             removed = set(requested)
             rest = [address for address in row["addresses"] if address not in removed]
             return await self._set_addresses(db, call, row, rest)
-
-
-def _any(value: Any, where: str) -> None:
-    del value, where

@@ -6,16 +6,20 @@ because tools expect those.
 
 from __future__ import annotations
 
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from core.api.call import ApiRequest, ApiResponse
+from core.api.fields import Flag, ShortText, Uuid
 from core.api.route import Route
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
+from networkd.api.attributes import parse_value
 from networkd.api.listing import View, page, parse_list_query
-from networkd.api.resource import Resource, list_response
-from networkd.converters import boolean, text, uuid
+from networkd.api.networks import Networks
+from networkd.api.resource import list_response
+from networkd.api.routers import Routers
 from networkd.db import networks, ports, routers
 from networkd.fault import NetworkFault, bad_request, in_use, malformed, resource_not_found
 from networkd.hostsync import agent_scheduler, hosts
@@ -23,6 +27,7 @@ from networkd.hostsync.agent_scheduler import DHCP_AGENT, L2_AGENT, L3_AGENT, ME
 from networkd.hostsync.invalidation import changing
 from networkd.service import ZONE, Service
 from networkd.tables import host, port
+from networkd.tables.host import AgentRow
 from networkd.times import format_agent_time
 
 BINARY = {
@@ -48,10 +53,10 @@ ATTRIBUTES = frozenset(
 )
 
 
-def view_of(row: Row) -> View:
+def view_of(row: hosts.AgentWithHost) -> View:
     """Return the API representation of an agent."""
     reported = row["_host"]
-    settings: dict[str, Any] = {"tunneling_ip": reported["tunnel_address"]}
+    settings: JsonObject = {"tunneling_ip": reported["tunnel_address"]}
     if row["kind"] == L2_AGENT:
         settings |= {
             "tunnel_types": ["vxlan"],
@@ -88,7 +93,7 @@ class Agents:
 
     TABLE: ClassVar = host.agent
 
-    def __init__(self, service: Service, network_api: Resource, router_api: Resource) -> None:
+    def __init__(self, service: Service, network_api: Networks, router_api: Routers) -> None:
         self._service = service
         self._networks = network_api
         self._routers = router_api
@@ -99,11 +104,16 @@ class Agents:
         return [
             Route("GET", collection_path, "get_agent", self.list),
             Route("GET", item_path, "get_agent", self.show),
-            Route("PUT", item_path, "update_agent", self.update, 200, _any),
+            Route("PUT", item_path, "update_agent", self.update, 200, JsonObject),
             Route("DELETE", item_path, "delete_agent", self.remove, 204),
             Route("GET", f"{item_path}/l3-routers", "get_l3-routers", self.list_routers),
             Route(
-                "POST", f"{item_path}/l3-routers", "create_l3-router", self.add_router, 201, _any
+                "POST",
+                f"{item_path}/l3-routers",
+                "create_l3-router",
+                self.add_router,
+                201,
+                JsonObject,
             ),
             Route(
                 "DELETE",
@@ -119,7 +129,7 @@ class Agents:
                 "create_dhcp-network",
                 self.add_network,
                 201,
-                _any,
+                JsonObject,
             ),
             Route(
                 "DELETE",
@@ -134,7 +144,9 @@ class Agents:
             ),
         ]
 
-    async def _load_agent(self, db: Connection, call: ApiRequest, kind: str = "") -> Row:
+    async def _load_agent(
+        self, db: Connection, call: ApiRequest, kind: str = ""
+    ) -> hosts.AgentWithHost:
         name = call.variables["id"]
         if not call.is_allowed("get_agent"):
             call.not_found_is_public = True
@@ -145,7 +157,7 @@ class Agents:
                 return row
         raise resource_not_found("Agent", name)
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List agents. The list is empty if the caller may not see agents."""
         call.allowed = True
         query = parse_list_query(call.query.fields, ATTRIBUTES)
@@ -156,21 +168,25 @@ class Agents:
         views = [view_of(row) for row in agent_rows]
         return list_response(call, "agents", page(views, query))
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Return one agent."""
         async with self._service.database.read() as db:
             return {"agent": view_of(await self._load_agent(db, call))}
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update an agent's `admin_state_up` or description."""
         changes = call.body.get("agent")
         if not isinstance(changes, dict) or not set(changes) <= {"admin_state_up", "description"}:
             raise malformed("Only admin_state_up and description of an agent can be changed.")
-        columns: Row = {}
+        columns: Partial[AgentRow] = {}
         if "admin_state_up" in changes:
-            columns["admin_state_up"] = boolean(changes["admin_state_up"], "admin_state_up")
+            columns["admin_state_up"] = parse_value(
+                changes["admin_state_up"], Flag, "admin_state_up"
+            )
         if "description" in changes:
-            columns["description"] = text(255)(changes["description"] or "", "description")
+            columns["description"] = parse_value(
+                changes["description"] or "", ShortText, "description"
+            )
         async with self._service.database.write() as db:
             row = await self._load_agent(db, call)
             await rows.update(db, self.TABLE, row["id"], columns)
@@ -187,7 +203,7 @@ class Agents:
 
     # Router scheduling.
 
-    async def list_routers(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_routers(self, call: ApiRequest) -> JsonObject:
         """List the routers on an agent's host."""
         async with self._service.database.read() as db:
             agent = await self._load_agent(db, call, L3_AGENT)
@@ -201,7 +217,7 @@ class Agents:
     def _id_from_body(self, call: ApiRequest, name: str) -> str:
         if set(call.body) != {name}:
             raise malformed(f"Unable to find '{name}' in request body")
-        return str(uuid(call.body[name], name))
+        return parse_value(call.body[name], Uuid, name)
 
     async def add_router(self, call: ApiRequest) -> ApiResponse:
         """Schedule a router to an agent's host. Raises a 409 fault if another host has it."""
@@ -241,7 +257,7 @@ class Agents:
             async with changing(db, self._service, "router", name):
                 await agent_scheduler.assign_router(db, row, others[0] if others else "")
 
-    async def list_for_router(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_for_router(self, call: ApiRequest) -> JsonObject:
         """List the L3 agent that hosts a router."""
         call.allow()
         async with self._service.database.read() as db:
@@ -265,7 +281,7 @@ class Agents:
             db, network_id
         )
 
-    async def list_networks(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_networks(self, call: ApiRequest) -> JsonObject:
         """List the networks for which an agent's host serves DHCP."""
         async with self._service.database.read() as db:
             agent = await self._load_agent(db, call, DHCP_AGENT)
@@ -322,7 +338,7 @@ class Agents:
             await agent_scheduler.refresh_dhcp(db, self._service, name, agent["host"])
             await self._service.changes.add(db, [name, agent["host"]])
 
-    async def list_for_network(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_for_network(self, call: ApiRequest) -> JsonObject:
         """List the DHCP agents that serve a network."""
         call.allow()
         async with self._service.database.read() as db:
@@ -336,7 +352,3 @@ class Agents:
 
 def _public(view: View) -> View:
     return {name: value for name, value in view.items() if not name.startswith("_")}
-
-
-def _any(value: Any, where: str) -> None:
-    del value, where

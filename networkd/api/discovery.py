@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from core.api.call import ApiRequest
 from core.api.route import OWN, PUBLIC, Route
+from core.json_types import JsonObject
 from networkd.api.extensions import EXTENSIONS, extension_view
 from networkd.fault import NetworkFault
 
@@ -40,12 +39,12 @@ class Discovery:
             Route("GET", "/v2.0/extensions/{alias}", OWN, self.extension),
         ]
 
-    async def versions(self, call: ApiRequest) -> dict[str, Any]:
+    async def versions(self, call: ApiRequest) -> JsonObject:
         """List the API versions."""
         link = {"rel": "self", "href": f"{call.base}/v2.0/"}
         return {"versions": [{"id": "v2.0", "status": "CURRENT", "links": [link]}]}
 
-    async def resources(self, call: ApiRequest) -> dict[str, Any]:
+    async def resources(self, call: ApiRequest) -> JsonObject:
         """List the collections of API version 2."""
         return {
             "resources": [
@@ -58,12 +57,12 @@ class Discovery:
             ]
         }
 
-    async def extensions(self, call: ApiRequest) -> dict[str, Any]:
+    async def extensions(self, call: ApiRequest) -> JsonObject:
         """List the implemented extensions."""
         del call
         return {"extensions": [extension_view(alias) for alias in EXTENSIONS]}
 
-    async def extension(self, call: ApiRequest) -> dict[str, Any]:
+    async def extension(self, call: ApiRequest) -> JsonObject:
         """Return one extension by its alias."""
         alias = call.variables["alias"]
         if alias not in EXTENSIONS:

@@ -6,7 +6,7 @@ docs/reference/conformance-network.md).
 
 from __future__ import annotations
 
-from typing import Any
+from core.json_types import JsonObject
 
 UPDATED = "2026-11-22T00:00:00-00:00"
 EXTENSIONS: dict[str, tuple[str, str]] = {
@@ -121,7 +121,7 @@ EXTENSIONS: dict[str, tuple[str, str]] = {
 }
 
 
-def extension_view(alias: str) -> dict[str, Any]:
+def extension_view(alias: str) -> JsonObject:
     """Return the API representation of an extension."""
     name, description = EXTENSIONS[alias]
     return {

@@ -3,19 +3,28 @@
 from __future__ import annotations
 
 import re
-from typing import Any, ClassVar
+from typing import Annotated, Final, Literal, NotRequired, TypedDict
 
 import sqlalchemy as sa
 
 from core.api.context import RequestContext
+from core.api.fields import Integer, Uuid
+from core.api.validation import between, coerce
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection, changed, record_event
-from core.sql.rows import Row
+from core.sql.table import Partial
+from networkd.api.attributes import (
+    CREATE_ONLY,
+    STANDARD_READ_ONLY,
+    Attributes,
+    Default,
+    TaggedValues,
+    Values,
+)
 from networkd.api.listing import View
 from networkd.api.resource import (
-    STANDARD,
-    TAGGED,
     Conditions,
     Resource,
     standard_view,
@@ -23,31 +32,17 @@ from networkd.api.resource import (
 )
 from networkd.api.subnets import visible_network
 from networkd.contract import Forwarding
-from networkd.converters import (
-    READ_ONLY,
-    REQUIRED,
-    UNSET,
-    Attribute,
-    address,
-    choice,
-    dns_domain,
-    dns_name,
-    empty_or,
-    integer,
-    invalid_value,
-    optional,
-    text,
-    uuid,
-)
 from networkd.db import floating_ips, networks, ports
 from networkd.db.floating_ips import InternalTarget
 from networkd.fault import bad_request, in_use, resource_not_found
+from networkd.fields import NULL_AS_EMPTY, Address, DnsDomain, DnsName, FixedIpRequest
 from networkd.hostsync import hosts
 from networkd.states import ERROR
 from networkd.tables import port, router
+from networkd.tables.router import FloatingipRow, ForwardingRow
 
 SHIFTED_PORTS_MAX = 1000
-PORT_DETAILS = (
+PORT_DETAILS: Final = (
     "name",
     "network_id",
     "mac_address",
@@ -58,7 +53,19 @@ PORT_DETAILS = (
 )
 
 
-class FloatingIps(Resource):
+class FloatingIpValues(TaggedValues):
+    """The values of a new floating IP."""
+
+    floating_network_id: Annotated[Uuid, CREATE_ONLY]
+    floating_ip_address: Annotated[Address | None, Default(None), CREATE_ONLY]
+    subnet_id: Annotated[Uuid | None, Default(None), CREATE_ONLY]
+    port_id: NotRequired[Uuid | None]
+    fixed_ip_address: NotRequired[Address | None]
+    dns_name: Annotated[DnsName, NULL_AS_EMPTY, Default(""), CREATE_ONLY]
+    dns_domain: Annotated[DnsDomain, NULL_AS_EMPTY, Default(""), CREATE_ONLY]
+
+
+class FloatingIps(Resource[FloatingipRow, FloatingIpValues]):
     """Request handlers for floating IPs."""
 
     singular = "floatingip"
@@ -68,23 +75,16 @@ class FloatingIps(Resource):
     table = router.floatingip
     sql_filters = ("floating_network_id", "floating_ip_address", "port_id", "router_id")
     quota = "floatingip"
-    attributes: ClassVar = {
-        **STANDARD,
-        **TAGGED,
-        "floating_network_id": Attribute(uuid, REQUIRED, put=False),
-        "floating_ip_address": Attribute(optional(address), None, put=False),
-        "subnet_id": Attribute(optional(uuid), None, put=False),
-        "port_id": Attribute(optional(uuid)),
-        "fixed_ip_address": Attribute(optional(address)),
-        "dns_name": Attribute(empty_or(dns_name), "", put=False),
-        "dns_domain": Attribute(empty_or(dns_domain), "", put=False),
-        "router_id": READ_ONLY,
-        "status": READ_ONLY,
-        "port_details": READ_ONLY,
-        "port_forwardings": READ_ONLY,
-    }
+    attributes = Attributes(
+        FloatingIpValues,
+        *STANDARD_READ_ONLY,
+        "router_id",
+        "status",
+        "port_details",
+        "port_forwardings",
+    )
 
-    async def render_views(self, db: Connection, floating_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, floating_rows: list[FloatingipRow]) -> list[View]:
         """Render floating IPs with their port details and the status that hosts report."""
         port_ids = [row["port_id"] for row in floating_rows if row["port_id"]]
         targets = {
@@ -120,8 +120,8 @@ class FloatingIps(Resource):
             for row in floating_rows
         ]
 
-    def _view(self, row: Row, router_is_up: bool) -> View:  # noqa: FBT001
-        columns = (
+    def _view(self, row: FloatingipRow, router_is_up: bool) -> View:  # noqa: FBT001
+        columns: Final = (
             "floating_network_id",
             "floating_ip_address",
             "port_id",
@@ -138,48 +138,58 @@ class FloatingIps(Resource):
         }
 
     async def policy_attributes(
-        self, db: Connection, context: RequestContext, values: Row
-    ) -> dict[str, Any]:
+        self, db: Connection, context: RequestContext, values: FloatingIpValues
+    ) -> JsonObject:
         """Check that the external network is visible to the caller."""
         await visible_network(db, context, values["floating_network_id"])
         return {}
 
-    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+    async def create(
+        self, db: Connection, context: RequestContext, values: FloatingIpValues
+    ) -> str:
         """Allocate a floating IP on an external network, optionally associating a port."""
         name = values["floating_network_id"]
-        fixed_ip = {
-            key: values[attribute]
-            for key, attribute in (
-                ("ip_address", "floating_ip_address"),
-                ("subnet_id", "subnet_id"),
-            )
-            if values[attribute] is not None
-        }
+        fixed_ip: FixedIpRequest = {}
+        if values["floating_ip_address"] is not None:
+            fixed_ip["ip_address"] = values["floating_ip_address"]
+        if values["subnet_id"] is not None:
+            fixed_ip["subnet_id"] = values["subnet_id"]
         if ":" in fixed_ip.get("ip_address", ""):
             raise bad_request("A floating IP must be an IPv4 address.")
         external_port, allocated_address = await floating_ips.create_external_port(
             db, self.service, name, fixed_ip
         )
-        target = await self._resolve_target(db, context, {**values, "id": ""}, values)
-        row = {
+        row: FloatingipRow = {
             **self.new_row(values),
+            "tags": values["tags"],
+            "floating_network_id": values["floating_network_id"],
+            "dns_name": values["dns_name"],
+            "dns_domain": values["dns_domain"],
             "floating_ip_address": allocated_address,
             "floating_port_id": external_port["id"],
-            "port_id": target.port_id,
-            "fixed_ip_address": target.address,
-            "router_id": target.router_id,
+            "port_id": None,
+            "fixed_ip_address": None,
+            "router_id": None,
         }
+        target = await self._resolve_target(
+            db, context, row, values.get("port_id"), values.get("fixed_ip_address")
+        )
+        row["port_id"], row["fixed_ip_address"], row["router_id"] = target
         await rows.insert(db, self.table, row)
         changed(db, "floating_ip", row["id"])
         record_event(db, "floating_ip", "create", row)
         await rows.update(db, ports.TABLE, external_port["id"], {"device_id": row["id"]})
         await ports.notify_subscribers(db, self.service, Event.AFTER_UPDATE, target.port_id)
-        return str(row["id"])
+        return row["id"]
 
     async def _resolve_target(
-        self, db: Connection, context: RequestContext, row: Row, values: Row
+        self,
+        db: Connection,
+        context: RequestContext,
+        row: FloatingipRow,
+        port_id: str | None,
+        fixed_address: str | None,
     ) -> InternalTarget:
-        port_id, fixed_address = values.get("port_id"), values.get("fixed_ip_address")
         if port_id is None:
             if fixed_address is not None:
                 raise bad_request("fixed_ip_address cannot be specified without a port_id")
@@ -201,22 +211,32 @@ class FloatingIps(Resource):
             db, network_id, internal_port, fixed_address, exclude_id=row["id"]
         )
 
-    async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
+    async def update(
+        self,
+        db: Connection,
+        context: RequestContext,
+        row: FloatingipRow,
+        changes: Partial[FloatingIpValues],
+    ) -> None:
         """Update a floating IP. A null `port_id` disassociates it from its port."""
-        columns = {name: value for name, value in changes.items() if name == "description"}
+        columns: Partial[FloatingipRow] = {}
+        if "description" in changes:
+            columns["description"] = changes["description"]
         if not changes:  # As in Neutron, an empty update disassociates the port.
             changes = {"port_id": None}
         if "port_id" in changes or "fixed_ip_address" in changes:
-            association = {"port_id": row["port_id"], **changes}
+            port_id = changes.get("port_id", row["port_id"])
             forwards = await floating_ips.get_forwardings(db, row["id"])
-            if association["port_id"] and forwards:
+            if port_id and forwards:
                 raise in_use(
                     "FipAssociated",
                     f"Floating IP {row['id']} has forwarded ports, so it cannot be associated "
                     "with a port.",
                 )
             if "port_id" in changes or changes.get("fixed_ip_address") is not None:
-                target = await self._resolve_target(db, context, row, association)
+                target = await self._resolve_target(
+                    db, context, row, port_id, changes.get("fixed_ip_address")
+                )
                 columns |= {
                     "port_id": target.port_id,
                     "fixed_ip_address": target.address,
@@ -228,7 +248,7 @@ class FloatingIps(Resource):
             affected_ports = (row["port_id"], columns["port_id"])
             await ports.notify_subscribers(db, self.service, Event.AFTER_UPDATE, *affected_ports)
 
-    async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
+    async def delete(self, db: Connection, context: RequestContext, row: FloatingipRow) -> None:
         """Delete a floating IP and its external port, unless it has port forwardings."""
         del context
         if await floating_ips.get_forwardings(db, row["id"]):
@@ -243,18 +263,31 @@ class FloatingIps(Resource):
 # Port forwarding.
 
 
-def port_range(value: Any, name: str) -> str:
-    """Validate `80` or `80:90` and return it as `first:last`, or raise a 400 fault."""
+def port_range(value: object) -> str:
+    """Validate `80` or `80:90` and return it as `first:last`, or raise ValueError."""
     low, _, high = str(value).partition(":")
     for bound in (low, high or low):
         if not re.fullmatch(r"[0-9]{1,9}", bound) or not 1 <= int(bound) <= 65_535:
-            raise invalid_value(name, value, "is not a port or a range of ports")
+            raise ValueError("is not a port or a range of ports")
     if high and int(low) > int(high):
-        raise invalid_value(name, value, "is not a range of ports")
+        raise ValueError("is not a range of ports")
     return f"{int(low)}:{int(high or low)}"
 
 
-def forwarding_view(row: Row) -> View:
+PortNumber = Annotated[Integer, between(1, 65_535)]
+PortRange = Annotated[str, coerce(port_range)]
+
+
+class PortBounds(TypedDict):
+    """The first and last ports of a forwarding."""
+
+    internal_first: int
+    internal_last: int
+    external_first: int
+    external_last: int
+
+
+def forwarding_view(row: ForwardingRow) -> View:
     """Return the API representation of a port forwarding."""
     view: View = {
         "id": row["id"],
@@ -272,7 +305,7 @@ def forwarding_view(row: Row) -> View:
     return view
 
 
-def summary(row: Row) -> View:
+def summary(row: ForwardingRow) -> View:
     """Return a port forwarding as it appears in a floating IP's `port_forwardings` list."""
     view = forwarding_view(row)
     names = ["protocol", "internal_ip_address", "internal_port", "external_port"]
@@ -281,7 +314,19 @@ def summary(row: Row) -> View:
     return {name: view[name] for name in names if name in view}
 
 
-class Forwardings(Resource):
+class ForwardingValues(Values):
+    """The values of a new port forwarding."""
+
+    protocol: Literal["tcp", "udp"]
+    internal_port_id: Uuid
+    internal_ip_address: NotRequired[Address | None]
+    internal_port: NotRequired[PortNumber | None]
+    external_port: NotRequired[PortNumber | None]
+    internal_port_range: NotRequired[PortRange | None]
+    external_port_range: NotRequired[PortRange | None]
+
+
+class Forwardings(Resource[ForwardingRow, ForwardingValues]):
     """Request handlers for the port forwardings of a floating IP."""
 
     singular = "port_forwarding"
@@ -290,41 +335,31 @@ class Forwardings(Resource):
     display_name = "Port forwarding"
     rule = "floatingip_port_forwarding"
     table = router.forwarding
-    attributes: ClassVar = {
-        "id": READ_ONLY,
-        "description": Attribute(text(255), ""),
-        "protocol": Attribute(choice("tcp", "udp"), REQUIRED),
-        "internal_port_id": Attribute(uuid, REQUIRED),
-        "internal_ip_address": Attribute(optional(address), UNSET),
-        "internal_port": Attribute(optional(integer(1, 65_535)), UNSET),
-        "external_port": Attribute(optional(integer(1, 65_535)), UNSET),
-        "internal_port_range": Attribute(optional(port_range), UNSET),
-        "external_port_range": Attribute(optional(port_range), UNSET),
-    }
+    attributes = Attributes(ForwardingValues, "id")
 
     def scope_conditions(self, context: RequestContext) -> Conditions:
         """Restrict queries to the floating IP in the request path."""
         return [self.table.c.floatingip_id == context.variables["floatingip_id"]]
 
-    async def render_views(self, db: Connection, forwarding_rows: list[Row]) -> list[View]:
+    async def render_views(
+        self, db: Connection, forwarding_rows: list[ForwardingRow]
+    ) -> list[View]:
         """Render port forwardings, with their floating IP's project as the policy target."""
-        owners: dict[str, Row] = {}
-        for row in forwarding_rows:
-            name = row["floatingip_id"]
-            if name not in owners:
-                owners[name] = await rows.by_id(db, router.floatingip, name) or {}
+        parent_ids = {row["floatingip_id"] for row in forwarding_rows}
+        parents = await rows.filter_in(db, router.floatingip, "id", parent_ids)
+        owners = {parent["id"]: parent["project_id"] for parent in parents}
         return [
             {
                 **forwarding_view(row),
                 "_target": {
-                    "ext_parent:project_id": owners[row["floatingip_id"]]["project_id"],
-                    "project_id": owners[row["floatingip_id"]]["project_id"],
+                    "ext_parent:project_id": owners[row["floatingip_id"]],
+                    "project_id": owners[row["floatingip_id"]],
                 },
             }
             for row in forwarding_rows
         ]
 
-    async def _parent(self, db: Connection, context: RequestContext) -> Row:
+    async def _parent(self, db: Connection, context: RequestContext) -> FloatingipRow:
         name = context.variables["floatingip_id"]
         row = await rows.by_id(db, router.floatingip, name)
         if row is None or not context.is_allowed("get_floatingip", of=row):
@@ -332,14 +367,16 @@ class Forwardings(Resource):
         return row
 
     async def policy_attributes(
-        self, db: Connection, context: RequestContext, values: Row
-    ) -> dict[str, Any]:
+        self, db: Connection, context: RequestContext, values: ForwardingValues
+    ) -> JsonObject:
         """Check that the floating IP is visible to the caller, and inherit its project."""
         parent = await self._parent(db, context)
         values["project_id"] = parent["project_id"]
         return {"ext_parent:project_id": parent["project_id"]}
 
-    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+    async def create(
+        self, db: Connection, context: RequestContext, values: ForwardingValues
+    ) -> str:
         """Create a port forwarding on a floating IP that has no associated port."""
         parent = await self._parent(db, context)
         if parent["port_id"] is not None:
@@ -348,15 +385,24 @@ class Forwardings(Resource):
                 f"Floating IP {parent['id']} is associated with port {parent['port_id']}, so "
                 "it cannot forward ports.",
             )
-        row = {**self.new_row(values), "floatingip_id": parent["id"], **port_bounds(values)}
+        row: ForwardingRow = {
+            **self.new_row(values),
+            **port_bounds(values),
+            "floatingip_id": parent["id"],
+            "protocol": values["protocol"],
+            "internal_port_id": values["internal_port_id"],
+            "internal_ip_address": values.get("internal_ip_address") or "",
+        }
         await self._resolve_and_check(db, context, parent, row)
         await rows.insert(db, self.table, row)
-        return str(row["id"])
+        return row["id"]
 
     async def _resolve_and_check(
-        self, db: Connection, context: RequestContext, parent: Row, row: Row
+        self, db: Connection, context: RequestContext, parent: FloatingipRow, row: ForwardingRow
     ) -> None:
         """Resolve a forwarding's internal address and router, and reject overlapping ports.
+
+        An empty `internal_ip_address` selects the port's first IPv4 address.
 
         Raises:
             Fault: 400 for an invalid or overlapping forwarding, 404 if the port is not found, or
@@ -372,7 +418,7 @@ class Forwardings(Resource):
         port_addresses = (await ports.get_addresses(db, [internal_port["id"]])).get(
             internal_port["id"], []
         )
-        requested_address = row.get("internal_ip_address")
+        requested_address = row["internal_ip_address"] or None
         ipv4 = [
             candidate
             for candidate in port_addresses
@@ -441,26 +487,30 @@ class Forwardings(Resource):
                 f"associated with {address_}.",
             )
 
-    async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
+    async def update(
+        self,
+        db: Connection,
+        context: RequestContext,
+        row: ForwardingRow,
+        changes: Partial[ForwardingValues],
+    ) -> None:
         """Update a port forwarding, with the same checks as on creation."""
         parent = await self._parent(db, context)
-        after = {**row, **{name: changes[name] for name in changes if name in self.table.c}}
-        if "internal_port_id" in changes and "internal_ip_address" not in changes:
-            after["internal_ip_address"] = None
+        columns: Partial[ForwardingRow] = self.changed_columns(changes)
+        after: ForwardingRow = {**row, **columns}
+        if "internal_port_id" in changes or "internal_ip_address" in changes:
+            after["internal_ip_address"] = changes.get("internal_ip_address") or ""
         if any("_port" in name and name != "internal_port_id" for name in changes):
-            current = forwarding_view(row)
-            sides = {
-                f"{side}_port_range": current[f"{side}_port_range"]
-                for side in ("internal", "external")
-            }
-            for side in ("internal", "external"):
-                if changes.get(f"{side}_port") is not None:
-                    sides.pop(f"{side}_port_range")
-            after |= port_bounds({**sides, **changes})
+            current: Partial[ForwardingValues] = {}
+            if changes.get("internal_port") is None:
+                current["internal_port_range"] = forwarding_view(row)["internal_port_range"]
+            if changes.get("external_port") is None:
+                current["external_port_range"] = forwarding_view(row)["external_port_range"]
+            after = {**after, **port_bounds(current | changes)}
         await self._resolve_and_check(db, context, parent, after)
         await rows.update(db, self.table, row["id"], after)
 
-    async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
+    async def delete(self, db: Connection, context: RequestContext, row: ForwardingRow) -> None:
         """Delete a port forwarding. Deleting the last one clears the floating IP's router."""
         await super().delete(db, context, row)
         name = row["floatingip_id"]
@@ -471,7 +521,7 @@ class Forwardings(Resource):
         await touch(db, self.service, router.floatingip, name)
 
 
-def count_shifted_ports(row: Row) -> int:
+def count_shifted_ports(row: ForwardingRow) -> int:
     """Return the number of ports that a forwarding maps to a range with other numbers.
 
     For example, 8000-8009 forwarded to 9000-9009 counts as 10, because the router needs one lookup
@@ -480,24 +530,33 @@ def count_shifted_ports(row: Row) -> int:
     """
     if row["internal_first"] in {row["internal_last"], row["external_first"]}:
         return 0
-    return int(row["external_last"] - row["external_first"] + 1)
+    return row["external_last"] - row["external_first"] + 1
 
 
-def port_bounds(values: Row) -> dict[str, int]:
+def _side_bounds(side: str, single: int | None, range_text: str | None) -> tuple[int, int]:
+    if single is not None and range_text is not None and range_text != f"{single}:{single}":
+        raise bad_request(f"Only one of {side}_port and {side}_port_range may be given.")
+    if single is None and range_text is None:
+        raise bad_request(f"{side}_port or {side}_port_range must be given.")
+    low, _, high = (range_text or f"{single}:{single}").partition(":")
+    return int(low), int(high)
+
+
+def port_bounds(values: ForwardingValues | Partial[ForwardingValues]) -> PortBounds:
     """Return the first and last internal and external ports, or raise a 400 fault."""
-    bounds: dict[str, int] = {}
-    for side in ("internal", "external"):
-        single, range_text = values.get(f"{side}_port"), values.get(f"{side}_port_range")
-        if single is not None and range_text is not None and range_text != f"{single}:{single}":
-            raise bad_request(f"Only one of {side}_port and {side}_port_range may be given.")
-        if single is None and range_text is None:
-            raise bad_request(f"{side}_port or {side}_port_range must be given.")
-        low, _, high = (range_text or f"{single}:{single}").partition(":")
-        bounds |= {f"{side}_first": int(low), f"{side}_last": int(high)}
-    external_ports = bounds["external_first"], bounds["external_last"]
-    internal_ports = bounds["internal_first"], bounds["internal_last"]
+    internal = _side_bounds(
+        "internal", values.get("internal_port"), values.get("internal_port_range")
+    )
+    external = _side_bounds(
+        "external", values.get("external_port"), values.get("external_port_range")
+    )
     try:
-        Forwarding("", "", "", external_ports, "", internal_ports).check()
+        Forwarding("", "", "", external, "", internal).check()
     except ValueError as error:
         raise bad_request(f"Invalid port forwarding: {error}.") from None
-    return bounds
+    return {
+        "internal_first": internal[0],
+        "internal_last": internal[1],
+        "external_first": external[0],
+        "external_last": external[1],
+    }

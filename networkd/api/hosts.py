@@ -8,13 +8,14 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import defaultdict
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import forbidden
 from core.api.route import Route
+from core.json_types import JsonObject
 from networkd.contract import HostReport, HostState
 from networkd.fault import bad_request, malformed, resource_not_found
 from networkd.hostsync import hosts, sent_state
@@ -50,7 +51,7 @@ class Hosts:
         """Return the routes for fetching state and for reporting."""
         return [
             Route("GET", "/host/{host}", "get_host_state", self.state),
-            Route("POST", "/host/{host}", "report_host", self.report, 204, _any),
+            Route("POST", "/host/{host}", "report_host", self.report, 204, JsonObject),
         ]
 
     def _name(self, call: ApiRequest) -> str:
@@ -140,7 +141,3 @@ class Hosts:
             async with service.database.write() as db:
                 if await hosts.record(db, service, name, host_report):
                     await service.changes.add(db)
-
-
-def _any(value: Any, where: str) -> None:
-    del value, where

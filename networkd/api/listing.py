@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from networkd.converters import FALSE, TRUE
+from core.api.fields import parse_boolean
+from core.json_types import JsonObject
 from networkd.fault import NetworkFault, malformed
 
-View = dict[str, Any]
+View = JsonObject
 Fields = Sequence[tuple[str, str]]
 
 PAGING = frozenset({"limit", "marker", "page_reverse", "fields", "sort_key", "sort_dir"})
@@ -41,11 +42,10 @@ class Page(NamedTuple):
     more_before: bool
 
 
-def parse_boolean(text: str, name: str) -> bool:
+def parse_query_boolean(text: str, name: str) -> bool:
     """Parse a boolean query parameter, raising a 400 fault if it is invalid."""
-    normalised = text.strip().lower()
-    if normalised in TRUE or normalised in FALSE:
-        return normalised in TRUE
+    if (value := parse_boolean(text)) is not None:
+        return value
     raise malformed(
         f"Invalid input for {name}. Reason: '{text[:80]}' cannot be converted to boolean."
     )
@@ -77,7 +77,7 @@ def parse_list_query(fields: Fields, attribute_names: Iterable[str]) -> ListQuer
         _sorts(fields, names),
         _limit(last.get("limit")),
         last.get("marker") or None,
-        parse_boolean(last.get("page_reverse") or "false", "page_reverse"),
+        parse_query_boolean(last.get("page_reverse") or "false", "page_reverse"),
     )
 
 
@@ -119,7 +119,7 @@ def matches_filters(view: View, query: ListQuery) -> bool:
 
 def _equal(value: Any, accepted: list[str], name: str) -> bool:
     if isinstance(value, bool):
-        return any(parse_boolean(text, name) == value for text in accepted)
+        return any(parse_query_boolean(text, name) == value for text in accepted)
     if value is None:
         return any(text in {"", "None"} for text in accepted)
     if name == "fixed_ips":

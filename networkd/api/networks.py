@@ -3,48 +3,79 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import ClassVar
+from typing import Annotated, ClassVar, Final, Literal, NotRequired, TypedDict
 
 import sqlalchemy as sa
 
 from core.api.context import RequestContext
+from core.api.fields import Flag, Integer
+from core.api.validation import between, matches
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
-from networkd.api.listing import View
-from networkd.api.resource import NAMED, STANDARD, TAGGED, Conditions, Resource, standard_view
-from networkd.converters import (
-    READ_ONLY,
-    Attribute,
-    array,
-    boolean,
-    choice,
-    dns_domain,
-    integer,
-    only_value,
-    optional,
-    single_line,
+from core.sql.table import Partial
+from networkd.api.attributes import (
+    CREATE_ONLY,
+    STANDARD_READ_ONLY,
+    Attributes,
+    Default,
+    NamedValues,
 )
+from networkd.api.listing import View
+from networkd.api.resource import Conditions, Resource, standard_view
 from networkd.db import floating_ips, networks, ports, security_groups, subnets
 from networkd.db.networks import FLAT, LOCAL, VXLAN
 from networkd.db.subnets import MTU_MIN
 from networkd.fault import bad_request, in_use, invalid
+from networkd.fields import DnsDomain, OnlyFalse, ShortLine, UniqueArray
 from networkd.hostsync import hosts
 from networkd.service import UNDERLAY_MTU, VXLAN_NUMBERS, VXLAN_OVERHEAD, ZONE
 from networkd.states import ACTIVE, ERROR
 from networkd.tables import network, port, router
+from networkd.tables.network import NetworkRow
 
-TYPE, PHYSICAL, SEGMENTATION_ID = (
-    "provider:network_type",
-    "provider:physical_network",
-    "provider:segmentation_id",
-)
+TYPE: Final = "provider:network_type"
+PHYSICAL: Final = "provider:physical_network"
+SEGMENTATION_ID: Final = "provider:segmentation_id"
 MTU_MAX = {VXLAN: UNDERLAY_MTU - VXLAN_OVERHEAD, FLAT: UNDERLAY_MTU, LOCAL: 65_535}
 MTU_DEFAULT = {**MTU_MAX, LOCAL: UNDERLAY_MTU}
-ZONES = array(choice(ZONE))
+ZoneHints = Annotated[UniqueArray[Annotated[str, matches(ZONE)]], Default([]), CREATE_ONLY]
 
 
-class Networks(Resource):
+class Segment(TypedDict):
+    """The columns that place a network on a VXLAN or a physical network."""
+
+    kind: str
+    physical: str
+    number: int | None
+
+
+ExtensionValues = TypedDict(
+    "ExtensionValues",
+    {
+        "router:external": Annotated[Flag, Default(False)],
+        "provider:network_type": NotRequired[Literal["vxlan", "flat", "local"] | None],
+        "provider:physical_network": NotRequired[ShortLine | None],
+        "provider:segmentation_id": NotRequired[
+            Annotated[Integer, between(1, VXLAN_NUMBERS[1])] | None
+        ],
+    },
+)
+
+
+class NetworkValues(NamedValues, ExtensionValues):
+    """The values of a new network."""
+
+    admin_state_up: Annotated[Flag, Default(True)]
+    shared: Annotated[Flag, Default(False)]
+    is_default: Annotated[Flag, Default(False)]
+    port_security_enabled: Annotated[Flag, Default(True)]
+    mtu: NotRequired[Annotated[Integer, between(0, 65_535)]]
+    dns_domain: Annotated[DnsDomain, Default("")]
+    availability_zone_hints: ZoneHints
+    vlan_transparent: NotRequired[Annotated[OnlyFalse, CREATE_ONLY]]
+
+
+class Networks(Resource[NetworkRow, NetworkValues]):
     """Request handlers for networks."""
 
     singular = "network"
@@ -55,33 +86,16 @@ class Networks(Resource):
     sql_filters = ("name",)
     flags: ClassVar = {"router:external": "external", "shared": "shared"}
     quota = "network"
-    attributes: ClassVar = {
-        **STANDARD,
-        **NAMED,
-        **TAGGED,
-        "admin_state_up": Attribute(boolean, True),
-        "shared": Attribute(boolean, False),
-        "router:external": Attribute(boolean, False),
-        "is_default": Attribute(boolean, False),
-        "port_security_enabled": Attribute(boolean, True),
-        "mtu": Attribute(integer(0, 65_535)),
-        "dns_domain": Attribute(dns_domain, ""),
-        "availability_zone_hints": Attribute(ZONES, [], put=False),
-        "availability_zones": READ_ONLY,
-        "status": READ_ONLY,
-        "subnets": READ_ONLY,
-        TYPE: Attribute(optional(choice(VXLAN, FLAT, LOCAL))),
-        PHYSICAL: Attribute(optional(single_line(64))),
-        SEGMENTATION_ID: Attribute(optional(integer(1, VXLAN_NUMBERS[1]))),
-        "vlan_transparent": Attribute(optional(only_value(False)), put=False),
-    }
+    attributes = Attributes(
+        NetworkValues, *STANDARD_READ_ONLY, "availability_zones", "status", "subnets"
+    )
 
     def visibility_conditions(self, context: RequestContext) -> Conditions:
         """Return the visibility conditions: the caller's, shared and external networks."""
         table = self.table
         return [*super().visibility_conditions(context), table.c.shared, table.c.external]
 
-    async def render_views(self, db: Connection, network_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, network_rows: list[NetworkRow]) -> list[View]:
         """Render networks with their subnet IDs and the status that hosts report."""
         table = network.subnet
         columns = sa.select(table.c.network_id, table.c.id).order_by(table.c.created_us, table.c.id)
@@ -102,8 +116,8 @@ class Networks(Resource):
             for row in network_rows
         ]
 
-    def _view(self, row: Row, subnets: list[str]) -> View:
-        view = {
+    def _view(self, row: NetworkRow, subnets: list[str]) -> View:
+        view: View = {
             **standard_view(row),
             "name": row["name"],
             "admin_state_up": row["admin_state_up"],
@@ -124,7 +138,7 @@ class Networks(Resource):
         return view
 
     async def create_all(
-        self, db: Connection, context: RequestContext, items: Sequence[Row]
+        self, db: Connection, context: RequestContext, items: Sequence[NetworkValues]
     ) -> Sequence[str]:
         """Create networks in bulk.
 
@@ -149,29 +163,37 @@ class Networks(Resource):
         await rows.insert_all(db, self.table, new_rows)
         for project_id in {item["project_id"] for item in items} - {""}:
             await security_groups.ensure_default(db, self.service, project_id)
-        return [str(row["id"]) for row in new_rows]
+        return [row["id"] for row in new_rows]
 
-    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+    async def create(self, db: Connection, context: RequestContext, values: NetworkValues) -> str:
         """Create one network, on the provider segment if an administrator specifies one."""
         del context
         segment = await self._segment(db, values)
         if values["is_default"]:
-            await self._check_single_default(db, values, "")
+            await self._check_single_default(db, "", external=values["router:external"])
         row = self._new_network(values, segment, await networks.get_physical_mtus(db))
         await rows.insert(db, self.table, row)
         if values["project_id"]:
             await security_groups.ensure_default(db, self.service, values["project_id"])
-        return str(row["id"])
+        return row["id"]
 
-    def _new_network(self, values: Row, segment: Row, physical_mtus: Mapping[str, int]) -> Row:
+    def _new_network(
+        self, values: NetworkValues, segment: Segment, physical_mtus: Mapping[str, int]
+    ) -> NetworkRow:
         return {
-            **self.new_row(values),
+            **self.new_named_row(values),
+            "admin_state_up": values["admin_state_up"],
+            "shared": values["shared"],
+            "is_default": values["is_default"],
+            "port_security_enabled": values["port_security_enabled"],
+            "dns_domain": values["dns_domain"],
+            "availability_zone_hints": values["availability_zone_hints"],
             **segment,
             "external": values["router:external"],
             "mtu": resolve_mtu(values.get("mtu", 0), segment, physical_mtus),
         }
 
-    async def _segment(self, db: Connection, values: Row) -> Row:
+    async def _segment(self, db: Connection, values: NetworkValues) -> Segment:
         kind: str = values.get(TYPE) or VXLAN
         physical, number = values.get(PHYSICAL), values.get(SEGMENTATION_ID)
         if values.get(TYPE) is None and (physical or number):
@@ -192,9 +214,11 @@ class Networks(Resource):
             await networks.check_vxlan_id_free(db, number)
         return {"kind": kind, "physical": physical or "", "number": number}
 
-    async def _check_single_default(self, db: Connection, values: Row, network_id: str) -> None:
+    async def _check_single_default(
+        self, db: Connection, network_id: str, *, external: bool
+    ) -> None:
         """Check that a network can become the only default external network."""
-        if not values.get("router:external", True):
+        if not external:
             raise bad_request("The default network must be an external one.")
         others = self.table.c.id != network_id
         if await rows.count(db, self.table, self.table.c.is_default, others):
@@ -203,23 +227,30 @@ class Networks(Resource):
                 "A default external network already exists.",
             )
 
-    async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
+    async def update(
+        self,
+        db: Connection,
+        context: RequestContext,
+        row: NetworkRow,
+        changes: Partial[NetworkValues],
+    ) -> None:
         """Update a network.
 
         It must stay shared while other projects use it, and external while it has gateways or
         floating IPs.
         """
         del context
-        columns = {name: value for name, value in changes.items() if name in self.table.c}
-        for name, column in ((TYPE, "kind"), (PHYSICAL, "physical"), (SEGMENTATION_ID, "number")):
-            if name in changes and changes[name] != (row[column] or None):
+        columns: Partial[NetworkRow] = self.changed_columns(changes)
+        provider = {TYPE: row["kind"], PHYSICAL: row["physical"], SEGMENTATION_ID: row["number"]}
+        for name, value in provider.items():
+            if name in changes and changes.get(name) != (value or None):
                 raise invalid("Plugin does not support updating provider attributes.")
         if "mtu" in changes:
             columns["mtu"] = resolve_mtu(changes["mtu"], row, await networks.get_physical_mtus(db))
             await self._check_mtu_of_subnets(db, row, columns["mtu"])
         if changes.get("is_default"):
-            after = {**changes, "router:external": changes.get("router:external", row["external"])}
-            await self._check_single_default(db, after, row["id"])
+            external = changes.get("router:external", row["external"])
+            await self._check_single_default(db, row["id"], external=external)
         if row["shared"] and changes.get("shared") is False:
             await self._check_can_unshare(db, row)
         if "router:external" in changes:
@@ -228,11 +259,11 @@ class Networks(Resource):
                 await self._check_external_unused(db, row)
         await rows.update(db, self.table, row["id"], columns)
 
-    async def _check_mtu_of_subnets(self, db: Connection, row: Row, mtu: int) -> None:
+    async def _check_mtu_of_subnets(self, db: Connection, row: NetworkRow, mtu: int) -> None:
         for version in {subnet["ip_version"] for subnet in await ports.get_subnets(db, row["id"])}:
             subnets.check_mtu(mtu, version)
 
-    async def _check_can_unshare(self, db: Connection, row: Row) -> None:
+    async def _check_can_unshare(self, db: Connection, row: NetworkRow) -> None:
         table = port.port
         foreign = (
             table.c.network_id == row["id"],
@@ -245,7 +276,7 @@ class Networks(Resource):
                 "projects are using it.",
             )
 
-    async def _check_external_unused(self, db: Connection, row: Row) -> None:
+    async def _check_external_unused(self, db: Connection, row: NetworkRow) -> None:
         gateways = router.router.c.gateway_network_id == row["id"]
         used = router.floatingip.c.floating_network_id == row["id"]
         if await rows.count(db, router.router, gateways) or await rows.count(
@@ -257,7 +288,7 @@ class Networks(Resource):
                 "since it has existing gateway ports or floating IPs.",
             )
 
-    async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
+    async def delete(self, db: Connection, context: RequestContext, row: NetworkRow) -> None:
         """Delete a network with its subnets, service ports and unassociated floating IPs."""
         del context
         await networks.check_unused(db, row["id"])
@@ -268,7 +299,7 @@ class Networks(Resource):
         await rows.delete(db, self.table, self.table.c.id == row["id"])
 
 
-def resolve_mtu(requested_mtu: int, segment: Row, physical_mtus: Mapping[str, int]) -> int:
+def resolve_mtu(requested_mtu: int, segment: Segment, physical_mtus: Mapping[str, int]) -> int:
     """Return the requested MTU, or the default for the network type if it is 0.
 
     Raises:

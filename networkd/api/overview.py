@@ -6,21 +6,21 @@ The paths are `/availability_zones`, `/service-providers` and `/network-ip-avail
 from __future__ import annotations
 
 import ipaddress
-from typing import Any
 
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
 from core.api.route import Route
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from networkd.api.listing import View, page, parse_list_query
 from networkd.api.resource import list_response
 from networkd.db import networks, ports
 from networkd.ipam.addresses import number
 from networkd.service import ZONE, Service
 from networkd.tables import network
+from networkd.tables.network import NetworkRow, SubnetRow
 
 FILTERS = ("network_id", "network_name", "tenant_id", "project_id", "ip_version")
 
@@ -46,7 +46,7 @@ class Overview:
             ),
         ]
 
-    async def zones(self, call: ApiRequest) -> dict[str, Any]:
+    async def zones(self, call: ApiRequest) -> JsonObject:
         """List the single availability zone, once for networks and once for routers."""
         call.allow()
         query = parse_list_query(call.query.fields, ("name", "resource", "state"))
@@ -56,14 +56,14 @@ class Overview:
         ]
         return list_response(call, "availability_zones", page(views, query))
 
-    async def providers(self, call: ApiRequest) -> dict[str, Any]:
+    async def providers(self, call: ApiRequest) -> JsonObject:
         """List the single service provider, which implements routers."""
         call.allow()
         query = parse_list_query(call.query.fields, ("service_type", "name", "default"))
         views = [{"service_type": "L3_ROUTER_NAT", "name": "single_node", "default": True}]
         return list_response(call, "service_providers", page([dict(view) for view in views], query))
 
-    async def availabilities(self, call: ApiRequest) -> dict[str, Any]:
+    async def availabilities(self, call: ApiRequest) -> JsonObject:
         """List the IP availability of all networks, or nothing if the caller lacks access."""
         call.allowed = True
         fields = [pair for pair in call.query.fields if pair[0] != "ip_version"]
@@ -75,14 +75,14 @@ class Overview:
             views = [await self._view(db, row, versions) for row in network_rows]
         return list_response(call, "network_ip_availabilities", page(views, query))
 
-    async def availability(self, call: ApiRequest) -> dict[str, Any]:
+    async def availability(self, call: ApiRequest) -> JsonObject:
         """Return the IP availability of one network."""
         call.allow()
         async with self._service.database.read() as db:
             row = await networks.get(db, call.variables["network_id"])
             return {"network_ip_availability": await self._view(db, row, set())}
 
-    async def _view(self, db: Connection, row: Row, versions: set[str]) -> View:
+    async def _view(self, db: Connection, row: NetworkRow, versions: set[str]) -> View:
         subnets = [
             subnet
             for subnet in await ports.get_subnets(db, row["id"])
@@ -96,7 +96,7 @@ class Overview:
             .group_by(addresses.c.subnet_id)
         )
         used = {str(name): int(count) for name, count in (await db.execute(statement)).all()}
-        details = [
+        details: list[JsonObject] = [
             {
                 "subnet_id": subnet["id"],
                 "subnet_name": subnet["name"],
@@ -118,7 +118,7 @@ class Overview:
         }
 
 
-def count_addresses(subnet: Row) -> int:
+def count_addresses(subnet: SubnetRow) -> int:
     """Return the size of a subnet's allocation pools, or of its CIDR if it has none."""
     pools = subnet["allocation_pools"]
     if pools:

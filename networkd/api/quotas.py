@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated
 
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
+from core.api.fields import Flag, Integer
 from core.api.route import Route
+from core.api.validation import between
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from networkd.api.attributes import parse_value
 from networkd.api.resource import PROJECT
-from networkd.converters import boolean, integer
 from networkd.db import quotas
 from networkd.fault import NetworkFault, bad_request, malformed
+from networkd.fields import INTEGER_MAX
 from networkd.service import Service
+from networkd.tables.quota import QuotaRow
 
-LIMIT = integer(-1)
+Limit = Annotated[Integer, between(-1, INTEGER_MAX)]
 
 
 class Quotas:
@@ -34,7 +39,7 @@ class Quotas:
             Route("GET", f"{item_path}/default", "get_quota", self.default),
             Route("GET", f"{item_path}/details", "get_quota", self.details),
             Route("GET", f"{item_path}/details.json", "get_quota", self.details),
-            Route("PUT", item_path, "update_quota", self.update, 200, _any),
+            Route("PUT", item_path, "update_quota", self.update, 200, JsonObject),
             Route("DELETE", item_path, "delete_quota", self.reset, 204),
         ]
 
@@ -55,7 +60,7 @@ class Quotas:
             call.allow(of={"project_id": name, "tenant_id": name})
         return name
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the quotas of projects that have custom limits."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._service.database.read() as db:
@@ -69,7 +74,7 @@ class Quotas:
             ]
         return {"quotas": views}
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Return a project's quotas. The ID `tenant` returns the caller's project ID."""
         if call.variables["id"] in {"tenant", "project"}:
             call.allowed = True
@@ -79,12 +84,12 @@ class Quotas:
         async with self._service.database.read() as db:
             return {"quota": await quotas.get_limits(db, name)}
 
-    async def default(self, call: ApiRequest) -> dict[str, Any]:
+    async def default(self, call: ApiRequest) -> JsonObject:
         """Return the default quotas."""
         self._project(call, reads=True)
         return {"quota": dict(quotas.DEFAULTS)}
 
-    async def details(self, call: ApiRequest) -> dict[str, Any]:
+    async def details(self, call: ApiRequest) -> JsonObject:
         """Return a project's quotas with usage.
 
         `reserved` is always 0, because a request has consumed its quota by the time it returns.
@@ -99,28 +104,30 @@ class Quotas:
             }
         }
 
-    async def update(self, call: ApiRequest) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> JsonObject:
         """Update quotas. With `check_limit`, reject a limit below the current usage."""
         name = self._project(call)
         changes = call.body.get("quota")
         if not isinstance(changes, dict) or set(call.body) != {"quota"}:
             raise malformed("Unable to find 'quota' in request body")
         changes = dict(changes)
-        check = boolean(changes.pop("check_limit", False), "check_limit")
-        boolean(changes.pop("force", False), "force")
+        check = parse_value(changes.pop("check_limit", False), Flag, "check_limit")
+        parse_value(changes.pop("force", False), Flag, "force")
         for field in ("project_id", "tenant_id"):
             changes.pop(field, None)
         unknown = sorted(set(changes) - set(quotas.DEFAULTS))
         if unknown:
             raise malformed(f"Unrecognized attribute(s) '{unknown[0][:80]}'")
-        limits = {resource: LIMIT(value, resource) for resource, value in changes.items()}
+        limits = {
+            resource: parse_value(value, Limit, resource) for resource, value in changes.items()
+        }
         async with self._service.database.write() as db:
             if check:
                 await self._check(db, name, limits)
             for resource, limit in limits.items():
                 key = (quotas.LIMITS.c.project_id == name, quotas.LIMITS.c.resource == resource)
                 await rows.delete(db, quotas.LIMITS, *key)
-                row = {"project_id": name, "resource": resource, "hard_limit": limit}
+                row: QuotaRow = {"project_id": name, "resource": resource, "hard_limit": limit}
                 await rows.insert(db, quotas.LIMITS, row)
             return {"quota": await quotas.get_limits(db, name)}
 
@@ -142,7 +149,3 @@ class Quotas:
                 raise NetworkFault(
                     404, "ProjectQuotaNotFound", f"Quota for project {name} could not be found."
                 )
-
-
-def _any(value: Any, where: str) -> None:
-    del value, where

@@ -11,7 +11,7 @@ import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Generic, TypeVar
 from urllib.parse import urlencode
 
 import sqlalchemy as sa
@@ -20,15 +20,25 @@ from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.route import Route
 from core.cooperative_yield import iterate_cooperatively
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
-from networkd.api.listing import Page, View, page, parse_boolean, parse_list_query, select_fields
-from networkd.converters import READ_ONLY, Attribute, array, decode_attributes, single_line, text
+from core.sql.table import Partial, Table
+from networkd.api.attributes import Attributes, NamedValues, V, Values
+from networkd.api.listing import (
+    Page,
+    View,
+    page,
+    parse_list_query,
+    parse_query_boolean,
+    select_fields,
+)
 from networkd.db import quotas
+from networkd.db.standard import standard_row
 from networkd.fault import NetworkFault, bad_request, malformed, resource_not_found
 from networkd.hostsync.invalidation import changing, notify_hosts
 from networkd.service import Service
+from networkd.tables.metadata import StandardRow
 from networkd.times import format_time
 
 Conditions = Sequence[sa.ColumnElement[bool]]
@@ -36,30 +46,12 @@ Conditions = Sequence[sa.ColumnElement[bool]]
 NOT_SENT_TO_HOSTS = frozenset({"name", "description"})  # Attributes that are never sent to hosts.
 BULK_MAX = 500
 LIST_BATCH_SIZE = 200  # Rows that a list processes before yielding to the event loop.
-TAG, TAGS_MAX = single_line(255), 50
+S = TypeVar("S", bound=StandardRow)
 IF_MATCH = re.compile(r"revision_number=(\d{1,18})")
 PROJECT = re.compile(r"[A-Za-z0-9_-]{0,64}")
-STANDARD: Mapping[str, Attribute] = {
-    "id": READ_ONLY,
-    "project_id": READ_ONLY,
-    "tenant_id": READ_ONLY,
-    "created_at": READ_ONLY,
-    "updated_at": READ_ONLY,
-    "revision_number": READ_ONLY,
-    "description": Attribute(text(255), ""),
-}
-NAMED: Mapping[str, Attribute] = {"name": Attribute(text(255), "")}
 
 
-def tags_in_order(value: Any, name: str) -> list[str]:
-    """Validate tags and return them sorted, because clients compare tag lists."""
-    return sorted(array(TAG, max_items=TAGS_MAX)(value, name))
-
-
-TAGGED: Mapping[str, Attribute] = {"tags": Attribute(tags_in_order, [], put=False)}
-
-
-def standard_view(row: Row) -> View:
+def standard_view(row: StandardRow) -> View:
     """Return the attributes that all resources have."""
     return {
         "id": row["id"],
@@ -72,7 +64,7 @@ def standard_view(row: Row) -> View:
     }
 
 
-async def touch(db: Connection, service: Service, table: sa.Table, *names: str) -> None:
+async def touch(db: Connection, service: Service, table: Table[S], *names: str) -> None:
     """Increment the revision number of rows after a change to them or their children."""
     await rows.update_where(
         db,
@@ -82,21 +74,21 @@ async def touch(db: Connection, service: Service, table: sa.Table, *names: str) 
     )
 
 
-def target_of(view: View) -> dict[str, Any]:
+def target_of(view: View) -> JsonObject:
     """Return the attributes that policy rules check, given a resource's API representation."""
     shared = view.get("shared", view.get("_shared"))
     return {**view, "shared": shared, **view.get("_target", {})}
 
 
-class Resource:
-    """Base request handlers for one resource type."""
+class Resource(Generic[S, V]):
+    """Base request handlers for a resource type with rows of type `S` and values of type `V`."""
 
     singular: ClassVar[str]
     plural: ClassVar[str]
     path: ClassVar[str]
     display_name: ClassVar[str]  # Human-readable name, for error messages.
-    table: ClassVar[sa.Table]
-    attributes: ClassVar[Mapping[str, Attribute]]
+    table: Table[S]
+    attributes: Attributes[V]
     sql_filters: ClassVar[
         tuple[str, ...]
     ] = ()  # Attributes with their own column, which are filtered in SQL.
@@ -112,7 +104,7 @@ class Resource:
         names = service.policy.names
         self._hidden = [
             (name, f"get_{self.rule_suffix}:{name}")
-            for name in self.attributes
+            for name in self.attributes.names
             if name != "tags" and f"get_{self.rule_suffix}:{name}" in names
         ]
 
@@ -121,12 +113,14 @@ class Resource:
         item_path, rule_name, collection_path = f"{self.path}/{{id}}", self.rule_suffix, self.path
         standard = [
             Route("GET", collection_path, f"get_{rule_name}", self.list),
-            Route("POST", collection_path, f"create_{rule_name}", self.post, 201, _object),
+            Route("POST", collection_path, f"create_{rule_name}", self.post, 201, JsonObject),
             Route("GET", item_path, f"get_{rule_name}", self.show),
             Route("DELETE", item_path, f"delete_{rule_name}", self.remove, 204),
         ]
         if self.updatable:
-            standard.append(Route("PUT", item_path, f"update_{rule_name}", self.put, 200, _object))
+            standard.append(
+                Route("PUT", item_path, f"update_{rule_name}", self.put, 200, JsonObject)
+            )
         return standard
 
     # Hooks for subclasses.
@@ -143,7 +137,7 @@ class Resource:
         del context
         return []
 
-    async def render_views(self, db: Connection, resource_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, resource_rows: list[S]) -> list[View]:
         """Render rows as an administrator sees them.
 
         Keys that start with `_` are only for policy.
@@ -151,28 +145,28 @@ class Resource:
         raise NotImplementedError
 
     async def policy_attributes(
-        self, db: Connection, context: RequestContext, values: Row
-    ) -> dict[str, Any]:
+        self, db: Connection, context: RequestContext, values: V
+    ) -> JsonObject:
         """Return the policy attributes of a new resource that are not in the request body."""
         del db, context, values
         return {}
 
-    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+    async def create(self, db: Connection, context: RequestContext, values: V) -> str:
         """Create a resource from complete, normalised values and return its ID."""
         raise NotImplementedError
 
     async def create_all(
-        self, db: Connection, context: RequestContext, items: Sequence[Row]
+        self, db: Connection, context: RequestContext, items: Sequence[V]
     ) -> Sequence[str]:
         """Create several resources in sequence. Subclasses may override this to batch."""
         return [await self.create(db, context, item) for item in items]
 
-    async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
-        """Apply validated changes to a row."""
+    async def update(self, db: Connection, context: RequestContext, row: S, changes: Any) -> None:
+        """Apply validated changes to a row. Overrides declare `changes` as `Partial[V]`."""
         del context
         await rows.update(db, self.table, row["id"], changes)
 
-    async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
+    async def delete(self, db: Connection, context: RequestContext, row: S) -> None:
         """Delete a row."""
         del context
         await rows.delete(db, self.table, self.table.c.id == row["id"])
@@ -207,12 +201,12 @@ class Resource:
         values: Mapping[str, Any],
         target: Mapping[str, Any],
     ) -> None:
-        names = self.service.policy.names
+        names, defaults = self.service.policy.names, self.attributes.defaults
         for name, value in values.items():
             rule = f"{verb}_{self.rule_suffix}:{name}"
             if rule not in names:
                 continue
-            if verb == "create" and value == self.attributes[name].default:
+            if verb == "create" and name in defaults and value == defaults[name]:
                 continue
             self.authorize(context, rule, target)
             items = value if isinstance(value, list) else [value]
@@ -249,29 +243,27 @@ class Resource:
 
     # Rows.
 
-    def new_row(self, values: Mapping[str, Any]) -> Row:
-        """Return a new row with the standard columns and the `values` that are columns."""
-        now_us = self.service.now_us()
-        row: Row = {
-            "id": self.service.new_id(),
-            "name": "",
-            "description": "",
-            "tags": [],
-            "created_us": now_us,
-            "updated_us": now_us,
-            "revision_number": 1,
-        }
-        row.update({name: value for name, value in values.items() if name in self.table.c})
-        return row
+    def new_row(self, values: Values) -> StandardRow:
+        """Return the standard columns of a new resource that has no name."""
+        row = standard_row(self.service, values["project_id"])
+        return {**row, "description": values["description"]}
 
-    async def row(self, db: Connection, context: RequestContext, name: str) -> Row:
+    def new_named_row(self, values: NamedValues) -> StandardRow:
+        """Return the standard columns of a new resource that has a name and tags."""
+        return {**self.new_row(values), "name": values["name"], "tags": values["tags"]}
+
+    def changed_columns(self, changes: Mapping[str, object]) -> Any:
+        """Return the changes whose names are also column names, as a `Partial[S]`."""
+        return {name: value for name, value in changes.items() if name in self.table.c}
+
+    async def row(self, db: Connection, context: RequestContext, name: str) -> S:
         """Return a row that the caller may see, or raise a 404 fault."""
         row, _ = await self.get_with_view(db, context, name)
         return row
 
     async def get_with_view(
         self, db: Connection, context: RequestContext, name: str
-    ) -> tuple[Row, View]:
+    ) -> tuple[S, View]:
         """Return a row that the caller may see and its unredacted view, or raise a 404 fault."""
         context.not_found_is_public = True
         statement = sa.select(self.table).where(
@@ -302,7 +294,7 @@ class Resource:
 
     # Operations.
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """Return one page of the resources that the caller may see."""
         call.allowed = True
         attribute_names = self.filterable_attributes()
@@ -316,7 +308,7 @@ class Resource:
             if column in {"id", "project_id", *self.sql_filters}:
                 conditions.append(self.table.c[column].in_(values))
             elif name in self.flags:
-                booleans = [parse_boolean(value, name) for value in values]
+                booleans = [parse_query_boolean(value, name) for value in values]
                 conditions.append(self.table.c[self.flags[name]].in_(booleans))
         decisions: dict[Any, bool] = {}
         async with self.service.database.read() as db:
@@ -332,9 +324,9 @@ class Resource:
 
     def filterable_attributes(self) -> set[str]:
         """Return the attribute names that lists can filter and sort by."""
-        return set(self.attributes)
+        return set(self.attributes.names)
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Return one resource."""
         await self.prepare(call)
         async with self.service.database.read() as db:
@@ -343,7 +335,7 @@ class Resource:
         fields = frozenset(value for name, value in call.query.fields if name == "fields")
         return {self.singular: select_fields(self._visible(call, view, {}) or view, fields)}
 
-    async def post(self, call: ApiRequest) -> dict[str, Any]:
+    async def post(self, call: ApiRequest) -> JsonObject:
         """Create one resource, or several in one transaction."""
         call.not_found_is_public = True
         await self.prepare(call)
@@ -365,7 +357,7 @@ class Resource:
             raise malformed(f"Unable to find '{self.singular}' in request body")
         return call.body[self.singular]
 
-    def _parse_create_body(self, call: ApiRequest, item: Any) -> tuple[Row, Sequence[str]]:
+    def _parse_create_body(self, call: ApiRequest, item: Any) -> tuple[V, Sequence[str]]:
         """Return a new resource's normalised values and the attribute names in its body.
 
         An invalid body raises a 400 fault.
@@ -376,12 +368,10 @@ class Resource:
             item = item[self.singular]  # Legacy format of bulk requests.
         body = dict(item)
         project_id = pop_owner_project(call, body)
-        values = decode_attributes(self.attributes, body, new=True)
-        values["project_id"] = project_id
-        return values, list(body)
+        return self.attributes.decode_new(body, project_id), list(body)
 
     async def create_checked(
-        self, db: Connection, context: RequestContext, requests: Sequence[tuple[Row, Sequence[str]]]
+        self, db: Connection, context: RequestContext, requests: Sequence[tuple[V, Sequence[str]]]
     ) -> Sequence[str]:
         """Check policy and quota, create resources and return their IDs.
 
@@ -404,19 +394,19 @@ class Resource:
             if cache_key not in permitted:
                 permitted.add(cache_key)
                 self.authorize(context, f"create_{self.rule_suffix}", target)
-                explicit = {name: values[name] for name in names}
+                explicit = {name: values.get(name) for name in names}
                 self._authorize_attributes(context, "create", explicit, target)
         if self.quota:
             for project_id, count in counts.items():
                 await quotas.check(db, project_id, self.quota, count)
         return await self.create_all(db, context, [values for values, _ in requests])
 
-    async def put(self, call: ApiRequest) -> dict[str, Any]:
+    async def put(self, call: ApiRequest) -> JsonObject:
         """Update one resource."""
         item = self._unwrap_body(call)
         if not isinstance(item, dict):
             raise malformed(f"Invalid input for {self.singular}: it is not an object.")
-        changes = decode_attributes(self.attributes, item, new=False)
+        changes = self.attributes.decode_changes(item)
         async with self.service.database.write() as db:
             row, view = await self.get_with_view(db, call, call.variables["id"])
             call.not_found_is_public = False
@@ -428,7 +418,7 @@ class Resource:
             return {self.singular: await self.render_one(db, call, row["id"])}
 
     def _changing(
-        self, db: Connection, name: str, changes: Row
+        self, db: Connection, name: str, changes: Partial[V]
     ) -> AbstractAsyncContextManager[None]:
         """Return a context manager that wraps an update and notifies the affected hosts.
 
@@ -449,12 +439,7 @@ class Resource:
                 await self.delete(db, call, row)
 
 
-def _object(value: Any, where: str) -> None:
-    del where
-    assert isinstance(value, dict), "the body must be an object"
-
-
-def pop_owner_project(context: RequestContext, body: dict[str, Any]) -> str:
+def pop_owner_project(context: RequestContext, body: JsonObject) -> str:
     """Remove `project_id` and `tenant_id` from a body and return the owning project.
 
     Raises:
@@ -483,7 +468,7 @@ def pop_owner_project(context: RequestContext, body: dict[str, Any]) -> str:
     return project_id
 
 
-def check_revision(call: ApiRequest, row: Row) -> None:
+def check_revision(call: ApiRequest, row: StandardRow) -> None:
     """Enforce `If-Match: revision_number=N`, raising a 412 fault on a mismatch."""
     condition = call.request.header("if-match")
     if condition is None:
@@ -499,10 +484,10 @@ def check_revision(call: ApiRequest, row: Row) -> None:
         )
 
 
-def list_response(call: ApiRequest, plural: str, result_page: Page) -> dict[str, Any]:
+def list_response(call: ApiRequest, plural: str, result_page: Page) -> JsonObject:
     """Return the body of a list response, with pagination links if `limit` is set."""
     fields = frozenset(value for name, value in call.query.fields if name == "fields" and value)
-    body: dict[str, Any] = {plural: [select_fields(view, fields) for view in result_page.views]}
+    body: JsonObject = {plural: [select_fields(view, fields) for view in result_page.views]}
     if not call.query.get("limit"):
         return body
     url = call.base + call.route.path.format(**call.variables)

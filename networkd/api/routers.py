@@ -3,20 +3,29 @@
 from __future__ import annotations
 
 import ipaddress
-from typing import Any, ClassVar
+from typing import Annotated, NotRequired
 
 from core.api.call import ApiRequest
 from core.api.context import RequestContext
+from core.api.fields import Flag, Uuid
 from core.api.route import Route
+from core.api.validation import length
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
+from networkd.api.attributes import (
+    CREATE_ONLY,
+    STANDARD_READ_ONLY,
+    UPDATE_ONLY,
+    Attributes,
+    Default,
+    NamedValues,
+    parse_value,
+)
 from networkd.api.listing import View
-from networkd.api.networks import ZONES
+from networkd.api.networks import ZoneHints
 from networkd.api.resource import (
-    NAMED,
-    STANDARD,
-    TAGGED,
     Resource,
     check_revision,
     standard_view,
@@ -24,42 +33,36 @@ from networkd.api.resource import (
     touch,
 )
 from networkd.api.subnets import visible_network
-from networkd.converters import (
-    READ_ONLY,
-    UNSET,
-    Attribute,
-    Net,
-    address,
-    array,
-    boolean,
-    cidr,
-    only_value,
-    optional,
-    record,
-    uuid,
-)
 from networkd.db import networks, ports, routers, subnets
 from networkd.db.ports import INTERFACE
 from networkd.fault import NetworkFault, bad_request, in_use, malformed, resource_not_found
+from networkd.fields import Array, GatewayInfo, OnlyFalse, OnlyNull
 from networkd.hostsync import agent_scheduler, hosts
 from networkd.hostsync.invalidation import changing
+from networkd.ipam.addresses import Net
 from networkd.service import ZONE
 from networkd.states import ACTIVE, ERROR
 from networkd.tables import router
+from networkd.tables.network import StaticRoute, SubnetRow
+from networkd.tables.port import PortRow
+from networkd.tables.router import RouterRow
 
-EXTERNAL_FIXED_IP = record({"subnet_id": uuid, "ip_address": address})
-GATEWAY_INFO = record(
-    {
-        "network_id": optional(uuid),
-        "enable_snat": boolean,
-        "external_fixed_ips": array(EXTERNAL_FIXED_IP, max_items=20, unique=False),
-    }
-)
-ROUTE = record({"destination": cidr, "nexthop": address}, "destination", "nexthop")
-ROUTES = array(ROUTE, max_items=100, unique=False)
+ExtraRoutes = Annotated[Array[StaticRoute], length(0, 100)]
 
 
-class Routers(Resource):
+class RouterValues(NamedValues):
+    """The values of a new router."""
+
+    admin_state_up: Annotated[Flag, Default(True)]
+    external_gateway_info: NotRequired[GatewayInfo | None]
+    routes: NotRequired[Annotated[ExtraRoutes, UPDATE_ONLY]]
+    availability_zone_hints: ZoneHints
+    distributed: Annotated[OnlyFalse, Default(False)]
+    ha: Annotated[OnlyFalse, Default(False)]
+    flavor_id: Annotated[OnlyNull, Default(None), CREATE_ONLY]
+
+
+class Routers(Resource[RouterRow, RouterValues]):
     """Request handlers for routers."""
 
     singular = "router"
@@ -69,20 +72,7 @@ class Routers(Resource):
     table = router.router
     sql_filters = ("name",)
     quota = "router"
-    attributes: ClassVar = {
-        **STANDARD,
-        **NAMED,
-        **TAGGED,
-        "admin_state_up": Attribute(boolean, True),
-        "external_gateway_info": Attribute(optional(GATEWAY_INFO), UNSET),
-        "routes": Attribute(ROUTES, [], post=False),
-        "availability_zone_hints": Attribute(ZONES, [], put=False),
-        "availability_zones": READ_ONLY,
-        "distributed": Attribute(optional(only_value(False)), False),
-        "ha": Attribute(optional(only_value(False)), False),
-        "flavor_id": Attribute(optional(only_value(None)), None, put=False),
-        "status": READ_ONLY,
-    }
+    attributes = Attributes(RouterValues, *STANDARD_READ_ONLY, "availability_zones", "status")
 
     def routes(self) -> list[Route]:
         """Return the standard routes plus the actions for interfaces and extra routes."""
@@ -90,7 +80,7 @@ class Routers(Resource):
         return [
             *super().routes(),
             *(
-                Route("PUT", f"{item_path}/{name}", name, handler, 200, _any_object)
+                Route("PUT", f"{item_path}/{name}", name, handler, 200, JsonObject)
                 for name, handler in (
                     ("add_router_interface", self.add_interface),
                     ("remove_router_interface", self.remove_interface),
@@ -100,7 +90,7 @@ class Routers(Resource):
             ),
         ]
 
-    async def render_views(self, db: Connection, router_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, router_rows: list[RouterRow]) -> list[View]:
         """Render routers with their gateway addresses and the status that hosts report."""
         gateways = [row["gateway_port_id"] for row in router_rows if row["gateway_port_id"]]
         addresses = await ports.get_addresses(db, gateways)
@@ -135,10 +125,12 @@ class Routers(Resource):
             )
         return views
 
-    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+    async def create(self, db: Connection, context: RequestContext, values: RouterValues) -> str:
         """Create a router, with an external gateway if one is requested."""
-        row = {
-            **self.new_row(values),
+        row: RouterRow = {
+            **self.new_named_row(values),
+            "admin_state_up": values["admin_state_up"],
+            "availability_zone_hints": values["availability_zone_hints"],
             "enable_snat": True,
             "gateway_port_id": None,
             "gateway_network_id": None,
@@ -150,20 +142,25 @@ class Routers(Resource):
         info = values.get("external_gateway_info")
         await self._check_gateway_network(db, context, info)
         await routers.set_gateway(db, self.service, row, info)
-        return str(row["id"])
+        return row["id"]
 
     async def _check_gateway_network(
-        self, db: Connection, context: RequestContext, info: Row | None
+        self, db: Connection, context: RequestContext, info: GatewayInfo | None
     ) -> None:
         """Check that the gateway's network is visible to the caller."""
-        if info and info.get("network_id"):
-            await visible_network(db, context, info["network_id"])
+        if info and (network_id := info.get("network_id")):
+            await visible_network(db, context, network_id)
 
-    async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
+    async def update(
+        self,
+        db: Connection,
+        context: RequestContext,
+        row: RouterRow,
+        changes: Partial[RouterValues],
+    ) -> None:
         """Update a router, validating its gateway and routes against each other."""
-        columns = {
-            name: changes[name] for name in changes if name in self.table.c and name != "routes"
-        }
+        columns: Partial[RouterRow] = self.changed_columns(changes)
+        columns.pop("routes", None)
         await rows.update(db, self.table, row["id"], columns)
         if "external_gateway_info" in changes:
             await self._check_gateway_network(db, context, changes["external_gateway_info"])
@@ -171,14 +168,16 @@ class Routers(Resource):
         if "routes" in changes:
             await self._put_routes(db, row, changes["routes"])
 
-    async def _put_routes(self, db: Connection, row: Row, requested: list[dict[str, str]]) -> None:
+    async def _put_routes(
+        self, db: Connection, row: RouterRow, requested: list[StaticRoute]
+    ) -> None:
         unique = list(
             {(route["destination"], route["nexthop"]): route for route in requested}.values()
         )
         await routers.check_routes(db, row, unique)
         await rows.update(db, self.table, row["id"], {"routes": unique})
 
-    async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
+    async def delete(self, db: Connection, context: RequestContext, row: RouterRow) -> None:
         """Delete a router, unless it still has interfaces."""
         del context
         if await routers.get_interfaces(db, row["id"], INTERFACE):
@@ -188,7 +187,7 @@ class Routers(Resource):
 
     # Interfaces.
 
-    async def _load_for_action(self, db: Connection, call: ApiRequest) -> Row:
+    async def _load_for_action(self, db: Connection, call: ApiRequest) -> RouterRow:
         row, view = await self.get_with_view(db, call, call.variables["id"])
         self.authorize(call, call.route.rule, target_of(view))
         check_revision(call, row)
@@ -199,7 +198,7 @@ class Routers(Resource):
         if unknown:
             raise malformed(f"Unrecognized attribute(s) '{unknown[0][:80]}'")
         ids = [
-            uuid(call.body[name], name) if call.body.get(name) is not None else None
+            parse_value(call.body[name], Uuid, name) if call.body.get(name) is not None else None
             for name in ("subnet_id", "port_id")
         ]
         if ids == [None, None]:
@@ -224,7 +223,7 @@ class Routers(Resource):
                 "project making the request"
             )
 
-    async def _subnet(self, db: Connection, context: RequestContext, name: str) -> Row:
+    async def _subnet(self, db: Connection, context: RequestContext, name: str) -> SubnetRow:
         row = await subnets.get(db, name)
         try:
             await visible_network(db, context, row["network_id"])
@@ -232,7 +231,7 @@ class Routers(Resource):
             raise resource_not_found("Subnet", name) from None
         return row
 
-    async def add_interface(self, call: ApiRequest) -> dict[str, Any]:
+    async def add_interface(self, call: ApiRequest) -> JsonObject:
         """Add a router interface by port, or by subnet using the subnet's gateway address."""
         subnet_id, port_id = self._parse_interface_ids(call)
         if subnet_id and port_id:
@@ -266,7 +265,7 @@ class Routers(Resource):
             await touch(db, self.service, self.table, row["id"])
         return _interface_view(row, interface_port, subnet_ids)
 
-    async def remove_interface(self, call: ApiRequest) -> dict[str, Any]:
+    async def remove_interface(self, call: ApiRequest) -> JsonObject:
         """Remove a router interface identified by subnet, port or both."""
         subnet_id, port_id = self._parse_interface_ids(call)
         name = call.variables["id"]
@@ -310,19 +309,19 @@ class Routers(Resource):
 
     # Atomic changes to extra routes.
 
-    async def add_routes(self, call: ApiRequest) -> dict[str, Any]:
+    async def add_routes(self, call: ApiRequest) -> JsonObject:
         """Add extra routes. Routes that already exist are not an error."""
         return await self._change_routes(call, add=True)
 
-    async def remove_routes(self, call: ApiRequest) -> dict[str, Any]:
+    async def remove_routes(self, call: ApiRequest) -> JsonObject:
         """Remove extra routes. Routes that do not exist are ignored."""
         return await self._change_routes(call, add=False)
 
-    async def _change_routes(self, call: ApiRequest, *, add: bool) -> dict[str, Any]:
+    async def _change_routes(self, call: ApiRequest, *, add: bool) -> JsonObject:
         item = self._unwrap_body(call)
         if not isinstance(item, dict) or set(item) != {"routes"}:
             raise malformed("The body must be a router with its routes.")
-        requested = ROUTES(item["routes"], "routes")
+        requested = parse_value(item["routes"], ExtraRoutes, "routes")
         name = call.variables["id"]
         async with (
             self.service.database.write() as db,
@@ -339,12 +338,12 @@ class Routers(Resource):
             return {"router": await self.render_one(db, call, row["id"])}
 
 
-def _route_key(route: dict[str, str]) -> tuple[Net, str]:
+def _route_key(route: StaticRoute) -> tuple[Net, str]:
     """Return a comparison key for a route, since a CIDR can have several spellings."""
     return ipaddress.ip_network(route["destination"]), route["nexthop"]
 
 
-def _interface_view(row: Row, interface: Row, subnet_ids: list[str]) -> dict[str, Any]:
+def _interface_view(row: RouterRow, interface: PortRow, subnet_ids: list[str]) -> JsonObject:
     return {
         "id": row["id"],
         "project_id": row["project_id"],
@@ -355,7 +354,3 @@ def _interface_view(row: Row, interface: Row, subnet_ids: list[str]) -> dict[str
         "subnet_ids": subnet_ids,
         "tags": row["tags"],
     }
-
-
-def _any_object(value: Any, where: str) -> None:
-    del value, where

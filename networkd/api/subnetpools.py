@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import ipaddress
-from typing import Any, ClassVar
+from typing import Annotated, Final, NotRequired
 
 from core.api.call import ApiRequest
 from core.api.context import RequestContext
+from core.api.fields import Flag, Integer
 from core.api.route import Route
+from core.api.validation import between, length
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
+from networkd.api.attributes import (
+    CREATE_ONLY,
+    STANDARD_READ_ONLY,
+    Attributes,
+    Default,
+    NamedValues,
+    parse_value,
+)
 from networkd.api.listing import View
 from networkd.api.resource import (
-    NAMED,
-    STANDARD,
-    TAGGED,
     Conditions,
     Resource,
     check_revision,
@@ -23,29 +31,33 @@ from networkd.api.resource import (
     target_of,
     touch,
 )
-from networkd.converters import (
-    READ_ONLY,
-    REQUIRED,
-    Attribute,
-    array,
-    boolean,
-    cidr,
-    integer,
-    only_value,
-    optional,
-)
 from networkd.db import subnets
 from networkd.fault import bad_request, in_use, malformed
+from networkd.fields import INTEGER_MAX, LIST_MAX, Array, Cidr, OnlyNull
 from networkd.ipam.addresses import first_uncovered, subtract_prefixes
 from networkd.tables import network
+from networkd.tables.network import SubnetpoolRow
 
-PREFIXES = array(cidr, unique=False)
-LENGTH = integer(0, 128)
-LENGTHS = ("min_prefixlen", "max_prefixlen", "default_prefixlen")
+Prefixes = Annotated[Array[Cidr], length(0, LIST_MAX)]
+PrefixLength = Annotated[Integer, between(0, 128)]
+LENGTHS: Final = ("min_prefixlen", "max_prefixlen", "default_prefixlen")
 DEFAULT_MIN_PREFIXLEN = {4: 8, 6: 64}
 
 
-class SubnetPools(Resource):
+class SubnetPoolValues(NamedValues):
+    """The values of a new subnet pool."""
+
+    prefixes: Prefixes
+    min_prefixlen: NotRequired[PrefixLength | None]
+    max_prefixlen: NotRequired[PrefixLength | None]
+    default_prefixlen: NotRequired[PrefixLength | None]
+    default_quota: Annotated[Annotated[Integer, between(0, INTEGER_MAX)] | None, Default(None)]
+    shared: Annotated[Flag, Default(False), CREATE_ONLY]
+    is_default: Annotated[Flag, Default(False)]
+    address_scope_id: Annotated[OnlyNull, Default(None)]
+
+
+class SubnetPools(Resource[SubnetpoolRow, SubnetPoolValues]):
     """Request handlers for subnet pools."""
 
     singular = "subnetpool"
@@ -55,34 +67,21 @@ class SubnetPools(Resource):
     table = network.subnetpool
     sql_filters = ("name",)
     quota = "subnetpool"
-    attributes: ClassVar = {
-        **STANDARD,
-        **NAMED,
-        **TAGGED,
-        "prefixes": Attribute(PREFIXES, REQUIRED),
-        "min_prefixlen": Attribute(optional(LENGTH)),
-        "max_prefixlen": Attribute(optional(LENGTH)),
-        "default_prefixlen": Attribute(optional(LENGTH)),
-        "default_quota": Attribute(optional(integer()), None),
-        "shared": Attribute(boolean, False, put=False),
-        "is_default": Attribute(boolean, False),
-        "address_scope_id": Attribute(optional(only_value(None)), None),
-        "ip_version": READ_ONLY,
-    }
+    attributes = Attributes(SubnetPoolValues, *STANDARD_READ_ONLY, "ip_version")
 
     def routes(self) -> list[Route]:
         """Return the standard routes plus those that add and remove prefixes."""
         item_path = f"{self.path}/{{id}}"
         return [
             *super().routes(),
-            Route("PUT", f"{item_path}/add_prefixes", "add_prefixes", self.add, 200, _any),
+            Route("PUT", f"{item_path}/add_prefixes", "add_prefixes", self.add, 200, JsonObject),
             Route(
                 "PUT",
                 f"{item_path}/remove_prefixes",
                 "remove_prefixes",
                 self.remove_prefixes,
                 200,
-                _any,
+                JsonObject,
             ),
         ]
 
@@ -90,9 +89,9 @@ class SubnetPools(Resource):
         """Return the visibility conditions: the caller's pools and shared pools."""
         return [*super().visibility_conditions(context), self.table.c.shared]
 
-    async def render_views(self, db: Connection, pool_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, pool_rows: list[SubnetpoolRow]) -> list[View]:
         del db
-        columns = (
+        columns: Final = (
             "name",
             "prefixes",
             "default_quota",
@@ -112,7 +111,9 @@ class SubnetPools(Resource):
             for row in pool_rows
         ]
 
-    async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
+    async def create(
+        self, db: Connection, context: RequestContext, values: SubnetPoolValues
+    ) -> str:
         """Create a subnet pool whose prefix length bounds are valid for its prefixes."""
         del context
         if not values["prefixes"]:
@@ -122,8 +123,12 @@ class SubnetPools(Resource):
         max_length = values.get("max_prefixlen")
         min_length = DEFAULT_MIN_PREFIXLEN[net.version] if min_length is None else min_length
         default_length = values.get("default_prefixlen")
-        row = {
-            **self.new_row(values),
+        row: SubnetpoolRow = {
+            **self.new_named_row(values),
+            "prefixes": values["prefixes"],
+            "default_quota": values["default_quota"],
+            "shared": values["shared"],
+            "is_default": values["is_default"],
             "ip_version": net.version,
             "min_prefixlen": min_length,
             "max_prefixlen": net.max_prefixlen if max_length is None else max_length,
@@ -133,9 +138,9 @@ class SubnetPools(Resource):
         if row["is_default"]:
             await self._check_single_default(db, row)
         await rows.insert(db, self.table, row)
-        return str(row["id"])
+        return row["id"]
 
-    async def _check_single_default(self, db: Connection, row: Row) -> None:
+    async def _check_single_default(self, db: Connection, row: SubnetpoolRow) -> None:
         table = self.table
         others = (
             table.c.is_default,
@@ -148,18 +153,26 @@ class SubnetPools(Resource):
                 f"IPv{row['ip_version']}"
             )
 
-    async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
+    async def update(
+        self,
+        db: Connection,
+        context: RequestContext,
+        row: SubnetpoolRow,
+        changes: Partial[SubnetPoolValues],
+    ) -> None:
         """Update a subnet pool.
 
         Prefixes may be added but not removed, and the length bounds must stay valid for them.
         """
         del context
-        columns = {
-            name: value
-            for name, value in changes.items()
-            if name in self.table.c and (value is not None or name == "default_quota")
-        }
-        after = {**row, **columns}
+        columns: Partial[SubnetpoolRow] = self.changed_columns(
+            {
+                name: value
+                for name, value in changes.items()
+                if value is not None or name == "default_quota"
+            }
+        )
+        after: SubnetpoolRow = {**row, **columns}
         columns["prefixes"] = subnets.check_prefixes(after)
         uncovered = first_uncovered(row["prefixes"], columns["prefixes"])
         if uncovered is not None:
@@ -171,7 +184,7 @@ class SubnetPools(Resource):
             await self._check_single_default(db, after)
         await rows.update(db, self.table, row["id"], columns)
 
-    async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
+    async def delete(self, db: Connection, context: RequestContext, row: SubnetpoolRow) -> None:
         """Delete a subnet pool, unless subnets are allocated from it."""
         if await subnets.get_pool_subnets(db, row["id"]):
             raise in_use(
@@ -185,17 +198,18 @@ class SubnetPools(Resource):
         body = call.body.get("subnetpool", call.body)
         if not isinstance(body, dict) or set(body) != {"prefixes"}:
             raise malformed("The request body must contain only prefixes.")
-        prefixes: list[str] = PREFIXES(body["prefixes"], "prefixes")
-        return prefixes
+        return parse_value(body["prefixes"], Prefixes, "prefixes")
 
-    async def _set_prefixes(self, db: Connection, row: Row, prefixes: list[str]) -> dict[str, Any]:
-        after = {**row, "prefixes": prefixes}
+    async def _set_prefixes(
+        self, db: Connection, row: SubnetpoolRow, prefixes: list[str]
+    ) -> JsonObject:
+        after: SubnetpoolRow = {**row, "prefixes": prefixes}
         prefixes = subnets.check_prefixes(after)
         await rows.update(db, self.table, row["id"], {"prefixes": prefixes})
         await touch(db, self.service, self.table, row["id"])
         return {"prefixes": prefixes}
 
-    async def add(self, call: ApiRequest) -> dict[str, Any]:
+    async def add(self, call: ApiRequest) -> JsonObject:
         """Add prefixes to a subnet pool."""
         requested = self._parse_body(call)
         async with self.service.database.write() as db:
@@ -204,7 +218,7 @@ class SubnetPools(Resource):
             check_revision(call, row)
             return await self._set_prefixes(db, row, [*row["prefixes"], *requested])
 
-    async def remove_prefixes(self, call: ApiRequest) -> dict[str, Any]:
+    async def remove_prefixes(self, call: ApiRequest) -> JsonObject:
         """Remove prefixes from a subnet pool, unless a subnet is allocated from them."""
         requested = self._parse_body(call)
         async with self.service.database.write() as db:
@@ -220,7 +234,3 @@ class SubnetPools(Resource):
                     "IllegalSubnetPoolPrefixUpdate",
                 )
             return await self._set_prefixes(db, row, rest)
-
-
-def _any(value: Any, where: str) -> None:
-    del value, where

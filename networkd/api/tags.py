@@ -6,20 +6,20 @@ from typing import Any
 
 from core.api.call import ApiRequest
 from core.api.route import Route
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from networkd.api.attributes import TAGS_MAX, TagList, parse_value
 from networkd.api.resource import (
-    TAG,
-    TAGS_MAX,
     Resource,
     check_revision,
-    tags_in_order,
     target_of,
     touch,
 )
 from networkd.fault import NetworkFault, bad_request, malformed
+from networkd.fields import LongLine
 from networkd.service import Service
+from networkd.tables.metadata import StandardRow
 
 
 class Tags:
@@ -28,7 +28,7 @@ class Tags:
     The path is also served with underscores, which some clients use.
     """
 
-    def __init__(self, service: Service, resource: Resource) -> None:
+    def __init__(self, service: Service, resource: Resource[Any, Any]) -> None:
         self._service = service
         self._resource = resource
 
@@ -40,8 +40,8 @@ class Tags:
             tags_path, tag_path = f"{path}/{{id}}/tags", f"{path}/{{id}}/tags/{{tag}}"
             tag_routes += [
                 Route("GET", tags_path, f"get_{suffix}:tags", self.list),
-                Route("PUT", tags_path, f"update_{suffix}:tags", self.replace, 200, _any),
-                Route("POST", tags_path, f"create_{suffix}:tags", self.extend, 200, _any),
+                Route("PUT", tags_path, f"update_{suffix}:tags", self.replace, 200, JsonObject),
+                Route("POST", tags_path, f"create_{suffix}:tags", self.extend, 200, JsonObject),
                 Route("DELETE", tags_path, f"delete_{suffix}:tags", self.clear, 204),
                 Route("GET", tag_path, f"get_{suffix}:tags", self.check, 204),
                 Route("PUT", tag_path, f"create_{suffix}:tags", self.add, 201),
@@ -49,12 +49,15 @@ class Tags:
             ]
         return tag_routes
 
-    async def _row(self, db: Connection, call: ApiRequest) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> StandardRow:
+        row: StandardRow
         row, view = await self._resource.get_with_view(db, call, call.variables["id"])
         self._resource.authorize(call, call.route.rule, target_of(view))
         return row
 
-    async def _put(self, db: Connection, call: ApiRequest, row: Row, tags: list[str]) -> None:
+    async def _put(
+        self, db: Connection, call: ApiRequest, row: StandardRow, tags: list[str]
+    ) -> None:
         check_revision(call, row)
         if len(tags) > TAGS_MAX:
             raise bad_request(f"The number of tags exceeds the maximum of {TAGS_MAX}.")
@@ -64,27 +67,27 @@ class Tags:
     def _parse_body(self, call: ApiRequest) -> list[str]:
         if set(call.body) != {"tags"}:
             raise malformed("Invalid tags body")
-        return tags_in_order(call.body["tags"], "tags")
+        return parse_value(call.body["tags"], TagList, "tags")
 
     def _tag_from_path(self, call: ApiRequest) -> str:
-        return str(TAG(call.variables["tag"], "tag"))
+        return parse_value(call.variables["tag"], LongLine, "tag")
 
     def _tag_not_found(self, tag: str) -> NetworkFault:
         return NetworkFault(404, "TagNotFound", f"Tag {tag[:80]} could not be found.")
 
-    async def list(self, call: ApiRequest) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> JsonObject:
         """List the tags of a resource."""
         async with self._service.database.read() as db:
             return {"tags": (await self._row(db, call))["tags"]}
 
-    async def replace(self, call: ApiRequest) -> dict[str, Any]:
+    async def replace(self, call: ApiRequest) -> JsonObject:
         """Replace all tags of a resource."""
         tags = self._parse_body(call)
         async with self._service.database.write() as db:
             await self._put(db, call, await self._row(db, call), tags)
         return {"tags": tags}
 
-    async def extend(self, call: ApiRequest) -> dict[str, Any]:
+    async def extend(self, call: ApiRequest) -> JsonObject:
         """Add several tags to a resource."""
         tags = self._parse_body(call)
         async with self._service.database.write() as db:
@@ -123,7 +126,3 @@ class Tags:
             await self._put(
                 db, call, row, [existing for existing in row["tags"] if existing != tag]
             )
-
-
-def _any(value: Any, where: str) -> None:
-    del value, where

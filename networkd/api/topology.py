@@ -4,22 +4,26 @@ from __future__ import annotations
 
 from typing import Any
 
+import sqlalchemy as sa
+
 from core.api.call import ApiRequest
 from core.api.route import Route
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from networkd.api.attributes import V
 from networkd.api.networks import Networks
-from networkd.api.resource import PROJECT
+from networkd.api.resource import PROJECT, Resource
 from networkd.api.routers import Routers
 from networkd.api.subnets import Subnets
-from networkd.converters import decode_attributes
 from networkd.db import networks, ports, routers
 from networkd.db.ports import INTERFACE
 from networkd.db.subnets import POOLS
 from networkd.fault import NetworkFault, bad_request
 from networkd.service import Service
 from networkd.tables import topology
+from networkd.tables.network import NetworkRow, SubnetpoolRow
+from networkd.tables.topology import TopologyRow
 
 TABLE = topology.topology
 NAME = "auto_allocated_network"
@@ -56,7 +60,7 @@ class Topology:
         call.allow(of={"project_id": name, "tenant_id": name})
         return name
 
-    async def show(self, call: ApiRequest) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> JsonObject:
         """Return the ID of the project's network, creating the topology if needed.
 
         With `fields=dry-run`, only check that it could be created.
@@ -72,13 +76,15 @@ class Topology:
                 topology_row = await self._create(db, call, name, (external, pools))
             return self._render(name, "dry-run=pass" if dry_run else topology_row["network_id"])
 
-    async def _find_topology(self, db: Connection, call: ApiRequest, name: str) -> Row | None:
+    async def _find_topology(
+        self, db: Connection, call: ApiRequest, name: str
+    ) -> TopologyRow | None:
         """Return the project's topology row, or None.
 
         If its network has been deleted, the stale topology is removed so that a new one can be
         created.
         """
-        topology_row = await rows.fetch_one(db, TABLE.select().where(TABLE.c.project_id == name))
+        topology_row = await rows.fetch_one(db, sa.select(TABLE).where(TABLE.c.project_id == name))
         if topology_row is None or await rows.by_id(db, networks.TABLE, topology_row["network_id"]):
             return topology_row
         router = await rows.by_id(db, routers.TABLE, topology_row["router_id"])
@@ -88,12 +94,12 @@ class Topology:
         await rows.delete(db, TABLE, TABLE.c.project_id == name)
         return None
 
-    def _render(self, name: str, topology_id: str) -> dict[str, Any]:
+    def _render(self, name: str, topology_id: str) -> JsonObject:
         return {
             "auto_allocated_topology": {"id": topology_id, "project_id": name, "tenant_id": name}
         }
 
-    async def _requirements(self, db: Connection) -> tuple[Row, list[Row]]:
+    async def _requirements(self, db: Connection) -> tuple[NetworkRow, list[SubnetpoolRow]]:
         external = await rows.filter_by(db, networks.TABLE, is_default=True, external=True)
         pools = await rows.filter_by(db, POOLS, is_default=True, shared=True)
         if not external:
@@ -110,12 +116,16 @@ class Topology:
         )
 
     async def _create(
-        self, db: Connection, call: ApiRequest, name: str, requirements: tuple[Row, list[Row]]
-    ) -> Row:
+        self,
+        db: Connection,
+        call: ApiRequest,
+        name: str,
+        requirements: tuple[NetworkRow, list[SubnetpoolRow]],
+    ) -> TopologyRow:
         external, pools = requirements
 
-        def body(kind: Any, **attributes: Any) -> Row:
-            return {**decode_attributes(kind.attributes, attributes, new=True), "project_id": name}
+        def body(resource: Resource[Any, V], **attributes: object) -> V:
+            return resource.attributes.decode_new(attributes, name)
 
         network_id = await self._networks.create(db, call, body(self._networks, name=NAME))
         info = {"network_id": external["id"]}
@@ -137,7 +147,7 @@ class Topology:
             assert subnet is not None
             router = await routers.get(db, router_id)
             await routers.add_subnet(db, self._service, router, subnet)
-        row = {"project_id": name, "network_id": network_id, "router_id": router_id}
+        row: TopologyRow = {"project_id": name, "network_id": network_id, "router_id": router_id}
         await rows.insert(db, TABLE, row)
         await self._service.changes.add(db)
         return row
@@ -147,7 +157,7 @@ class Topology:
         name = self._project(call)
         async with self._service.database.write() as db:
             topology_row = await rows.fetch_one(
-                db, TABLE.select().where(TABLE.c.project_id == name)
+                db, sa.select(TABLE).where(TABLE.c.project_id == name)
             )
             if topology_row is None:
                 raise NetworkFault(

@@ -12,15 +12,17 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.database import Connection, changed, record_event
-from core.sql.rows import Row
 from networkd.db import networks, ports, routers
 from networkd.db.ports import INTERFACE, PortRequest
 from networkd.fault import NetworkFault, bad_request, in_use
+from networkd.fields import FixedIpRequest
 from networkd.ipam import quarantine
 from networkd.ipam.addresses import FixedIp
 from networkd.service import Service
 from networkd.states import NOT_APPLICABLE
 from networkd.tables import port, router
+from networkd.tables.port import PortRow
+from networkd.tables.router import FloatingipRow, ForwardingRow
 
 TABLE = router.floatingip
 FORWARDINGS = router.forwarding
@@ -35,8 +37,8 @@ class InternalTarget(NamedTuple):
 
 
 async def create_external_port(
-    db: Connection, service: Service, network_id: str, fixed_ip: dict[str, str]
-) -> tuple[Row, str]:
+    db: Connection, service: Service, network_id: str, fixed_ip: FixedIpRequest
+) -> tuple[PortRow, str]:
     """Create a floating IP's port on an external network.
 
     `fixed_ip` may specify `ip_address` and `subnet_id`.
@@ -60,7 +62,9 @@ async def create_external_port(
             "IpAddressInUse",
             f"{fixed_ip['ip_address']} is the gateway's address on external network {network_id}.",
         )
-    requests = [fixed_ip] if fixed_ip else [{"subnet_id": subnet["id"]} for subnet in ipv4_subnets]
+    requests: list[FixedIpRequest] = (
+        [fixed_ip] if fixed_ip else [{"subnet_id": subnet["id"]} for subnet in ipv4_subnets]
+    )
     for number, request in enumerate(requests):
         port_request = PortRequest(
             network_id, ports.FLOATING, "", "", [request], status=NOT_APPLICABLE
@@ -80,7 +84,7 @@ def _ipv4_only(choices: list[FixedIp]) -> list[FixedIp]:
 
 
 async def resolve_target(
-    db: Connection, network_id: str, port_row: Row, address: str | None, *, exclude_id: str = ""
+    db: Connection, network_id: str, port_row: PortRow, address: str | None, *, exclude_id: str = ""
 ) -> InternalTarget:
     """Resolve the target for associating a floating IP with the port `port_row`.
 
@@ -173,14 +177,14 @@ async def router_between(db: Connection, network_id: str, port_id: str, fixed_ip
     return str(first[0])
 
 
-async def get_forwardings(db: Connection, *floatingip_ids: str) -> list[Row]:
+async def get_forwardings(db: Connection, *floatingip_ids: str) -> list[ForwardingRow]:
     """Return the port forwardings of the given floating IPs, oldest first."""
     table = FORWARDINGS
     statement = sa.select(table).where(table.c.floatingip_id.in_(floatingip_ids))
     return await rows.fetch_all(db, statement.order_by(table.c.created_us, table.c.id))
 
 
-async def remove(db: Connection, row: Row) -> None:
+async def remove(db: Connection, row: FloatingipRow) -> None:
     """Delete a floating IP and its port, and quarantine the address.
 
     The router's host may keep answering for the address until it receives the change.

@@ -10,10 +10,10 @@ import sqlalchemy as sa
 from core.api.context import RequestContext
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from networkd.fault import NetworkFault, in_use, resource_not_found
 from networkd.service import VXLAN_NUMBERS
 from networkd.tables import host, network, port, router
+from networkd.tables.network import NetworkRow
 
 TABLE = network.network
 VXLAN, FLAT, LOCAL = "vxlan", "flat", "local"
@@ -21,7 +21,7 @@ VXLAN, FLAT, LOCAL = "vxlan", "flat", "local"
 AUTO_DELETE_PORT_OWNERS = ("network:dhcp",)
 
 
-async def get(db: Connection, network_id: str) -> Row:
+async def get(db: Connection, network_id: str) -> NetworkRow:
     """Return a network without checking access, or raise a 404 fault."""
     row = await rows.by_id(db, TABLE, network_id)
     if row is None:
@@ -29,7 +29,7 @@ async def get(db: Connection, network_id: str) -> Row:
     return row
 
 
-def is_visible(context: RequestContext, row: Row) -> bool:
+def is_visible(context: RequestContext, row: NetworkRow) -> bool:
     """Return True if the caller may see a network."""
     return context.is_allowed("get_network", of={**row, "router:external": row["external"]})
 
@@ -46,10 +46,10 @@ async def get_physical_mtus(db: Connection) -> dict[str, int]:
     return lowest
 
 
-def mtu_of(row: Row, physical_mtus: Mapping[str, int]) -> int:
+def mtu_of(row: NetworkRow, physical_mtus: Mapping[str, int]) -> int:
     """Return a network's configured MTU, capped at the MTU between hosts."""
     underlay_mtu = None if row["kind"] == LOCAL else physical_mtus.get(row["physical"])
-    return int(row["mtu"] if underlay_mtu is None else min(row["mtu"], underlay_mtu))
+    return row["mtu"] if underlay_mtu is None else min(row["mtu"], underlay_mtu)
 
 
 async def free_vxlan_ids(db: Connection, count: int) -> list[int]:

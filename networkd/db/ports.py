@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 import sqlalchemy as sa
@@ -11,8 +11,10 @@ import sqlalchemy as sa
 from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
+from networkd.db.standard import standard_row
 from networkd.fault import NetworkFault, in_use, resource_not_found
+from networkd.fields import FixedIpRequest
 from networkd.ipam import quarantine
 from networkd.ipam.addresses import (
     AddressRequest,
@@ -26,6 +28,9 @@ from networkd.ipam.allocation import free_in, used_among
 from networkd.service import Service
 from networkd.states import DOWN
 from networkd.tables import network, port, router
+from networkd.tables.network import SubnetRow
+from networkd.tables.port import AddressRow, PortGroupRow, PortRow
+from networkd.tables.router import FloatingipRow
 
 TABLE = port.port
 ADDRESSES = port.address
@@ -39,7 +44,11 @@ INTERFACE = "network:router_interface"
 GATEWAY = "network:router_gateway"
 FLOATING = "network:floatingip"
 ROUTER_OWNERS = (INTERFACE, GATEWAY, FLOATING)
-DISASSOCIATED: Row = {"port_id": None, "fixed_ip_address": None, "router_id": None}
+DISASSOCIATED: Partial[FloatingipRow] = {
+    "port_id": None,
+    "fixed_ip_address": None,
+    "router_id": None,
+}
 
 
 class PortRequest(NamedTuple):
@@ -49,13 +58,13 @@ class PortRequest(NamedTuple):
     owner: str
     device_id: str
     project_id: str = ""
-    fixed_ips: Sequence[Mapping[str, str]] | None = None
+    fixed_ips: Sequence[FixedIpRequest] | None = None
     host: str = ""
     name: str = ""
     status: str = DOWN
 
 
-async def get(db: Connection, port_id: str) -> Row:
+async def get(db: Connection, port_id: str) -> PortRow:
     """Return a port without checking access, or raise a 404 fault."""
     row = await rows.by_id(db, TABLE, port_id)
     if row is None:
@@ -102,13 +111,13 @@ async def get_group_ids(db: Connection, port_ids: Iterable[str]) -> dict[str, li
     return by_port
 
 
-async def get_subnets(db: Connection, network_id: str) -> list[Row]:
+async def get_subnets(db: Connection, network_id: str) -> list[SubnetRow]:
     """Return the subnets of a network, oldest first."""
     return await rows.filter_in(db, network.subnet, "network_id", [network_id], "created_us", "id")
 
 
 async def choose_addresses(
-    db: Connection, request: AddressRequest, requested: Sequence[Mapping[str, str]] | None
+    db: Connection, request: AddressRequest, requested: Sequence[FixedIpRequest] | None
 ) -> list[FixedIp]:
     """Choose free addresses for a port.
 
@@ -121,7 +130,7 @@ async def choose_addresses(
 async def choose_addresses_bulk(
     db: Connection,
     network_id: str,
-    requests: Sequence[tuple[AddressRequest, Sequence[Mapping[str, str]] | None]],
+    requests: Sequence[tuple[AddressRequest, Sequence[FixedIpRequest] | None]],
 ) -> list[list[FixedIp]]:
     """Choose addresses for several ports that are created together on one network.
 
@@ -163,7 +172,7 @@ async def put_addresses(db: Connection, port_id: str, choices: Sequence[FixedIp]
     await rows.insert_all(db, ADDRESSES, address_rows(port_id, choices))
 
 
-def address_rows(port_id: str, choices: Sequence[FixedIp]) -> list[Row]:
+def address_rows(port_id: str, choices: Sequence[FixedIp]) -> list[AddressRow]:
     """Return the address table rows for a port."""
     return [
         {
@@ -183,7 +192,7 @@ async def put_groups(db: Connection, port_id: str, group_ids: Sequence[str]) -> 
     await rows.insert_all(db, GROUPS, group_rows(port_id, group_ids))
 
 
-def group_rows(port_id: str, group_ids: Sequence[str]) -> list[Row]:
+def group_rows(port_id: str, group_ids: Sequence[str]) -> list[PortGroupRow]:
     """Return the security group membership rows for a port."""
     return [{"port_id": port_id, "group_id": group_id} for group_id in group_ids]
 
@@ -239,18 +248,12 @@ async def _macs_among(db: Connection, network_id: str, macs: set[str]) -> set[st
     return {str(mac) for mac in (await db.execute(statement)).scalars()}
 
 
-def service_port_row(service: Service, request: PortRequest) -> Row:
+def service_port_row(service: Service, request: PortRequest) -> PortRow:
     """Return the row of a new service port, with port security disabled."""
-    now_us = service.now_us()
+    standard = standard_row(service, request.project_id)
     return {
-        "id": service.new_id(),
-        "project_id": request.project_id,
+        **standard,
         "name": request.name,
-        "description": "",
-        "tags": [],
-        "created_us": now_us,
-        "updated_us": now_us,
-        "revision_number": 1,
         "network_id": request.network_id,
         "mac_address": "",
         "admin_state_up": True,
@@ -264,13 +267,13 @@ def service_port_row(service: Service, request: PortRequest) -> Row:
         "allowed_address_pairs": [],
         "extra_dhcp_opts": [],
         "dns_name": "",
-        "dns_name_set_us": now_us,
+        "dns_name_set_us": standard["created_us"],
     }
 
 
 async def create(
     db: Connection, service: Service, request: PortRequest
-) -> tuple[Row, list[FixedIp]]:
+) -> tuple[PortRow, list[FixedIp]]:
     """Create a service port and return its row and addresses.
 
     Raises:
@@ -286,7 +289,7 @@ async def create(
 
 
 async def update_floating_ips(
-    db: Connection, columns: Row, *conditions: sa.ColumnElement[bool]
+    db: Connection, columns: Partial[FloatingipRow], *conditions: sa.ColumnElement[bool]
 ) -> None:
     """Set `columns` on the floating IPs that match `conditions`.
 

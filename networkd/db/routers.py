@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from typing import NamedTuple
 
 import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Partial
 from networkd.db import networks, ports
 from networkd.db.ports import GATEWAY, INTERFACE, PortRequest
 from networkd.fault import NetworkFault, bad_request, in_use, resource_not_found
+from networkd.fields import FixedIpRequest, GatewayInfo
 from networkd.hostsync import agent_scheduler
 from networkd.hostsync.invalidation import changing
 from networkd.ipam.addresses import AddressRequest, FixedIp, first_overlap
 from networkd.service import Service
 from networkd.states import PortEvent
 from networkd.tables import network, port, router
+from networkd.tables.network import StaticRoute, SubnetRow
+from networkd.tables.port import PortRow
+from networkd.tables.router import RouterRow
 
 TABLE = router.router
 FLOATING = router.floatingip
@@ -30,12 +34,12 @@ ROUTES_MAX = 30
 class RouterInterface(NamedTuple):
     """A router port with its addresses and their subnets."""
 
-    port: Row
+    port: PortRow
     addresses: list[FixedIp]
-    subnets: list[Row]
+    subnets: list[SubnetRow]
 
 
-async def get(db: Connection, router_id: str) -> Row:
+async def get(db: Connection, router_id: str) -> RouterRow:
     """Return a router without checking access, or raise a 404 fault."""
     row = await rows.by_id(db, TABLE, router_id)
     if row is None:
@@ -43,7 +47,7 @@ async def get(db: Connection, router_id: str) -> Row:
     return row
 
 
-async def subnet_rows(db: Connection, names: set[str]) -> dict[str, Row]:
+async def subnet_rows(db: Connection, names: set[str]) -> dict[str, SubnetRow]:
     """Return the rows of the given subnets, by ID."""
     statement = sa.select(SUBNETS).where(SUBNETS.c.id.in_(names))
     return {row["id"]: row for row in await rows.fetch_all(db, statement)}
@@ -77,7 +81,7 @@ async def get_interfaces(db: Connection, router_id: str, *owners: str) -> list[R
 
 
 async def check_overlap(
-    db: Connection, router_id: str, new_subnets: Sequence[Row], *, ignore_port: str = ""
+    db: Connection, router_id: str, new_subnets: Sequence[SubnetRow], *, ignore_port: str = ""
 ) -> None:
     """Raise a 400 fault if new subnets overlap a router's existing subnets.
 
@@ -102,7 +106,7 @@ async def check_overlap(
 
 
 async def set_gateway(
-    db: Connection, service: Service, row: Row, info: Mapping[str, Any] | None
+    db: Connection, service: Service, row: RouterRow, info: GatewayInfo | None
 ) -> None:
     """Set, change or clear a router's external gateway.
 
@@ -132,7 +136,7 @@ async def set_gateway(
     await check_overlap(
         db, row["id"], await _get_subnets(db, choices), ignore_port=gateway_port["id"]
     )
-    columns = {
+    columns: Partial[RouterRow] = {
         "gateway_port_id": gateway_port["id"],
         "gateway_network_id": name,
         "enable_snat": snat,
@@ -141,13 +145,15 @@ async def set_gateway(
     await agent_scheduler.schedule_router(db, service, row["id"])
 
 
-async def _get_subnets(db: Connection, choices: Sequence[FixedIp]) -> list[Row]:
+async def _get_subnets(db: Connection, choices: Sequence[FixedIp]) -> list[SubnetRow]:
     subnets_by_id = await subnet_rows(db, {choice.subnet_id for choice in choices})
     return list(subnets_by_id.values())
 
 
-async def _move_gateway(db: Connection, row: Row, fixed_ips: Sequence[Mapping[str, str]]) -> None:
-    gateway_port = await ports.get(db, row["gateway_port_id"])
+async def _move_gateway(
+    db: Connection, row: RouterRow, fixed_ips: Sequence[FixedIpRequest]
+) -> None:
+    gateway_port = await ports.get(db, row["gateway_port_id"] or "")
     current = (await ports.get_addresses(db, [gateway_port["id"]])).get(gateway_port["id"], [])
     request = AddressRequest(
         gateway_port["network_id"],
@@ -160,7 +166,7 @@ async def _move_gateway(db: Connection, row: Row, fixed_ips: Sequence[Mapping[st
     await ports.put_addresses(db, gateway_port["id"], chosen)
 
 
-async def add_gateway_addresses(db: Connection, subnet: Row) -> None:
+async def add_gateway_addresses(db: Connection, subnet: SubnetRow) -> None:
     """Give router gateway ports an address in a new subnet of their external network.
 
     Gateway ports that already have an address of the subnet's IP version are skipped. This step is
@@ -171,7 +177,7 @@ async def add_gateway_addresses(db: Connection, subnet: Row) -> None:
         db, table, network_id=subnet["network_id"], device_owner=GATEWAY
     )
     addresses = await ports.get_addresses(db, [gateway["id"] for gateway in gateways])
-    for gateway in sorted(gateways, key=lambda row: str(row["id"])):
+    for gateway in sorted(gateways, key=lambda row: row["id"]):
         current = addresses.get(gateway["id"], [])
         if any(
             ipaddress.ip_address(fixed_ip.address).version == subnet["ip_version"]
@@ -181,7 +187,7 @@ async def add_gateway_addresses(db: Connection, subnet: Row) -> None:
         request = AddressRequest(
             subnet["network_id"], gateway["mac_address"], GATEWAY, tuple(current)
         )
-        retained = [
+        retained: list[FixedIpRequest] = [
             {"subnet_id": fixed_ip.subnet_id, "ip_address": fixed_ip.address}
             for fixed_ip in current
         ]
@@ -189,7 +195,7 @@ async def add_gateway_addresses(db: Connection, subnet: Row) -> None:
         await ports.put_addresses(db, gateway["id"], chosen)
 
 
-async def clear_gateway(db: Connection, row: Row) -> None:
+async def clear_gateway(db: Connection, row: RouterRow) -> None:
     """Remove a router's gateway, or raise a 409 fault if floating IPs need it."""
     if row["gateway_port_id"] is None:
         return
@@ -206,7 +212,11 @@ async def clear_gateway(db: Connection, row: Row) -> None:
             f"Gateway cannot be updated for router {row['id']}, since a gateway to external "
             f"network {external_id} is required by one or more floating IPs.",
         )
-    columns: Row = {"gateway_port_id": None, "gateway_network_id": None, "enable_snat": True}
+    columns: Partial[RouterRow] = {
+        "gateway_port_id": None,
+        "gateway_network_id": None,
+        "enable_snat": True,
+    }
     await rows.update(db, TABLE, row["id"], columns)
     await ports.delete_port(db, row["gateway_port_id"])
 
@@ -214,7 +224,9 @@ async def clear_gateway(db: Connection, row: Row) -> None:
 # Router interfaces.
 
 
-async def add_subnet(db: Connection, service: Service, row: Row, subnet: Row) -> Row:
+async def add_subnet(
+    db: Connection, service: Service, row: RouterRow, subnet: SubnetRow
+) -> PortRow:
     """Attach a router to a subnet at the gateway address and return the port."""
     gateway = subnet["gateway_ip"]
     if gateway is None:
@@ -222,13 +234,13 @@ async def add_subnet(db: Connection, service: Service, row: Row, subnet: Row) ->
             f"Subnet for router interface must have a gateway IP: {subnet['id']} has none."
         )
     await check_overlap(db, row["id"], [subnet])
-    fixed_ips = [{"subnet_id": subnet["id"], "ip_address": gateway}]
+    fixed_ips: list[FixedIpRequest] = [{"subnet_id": subnet["id"], "ip_address": gateway}]
     for interface in await get_interfaces(db, row["id"], INTERFACE):
         is_same_network = (
             interface.port["network_id"] == subnet["network_id"] and subnet["ip_version"] == 6
         )
         if is_same_network and all(attached["ip_version"] == 6 for attached in interface.subnets):
-            retained = [
+            retained: list[FixedIpRequest] = [
                 {"subnet_id": fixed_ip.subnet_id, "ip_address": fixed_ip.address}
                 for fixed_ip in interface.addresses
             ]
@@ -249,7 +261,9 @@ async def add_subnet(db: Connection, service: Service, row: Row, subnet: Row) ->
     return new_port
 
 
-async def add_port(db: Connection, service: Service, row: Row, port_row: Row) -> list[str]:
+async def add_port(
+    db: Connection, service: Service, row: RouterRow, port_row: PortRow
+) -> list[str]:
     """Turn an existing port into a router interface and return its subnet IDs.
 
     Raises:
@@ -269,7 +283,7 @@ async def add_port(db: Connection, service: Service, row: Row, port_row: Row) ->
     if sum(1 for fixed_ip in choices if subnets[fixed_ip.subnet_id]["ip_version"] == 4) > 1:
         raise bad_request("Cannot have multiple IPv4 subnets on router port")
     await check_overlap(db, row["id"], list(subnets.values()))
-    columns = {
+    columns: Partial[PortRow] = {
         "device_id": row["id"],
         "device_owner": INTERFACE,
         "host": row["host"],
@@ -286,7 +300,7 @@ async def add_port(db: Connection, service: Service, row: Row, port_row: Row) ->
 
 
 async def remove_subnet(
-    db: Connection, row: Row, interface: RouterInterface, subnet_id: str
+    db: Connection, row: RouterRow, interface: RouterInterface, subnet_id: str
 ) -> None:
     """Remove a subnet from a router interface, deleting the port with its last subnet.
 
@@ -302,7 +316,7 @@ async def remove_subnet(
 
 
 async def check_removable(
-    db: Connection, row: Row, interface: RouterInterface, subnet_ids: set[str]
+    db: Connection, row: RouterRow, interface: RouterInterface, subnet_ids: set[str]
 ) -> None:
     """Raise a 409 fault if floating IPs or extra routes need any of the subnets."""
     nets = [
@@ -347,7 +361,7 @@ async def _forwarded_addresses(db: Connection, router_id: str) -> list[str]:
 # Extra routes.
 
 
-async def check_routes(db: Connection, row: Row, routes: Sequence[Mapping[str, str]]) -> None:
+async def check_routes(db: Connection, row: RouterRow, routes: Sequence[StaticRoute]) -> None:
     """Raise a 400 fault if a next hop is unreachable or is the router's own address."""
     if len(routes) > ROUTES_MAX:
         raise bad_request(
@@ -376,5 +390,5 @@ async def check_routes(db: Connection, row: Row, routes: Sequence[Mapping[str, s
             raise _invalid_route(route, "the nexthop is used by router")
 
 
-def _invalid_route(route: Mapping[str, str], reason: str) -> NetworkFault:
+def _invalid_route(route: StaticRoute, reason: str) -> NetworkFault:
     return bad_request(f"Invalid format for routes: {dict(route)}, {reason}", "InvalidRoutes")

@@ -8,10 +8,11 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from networkd.db.standard import standard_row
 from networkd.fault import resource_not_found
 from networkd.service import Service
 from networkd.tables import security_group
+from networkd.tables.security_group import SecurityGroupRow, SecurityGroupRuleRow
 
 TABLE = security_group.security_group
 RULES = security_group.security_group_rule
@@ -20,7 +21,7 @@ DEFAULT_DESCRIPTION = "Default security group"
 ETHERTYPES = ("IPv4", "IPv6")
 
 
-async def get(db: Connection, group_id: str) -> Row:
+async def get(db: Connection, group_id: str) -> SecurityGroupRow:
     """Return a security group without checking access, or raise a 404 fault."""
     row = await rows.by_id(db, TABLE, group_id)
     if row is None:
@@ -28,24 +29,12 @@ async def get(db: Connection, group_id: str) -> Row:
     return row
 
 
-def _standard(service: Service, project_id: str) -> Row:
-    now_us = service.now_us()
-    return {
-        "id": service.new_id(),
-        "project_id": project_id,
-        "name": "",
-        "description": "",
-        "tags": [],
-        "created_us": now_us,
-        "updated_us": now_us,
-        "revision_number": 1,
-    }
-
-
-def rule_row(service: Service, group: Row, direction: str, ethertype: str) -> Row:
+def rule_row(
+    service: Service, group: SecurityGroupRow, direction: str, ethertype: str
+) -> SecurityGroupRuleRow:
     """Return the row of a rule that allows all traffic in one direction and ethertype."""
     return {
-        **_standard(service, group["project_id"]),
+        **standard_row(service, group["project_id"]),
         "security_group_id": group["id"],
         "direction": direction,
         "ethertype": ethertype,
@@ -58,7 +47,7 @@ def rule_row(service: Service, group: Row, direction: str, ethertype: str) -> Ro
     }
 
 
-async def add_default_rules(db: Connection, service: Service, group: Row) -> None:
+async def add_default_rules(db: Connection, service: Service, group: SecurityGroupRow) -> None:
     """Add a new group's initial rules, which allow all egress.
 
     The default group also allows ingress from its own members.
@@ -82,8 +71,8 @@ async def ensure_default(db: Connection, service: Service, project_id: str) -> s
     group_id = await get_default(db, project_id)
     if group_id is not None:
         return group_id
-    group = {
-        **_standard(service, project_id),
+    group: SecurityGroupRow = {
+        **standard_row(service, project_id),
         "name": DEFAULT,
         "description": DEFAULT_DESCRIPTION,
         "stateful": True,
@@ -91,12 +80,14 @@ async def ensure_default(db: Connection, service: Service, project_id: str) -> s
     }
     await rows.insert(db, TABLE, group)
     await add_default_rules(db, service, group)
-    return str(group["id"])
+    return group["id"]
 
 
-async def get_rules(db: Connection, group_ids: Sequence[str]) -> dict[str, list[Row]]:
+async def get_rules(
+    db: Connection, group_ids: Sequence[str]
+) -> dict[str, list[SecurityGroupRuleRow]]:
     """Return the rules of each group, oldest first, by group ID."""
-    by_group: dict[str, list[Row]] = {name: [] for name in group_ids}
+    by_group: dict[str, list[SecurityGroupRuleRow]] = {name: [] for name in group_ids}
     for row in await rows.filter_in(db, RULES, "security_group_id", group_ids, "created_us", "id"):
         by_group[row["security_group_id"]].append(row)
     return by_group

@@ -6,22 +6,21 @@ This module does the SQL lookups, and `networkd.ipam.addresses` does the range a
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Sequence
+from typing import TypedDict
 
 import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection
-from core.sql.rows import Row
-from networkd.converters import Net
 from networkd.db import ports
 from networkd.fault import NetworkFault, bad_request, in_use, invalid, resource_not_found
 from networkd.ipam.addresses import (
     AUTOMATIC_MODES,
     SLAAC_PREFIX,
     FixedIp,
+    Net,
     collapse_prefixes,
     eui64,
     first_free_cidr,
@@ -34,6 +33,8 @@ from networkd.ipam.addresses import (
 )
 from networkd.service import Service
 from networkd.tables import network, port
+from networkd.tables.network import StaticRoute, SubnetpoolRow, SubnetRow
+from networkd.tables.port import AddressRow
 
 TABLE = network.subnet
 POOLS = network.subnetpool
@@ -44,7 +45,7 @@ PREFIXES_MAX = 1000  # Per subnet pool.
 MTU_MIN = {4: 68, 6: 1280}
 
 
-async def get(db: Connection, subnet_id: str) -> Row:
+async def get(db: Connection, subnet_id: str) -> SubnetRow:
     """Return a subnet without checking access, or raise a 404 fault."""
     row = await rows.by_id(db, TABLE, subnet_id)
     if row is None:
@@ -76,14 +77,13 @@ def check_mtu(mtu: int, version: int) -> None:
         )
 
 
-def check_modes(values: Mapping[str, Any], net: Net) -> None:
+def check_modes(net: Net, ra_mode: str | None, mode: str | None, *, dhcp: bool) -> None:
     """Raise a 400 fault if IPv6 modes conflict with each other, DHCP or the prefix."""
-    ra_mode, mode = values.get("ipv6_ra_mode"), values.get("ipv6_address_mode")
     if ra_mode is None and mode is None:
         return
     if net.version == 4:
         raise invalid("ipv6_ra_mode or ipv6_address_mode cannot be set when ip_version is not 6")
-    if not values["enable_dhcp"]:
+    if not dhcp:
         raise invalid(
             "ipv6_ra_mode or ipv6_address_mode cannot be set when enable_dhcp is set to False"
         )
@@ -109,24 +109,26 @@ def check_gateway(net: Net, gateway: str | None) -> None:
         raise invalid(f"Gateway is not valid on subnet {net}: {gateway}")
 
 
-def check_dns_and_routes(net: Net, values: Mapping[str, Any]) -> None:
+def check_dns_and_routes(
+    net: Net, nameservers: Sequence[str], routes: Sequence[StaticRoute]
+) -> None:
     """Raise a 400 fault if name servers or routes are too many or of the wrong version."""
-    if len(values.get("dns_nameservers", ())) > NAMESERVERS_MAX:
+    if len(nameservers) > NAMESERVERS_MAX:
         raise bad_request(
             "Unable to complete operation. The number of DNS nameservers exceeds the limit "
             f"{NAMESERVERS_MAX}.",
             "DNSNameServersExhausted",
         )
-    if len(values.get("host_routes", ())) > ROUTES_MAX:
+    if len(routes) > ROUTES_MAX:
         raise bad_request(
             "Unable to complete operation. The number of host routes exceeds the limit "
             f"{ROUTES_MAX}.",
             "HostRoutesExhausted",
         )
-    for text in values.get("dns_nameservers", ()):
+    for text in nameservers:
         if ipaddress.ip_address(text).version != net.version:
             raise invalid(f"name server {text} does not match the IP version of {net}")
-    for route in values.get("host_routes", ()):
+    for route in routes:
         versions = {
             ipaddress.ip_network(route["destination"]).version,
             ipaddress.ip_address(route["nexthop"]).version,
@@ -145,7 +147,7 @@ async def check_no_overlap(db: Connection, network_id: str, net: Net) -> None:
         )
 
 
-async def check_unused(db: Connection, row: Row) -> None:
+async def check_unused(db: Connection, row: SubnetRow) -> None:
     """Raise a 409 fault if ports use a subnet, ignoring DHCP and EUI-64 addresses."""
     table, addresses = port.port, ports.ADDRESSES
     conditions = [
@@ -165,7 +167,7 @@ async def check_unused(db: Connection, row: Row) -> None:
         )
 
 
-async def check_gateway_free(db: Connection, row: Row) -> None:
+async def check_gateway_free(db: Connection, row: SubnetRow) -> None:
     """Raise a 409 fault if a router interface uses a subnet's gateway address."""
     table, addresses = port.port, ports.ADDRESSES
     statement = (
@@ -186,7 +188,7 @@ async def check_gateway_free(db: Connection, row: Row) -> None:
         )
 
 
-async def add_automatic_addresses(db: Connection, service: Service, row: Row) -> None:
+async def add_automatic_addresses(db: Connection, service: Service, row: SubnetRow) -> None:
     """Add EUI-64 addresses in a new autoconfigured subnet to the existing ports."""
     space = space_of(row)
     if not space.automatic:
@@ -197,7 +199,7 @@ async def add_automatic_addresses(db: Connection, service: Service, row: Row) ->
     )
     port_rows = await rows.fetch_all(db, statement)
     current = await ports.get_addresses(db, [port_row["id"] for port_row in port_rows])
-    added: list[Row] = []
+    added: list[AddressRow] = []
     for port_row in port_rows:
         address = format_address(eui64(space.net, port_row["mac_address"]), space.net)
         with_new = [*current.get(port_row["id"], ()), FixedIp(row["id"], address)]
@@ -208,7 +210,7 @@ async def add_automatic_addresses(db: Connection, service: Service, row: Row) ->
     )
 
 
-async def remove(db: Connection, service: Service, row: Row) -> None:
+async def remove(db: Connection, service: Service, row: SubnetRow) -> None:
     """Delete a subnet together with the automatic addresses that ports have in it.
 
     Raises:
@@ -226,7 +228,17 @@ async def remove(db: Connection, service: Service, row: Row) -> None:
 # Subnet pools.
 
 
-async def get_pool(db: Connection, values: Mapping[str, Any], version: int) -> Row | None:
+class PoolRequest(TypedDict):
+    """The values of a new subnet that determine its allocation from a pool."""
+
+    project_id: str
+    cidr: str | None
+    prefixlen: int | None
+    subnetpool_id: str | None
+    use_default_subnetpool: bool
+
+
+async def get_pool(db: Connection, values: PoolRequest, version: int) -> SubnetpoolRow | None:
     """Return the pool from which a new subnet is allocated, or None.
 
     Raises:
@@ -253,12 +265,12 @@ async def get_pool(db: Connection, values: Mapping[str, Any], version: int) -> R
     return row
 
 
-async def get_pool_subnets(db: Connection, pool_id: str) -> list[Row]:
+async def get_pool_subnets(db: Connection, pool_id: str) -> list[SubnetRow]:
     """Return the subnets that are allocated from a pool."""
     return await rows.filter_by(db, TABLE, subnetpool_id=pool_id)
 
 
-async def allocate_from_pool(db: Connection, pool: Row, values: Mapping[str, Any]) -> str:
+async def allocate_from_pool(db: Connection, pool: SubnetpoolRow, values: PoolRequest) -> str:
     """Return the requested CIDR, or the lowest free one, from a subnet pool.
 
     Raises:
@@ -286,14 +298,14 @@ async def allocate_from_pool(db: Connection, pool: Row, values: Mapping[str, Any
         raise _allocation_error(
             "Cannot allocate requested subnet from the available set of prefixes"
         )
-    return str(requested_cidr)
+    return requested_cidr
 
 
 def _allocation_error(reason: str) -> NetworkFault:
     return NetworkFault(409, "SubnetAllocationError", f"Failed to allocate subnet: {reason}.")
 
 
-def check_length(pool: Mapping[str, Any], length: int) -> None:
+def check_length(pool: SubnetpoolRow, length: int) -> None:
     """Raise a 400 fault if a prefix length is outside a pool's bounds."""
     if length < pool["min_prefixlen"]:
         raise bad_request(
@@ -310,7 +322,7 @@ def check_length(pool: Mapping[str, Any], length: int) -> None:
 
 
 async def _check_quota(
-    db: Connection, pool: Row, allocated: list[Row], project_id: str, length: int
+    db: Connection, pool: SubnetpoolRow, allocated: list[SubnetRow], project_id: str, length: int
 ) -> None:
     del db
     if pool["default_quota"] is None:
@@ -332,7 +344,7 @@ async def _check_quota(
         )
 
 
-def check_prefixes(pool: Mapping[str, Any]) -> list[str]:
+def check_prefixes(pool: SubnetpoolRow) -> list[str]:
     """Return a pool's prefixes in compacted form.
 
     Raises:
@@ -348,7 +360,11 @@ def check_prefixes(pool: Mapping[str, Any]) -> list[str]:
         raise bad_request(
             "Cannot mix IPv4 and IPv6 prefixes in a subnet pool.", "PrefixVersionMismatch"
         )
-    minimum, maximum, default = (pool[f"{name}_prefixlen"] for name in ("min", "max", "default"))
+    minimum, maximum, default = (
+        pool["min_prefixlen"],
+        pool["max_prefixlen"],
+        pool["default_prefixlen"],
+    )
     if not 0 <= minimum <= default <= maximum <= nets[0].max_prefixlen:
         raise bad_request(
             f"Illegal prefix bounds: min_prefixlen={minimum}, default_prefixlen={default}, "

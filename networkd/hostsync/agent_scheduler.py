@@ -7,20 +7,23 @@ router is scheduled to a host with a live agent, and is moved when that agent's 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from networkd.db import ports
 from networkd.db.ports import DHCP, PortRequest
+from networkd.fields import FixedIpRequest
 from networkd.ipam import quarantine
 from networkd.ipam.addresses import AddressRequest
 from networkd.service import ALIVE_US, Service
 from networkd.states import PortEvent
 from networkd.tables import host, network, port, router
+from networkd.tables.host import HostRow
+from networkd.tables.port import PortRow
+from networkd.tables.router import RouterRow
 
 PORTS = port.port
 HOSTS = host.host
@@ -35,7 +38,7 @@ METADATA_AGENT = "Metadata agent"
 KINDS = (L2_AGENT, L3_AGENT, DHCP_AGENT, METADATA_AGENT)
 
 
-def is_alive(service: Service, row: Row) -> bool:
+def is_alive(service: Service, row: HostRow) -> bool:
     """Return True if a host's last heartbeat is at most `ALIVE_US` old.
 
     If a control plane outage interrupted the heartbeats, the age counts from the end of that
@@ -80,7 +83,7 @@ async def refresh_dhcp(db: Connection, service: Service, network_id: str, *among
     `among` limits the work to hosts that gained or lost guests, and leaves the other hosts' ports
     unchanged. Omit it when subnets change.
     """
-    fixed_ips = [
+    fixed_ips: list[FixedIpRequest] = [
         {"subnet_id": subnet["id"]}
         for subnet in await ports.get_subnets(db, network_id)
         if subnet["enable_dhcp"]
@@ -107,7 +110,7 @@ async def refresh_dhcp(db: Connection, service: Service, network_id: str, *among
 
 
 async def _sync_dhcp_addresses(
-    db: Connection, present: Sequence[Row], fixed_ips: Sequence[Mapping[str, str]]
+    db: Connection, present: Sequence[PortRow], fixed_ips: Sequence[FixedIpRequest]
 ) -> None:
     """Give each DHCP port an address in each requested subnet, and in no other."""
     addresses = await ports.get_addresses(db, [row["id"] for row in present])
@@ -153,7 +156,7 @@ async def routing_hosts(db: Connection, service: Service) -> list[str]:
         row["host"] for row in await rows.filter_by(db, AGENTS, kind=L3_AGENT, admin_state_up=False)
     }
     rank_by_host = {
-        str(row["host"]): 0 if row["physical"] else 1 if row["host"] == service.node else 2
+        row["host"]: 0 if row["physical"] else 1 if row["host"] == service.node else 2
         for row in await rows.fetch_all(db, sa.select(HOSTS))
         if is_alive(service, row) and row["host"] not in disabled
     }
@@ -164,7 +167,7 @@ async def routing_hosts(db: Connection, service: Service) -> list[str]:
     return sorted(rank_by_host, key=lambda name: (rank_by_host[name], counts.get(name, 0), name))
 
 
-async def assign_router(db: Connection, row: Row, name: str) -> None:
+async def assign_router(db: Connection, row: RouterRow, name: str) -> None:
     """Move a router and all its ports to a host."""
     router_ports = (
         PORTS.c.device_id == row["id"],
@@ -189,7 +192,7 @@ async def schedule_router(db: Connection, service: Service, router_id: str) -> N
         await assign_router(db, row, hosts[0])
 
 
-async def unhosted_routers(db: Connection, service: Service) -> list[Row]:
+async def unhosted_routers(db: Connection, service: Service) -> list[RouterRow]:
     """Return the routers that need scheduling because their host is unset or dead.
 
     Routers without ports are omitted. No host counts as dead until some live host has been

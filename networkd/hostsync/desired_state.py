@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import ipaddress
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -30,28 +30,37 @@ from networkd.contract import (
     Subnet,
 )
 from networkd.ipam.addresses import FixedIp
+from networkd.tables.network import NetworkRow, StaticRoute, SubnetRow
+from networkd.tables.port import PortRow
+from networkd.tables.router import FloatingipRow, ForwardingRow, RouterRow
+from networkd.tables.security_group import AddressGroupRow, SecurityGroupRow, SecurityGroupRuleRow
 
-Row = Mapping[str, Any]
 DHCP = "network:dhcp"
 INTERFACE = "network:router_interface"
 GATEWAY = "network:router_gateway"
 
 
+class RoutedForwarding(ForwardingRow):
+    """A port forwarding with the address (`outside`) and the router of its floating IP."""
+
+    outside: str
+    router_id: str | None
+
+
 class Rows(NamedTuple):
     """The database rows from which a host's desired state is composed."""
 
-    networks: Mapping[str, Row]
-    subnets: Mapping[str, Row]
-    ports: Mapping[str, Row]  # All ports of these networks.
+    networks: Mapping[str, NetworkRow]
+    subnets: Mapping[str, SubnetRow]
+    ports: Mapping[str, PortRow]  # All ports of these networks.
     addresses: Mapping[str, list[FixedIp]]  # By port.
     port_groups: Mapping[str, list[str]]  # By port.
-    routers: Mapping[str, Row]  # Routers scheduled to the host.
-    floating: Iterable[Row]  # Floating IPs of these routers.
-    # Each also has `outside` (its floating IP address) and that floating IP's `router_id`.
-    forwardings: Iterable[Row]
-    groups: Mapping[str, Row]
-    rules: Mapping[str, Sequence[Row]]  # By security group.
-    address_groups: Mapping[str, Row]
+    routers: Mapping[str, RouterRow]  # Routers scheduled to the host.
+    floating: Iterable[FloatingipRow]  # Floating IPs of these routers.
+    forwardings: Iterable[RoutedForwarding]
+    groups: Mapping[str, SecurityGroupRow]
+    rules: Mapping[str, Sequence[SecurityGroupRuleRow]]  # By security group.
+    address_groups: Mapping[str, AddressGroupRow]
     members: Mapping[str, tuple[str, ...]]  # Member addresses, by security group.
     tunnels: Mapping[str, str]  # Tunnel addresses, by host.
     # Hosts with retained ports that the database lacks, by network.
@@ -79,7 +88,7 @@ def _routers_with_ports(rows: Rows) -> set[str]:
     return rows.routers.keys() & {port["device_id"] for port in rows.ports.values()}
 
 
-def _network(host: str, rows: Rows, row: Row) -> Network:
+def _network(host: str, rows: Rows, row: NetworkRow) -> Network:
     ports = [
         rows.ports[name]
         for name in sorted(rows.ports)
@@ -111,7 +120,7 @@ def _network(host: str, rows: Rows, row: Row) -> Network:
     )
 
 
-def subnet_of(row: Row) -> Subnet:
+def subnet_of(row: SubnetRow) -> Subnet:
     """Convert a subnet row to its contract type."""
     return Subnet(
         id=row["id"],
@@ -126,12 +135,12 @@ def subnet_of(row: Row) -> Subnet:
     )
 
 
-def _routes(routes: Iterable[Row]) -> tuple[Route, ...]:
+def _routes(routes: Iterable[StaticRoute]) -> tuple[Route, ...]:
     pairs = sorted((route["destination"], route["nexthop"]) for route in routes)
     return tuple(Route(destination, nexthop) for destination, nexthop in pairs)
 
 
-def _port(rows: Rows, row: Row) -> Port:
+def _port(rows: Rows, row: PortRow) -> Port:
     return Port(
         id=row["id"],
         network_id=row["network_id"],
@@ -160,7 +169,7 @@ def _port(rows: Rows, row: Row) -> Port:
     )
 
 
-def _router_port(rows: Rows, row: Row) -> RouterPort:
+def _router_port(rows: Rows, row: PortRow) -> RouterPort:
     choices = rows.addresses.get(row["id"], ())
     cidrs = [rows.subnets[fixed_ip.subnet_id]["cidr"] for fixed_ip in choices]
     lengths = [ipaddress.ip_network(cidr).prefixlen for cidr in cidrs]
@@ -175,7 +184,7 @@ def _router_port(rows: Rows, row: Row) -> RouterPort:
     )
 
 
-def _router(rows: Rows, row: Row) -> Router:
+def _router(rows: Rows, row: RouterRow) -> Router:
     router_ports = [
         rows.ports[name]
         for name in sorted(rows.ports)
@@ -200,7 +209,7 @@ def _router(rows: Rows, row: Row) -> Router:
         routes=_routes(row["routes"]),
         floating=tuple(
             FloatingIp(entry["id"], entry["floating_ip_address"], entry["fixed_ip_address"])
-            for entry in sorted(rows.floating, key=lambda candidate: str(candidate["id"]))
+            for entry in sorted(rows.floating, key=lambda candidate: candidate["id"])
             if entry["router_id"] == row["id"] and entry["fixed_ip_address"]
         ),
         forwardings=tuple(
@@ -212,15 +221,15 @@ def _router(rows: Rows, row: Row) -> Router:
                 entry["internal_ip_address"],
                 (entry["internal_first"], entry["internal_last"]),
             )
-            for entry in sorted(rows.forwardings, key=lambda candidate: str(candidate["id"]))
+            for entry in sorted(rows.forwardings, key=lambda candidate: candidate["id"])
             if entry["router_id"] == row["id"]
         ),
         project_id=row["project_id"],
     )
 
 
-def _group(rows: Rows, row: Row) -> Group:
-    rules = sorted(rows.rules.get(row["id"], ()), key=lambda rule_row: str(rule_row["id"]))
+def _group(rows: Rows, row: SecurityGroupRow) -> Group:
+    rules = sorted(rows.rules.get(row["id"], ()), key=lambda rule_row: rule_row["id"])
     return Group(
         id=row["id"],
         stateful=row["stateful"],
@@ -228,7 +237,7 @@ def _group(rows: Rows, row: Row) -> Group:
     )
 
 
-def _rule(rows: Rows, row: Row) -> Rule:
+def _rule(rows: Rows, row: SecurityGroupRuleRow) -> Rule:
     version = 4 if row["ethertype"] == "IPv4" else 6
     cidrs: list[str] = []
     if row["remote_ip_prefix"] is not None:

@@ -2,23 +2,28 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypeVar
 
 import msgspec
 import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
+from core.sql.table import Table
 from networkd.contract import HostReport, HostState
 from networkd.db import networks as network_db
 from networkd.db import ports, security_groups
 from networkd.hostsync import agent_scheduler, sent_state
-from networkd.hostsync.desired_state import Rows, compose
+from networkd.hostsync.desired_state import RoutedForwarding, Rows, compose
 from networkd.ipam import quarantine
 from networkd.service import Service
 from networkd.states import PortEvent
 from networkd.tables import host, network, port, router, security_group
+from networkd.tables.host import AgentRow, HostRow
+from networkd.tables.metadata import StandardRow
+from networkd.tables.network import NetworkRow
+from networkd.tables.port import PortRow
+from networkd.tables.router import FloatingipRow
 
 HOSTS = host.host
 PORTS = port.port
@@ -26,7 +31,17 @@ HEARTBEAT_WRITE_US = 4_000_000  # Interval at which an unchanged report is writt
 RESTART_GAP_US = 10_000_000  # A longer gap between reports resets the host's start time.
 
 
-async def _by_id(db: Connection, table: sa.Table, *where: sa.ColumnElement[bool]) -> dict[str, Row]:
+S = TypeVar("S", bound=StandardRow)
+
+
+class AgentWithHost(AgentRow):
+    """An agent with its host's latest report and liveness."""
+
+    _host: HostRow
+    _alive: bool
+
+
+async def _by_id(db: Connection, table: Table[S], *where: sa.ColumnElement[bool]) -> dict[str, S]:
     statement = sa.select(table).where(*where).order_by(table.c.id)
     return {row["id"]: row for row in await rows.fetch_all(db, statement)}
 
@@ -65,9 +80,9 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
         ).scalars()
     }
     physical_mtus = await network_db.get_physical_mtus(db)
-    networks = {
-        key: {**row, "mtu": network_db.mtu_of(row, physical_mtus)}
-        for key, row in (
+    networks: dict[str, NetworkRow] = {
+        network_id: {**row, "mtu": network_db.mtu_of(row, physical_mtus)}
+        for network_id, row in (
             await _by_id(db, network.network, network.network.c.id.in_(network_ids))
         ).items()
     }
@@ -81,12 +96,11 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
         for group in members.get(port_row["id"], ())
     }
     rules = await security_groups.get_rules(db, sorted(local_groups))
-    remote = {rule["remote_group_id"] for group_rules in rules.values() for rule in group_rules} - {
-        None
-    }
+    all_rules = [rule for group_rules in rules.values() for rule in group_rules]
+    remote = {key for rule in all_rules if (key := rule["remote_group_id"]) is not None}
     address_group_ids = {
-        rule["remote_address_group_id"] for group_rules in rules.values() for rule in group_rules
-    } - {None}
+        key for rule in all_rules if (key := rule["remote_address_group_id"]) is not None
+    }
     table = security_group.address_group
     address_groups = await _by_id(db, table, table.c.id.in_(address_group_ids))
     floating = await rows.fetch_all(
@@ -132,7 +146,7 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
     return HostSnapshot(state, dependencies, await service.changes.last(db), known_ids)
 
 
-async def _forwardings(db: Connection, floating: list[Row]) -> list[Row]:
+async def _forwardings(db: Connection, floating: list[FloatingipRow]) -> list[RoutedForwarding]:
     floating_by_id = {row["id"]: row for row in floating}
     table = router.forwarding
     statement = sa.select(table).where(table.c.floatingip_id.in_(list(floating_by_id)))
@@ -187,8 +201,9 @@ async def has_reported(db: Connection, name: str) -> bool:
     return await rows.count(db, HOSTS, HOSTS.c.host == name) > 0
 
 
-def _columns(report: HostReport, now_us: int) -> Row:
+def _host_row(name: str, report: HostReport, started_us: int, heartbeat_us: int) -> HostRow:
     return {
+        "host": name,
         "version": report.version,
         "tunnel_address": report.tunnel_address,
         "ports": sorted(report.ports),
@@ -197,7 +212,8 @@ def _columns(report: HostReport, now_us: int) -> Row:
         "mtus": report.mtus,
         "faults": report.faults,
         "retained": msgspec.to_builtins(report.retained),
-        "heartbeat_us": now_us,
+        "started_us": started_us,
+        "heartbeat_us": heartbeat_us,
     }
 
 
@@ -213,8 +229,7 @@ async def must_store_report(
     now_us = service.now_us()
     if before is None or now_us - before["heartbeat_us"] >= HEARTBEAT_WRITE_US:
         return True
-    columns = _columns(report, before["heartbeat_us"])
-    return any(before[column] != value for column, value in columns.items())
+    return before != _host_row(name, report, before["started_us"], before["heartbeat_us"])
 
 
 async def record(db: Connection, service: Service, name: str, report: HostReport) -> bool:
@@ -225,12 +240,12 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
     """
     now_us = service.now_us()
     before = await rows.fetch_one(db, sa.select(HOSTS).where(HOSTS.c.host == name))
-    columns = _columns(report, now_us)
+    columns = _host_row(name, report, now_us, now_us)
     if before is None:
-        await rows.insert(db, HOSTS, {"host": name, **columns, "started_us": now_us})
+        await rows.insert(db, HOSTS, columns)
     else:
-        if now_us - before["heartbeat_us"] > RESTART_GAP_US:
-            columns["started_us"] = now_us
+        if now_us - before["heartbeat_us"] <= RESTART_GAP_US:
+            columns["started_us"] = before["started_us"]
         await rows.update_where(db, HOSTS, columns, HOSTS.c.host == name)
     await _add_agents(db, service, name)
     changed = before is None or any(
@@ -263,7 +278,7 @@ async def _add_agents(db: Connection, service: Service, name: str) -> None:
     for kind in [
         candidate for candidate in agent_scheduler.KINDS if candidate not in existing_kinds
     ]:
-        row = {
+        row: AgentRow = {
             "id": service.new_id(),
             "host": name,
             "kind": kind,
@@ -293,15 +308,15 @@ async def _set_statuses(db: Connection, service: Service, name: str, report: Hos
         if row["up"] != up:
             await rows.update(db, table, row["id"], {"up": up})
     active_routers = {row["id"] for row in router_rows if row["id"] in report.routers}
-    for row in await rows.fetch_all(db, sa.select(PORTS).where(PORTS.c.host == name)):
-        was_sent = service.sent_versions.may_contain(name, report.version, row["id"])
-        wired = was_sent and _is_wired(row, report, active_routers)
+    for port_row in await rows.fetch_all(db, sa.select(PORTS).where(PORTS.c.host == name)):
+        was_sent = service.sent_versions.may_contain(name, report.version, port_row["id"])
+        wired = was_sent and _is_wired(port_row, report, active_routers)
         event = (PortEvent.WIRED if wired else PortEvent.UNWIRED).value
-        if row["status"] in event.sources:
-            await rows.transition(db, PORTS, row["id"], event, {})
+        if port_row["status"] in event.sources:
+            await rows.transition(db, PORTS, port_row["id"], event, {})
 
 
-def _is_wired(row: Row, report: HostReport, routers: set[str]) -> bool:
+def _is_wired(row: PortRow, report: HostReport, routers: set[str]) -> bool:
     if row["id"] in report.ports:
         return True
     if row["device_owner"] in {ports.INTERFACE, ports.GATEWAY}:
@@ -311,7 +326,7 @@ def _is_wired(row: Row, report: HostReport, routers: set[str]) -> bool:
     return False
 
 
-async def agents(db: Connection, service: Service) -> list[dict[str, Any]]:
+async def agents(db: Connection, service: Service) -> list[AgentWithHost]:
     """Return all agent rows, each with its host's row under `_host`."""
     hosts = {row["host"]: row for row in await rows.fetch_all(db, sa.select(HOSTS))}
     statement = sa.select(host.agent).order_by(host.agent.c.id)

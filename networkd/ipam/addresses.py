@@ -15,12 +15,15 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from networkd.converters import Ip, Net
 from networkd.fault import NetworkFault, bad_request, in_use, invalid
+from networkd.fields import FixedIpRequest
+from networkd.tables.network import AllocationPool, SubnetRow
 
 AUTOMATIC_MODES = frozenset({"slaac", "dhcpv6-stateless"})
 ROUTER_OWNERS = frozenset({"network:router_interface"})
 SLAAC_PREFIX = 64
+Ip = ipaddress.IPv4Address | ipaddress.IPv6Address
+Net = ipaddress.IPv4Network | ipaddress.IPv6Network
 Range = tuple[int, int]  # First and last address, as integers.
 
 
@@ -69,7 +72,7 @@ def format_address(value: int, net: Net) -> str:
     return str(kind(value))
 
 
-def space_of(subnet: Mapping[str, Any]) -> AddressSpace:
+def space_of(subnet: SubnetRow) -> AddressSpace:
     """Convert a subnet row to an `AddressSpace`."""
     return AddressSpace(
         subnet["id"],
@@ -111,7 +114,7 @@ def default_gateway(net: Net) -> str | None:
     return format_address(hosts_of(net)[0], net) if net.num_addresses > 2 else None
 
 
-def default_pools(net: Net, gateway: str | None) -> list[dict[str, str]]:
+def default_pools(net: Net, gateway: str | None) -> list[AllocationPool]:
     """Return allocation pools that cover all host addresses except the gateway."""
     first, last = hosts_of(net)
     ranges = [(first, last)]
@@ -126,8 +129,8 @@ def default_pools(net: Net, gateway: str | None) -> list[dict[str, str]]:
 
 
 def check_pools(
-    net: Net, pools: Sequence[Mapping[str, str]], gateway: str | None
-) -> list[dict[str, str]]:
+    net: Net, pools: Sequence[AllocationPool], gateway: str | None
+) -> list[AllocationPool]:
     """Validate allocation pools and return them sorted.
 
     Raises:
@@ -198,7 +201,7 @@ def matches_service_type(space: AddressSpace, owner: str) -> bool:
 def allocate(
     spaces: Sequence[AddressSpace],
     allocated: UsedAddresses,
-    requested: Sequence[Mapping[str, str]] | None,
+    requested: Sequence[FixedIpRequest] | None,
     request: AddressRequest,
 ) -> list[FixedIp]:
     """Allocate the addresses of a port.
@@ -216,7 +219,7 @@ def allocate(
 def allocate_all(
     spaces: Sequence[AddressSpace],
     allocated: UsedAddresses,
-    requests: Iterable[tuple[AddressRequest, Sequence[Mapping[str, str]] | None]],
+    requests: Iterable[tuple[AddressRequest, Sequence[FixedIpRequest] | None]],
 ) -> list[list[FixedIp]]:
     """Allocate addresses for several ports that are created together. See `allocate`."""
     used = {space.id: set(allocated.get(space.id, ())) for space in spaces}
@@ -226,7 +229,7 @@ def allocate_all(
 def _allocate_port(
     spaces: Sequence[AddressSpace],
     used: dict[str, set[int]],
-    requested: Sequence[Mapping[str, str]] | None,
+    requested: Sequence[FixedIpRequest] | None,
     request: AddressRequest,
 ) -> list[FixedIp]:
     for choice in request.current:
@@ -290,7 +293,7 @@ def _from_pools(
 def _allocate_requested(
     spaces: Sequence[AddressSpace],
     used: dict[str, set[int]],
-    item: Mapping[str, str],
+    item: FixedIpRequest,
     request: AddressRequest,
 ) -> FixedIp:
     text = item.get("ip_address")

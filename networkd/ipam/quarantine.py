@@ -17,11 +17,11 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from networkd.contract import HostReport, RetainedPort
 from networkd.ipam.addresses import AddressSpace, number
 from networkd.sent_versions import SentVersions
 from networkd.tables import host, network, port, router
+from networkd.tables.port import PortRow, QuarantineRow
 
 TABLE = port.quarantine
 PORTS, ADDRESSES, SUBNETS = port.port, port.address, network.subnet
@@ -60,17 +60,27 @@ async def add_floating(db: Connection, *conditions: Condition) -> None:
     await _add(db, FLOATING_ADDRESSES.where(*conditions))
 
 
-async def _add(db: Connection, leaving: sa.Select[Any]) -> None:
-    if not (leaving_rows := await rows.fetch_all(db, leaving)):
+async def _add(db: Connection, leaving: sa.Select[str, str, str, str]) -> None:
+    if not (leaving_rows := await rows.fetch_tuples(db, leaving)):
         return
     last = (await db.execute(sa.select(sa.func.max(host.change.c.number)))).scalar()
     key = sa.tuple_(TABLE.c.subnet_id, TABLE.c.address, TABLE.c.host)
-    keys = [(row["subnet_id"], row["address"], row["host"]) for row in leaving_rows]
+    keys = [(subnet_id, address, name) for subnet_id, address, _, name in leaving_rows]
     await rows.delete(db, TABLE, key.in_(keys))
-    await rows.insert_all(db, TABLE, [{**row, "number": last or 0} for row in leaving_rows])
+    new_rows: list[QuarantineRow] = [
+        {
+            "subnet_id": subnet_id,
+            "address": address,
+            "port_id": port_id,
+            "host": name,
+            "number": last or 0,
+        }
+        for subnet_id, address, port_id, name in leaving_rows
+    ]
+    await rows.insert_all(db, TABLE, new_rows)
 
 
-async def lift(db: Connection, port_row: Row) -> None:
+async def lift(db: Connection, port_row: PortRow) -> None:
     """End the quarantine of a port's addresses on the port's current host.
 
     Call this once the guest has released the port. Quarantine entries for the port's former hosts
@@ -101,9 +111,8 @@ async def add_retained(db: Connection, name: str, retained: Mapping[str, Retaine
         for subnet_id, address in (await db.execute(_pairs(table, subnets))).all()
     }
     existing_subnets = set((await db.execute(subnet_query)).scalars())
-    columns = {"host": name, "number": 0}
-    new_rows = [
-        {"subnet_id": key[0], "address": key[1], "port_id": port_id, **columns}
+    new_rows: list[QuarantineRow] = [
+        {"subnet_id": key[0], "address": key[1], "port_id": port_id, "host": name, "number": 0}
         for key, port_id in port_by_address.items()
         if key[0] in existing_subnets and key not in unavailable
     ]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
@@ -11,18 +11,35 @@ from core.sql.table import Id, Name, column, define_table, reference
 from networkd.tables.metadata import metadata
 
 
+class StoredAddress(TypedDict):
+    """The JSON form of `networkd.contract.Address`."""
+
+    subnet_id: str
+    address: str
+
+
+class StoredRetainedPort(TypedDict):
+    """The JSON form of `networkd.contract.RetainedPort`."""
+
+    network_id: str
+    number: int
+    owner: str
+    device_id: str
+    addresses: list[StoredAddress]
+
+
 class HostRow(TypedDict):
-    """A row of `network_host`."""
+    """The latest report of a host's agent (see `networkd.contract.HostReport`)."""
 
     host: Annotated[Name, column(primary_key=True)]
     version: str
     tunnel_address: str
-    ports: Any
-    routers: Any
-    physical: Any
-    mtus: Any
-    faults: Any
-    retained: Any
+    ports: list[str]
+    routers: list[str]
+    physical: dict[str, str]
+    mtus: dict[str, int]
+    faults: dict[str, str]
+    retained: dict[str, StoredRetainedPort]
     started_us: int
     heartbeat_us: int
 
@@ -33,9 +50,8 @@ change = change_table("network_change", metadata)
 
 
 class SentStateRow(TypedDict):
-    """A row of `network_sent_state`."""
+    """A port or router that was sent to a host, which has not confirmed its removal."""
 
-    # Ports and routers that were sent to a host and whose removal it has not confirmed.
     host: Annotated[Name, column(primary_key=True)]
     resource_id: Id
 
@@ -44,7 +60,7 @@ sent_state = define_table("network_sent_state", metadata, SentStateRow)
 
 
 class AgentRow(TypedDict):
-    """A row of `network_agent`."""
+    """One of the Neutron agents that the API shows for a host."""
 
     id: Id
     host: Annotated[Name, column(index=True)]
@@ -63,7 +79,7 @@ agent = define_table(
 
 
 class DhcpRow(TypedDict):
-    """A row of `network_dhcp`."""
+    """An operator's assignment of a network to a host's DHCP agent."""
 
     network_id: Annotated[str, reference("network_network.id", primary_key=True)]
     host: Annotated[Name, column(primary_key=True)]

@@ -2,16 +2,32 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
+from core.json_types import JsonObject
 from core.sql.table import Id, Name, column, define_table, reference
 from networkd.tables.metadata import StandardRow, metadata, partial_unique_index
 
 
+class AddressPair(TypedDict):
+    """An additional source that a port may use. `ip_address` may be a CIDR."""
+
+    mac_address: str
+    ip_address: str
+
+
+class ExtraDhcpOption(TypedDict):
+    """A DHCP option that is sent to one port."""
+
+    opt_name: str
+    opt_value: str
+    ip_version: int
+
+
 class PortRow(StandardRow):
-    """A row of `network_port`."""
+    """A network interface. `host` is empty while the port is unbound."""
 
     network_id: Annotated[str, reference("network_network.id")]
     mac_address: str
@@ -21,10 +37,10 @@ class PortRow(StandardRow):
     device_owner: Name
     host: Annotated[Name, column(index=True)]
     vnic_type: str
-    profile: Any
+    profile: JsonObject
     port_security_enabled: bool
-    allowed_address_pairs: Any
-    extra_dhcp_opts: Any
+    allowed_address_pairs: list[AddressPair]
+    extra_dhcp_opts: list[ExtraDhcpOption]
     dns_name: Name
     dns_name_set_us: int
 
@@ -42,7 +58,7 @@ partial_unique_index(
 
 
 class AddressRow(TypedDict):
-    """A row of `network_address`."""
+    """One of a port's fixed IPs."""
 
     subnet_id: Annotated[str, reference("network_subnet.id", primary_key=True)]
     address: Id
@@ -61,7 +77,7 @@ address = define_table(
 
 
 class QuarantineRow(TypedDict):
-    """A row of `network_quarantine`."""
+    """An address that left a host, which has not confirmed its removal."""
 
     subnet_id: Annotated[str, reference("network_subnet.id", primary_key=True)]
     address: Id
@@ -74,7 +90,7 @@ quarantine = define_table("network_quarantine", metadata, QuarantineRow)
 
 
 class PortGroupRow(TypedDict):
-    """A row of `network_port_group`."""
+    """A port's membership in a security group."""
 
     port_id: Annotated[str, reference("network_port.id", primary_key=True)]
     group_id: Annotated[str, reference("network_security_group.id", primary_key=True, index=True)]

@@ -9,7 +9,7 @@ from networkd.tables.metadata import metadata
 
 
 class QuotaRow(TypedDict):
-    """A row of `network_quota`."""
+    """A project's limit for one resource."""
 
     project_id: Id
     resource: Id

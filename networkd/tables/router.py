@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated
 
 import sqlalchemy as sa
 
 from core.sql.table import Indexed, Name, column, define_table, reference
 from networkd.tables.metadata import StandardRow, metadata
+from networkd.tables.network import StaticRoute
 
 
 class RouterRow(StandardRow):
-    """A row of `network_router`."""
+    """A router. `host` is empty while the router is unscheduled."""
 
     admin_state_up: bool
     enable_snat: bool
@@ -19,15 +20,15 @@ class RouterRow(StandardRow):
     gateway_network_id: Indexed | None
     host: Annotated[Name, column(index=True)]
     up: bool
-    routes: Any
-    availability_zone_hints: Any
+    routes: list[StaticRoute]
+    availability_zone_hints: list[str]
 
 
 router = define_table("network_router", metadata, RouterRow)
 
 
 class FloatingipRow(StandardRow):
-    """A row of `network_floatingip`."""
+    """A floating IP, and the fixed IP with which it is associated."""
 
     floating_network_id: Annotated[str, reference("network_network.id", index=True)]
     floating_ip_address: str
@@ -54,7 +55,7 @@ floatingip = define_table(
 
 
 class ForwardingRow(StandardRow):
-    """A row of `network_forwarding`."""
+    """A range of ports that a floating IP forwards to a fixed IP."""
 
     floatingip_id: Annotated[str, reference("network_floatingip.id", index=True)]
     protocol: str

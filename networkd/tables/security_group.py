@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated
 
 from core.sql.table import Indexed, define_table, reference
 from networkd.tables.metadata import StandardRow, metadata, partial_unique_index
 
 
 class SecurityGroupRow(StandardRow):
-    """A row of `network_security_group`."""
+    """A security group."""
 
     stateful: bool
     is_default: bool
@@ -19,7 +19,7 @@ security_group = define_table("network_security_group", metadata, SecurityGroupR
 
 
 class SecurityGroupRuleRow(StandardRow):
-    """A row of `network_security_group_rule`."""
+    """A rule that allows traffic to or from the members of a security group."""
 
     security_group_id: Annotated[str, reference("network_security_group.id", index=True)]
     direction: str
@@ -38,9 +38,9 @@ partial_unique_index("uq_network_security_group_default", "is_default", security
 
 
 class AddressGroupRow(StandardRow):
-    """A row of `network_address_group`."""
+    """A set of CIDRs that security group rules can reference."""
 
-    addresses: Any
+    addresses: list[str]
 
 
 address_group = define_table("network_address_group", metadata, AddressGroupRow)

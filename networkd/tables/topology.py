@@ -9,7 +9,7 @@ from networkd.tables.metadata import metadata
 
 
 class TopologyRow(TypedDict):
-    """A row of `network_topology`."""
+    """A project's auto-allocated network and router."""
 
     project_id: Id
     network_id: str

@@ -5,15 +5,20 @@ from __future__ import annotations
 import ipaddress
 import random
 from collections.abc import Callable
-from typing import Any
+from typing import Annotated, Any, TypedDict
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from core.api.fault import Fault
-from networkd import converters, protocols, security
+from core.api.fields import Flag, Integer, ShortText, Uuid
+from core.api.validation import between, closed
+from networkd import fields as value_types
+from networkd import protocols, security
 from networkd.api import listing
+from networkd.api.attributes import parse_value
+from networkd.api.ports import IpVersion
 from networkd.contract import HostState
 from networkd.hostsync.desired_state import Rows, compose
 from networkd.ipam.addresses import (
@@ -179,47 +184,52 @@ def test_removing_prefixes_leaves_exactly_the_rest(nets: list[str], gone: list[s
     assert all(first_uncovered([cidr], rest) == cidr for cidr in single)
 
 
-CONVERTERS = [
-    converters.text(20),
-    converters.single_line(20),
-    converters.boolean,
-    converters.integer(0, 9),
-    converters.choice("a", 4),
-    converters.uuid,
-    converters.address,
-    converters.cidr,
-    converters.address_or_cidr,
-    converters.mac,
-    converters.dns_name,
-    converters.dns_domain,
-    converters.array(converters.address),
-    converters.record({"a": converters.address}, "a"),
-    converters.free_form_object,
-    converters.optional(converters.cidr),
-    security.protocol,
-    security.ethertype,
-    security.prefix,
-    security.port_value,
+@closed
+class Record(TypedDict):
+    a: value_types.Address
+
+
+VALUE_TYPES = [
+    ShortText,
+    value_types.ShortLine,
+    Flag,
+    Annotated[Integer, between(0, 9)],
+    IpVersion,
+    Uuid,
+    value_types.Address,
+    value_types.Cidr,
+    value_types.AddressOrCidr,
+    value_types.Mac,
+    value_types.DnsName,
+    value_types.DnsDomain,
+    value_types.UniqueArray[value_types.Address],
+    Record,
+    value_types.Profile,
+    value_types.Cidr | None,
+    security.Protocol,
+    security.Ethertype,
+    security.RemotePrefix,
+    security.PortValue,
 ]
 
 
 @given(JSON_VALUES)
 @settings(max_examples=200)
-def test_converters_accept_or_return_400(value: Any) -> None:
+def test_value_types_accept_or_return_400(value: Any) -> None:
     """An accepted value is in normal form, so converting it again changes nothing."""
-    for convert in CONVERTERS:
-        accepted, result = try_action(lambda converter=convert: converter(value, "x"))
+    for value_type in VALUE_TYPES:
+        accepted, result = try_action(lambda expected=value_type: parse_value(value, expected, "x"))
         assert accepted or result == 400
         if not accepted:
             continue
-        assert convert(result, "x") == result
+        assert parse_value(result, value_type, "x") == result
 
 
 @given(st.text(max_size=40))
 def test_plain_text_is_a_single_line(value: str) -> None:
     """Accepted text contains no character that any reader treats as a line break."""
     try:
-        converted = converters.single_line()(value, "x")
+        converted = parse_value(value, value_types.LongLine, "x")
     except Fault:
         return
     assert len(converted.splitlines()) <= 1
