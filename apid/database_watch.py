@@ -19,7 +19,8 @@ from core.http.server import Request, Response
 from core.http.server_certificate import tls_context
 from core.installation import Config
 from core.runtime import daemon
-from core.sql.database import UNAVAILABLE_MESSAGE, Database
+from core.sql.connection import database_unavailable
+from core.sql.database import Database
 from core.sql.outage import PROBE_INTERVAL_S
 from networkd.hostsync.agent_scheduler import HOSTS as NETWORK_HOSTS
 
@@ -69,7 +70,7 @@ async def wait_for_database(
 
 
 async def _respond_unavailable(_request: Request) -> Response:
-    return error_response(Fault(503, UNAVAILABLE_MESSAGE))
+    return error_response(Fault(503, database_unavailable().message))
 
 
 async def record_downtime(database: Database, env: Env) -> None:
@@ -83,7 +84,7 @@ async def record_downtime(database: Database, env: Env) -> None:
     """
     async with database.read() as db:
         heartbeats = [
-            await db.scalar(sa.select(sa.func.max(table.c.heartbeat_us)))
+            (await db.execute(sa.select(sa.func.max(table.c.heartbeat_us)))).scalar()
             for table in (compute_hosts, NETWORK_HOSTS)
         ]
     if newest_us := max(heartbeat_us or 0 for heartbeat_us in heartbeats):

@@ -118,7 +118,9 @@ def prepare_server(cloud: Cloud) -> dict[str, Any]:
 
 def create_server(cloud: Cloud, body: dict[str, Any]) -> str:
     """Create a server, wait until it is active and return its API path."""
-    path = "/compute/v2.1/servers/" + str(cloud.request("/compute/v2.1/servers", body)["server"]["id"])
+    path = "/compute/v2.1/servers/" + str(
+        cloud.request("/compute/v2.1/servers", body)["server"]["id"]
+    )
     time.sleep(0.25)
     wait_until(lambda: cloud.request(path)["server"]["status"] == "ACTIVE")
     return path

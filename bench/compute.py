@@ -231,7 +231,7 @@ def quantile(values: list[float], share: float) -> float:
 
 async def measure(directory: Path, host_count: int, server_count: int) -> None:
     env = RealEnv()
-    database = Database(f"sqlite+aiosqlite:///{directory}/cloud.db")
+    database = Database(f"sqlite:///{directory}/cloud.db")
     unused: Any = None
     policy = Policy(RULES, directory / "compute.yaml")
     # Server listings read network names and security groups from the Networking service.

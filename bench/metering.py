@@ -58,7 +58,7 @@ async def fill(installation: Installation, host_count: int, server_count: int) -
         The name of each server's tap device, as `{host: {server ID: tap name}}`.
     """
     env, unused = RealEnv(), None
-    database = Database(f"sqlite+aiosqlite:///{installation.data}/cloud.db")
+    database = Database(f"sqlite:///{installation.data}/cloud.db")
     policy = Policy(RULES, installation.data / "compute.yaml")
     service = Service(env, database, policy, *[unused] * 6)  # type: ignore[arg-type]
     await compute.fill(service, host_count, server_count)

@@ -65,7 +65,8 @@ async def fetch_rows(db: Connection, table: str, columns: str) -> list[Values]:
     """Return all rows of a table, with values in SQLite's representation."""
     result = await db.execute(sa.text(f"SELECT {columns} FROM {table}"))  # noqa: S608 - our own names
     table_rows: list[Values] = []
-    while chunk := result.fetchmany(BATCH_ROWS):
+    for start in range(0, len(result.rows), BATCH_ROWS):
+        chunk = result.rows[start : start + BATCH_ROWS]
         table_rows += [tuple(_sqlite_value(value) for value in row) for row in chunk]
         await asyncio.sleep(0)
     return table_rows

@@ -126,7 +126,7 @@ def _run_in_transaction(
     file = installation.data / "cloud.db"
 
     async def run() -> None:
-        database = Database(url or f"sqlite+aiosqlite:///{file}")
+        database = Database(url or f"sqlite:///{file}")
         try:
             async with database.write() as db:
                 await work(db)

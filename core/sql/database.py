@@ -12,64 +12,44 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import logging
 import sqlite3
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
-from functools import partial
 from typing import Any, NamedTuple
 
-import aiosqlite
-import msgspec
 import sqlalchemy as sa
-from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_engine
 
-from core.errors import Corrupt, Full, Unavailable
+from core.errors import Full
 from core.fair_lock import FairLock
 from core.observability.trace import Span
-from core.sql import sqlite
 from core.sql.clock import Clock
+from core.sql.connection import Backend, database_unavailable
+from core.sql.connection import Connection as Connection  # noqa: PLC0414
 from core.sql.outage import OutageTracker
+from core.sql.sqlite import Connect, SqliteBackend, SqliteConnection
 
 log = logging.getLogger("ringstack.database")
 
-BUSY_TIMEOUT_MS = 10_000
 CLOSE_S = 5.0
-POOL_SIZE = 5
-WRITE = "ringstack_write"
-ALTER = "ringstack_alter"
 AFTER = "ringstack_after"
 CHANGED = "ringstack_changed"
 EVENTS = "ringstack_happened"
-ADVISORY_LOCK = 0x52_49_4E_47  # Arbitrary application-specific lock ID.
-SERVER_US = "(extract(epoch from clock_timestamp()) * 1000000)::bigint"
-CLOCK_MAX_AGE_S = 5.0
 # Error codes that mean the database is unavailable, rather than that the statement is wrong.
 # SQLite: locked, I/O error, full, cannot open. PostgreSQL: connection, resources, operator
 # intervention, system error.
 SQLITE_UNAVAILABLE = frozenset({5, 6, 10, 13, 14})
 POSTGRESQL_FULL = "53100"
 FULL_MESSAGE = "The database disk is full: free some space, then try again."
-UNAVAILABLE_MESSAGE = "The database is temporarily unavailable. Please try again later."
 POSTGRESQL_UNAVAILABLE = frozenset({"08", "53", "57", "58"})
 POSTGRESQL_READ_ONLY = "25006"  # A standby, or a primary during a switchover.
-# These timeouts ensure that a disconnected or frozen client blocks other writers for only a few
-# seconds.
-POSTGRESQL_SETTINGS = {
-    "idle_in_transaction_session_timeout": "8000",
-    "tcp_keepalives_idle": "3",
-    "tcp_keepalives_interval": "2",
-    "tcp_keepalives_count": "3",
-}
 
-Connection = AsyncConnection
 Changes = Mapping[str, set[str]]  # Changed IDs by resource type.
-AccountingHook = Callable[[AsyncConnection, Changes], Awaitable[None]]
-Connect = Callable[[str], Awaitable[aiosqlite.Connection]]
+AccountingHook = Callable[[Connection, Changes], Awaitable[None]]
 # Called at the start of each write transaction of a task. It raises if the task may no longer write
 # (see core/jobs/attempt.py).
-GUARD: ContextVar[Callable[[AsyncConnection], Awaitable[None]] | None] = ContextVar(
+GUARD: ContextVar[Callable[[Connection], Awaitable[None]] | None] = ContextVar(
     "guard", default=None
 )
 
@@ -135,27 +115,17 @@ def is_full(error: Exception) -> bool:
     return number == sqlite3.SQLITE_FULL or getattr(cause, "sqlstate", None) == POSTGRESQL_FULL
 
 
-SHARED_TRANSACTION: ContextVar[AsyncConnection | None] = ContextVar("together", default=None)
+SHARED_TRANSACTION: ContextVar[Connection | None] = ContextVar("together", default=None)
 
 
 class Database:
     """One process's handle to the database. `connect` opens the SQLite file."""
 
-    def __init__(self, url: str, connect: Connect = sqlite.connect) -> None:
+    def __init__(self, url: str, connect: Connect = SqliteConnection) -> None:
         self.url = url
         self.sqlite = url.startswith("sqlite")
-        self.engine: AsyncEngine = create_async_engine(
-            url,
-            pool_size=POOL_SIZE,
-            hide_parameters=True,  # Keep the parameters of failed statements out of the log.
-            # NaN could not be decoded again.
-            json_serializer=partial(json.dumps, allow_nan=False),
-            json_deserializer=msgspec.json.decode,
-            async_creator=partial(connect, url) if self.sqlite else None,
-            connect_args={} if self.sqlite else {"server_settings": POSTGRESQL_SETTINGS},
-        )
         self._writing = FairLock()
-        self._writer: asyncio.Task[Any] | None = None
+        self._writer: tuple[asyncio.Task[Any] | None, Connection] | None = None
         self._clock = Clock()
         self.outages = OutageTracker()
         # Accounting hooks. Each runs inside a write transaction, just before commit, and receives
@@ -163,9 +133,13 @@ class Database:
         self.accounting_hooks: list[AccountingHook] = []
         # Hooks awaited after each commit, before the writer continues.
         self.commit_hooks: list[Callable[[], Awaitable[None]]] = []
+        self._backend: Backend
         if self.sqlite:
-            sa.event.listen(self.engine.sync_engine, "connect", _prepare_sqlite)
-            sa.event.listen(self.engine.sync_engine, "begin", _begin_sqlite)
+            self._backend = SqliteBackend(url, connect)
+        else:
+            from core.sql.postgresql import PostgresBackend
+
+            self._backend = PostgresBackend(url, self._clock)
 
     def now_us(self, wall_us: int) -> int:
         """Return the shared database time in microseconds since 1970 UTC.
@@ -174,14 +148,11 @@ class Database:
         """
         return self._clock.follow(wall_us) if self.sqlite else self._clock.now_us()
 
-    async def _sync_clock(self, connection: AsyncConnection, first: str = "1") -> None:
-        """Evaluate the SQL expression `first`, then set the clock to the server's time."""
-        result = await connection.execute(sa.text(f"SELECT {first}, {SERVER_US}"))
-        self._clock.set(int(result.one()[1]))
-
     @contextlib.asynccontextmanager
-    async def _connected(self) -> AsyncIterator[AsyncConnection]:
-        """Yield a connection.
+    async def _connected(
+        self, transaction: AbstractAsyncContextManager[Connection]
+    ) -> AsyncIterator[Connection]:
+        """Yield the connection of one of the backend's transactions.
 
         Raises:
             Full: The database's disk is full.
@@ -189,7 +160,7 @@ class Database:
         """
         connected = False
         try:
-            async with self.engine.connect() as connection:
+            async with transaction as connection:
                 connected = True
                 yield connection
         except Exception as error:
@@ -201,10 +172,10 @@ class Database:
                 self.outages.record(now_us, now_us)
             if is_full(error):
                 raise Full("DatabaseFull", FULL_MESSAGE) from error
-            raise Unavailable("DatabaseAway", UNAVAILABLE_MESSAGE) from error
+            raise database_unavailable() from error
 
     @contextlib.asynccontextmanager
-    async def shared_transaction(self) -> AsyncIterator[AsyncConnection]:
+    async def shared_transaction(self) -> AsyncIterator[Connection]:
         """Open a write transaction that all of this task's reads and writes join.
 
         One service can thus call another as a client would, and commit or roll back the combined
@@ -220,33 +191,24 @@ class Database:
             finally:
                 SHARED_TRANSACTION.reset(token)
 
-    def _shared(self) -> AsyncConnection | None:
+    def _shared(self) -> Connection | None:
         """Return the connection of this task's `shared_transaction` block, or None outside one."""
-        connection = (
-            SHARED_TRANSACTION.get()
-        )  # Child tasks inherit the variable and may outlive the block.
-        is_current = (
-            connection is not None
-            and not connection.closed
-            and self._writer is asyncio.current_task()
-        )
+        connection = SHARED_TRANSACTION.get()
+        # Child tasks inherit the variable and may outlive the block.
+        is_current = self._writer == (asyncio.current_task(), connection)
         return connection if is_current else None
 
     @contextlib.asynccontextmanager
-    async def read(self) -> AsyncIterator[AsyncConnection]:
+    async def read(self) -> AsyncIterator[Connection]:
         """Yield a connection with a consistent snapshot, or raise Unavailable."""
         if (shared := self._shared()) is not None:
             yield shared
             return
-        async with Span("read", "database"), self._connected() as connection:
-            if not self.sqlite:
-                await connection.execution_options(isolation_level="REPEATABLE READ")
-                if self._clock.age_s() > CLOCK_MAX_AGE_S:
-                    await self._sync_clock(connection)
+        async with Span("read", "database"), self._connected(self._backend.read()) as connection:
             yield connection
 
     @contextlib.asynccontextmanager
-    async def write(self) -> AsyncIterator[AsyncConnection]:
+    async def write(self) -> AsyncIterator[Connection]:
         """Open an exclusive write transaction that commits if the block succeeds.
 
         Calls must not be nested: a caller that already has a transaction must pass its connection
@@ -265,27 +227,24 @@ class Database:
                 del resource_events[before:]
                 raise
             return
-        assert self._writer is not asyncio.current_task(), (
+        assert self._writer is None or self._writer[0] is not asyncio.current_task(), (
             "a nested write transaction would deadlock"
         )
-        async with Span("write", "database"), self._writing, self._connected() as connection:
-            await connection.execution_options(**{WRITE: True})
+        async with (
+            Span("write", "database"),
+            self._writing,
+            self._connected(self._backend.write()) as connection,
+        ):
             connection.info[AFTER] = after = dict[str, Callable[[], None]]()
             connection.info[CHANGED] = changes = dict[str, set[str]]()
             connection.info[EVENTS] = resource_events = list[ResourceEvent]()
-            self._writer = asyncio.current_task()
+            self._writer = asyncio.current_task(), connection
             try:
-                async with connection.begin():
-                    if not self.sqlite:
-                        await self._sync_clock(
-                            connection, f"pg_advisory_xact_lock({ADVISORY_LOCK})"
-                        )
-                    if (guard := GUARD.get()) is not None:
-                        await guard(connection)
-                    yield connection
-                    for account_hook in self.accounting_hooks if changes or resource_events else ():
-                        await self._run_accounting_hook(account_hook, connection, changes)
-                    await self._check_open(connection)
+                if (guard := GUARD.get()) is not None:
+                    await guard(connection)
+                yield connection
+                for account_hook in self.accounting_hooks if changes or resource_events else ():
+                    await self._run_accounting_hook(account_hook, connection, changes)
             finally:
                 self._writer = None
         for wake in after.values():
@@ -294,7 +253,7 @@ class Database:
             await commit_hook()
 
     async def _run_accounting_hook(
-        self, account_hook: AccountingHook, connection: AsyncConnection, changes: Changes
+        self, account_hook: AccountingHook, connection: Connection, changes: Changes
     ) -> None:
         """Run an accounting hook in a savepoint.
 
@@ -306,82 +265,26 @@ class Database:
         except Exception as error:
             if isinstance(error, sa.exc.DBAPIError) and is_unavailable(error):
                 raise
-            await self._check_open(connection)
+            connection.check_open()
             log.exception("the accounting hook failed for %s", ", ".join(sorted(changes)))
 
-    async def _check_open(self, connection: AsyncConnection) -> None:
-        """Raise Unavailable if SQLite has rolled back the whole transaction.
-
-        SQLite does that when a statement hits a full or failing disk. A caller that caught the
-        statement's error would otherwise commit nothing and assume success.
-        """
-        if self.sqlite:
-            raw = await connection.get_raw_connection()
-            if not getattr(raw.driver_connection, "in_transaction", False):
-                raise Unavailable("DatabaseAway", UNAVAILABLE_MESSAGE)
-
     @contextlib.asynccontextmanager
-    async def alter(self) -> AsyncIterator[AsyncConnection]:
+    async def alter(self) -> AsyncIterator[Connection]:
         """Open a write transaction for schema changes.
-
-        SQLite alters a column by recreating the table, and dropping the old table would cascade to
-        every referencing row. Foreign keys are therefore disabled during the transaction and
-        checked at the end.
 
         Raises:
             Corrupt: A foreign key would be violated. Nothing is changed.
         """
-        if not self.sqlite:
-            async with self.write() as connection:
-                yield connection
-            return
-        async with self._writing, self.engine.connect() as connection:
-            await connection.execution_options(**{WRITE: True, ALTER: True})
-            try:
-                async with connection.begin():
-                    yield connection
-                    violations = (
-                        await connection.exec_driver_sql("PRAGMA foreign_key_check")
-                    ).all()
-                    if violations:
-                        tables = ", ".join(sorted({str(row[0]) for row in violations}))
-                        raise Corrupt(
-                            "References", f"foreign key constraints would be violated in {tables}"
-                        )
-            finally:
-                # The next connection enforces foreign keys again.
-                await connection.invalidate()
+        async with self._writing, self._connected(self._backend.alter()) as connection:
+            yield connection
 
     async def close(self) -> None:
         """Close all connections, abandoning any that do not close within `CLOSE_S`."""
         try:
             async with asyncio.timeout(CLOSE_S):
-                await self.engine.dispose()
+                await self._backend.close()
         except TimeoutError:
             log.warning("a database connection did not close in time")
-
-
-def _prepare_sqlite(connection: Any, record: object) -> None:
-    del record
-    # Transactions are started explicitly; see `_begin_sqlite`.
-    connection.isolation_level = None
-    cursor = connection.cursor()
-    for pragma in (
-        "journal_mode=WAL",
-        "synchronous=FULL",
-        "foreign_keys=ON",
-        f"busy_timeout={BUSY_TIMEOUT_MS}",
-    ):
-        cursor.execute(f"PRAGMA {pragma}")
-    cursor.close()
-
-
-def _begin_sqlite(connection: sa.Connection) -> None:
-    options = connection.get_execution_options()
-    if options.get(ALTER):  # This pragma has no effect inside a transaction.
-        connection.exec_driver_sql("PRAGMA foreign_keys=OFF")
-    write = options.get(WRITE)
-    connection.exec_driver_sql(sqlite.BEGIN_TO_WRITE if write else "BEGIN")
 
 
 class Schema(NamedTuple):

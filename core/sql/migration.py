@@ -66,7 +66,7 @@ async def migrate_fully(database: Database, schema: Schema) -> None:
 async def draft(schema: Schema, message: str) -> None:
     """Generate the next revision script, using a temporary SQLite database."""
     with tempfile.TemporaryDirectory() as directory:
-        database = Database(f"sqlite+aiosqlite:///{directory}/draft.db")
+        database = Database(f"sqlite:///{directory}/draft.db")
         if schema.head:
             await migrate_fully(database, schema)
         number = f"{int(schema.head or 0) + 1:04}"

@@ -9,19 +9,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
-from typing import Any, TypeVar, TypeVarTuple, cast
+from typing import Any, cast
 
 import sqlalchemy as sa
 
-from core.sql.database import Connection
+from core.sql.connection import Connection, Parameters, Result, T, Ts
 from core.sql.states import Step
 from core.sql.table import R, Table, WholeRow
 
 BATCH_ROWS = 200
 
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
-Parameters = Mapping[str, object]  # Values for the `sa.bindparam` placeholders of a statement.
 Condition = sa.ColumnElement[bool]
 
 
@@ -29,15 +26,15 @@ async def fetch_one(
     db: Connection, statement: sa.Select[WholeRow[R]], values: Parameters | None = None
 ) -> R | None:
     """Return the first row of `sa.select(table)`, or None."""
-    row = (await db.execute(statement, values)).mappings().first()
-    return None if row is None else cast("R", dict(row))
+    result = await db.execute(statement, values)
+    return cast("R", dict(zip(result.names, result.rows[0], strict=True))) if result.rows else None
 
 
 async def fetch_all(
     db: Connection, statement: sa.Select[WholeRow[R]], values: Parameters | None = None
 ) -> list[R]:
     """Return all rows of `sa.select(table)`."""
-    return await _fetch_dictionaries(db, statement, values)
+    return await _as_dictionaries(await db.execute(statement, values))
 
 
 async def fetch_as(
@@ -47,16 +44,16 @@ async def fetch_as(
     values: Parameters | None = None,
 ) -> list[R]:
     """Return the rows of a join or a projection, whose column names are the keys of `row_type`."""
-    selected = set(statement.selected_columns.keys())
-    assert selected == set(row_type.__annotations__), f"{row_type.__name__} is not {selected}"
-    return await _fetch_dictionaries(db, statement, values)
+    result = await db.execute(statement, values)
+    assert set(result.names) == row_type.__annotations__.keys(), f"{row_type} {result.names}"
+    return await _as_dictionaries(result)
 
 
 async def fetch_tuples(
     db: Connection, statement: sa.Select[*Ts], values: Parameters | None = None
 ) -> Sequence[tuple[*Ts]]:
     """Return the rows of `sa.select(column, column, ...)` as tuples."""
-    return (await db.execute(statement, values)).all()
+    return cast("list[tuple[*Ts]]", (await db.execute(statement, values)).rows)
 
 
 async def fetch_values(
@@ -66,20 +63,13 @@ async def fetch_values(
     return [row[0] for row in await fetch_tuples(db, statement, values)]
 
 
-async def _fetch_dictionaries(
-    db: Connection, statement: sa.Select[*tuple[Any, ...]], values: Parameters | None
-) -> list[Any]:
-    """Return all rows, yielding to the event loop between batches.
-
-    Column names are read once, because SQLAlchemy's mappings look them up for each row.
-    """
-    result = await db.execute(statement, values)
-    names = tuple(result.keys())
-    all_rows: list[Any] = []
-    while batch := result.fetchmany(BATCH_ROWS):
-        all_rows += [dict(zip(names, row, strict=True)) for row in batch]
-        if len(batch) == BATCH_ROWS:
+async def _as_dictionaries(result: Result[*tuple[Any, ...]]) -> list[Any]:
+    names, all_rows = result.names, list[Any]()
+    for start in range(0, len(result.rows), BATCH_ROWS):
+        if start:
             await asyncio.sleep(0)
+        batch = result.rows[start : start + BATCH_ROWS]
+        all_rows += [dict(zip(names, row, strict=True)) for row in batch]
     return all_rows
 
 
@@ -132,13 +122,18 @@ async def count(db: Connection, source: sa.FromClause, *conditions: Condition) -
 
 async def insert(db: Connection, table: Table[R], row: R) -> None:
     """Insert a row."""
-    await db.execute(sa.insert(table), row)
+    await db.execute(_insert(table), row)
+
+
+@cache
+def _insert(table: sa.Table) -> sa.Insert:
+    return sa.insert(table)
 
 
 async def insert_all(db: Connection, table: Table[R], new_rows: Sequence[R]) -> None:
     """Insert several rows."""
     if new_rows:
-        await db.execute(sa.insert(table), new_rows)
+        await db.execute(_insert(table), new_rows)
 
 
 async def update(db: Connection, table: Table[R], row_id: str, changes: Parameters) -> None:

@@ -226,7 +226,7 @@ async def run_test(clouds: list[Installation], options: Options, *, logged: bool
     first = clouds[0]
     event_log = EventLog(say)
     endpoints = [f"http://127.0.0.1:{cloud.config().api_port}" for cloud in clouds]
-    url = first.config().database or f"sqlite+aiosqlite:///{first.data}/cloud.db"
+    url = first.config().database or f"sqlite:///{first.data}/cloud.db"
     database = Database(url)
     driver = LiveDriver(LiveCloudUnderTest(first, endpoints, event_log), database, options.seed)
     try:

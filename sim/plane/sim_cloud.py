@@ -184,7 +184,7 @@ class SimCloud:
         """Run the equivalent of `apid.main`."""
         env, installation, host = self.envs[node], Installation(self.data), self.address(node)
         config = Config("sim", host, 8080, API_PORT, "region", (), 1, node)
-        url = f"sqlite+aiosqlite:///{self.data}/cloud.db"
+        url = f"sqlite:///{self.data}/cloud.db"
         database = Database(url, self.world.connect)
         authority = await open_identity(env, database, installation, config, SECRETS)
         plane = await compose(authority, self._remote(), installation, config)

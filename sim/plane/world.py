@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import xxhash
 
 from sim.loop import NODE
-from sim.plane.database import Connection, path_of
+from sim.plane.database import Connection
 from sim.plane.faults import Faults
 from sim.plane.loop import ProcessLoop
 from sim.plane.net import ProcessNet
@@ -60,15 +60,13 @@ class World:
         if self.log is not None:
             self.log.append(line)
 
-    async def connect(self, url: str) -> Connection:
+    def connect(self, path: str) -> Connection:
         """Open a database connection for the current process.
 
-        This implements `core.sql.database.Connect`.
+        This implements `core.sql.sqlite.Connect`.
         """
         process = NODE.get()
-        opened = await Connection(
-            path_of(url), lambda commit: self._commit(process, commit), self.rng.random
-        )
+        opened = Connection(path, lambda commit: self._commit(process, commit), self.rng.random)
         self._connections.setdefault(process, []).append(opened)
         return opened
 

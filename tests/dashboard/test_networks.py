@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import sqlalchemy as sa
 
 from core.errors import Refused
 from dashboard.pages.network.security_groups import describe_remote, describe_rule, rule_from_form
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
+from tests.support.databases import recorded_statements
 
 API_CALLS_MAX = 6
 PROJECT = "a" * 32
@@ -216,23 +216,15 @@ def test_long_lists_are_paginated_by_100(tmp_path: Path, kind: str) -> None:
 
 def test_pages_do_not_query_data_they_do_not_show(cloud: Cloud) -> None:
     """Administrators can see all projects' images and networks, which may be many."""
-    statements: list[str] = []
-
-    def record_statement(*arguments: Any) -> None:
-        statements.append(" ".join(arguments[2].split()))
 
     def conditions(path: str, table: str) -> list[str]:
-        statements.clear()
-        assert cloud.admin.get(path).status == 200
-        parts = (statement.partition(f" FROM {table} ") for statement in statements)
+        with recorded_statements() as statements:
+            assert cloud.admin.get(path).status == 200
+        parts = (" ".join(sql.split()).partition(f" FROM {table} ") for sql, _ in statements)
         return [rest for columns, _, rest in parts if rest and f"{table}.created_us" in columns]
 
-    sa.event.listen(sa.Engine, "before_cursor_execute", record_statement)
-    try:
-        images = conditions("/console/images", "image_image")
-        networks = conditions("/console/addresses", "network_network")
-    finally:
-        sa.event.remove(sa.Engine, "before_cursor_execute", record_statement)
+    images = conditions("/console/images", "image_image")
+    networks = conditions("/console/addresses", "network_network")
     assert images
     assert all(
         re.search(r"image\.(owner =|visibility =|id IN)", condition) for condition in images

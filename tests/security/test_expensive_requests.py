@@ -29,6 +29,7 @@ from core.sql.rows import Row
 from imaged import limits
 from imaged.db.images import TABLE
 from tests.support.compute_harness import PROJECTS, ComputeHarness
+from tests.support.databases import recorded_statements
 from tests.support.identity_harness import DEMO_PASSWORD, IdentityHarness
 from tests.support.image_harness import ImageHarness
 from tests.support.network_harness import NetworkHarness
@@ -87,18 +88,10 @@ def count_statements(
     site: ComputeHarness | NetworkHarness, method: str, path: str, body: Any
 ) -> int:
     """Count the SQL statements that a request executes."""
-    count = 0
-
-    def add(*_: object) -> None:
-        nonlocal count
-        count += 1
-
-    engine = site.database.engine.sync_engine
-    sa.event.listen(engine, "before_cursor_execute", add)
-    reply = site.call(method, path, body)
-    sa.event.remove(engine, "before_cursor_execute", add)
+    with recorded_statements() as statements:
+        reply = site.call(method, path, body)
     assert reply.status in {200, 201}, reply
-    return count
+    return len(statements)
 
 
 def insert_copies(site: ComputeHarness, row: Row, count: int, **columns: Any) -> list[str]:
@@ -174,16 +167,9 @@ def test_ip_filter_does_not_scan_other_projects(compute: ComputeHarness) -> None
 
 def test_limits_do_not_read_deleted_servers(compute: ComputeHarness) -> None:
     """Thousands of deleted rows are kept, and every console page requests the limits."""
-    queries: list[tuple[str, Any]] = []
-
-    def note(_: object, __: object, statement: str, parameters: Any, *___: object) -> None:
-        if "FROM compute_server " in statement:
-            queries.append((statement, parameters))
-
-    engine = compute.database.engine.sync_engine
-    sa.event.listen(engine, "before_cursor_execute", note)
-    assert compute.call("GET", "/limits").status == 200
-    sa.event.remove(engine, "before_cursor_execute", note)
+    with recorded_statements() as statements:
+        assert compute.call("GET", "/limits").status == 200
+    queries = [(sql, values) for sql, values in statements if "FROM compute_server " in sql]
 
     async def plans() -> list[str]:
         async with compute.database.read() as db:
@@ -434,10 +420,8 @@ def test_many_access_rules_need_no_extra_statements(identity: IdentityHarness) -
     def statements(count: int, status: int = 201) -> int:
         rules = [{"path": f"/{count}/{n}", "method": "GET", "service": "x"} for n in range(count)]
         attributes = {"name": f"with {count}", "access_rules": rules}
-        executed: list[object] = []
-        engine = identity.database.engine.sync_engine
-        sa.event.listen(engine, "before_cursor_execute", lambda *_: executed.append(_))
-        reply = identity.call("POST", path, {"application_credential": attributes}, token=token)
+        with recorded_statements() as executed:
+            reply = identity.call("POST", path, {"application_credential": attributes}, token=token)
         assert reply.status == status, reply
         assert status != 201 or len(reply.body["application_credential"]["access_rules"]) == count
         return len(executed)

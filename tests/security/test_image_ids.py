@@ -144,7 +144,7 @@ def test_each_upload_attempt_uses_a_new_volume(site: ImageHarness) -> None:
 
 def test_migration_keeps_image_volumes_except_for_queued_images(tmp_path: Path) -> None:
     """Older releases named volumes by image ID, and a queued image may have any ID."""
-    database = Database(f"sqlite+aiosqlite:///{tmp_path}/cloud.db")
+    database = Database(f"sqlite:///{tmp_path}/cloud.db")
 
     def older(connection: sa.Connection) -> None:
         command.upgrade(config_of(connection, SCHEMA), "0001")

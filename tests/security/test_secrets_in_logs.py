@@ -128,7 +128,7 @@ def test_sql_errors_do_not_include_parameter_values(tmp_path: Path) -> None:
     """The values can include passwords, keys and user data."""
 
     async def body() -> None:
-        database = Database(f"sqlite+aiosqlite:///{tmp_path}/x.db")
+        database = Database(f"sqlite:///{tmp_path}/x.db")
         with pytest.raises(sa.exc.SQLAlchemyError) as caught:
             async with database.write() as db:
                 await db.execute(sa.text("INSERT INTO nowhere VALUES (:a)"), {"a": SECRET})

@@ -20,7 +20,7 @@ from core.errors import Unavailable
 from core.http.client import Reply
 from core.sql.database import Database
 from sim.loop import SimLoop
-from sim.plane.database import Connection, path_of
+from sim.plane.database import Connection
 from tests.support.compute_harness import ComputeHarness, InProcessLink
 from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv
@@ -47,8 +47,8 @@ async def _commit_immediately(commit: Callable[[], Any]) -> Any:
     return commit()
 
 
-async def _connect(url: str) -> Connection:
-    return await Connection(path_of(url), _commit_immediately, random.Random(1).random)
+def _connect(path: str) -> Connection:
+    return Connection(path, _commit_immediately, random.Random(1).random)
 
 
 class LossyLink(InProcessLink):

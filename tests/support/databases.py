@@ -6,17 +6,23 @@ databases`.
 
 from __future__ import annotations
 
+import contextlib
 import os
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import sqlalchemy as sa
 
-from core.sql import sqlite
-from core.sql.database import Connect, Database
+from core.sql.database import Database
+from core.sql.sqlite import Connect, SqliteConnection
+from core.sql.sqlite_statements import Prepared
 
 ALL = ["sqlite", "postgresql"]
 DEFAULT_BACKENDS = ALL if os.environ.get("RINGSTACK_ALL_DATABASES") else ALL[:1]
+UNSYNCED = partial(SqliteConnection, durable=False)
 
 
 class FakeClockDatabase(Database):
@@ -27,16 +33,27 @@ class FakeClockDatabase(Database):
         return wall_us
 
 
-def open_database(directory: Path, url: str = "", connect: Connect = sqlite.connect) -> Database:
+def open_database(directory: Path, url: str = "", connect: Connect = UNSYNCED) -> Database:
     """Open the database at `url`, or else an unsynced SQLite file in `directory`."""
-    database = FakeClockDatabase(url or f"sqlite+aiosqlite:///{directory}/cloud.db", connect)
-    if database.sqlite:
-        sa.event.listen(database.engine.sync_engine, "connect", _never_sync)
-    return database
+    return FakeClockDatabase(url or f"sqlite:///{directory}/cloud.db", connect)
 
 
-def _never_sync(connection: Any, record: object) -> None:
-    del record
-    cursor = connection.cursor()
-    cursor.execute("PRAGMA synchronous=OFF")
-    cursor.close()
+@contextlib.contextmanager
+def recorded_statements() -> Iterator[list[tuple[str, Any]]]:
+    """Record the SQL text and the values of every statement, on either backend."""
+    statements: list[tuple[str, Any]] = []
+    run = SqliteConnection.run
+
+    async def run_and_record(connection: SqliteConnection, prepared: Prepared) -> Any:
+        statements.append((prepared.sql, prepared.values[0]))
+        return await run(connection, prepared)
+
+    def record(_connection: object, _cursor: object, sql: str, values: Any, *_: object) -> None:
+        statements.append((sql, values))
+
+    sa.event.listen(sa.Engine, "before_cursor_execute", record)
+    try:
+        with mock.patch.object(SqliteConnection, "run", run_and_record):
+            yield statements
+    finally:
+        sa.event.remove(sa.Engine, "before_cursor_execute", record)

@@ -76,7 +76,7 @@ class ImageHarness:
         settings: dict[str, Any] | None = None,
     ) -> None:
         self.directory = directory
-        self.url = url or f"sqlite+aiosqlite:///{directory}/cloud.db"
+        self.url = url or f"sqlite:///{directory}/cloud.db"
         self.loop = asyncio.new_event_loop()
         self.env = FakeClockEnv()
         self._databases: list[Database] = []  # One per simulated process so far.

@@ -9,6 +9,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 import botocore.session
+import sqlalchemy as sa
 from botocore.model import OperationModel
 from botocore.parsers import create_parser
 from botocore.serialize import create_serializer
@@ -245,7 +246,7 @@ class OrchestrationHarness(ComputeHarness):
             async with self.database.read() as db:
                 table = stacks.TABLE
                 busy = (table.c.status == stacks.IN_PROGRESS, table.c.owner_id.is_(None))
-                roots = [row.id for row in await db.execute(table.select().where(*busy))]
+                roots = (await db.execute(sa.select(table.c.id).where(*busy))).scalars()
             for root in roots:
                 while await converge.reconcile_stack_tree(self.stackd, root):
                     pass

@@ -101,7 +101,9 @@ def test_rename_updates_the_node_in_attachment_connections(
 def test_frozen_backend_stays_frozen_after_a_rename(blocks: BlockStorageHarness) -> None:
     async def frozen() -> list[str]:
         async with blocks.database.read() as db:
-            return list(await db.scalars(sa.text("SELECT host FROM block_service WHERE frozen")))
+            return (
+                await db.execute(sa.text("SELECT host FROM block_service WHERE frozen"))
+            ).scalars()
 
     assert blocks.admin("PUT", "/os-services/freeze", {"host": "node1@ringstack"}).status == 200
     blocks.run(check_and_rename(blocks, "node1", "alpha"))

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import base64
 
-import sqlalchemy as sa
-
 from authd.login.totp import STEP_S, passcode
+from tests.support.databases import recorded_statements
 from tests.support.identity_harness import (
     ADMIN_PASSWORD,
     ADMIN_PROJECT,
@@ -226,21 +225,15 @@ def test_project_list_uses_a_constant_number_of_queries(site: IdentityHarness) -
     """Every console page requests this list."""
     users = site.admin("GET", "/v3/users?name=demo").body["users"]
     roles = site.admin("GET", "/v3/roles?name=member").body["roles"]
-    statements: list[object] = []
-    engine = site.authority.database.engine.sync_engine
     counts = []
     for count in (1, 10):
         for number in range(count):
             project = site.make("project", name=f"p{count}-{number}")["id"]
             path = f"/v3/projects/{project}/users/{users[0]['id']}/roles/{roles[0]['id']}"
             assert site.admin("PUT", path).status == 204
-        sa.event.listen(
-            engine, "before_cursor_execute", note := lambda *arguments: statements.append(arguments)
-        )
-        listed_projects = site.demo("GET", "/v3/auth/projects").body["projects"]
-        sa.event.remove(engine, "before_cursor_execute", note)
+        with recorded_statements() as statements:
+            listed_projects = site.demo("GET", "/v3/auth/projects").body["projects"]
         counts.append((len(listed_projects), len(statements)))
-        statements.clear()
     assert [projects for projects, _ in counts] == [2, 12]
     assert counts[0][1] == counts[1][1]
 

@@ -243,9 +243,7 @@ def test_ring_cannot_change_during_an_unfinished_rename(tmp_path: Path) -> None:
 
 def test_rename_uses_the_newly_given_database_url(tmp_path: Path) -> None:
     """This also applies to an interrupted rename, or no start could fix the URL."""
-    invalid_url, valid_url = (
-        f"sqlite+aiosqlite:///{tmp_path}/{stem}.db" for stem in ("gone/cloud", "cloud")
-    )
+    invalid_url, valid_url = (f"sqlite:///{tmp_path}/{stem}.db" for stem in ("gone/cloud", "cloud"))
     installation = install_single_node(tmp_path / "data")
     save_address_settings(installation, {"database": invalid_url})
     rename(installation, zone=7)  # A zone change does not touch the database.

@@ -13,7 +13,8 @@ from blockd.migrations import SCHEMA
 from core.errors import Full, Unavailable
 from core.sql import rows
 from core.sql.clock import Clock
-from core.sql.database import SERVER_US, Changes, Connection, Database, changed
+from core.sql.database import Changes, Connection, Database, changed
+from core.sql.postgresql import SERVER_US
 from core.sql.schema_upgrade import migrate
 from sim.block.crash import in_virtual_time
 from sim.env import SimEnv
@@ -95,7 +96,7 @@ def test_concurrent_migrations_create_the_tables_once(
     kind: str, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     """Both processes see an empty database. The second finds the tables when it gets the lock."""
-    url = f"sqlite+aiosqlite:///{tmp_path}/cloud.db"
+    url = f"sqlite:///{tmp_path}/cloud.db"
     if kind == "postgresql":
         url = request.getfixturevalue("postgres").new_database()
 
@@ -171,7 +172,7 @@ def test_outage_raises_unavailable_but_bad_sql_does_not(
     asyncio.run(
         work(Database(postgres.new_database()), "SELECT pg_terminate_backend(pg_backend_pid())")
     )
-    unreachable = Database(f"sqlite+aiosqlite:///{tmp_path}/nowhere/cloud.db")
+    unreachable = Database(f"sqlite:///{tmp_path}/nowhere/cloud.db")
     with pytest.raises(Unavailable):
         asyncio.run(work(unreachable, "SELECT 1"))
 

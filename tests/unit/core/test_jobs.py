@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import NamedTuple, TypedDict
 
-import aiosqlite
 import pytest
 import sqlalchemy as sa
 
@@ -220,11 +219,11 @@ def test_worker_survives_a_database_outage(tmp_path: Path) -> None:
     async def work(cloud: Cloud) -> None:
         database_down, refused = False, asyncio.Semaphore(0)
 
-        async def connect(url: str) -> aiosqlite.Connection:
+        def connect(path: str) -> sqlite.SqliteConnection:
             if database_down:
                 refused.release()
                 raise ConnectionRefusedError
-            return await sqlite.connect(url)
+            return sqlite.SqliteConnection(path)
 
         await cloud.database.close()
         cloud.database = FakeClockDatabase(cloud.database.url, connect)
@@ -233,7 +232,7 @@ def test_worker_survives_a_database_outage(tmp_path: Path) -> None:
         worker_task = asyncio.create_task(worker.run_forever())
         await cloud.until_begun()
         database_down = True
-        await cloud.database.engine.dispose()
+        await cloud.database.close()
         cloud.go.set()
         for _ in range(5):
             await refused.acquire()

@@ -44,7 +44,7 @@ def test_migrations_produce_the_tables_defined_in_code(
     schema: Schema, kind: str, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     """No column, index or constraint differs between the two."""
-    url = f"sqlite+aiosqlite:///{tmp_path}/cloud.db"
+    url = f"sqlite:///{tmp_path}/cloud.db"
     if kind == "postgresql":
         url = request.getfixturevalue("postgres").new_database()
 
@@ -118,7 +118,7 @@ def test_an_upgrade_loses_no_row(schema: Schema, tmp_path: Path) -> None:
     revisions = [script.revision for script in ScriptDirectory(schema.scripts).walk_revisions()]
 
     async def upgraded(revision: str) -> tuple[dict[str, int], dict[str, int]]:
-        database = Database(f"sqlite+aiosqlite:///{tmp_path}/{revision}.db")
+        database = Database(f"sqlite:///{tmp_path}/{revision}.db")
         before = await _migrate_and_fill(database, schema, revision)
         await migrate(database, schema)
         after = await _row_counts(database)
@@ -150,7 +150,7 @@ def test_older_release_rejects_a_newer_database(tmp_path: Path) -> None:
     """The error names the revision, for an operator that has downgraded."""
 
     async def work() -> None:
-        database = Database(f"sqlite+aiosqlite:///{tmp_path}/cloud.db")
+        database = Database(f"sqlite:///{tmp_path}/cloud.db")
         await migrate(database, BLOCK._replace(head="9999"))
         with pytest.raises(Refused, match="revision 9999"):
             await migrate(database, BLOCK)

@@ -118,7 +118,7 @@ def test_old_rows_are_readable_under_the_new_names(
     tmp_path: Path,
     request: pytest.FixtureRequest,
 ) -> None:
-    url = f"sqlite+aiosqlite:///{tmp_path}/cloud.db"
+    url = f"sqlite:///{tmp_path}/cloud.db"
     if dialect == "postgresql":
         url = request.getfixturevalue("postgres").new_database()
 

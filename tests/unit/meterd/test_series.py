@@ -11,7 +11,6 @@ from urllib.parse import urlencode
 import cramjam
 import msgspec
 import pytest
-import sqlalchemy as sa
 
 from core.sql import rows
 from meterd.prometheus import remote_write, series
@@ -19,6 +18,7 @@ from meterd.prometheus.scrape import Scrape, ScrapedSample
 from meterd.prometheus.series import TenantScope
 from meterd.promql.errors import QueryError
 from tests.support.compute_harness import PROJECTS, InProcessLink
+from tests.support.databases import recorded_statements
 from tests.support.identity_harness import Reply
 from tests.support.remote_write import encode_series
 from tests.support.telemetry_harness import TelemetryHarness
@@ -267,17 +267,10 @@ def test_query_for_one_resource_reads_no_other_rows(
         resource_id: {"__name__": "near", label: resource_id} for resource_id in (server, other)
     }
     cached = site.run(series.resolve_ids(site.meterd, PROJECTS["admin"], sent))
-    sql_parameters: list[str] = []
-
-    def note(*arguments: Any) -> None:
-        sql_parameters.append(str(arguments[3]))
-
-    sa.event.listen(sa.Engine, "before_cursor_execute", note)
-    try:
+    with recorded_statements() as statements:
         scope = TenantScope(PROJECTS["admin"], all_projects=True)
         matches = site.run(series.find_matching(site.database, scope, [(label, "=", server)]))
-    finally:
-        sa.event.remove(sa.Engine, "before_cursor_execute", note)
+    sql_parameters = [str(values) for _, values in statements]
     names = (server, disk) if label == "instance" else (server,)
     assert {match.metric_id for match in matches} == {
         cached[server].metric_id,

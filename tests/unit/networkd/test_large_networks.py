@@ -12,7 +12,6 @@ import time
 from collections.abc import Callable
 
 import pytest
-import sqlalchemy as sa
 
 from core.sql import rows
 from networkd.db import ports
@@ -20,6 +19,7 @@ from networkd.db.ports import PortRequest
 from networkd.ipam.addresses import AddressSpace, FixedIp
 from networkd.ipam.allocation import free_in
 from networkd.port_api import Binding
+from tests.support.databases import recorded_statements
 from tests.support.network_harness import PROJECTS, Item, NetworkHarness
 from tests.support.network_ports import PortAction, in_transaction
 
@@ -57,11 +57,6 @@ def test_a_port_of_a_large_network_changes_quickly(site: NetworkHarness) -> None
     """Port changes cost about as much with 100 hosts and 10,000 ports as with three."""
     project_id = PROJECTS["demo"]
     site.admin("PUT", f"/quotas/{project_id}", {"quota": {"port": -1}})
-    statements: list[str] = []
-    engine = site.database.engine.sync_engine
-    sa.event.listen(
-        engine, "before_cursor_execute", lambda *event_args: statements.append(event_args[2])
-    )
 
     def life(network: Item) -> dict[str, tuple[float, int]]:
         """Return the CPU seconds and statement count of each kind of port change."""
@@ -88,9 +83,9 @@ def test_a_port_of_a_large_network_changes_quickly(site: NetworkHarness) -> None
         }
         costs = {}
         for name, change in changes.items():
-            statements.clear()
             start_s = time.process_time()
-            change()
+            with recorded_statements() as statements:
+                change()
             costs[name] = time.process_time() - start_s, len(statements)
         return costs
 

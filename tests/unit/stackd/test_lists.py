@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-import sqlalchemy as sa
-
 from core.sql import rows
 from stackd.db import stacks
 from stackd.purge import RETENTION_US, purge_deleted
+from tests.support.databases import recorded_statements
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
@@ -57,21 +56,13 @@ def test_listings_do_not_read_templates(site: OrchestrationHarness) -> None:
     site.make(
         {"Description": "It is told", "Resources": definitions, "Outputs": {"out": used}}, "two"
     )
-    statements: list[str] = []
-
-    def record_statement(*args: Any) -> None:
-        statements.append(args[2])
-
-    engine = site.database.engine.sync_engine
-    sa.event.listen(engine, "before_cursor_execute", record_statement)
-    try:
+    with recorded_statements() as recorded:
         assert len(site.aws("ListStacks")["StackSummaries"]) >= 2
         assert [export["Name"] for export in site.aws("ListExports")["Exports"]] == ["word"]
         assert site.aws("ListImports", ExportName="word")["Imports"] == ["two"]
         listed = site.stack("GET", "/stacks").body["stacks"]
         assert {stack["description"] for stack in listed} == {"", "It is told"}
-    finally:
-        sa.event.remove(engine, "before_cursor_execute", record_statement)
+    statements = [sql for sql, _ in recorded]
     assert statements
     assert not [statement for statement in statements if ".definition" in statement]
     assert site.aws("DeleteStack", StackName="one")["Error"]["Code"] == "ValidationError"

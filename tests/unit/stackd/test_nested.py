@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from core.sql import rows
 from stackd.db import stacks
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
@@ -71,7 +72,7 @@ def test_files_are_stored_once(site: OrchestrationHarness) -> None:
 
     async def sizes() -> list[int]:
         async with site.database.read() as db:
-            stack_rows = (await db.execute(stacks.TABLE.select())).mappings()
+            stack_rows = await rows.filter_by(db, stacks.TABLE)
             return [len(json.dumps(row["definition"])) for row in stack_rows]
 
     assert sum(size > len(text) for size in site.run(sizes())) == 1
