@@ -111,7 +111,7 @@ async def update(
         changed(db, "server", server_id)
     changes = {**columns, "updated_us": service.now_us()}
     statement = sa.update(TABLE).where(TABLE.c.id == server_id).values(changes)
-    host = (await db.execute(statement.returning(TABLE.c.host))).scalar_one_or_none()
+    host = (await db.execute(statement.returning(TABLE.c.host))).scalar()
     notify_host(db, service, host)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import logging
 from collections.abc import Iterable, Mapping, MutableMapping
+from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -46,6 +47,14 @@ class Comparison(oslo.Check):
     from any project.
     """
 
+    @cached_property
+    def _literal(self) -> str | None:
+        """The left side's value if it is a constant, as in `'public':%(visibility)s`."""
+        try:
+            return str(ast.literal_eval(self.kind))
+        except ValueError:
+            return None
+
     def __call__(
         self, target: Mapping[str, Any], creds: Mapping[str, Any], *others: object, **more: object
     ) -> bool:
@@ -55,10 +64,8 @@ class Comparison(oslo.Check):
             expected = self.match % target
         except KeyError:
             return False
-        try:
-            return bool(expected == str(ast.literal_eval(self.kind)))
-        except ValueError:
-            pass
+        if self._literal is not None:
+            return bool(expected == self._literal)
         if "%(" in self.match and expected == "None":
             return False
         return _matches_at_path(creds, self.kind.split("."), expected)
@@ -179,7 +186,8 @@ def flatten(target: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
     """Flatten nested dicts, so that `{"user": {"id": 1}}` becomes `{"user.id": 1}`."""
     flattened: dict[str, Any] = {}
     for name, value in target.items():
-        if isinstance(value, Mapping):
+        # Testing for `Mapping` is slow, and most values are strings.
+        if type(value) is not str and isinstance(value, Mapping):
             flattened.update(flatten(value, f"{prefix}{name}."))
         else:
             flattened[prefix + name] = value

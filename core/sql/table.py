@@ -48,6 +48,8 @@ SCALAR_TYPES: Mapping[object, sa.types.TypeEngine[Any]] = {
     bytes: sa.LargeBinary(),
 }
 
+ROW_TYPES: dict[str, type] = {}  # By table name.
+
 R = TypeVar("R", bound=Mapping[str, object])  # A row type.
 
 
@@ -130,7 +132,8 @@ def define_table(
     """
     hints = get_type_hints(row_type, include_extras=True)
     columns = [_column(field, hint) for field, hint in hints.items()]
-    table = sa.Table(name, metadata, *columns, *constraints, info={"row_type": row_type}, **options)
+    table = sa.Table(name, metadata, *columns, *constraints, **options)
+    ROW_TYPES[name] = row_type
     return cast("Table[R]", table)
 
 

@@ -32,7 +32,7 @@ async def load_for_host(db: Connection, name: str) -> frozenset[str]:
     database does not bind to this host.
     """
     reported = sa.select(host.host.c.ports, host.host.c.routers).where(host.host.c.host == name)
-    reported_ids = (await db.execute(reported)).one_or_none() or ((), ())
+    reported_ids = (await db.execute(reported)).first() or ((), ())
     return frozenset(
         await _sent_ids(db, name)
         | await _bound_elsewhere(db, port.port, name, reported_ids[0])

@@ -216,11 +216,13 @@ def test_long_lists_are_paginated_by_100(tmp_path: Path, kind: str) -> None:
 
 def test_pages_do_not_query_data_they_do_not_show(cloud: Cloud) -> None:
     """Administrators can see all projects' images and networks, which may be many."""
+    statements: list[str] = []
 
     def conditions(path: str, table: str) -> list[str]:
-        with recorded_statements() as statements:
+        with recorded_statements() as recorded:
             assert cloud.admin.get(path).status == 200
-        parts = (" ".join(sql.split()).partition(f" FROM {table} ") for sql, _ in statements)
+        statements[:] = [" ".join(sql.split()) for sql, _ in recorded]
+        parts = (statement.partition(f" FROM {table} ") for statement in statements)
         return [rest for columns, _, rest in parts if rest and f"{table}.created_us" in columns]
 
     images = conditions("/console/images", "image_image")
