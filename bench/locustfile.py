@@ -23,7 +23,8 @@ from locust import FastHttpUser, constant, task
 
 from bench.key import KEY_COUNT, key_body, key_name
 from bench.zipf import Zipf
-from cli.object_client.sign import EMPTY_SHA256, Signer, encode_query
+from cli.object_client.sign import EMPTY_SHA256, Signer
+from core.auth.sigv4 import canonical_query
 
 CONTAINER = os.environ["BENCH_CONTAINER"]
 ENDPOINT = os.environ["AWS_ENDPOINT_URL"]
@@ -140,7 +141,7 @@ class S3User(MixedUser):
     ) -> tuple[str, dict[str, str]]:
         """Return the path and headers, signed with the SHA-256 of the body."""
         path = f"/{CONTAINER}/{name}" if name else f"/{CONTAINER}"
-        text = encode_query(query or {})
+        text = canonical_query((query or {}).items())
         fields = self.signer.fields(
             method,
             path,
@@ -181,7 +182,7 @@ class SwiftUser(MixedUser):
         """Return the path and the headers with the token."""
         del method, body
         path = f"{self.base}/{CONTAINER}/{name}" if name else f"{self.base}/{CONTAINER}"
-        return f"{path}?{encode_query(query)}" if query else path, self.fields
+        return f"{path}?{canonical_query(query.items())}" if query else path, self.fields
 
     def listing_query(self, after: str) -> Mapping[str, str]:
         """Return the query parameters for a JSON listing."""

@@ -13,6 +13,7 @@ import random
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
+from core.auth.sigv4 import UNSIGNED_PAYLOAD
 from core.env import Env
 from core.http.server import Body, Response
 from proxy.caller import Identity
@@ -20,7 +21,7 @@ from proxy.quota import Quotas
 from proxy.s3 import complete, multipart
 from proxy.s3.call import Call
 from proxy.s3.route import Target
-from proxy.s3.sigv4 import UNSIGNED_PAYLOAD, ParsedSignature, Scope, Verified
+from proxy.s3.sigv4 import ParsedSignature, Scope, Verified
 from proxy.s3.xml import parse
 from sim import history as h
 from sim.cluster import ProxyNode, SimCluster
@@ -31,7 +32,7 @@ from store.record import ObjectName
 RETRY_TIMEOUTS_S = (0.003, 0.02, 0.3, 2.0)  # Timeouts after which the client retries.
 ATTEMPTS = 4
 HANDLER_TIMEOUT_S = 60.0
-_SIGNED = ParsedSignature(Scope("", "", "", "", (), frozenset(), b""), "", "", UNSIGNED_PAYLOAD)
+_SIGNED = ParsedSignature(Scope("", "", "", "", frozenset(), b""), "", "", UNSIGNED_PAYLOAD)
 
 Handler = Callable[[Call], Awaitable[Response]]
 

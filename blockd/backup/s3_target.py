@@ -9,7 +9,8 @@ from lxml import etree
 
 from blockd.backup.swift_target import raise_for_status
 from blockd.settings import BackupTarget
-from core.auth.s3_signature import Account, headers_for, path_of, query_of
+from core.auth.s3_signature import Account, headers_for, path_of
+from core.auth.sigv4 import canonical_query
 from core.env import Env
 from core.errors import Unavailable
 from core.http.client import Reply
@@ -35,7 +36,7 @@ class S3Chunks:
     async def _call(
         self, method: str, key: str, body: bytes = b"", query: dict[str, str] | None = None
     ) -> Reply:
-        path, pairs = path_of(self._bucket, key), query_of(query or {})
+        path, pairs = path_of(self._bucket, key), canonical_query((query or {}).items())
         headers = headers_for(
             self._account,
             method,

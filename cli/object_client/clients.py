@@ -24,7 +24,8 @@ from urllib.parse import quote, urlsplit
 from lxml import etree
 
 from cli.object_client.connection import Body, Download, Failed, Pool, Response
-from cli.object_client.sign import EMPTY_SHA256, UNSIGNED_PAYLOAD, Signer, encode_path, encode_query
+from cli.object_client.sign import EMPTY_SHA256, Signer
+from core.auth.sigv4 import UNSIGNED_PAYLOAD, canonical_query, encode_path
 
 __all__ = ["Client", "Download", "Failed", "Listed", "Response", "S3Client", "SwiftClient"]
 
@@ -159,7 +160,7 @@ class S3Client:
         """Send an arbitrary request for a bucket or one of its objects."""
         path = encode_path(f"/{container}/{name}" if name else f"/{container}")
         return await self._send(
-            method, path, body, query=encode_query(dict(query or {})), headers=headers
+            method, path, body, query=canonical_query(dict(query or {}).items()), headers=headers
         )
 
     async def head(self, container: str, name: str) -> Response:
@@ -181,7 +182,9 @@ class S3Client:
             query["prefix"] = prefix
         if limit:
             query["max-keys"] = str(limit)
-        return await self._send("GET", encode_path(f"/{container}"), query=encode_query(query))
+        return await self._send(
+            "GET", encode_path(f"/{container}"), query=canonical_query(query.items())
+        )
 
     def names_in(self, page: Response) -> Sequence[Listed]:
         """Parse the entries of a listing page."""
@@ -350,7 +353,7 @@ class SwiftClient:
         if limit:
             query["limit"] = str(limit)
         parameters = {name: text for name, text in query.items() if text}
-        return await self._send("GET", container, None, query=encode_query(parameters))
+        return await self._send("GET", container, None, query=canonical_query(parameters.items()))
 
     def names_in(self, page: Response) -> Sequence[Listed]:
         """Parse the entries of a listing page."""

@@ -10,18 +10,15 @@ References: AWS General Reference, "Signature Version 2" and "Signature Version 
 from __future__ import annotations
 
 import base64
-import hashlib
 import hmac
 from calendar import timegm
 from collections.abc import Mapping
 from datetime import datetime
 from typing import NamedTuple
-from urllib.parse import quote
 
+from core.auth import sigv4
+from core.auth.sigv4 import ALGORITHM, SKEW_MAX_S
 from core.errors import Refused
-
-ALGORITHM = "AWS4-HMAC-SHA256"
-SKEW_MAX_S = 15 * 60
 
 
 class SignedRequest(NamedTuple):
@@ -61,11 +58,6 @@ def _compare(expected: str, actual: str) -> None:
         raise invalid_signature("the signature does not match")
 
 
-def _query(params: Mapping[str, str]) -> str:
-    pairs = sorted((quote(name, safe="-_.~"), quote(params[name], safe="-_.~")) for name in params)
-    return "&".join(f"{name}={value}" for name, value in pairs)
-
-
 def _is_v4(request: SignedRequest) -> bool:
     authorization = _lower(request.headers).get("authorization", "")
     return authorization.startswith(ALGORITHM) or request.params.get("X-Amz-Algorithm") == ALGORITHM
@@ -93,11 +85,11 @@ def _verify_v2(request: SignedRequest, secret: str, now_s: int) -> None:
     )
     if digest is None:
         raise invalid_signature("the signature method is not supported")
-    matches = []
+    query, matches = sigv4.canonical_query(params.items()), []
     for host in dict.fromkeys((request.host, request.host.rpartition(":")[0])):
         # Some clients sign the host without its port.
         if host:
-            text = "\n".join((request.verb, host, request.path, _query(params)))
+            text = f"{request.verb}\n{host}\n{request.path}\n{query}"
             mac = hmac.digest(secret.encode(), text.encode(), digest)
             matches.append(base64.b64encode(mac).decode())
     for expected in matches[1:]:
@@ -110,7 +102,7 @@ def _verify_v4(request: SignedRequest, secret: str, now_s: int) -> None:
     headers = _lower(request.headers)
     authorization = headers.get("authorization")
     if authorization is not None:
-        fields = _authorization(authorization)
+        fields = authorization_fields(authorization)
         stamp = headers.get("x-amz-date", "")
         params = dict(request.params)
     else:
@@ -132,27 +124,23 @@ def _verify_v4(request: SignedRequest, secret: str, now_s: int) -> None:
         raise invalid_signature(
             "the signed headers omit the host header, or a signed header is missing"
         )
-    canonical = "\n".join(
-        (
-            request.verb.upper(),
-            request.path,
-            "" if request.verb.upper() == "POST" else _query(params),
-            "".join(f"{name}:{headers[name]}\n" for name in signed),
-            ";".join(signed),
-            request.body_hash,
-        )
+    verb = request.verb.upper()
+    canonical = sigv4.canonical_request(
+        verb,
+        request.path.encode(),
+        "" if verb == "POST" else sigv4.canonical_query(params.items()),
+        {name.encode(): headers[name].encode() for name in signed},
+        ";".join(signed).encode(),
+        request.body_hash,
     )
-    key = f"AWS4{secret}".encode()
-    for part in (date, region, service, "aws4_request"):
-        key = hmac.digest(key, part.encode(), "sha256")
-    scope = "/".join(parts[1:])
-    text = "\n".join((ALGORITHM, stamp, scope, hashlib.sha256(canonical.encode()).hexdigest()))
-    expected = hmac.digest(key, text.encode(), "sha256").hex()
+    to_sign = sigv4.string_to_sign(canonical, stamp, "/".join(parts[1:]))
+    expected = sigv4.sign(sigv4.signing_key(secret, date, region, service), to_sign)
     _compare(expected, fields.get("Signature", ""))
     _compare(expected, request.signature)
 
 
-def _authorization(header: str) -> dict[str, str]:
+def authorization_fields(header: str) -> dict[str, str]:
+    """Return the fields of a SigV4 `Authorization` header, such as "Credential"."""
     parts = [part.strip().partition("=") for part in header[len(ALGORITHM) :].split(",")]
     return {name: value for name, _, value in parts}
 
@@ -173,7 +161,6 @@ def verify_s3(string_to_sign: bytes, signature: str, secret: str) -> None:
     scope = lines[2].split(b"/") if len(lines) == 4 and lines[0] == ALGORITHM.encode() else []
     if len(scope) != 4 or scope[3] != b"aws4_request" or scope[2] not in {b"s3", b"iam", b"sts"}:
         raise invalid_signature("the string to sign is malformed")
-    key = b"AWS4" + secret.encode()
-    for part in scope:
-        key = hmac.digest(key, part, "sha256")
-    _compare(hmac.digest(key, string_to_sign, "sha256").hex(), signature)
+    date, region, service = (part.decode("utf-8", "replace") for part in scope[:3])
+    key = sigv4.signing_key(secret, date, region, service)
+    _compare(sigv4.sign(key, string_to_sign), signature)

@@ -1,20 +1,19 @@
 """Signing of S3 requests with AWS Signature Version 4. Pure.
 
-It covers the needs of backups and the console: signed headers with the body's SHA-256, and
-presigned URLs. Queries are limited to sorted name and value pairs. Reference: AWS General
-Reference, "Signature Version 4".
+Backups, the console and the load generator use it, for signed headers and presigned URLs.
 """
 
 from __future__ import annotations
 
 import hashlib
-import hmac
+from collections.abc import Mapping
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import NamedTuple
-from urllib.parse import quote
 
-ALGORITHM = "AWS4-HMAC-SHA256"
-SIGNED_HEADERS = "host;x-amz-content-sha256;x-amz-date"
+from core.auth import sigv4
+from core.auth.sigv4 import ALGORITHM
+
 # Query parameter that lets pages of this origin use the URL, regardless of the bucket's CORS rules.
 FOR_ORIGIN = "x-for-origin"
 
@@ -29,14 +28,26 @@ class Account(NamedTuple):
 
 def path_of(bucket: str, key: str) -> str:
     """Return the canonical path of an object, or of the bucket if `key` is empty."""
-    return "/" + quote(f"{bucket}/{key}" if key else bucket, safe="/-._~")
+    return sigv4.encode_path(f"/{bucket}/{key}" if key else f"/{bucket}")
 
 
-def query_of(pairs: dict[str, str]) -> str:
-    """Return the canonical query string, which is both sent and signed."""
-    return "&".join(
-        f"{quote(name, safe='-._~')}={quote(value, safe='-._~')}"
-        for name, value in sorted(pairs.items())
+def authorization(
+    account: Account, method: str, path: str, query: str, headers: Mapping[str, str]
+) -> str:
+    """Return the `Authorization` header that signs a request with all of its `headers`.
+
+    `path` and `query` must be canonical. `headers` has lower-case names, and must include `host`,
+    `x-amz-content-sha256` and `x-amz-date`.
+    """
+    timestamp, names = headers["x-amz-date"], ";".join(sorted(headers))
+    encoded = {name.encode(): value.encode() for name, value in headers.items()}
+    canonical = sigv4.canonical_request(
+        method, path.encode(), query, encoded, names.encode(), headers["x-amz-content-sha256"]
+    )
+    return (
+        f"{ALGORITHM} Credential={account.access_key}/{_scope(account, timestamp)}, "
+        f"SignedHeaders={names}, "
+        f"Signature={_sign(account, timestamp, canonical)}"
     )
 
 
@@ -44,19 +55,12 @@ def headers_for(
     account: Account, method: str, host: str, path: str, *, query: str, body: bytes, now_us: int
 ) -> dict[str, str]:
     """Return the headers that authenticate a request as the account."""
-    timestamp, scope = _scope_of(account, now_us)
-    digest = hashlib.sha256(body).hexdigest()
-    lines = f"host:{host}\nx-amz-content-sha256:{digest}\nx-amz-date:{timestamp}\n"
-    canonical = f"{method}\n{path}\n{query}\n{lines}\n{SIGNED_HEADERS}\n{digest}"
-    signature = _sign(account, timestamp, scope, canonical)
-    credential = f"Credential={account.access_key}/{scope}"
-    return {
-        "x-amz-content-sha256": digest,
-        "x-amz-date": timestamp,
-        "Authorization": (
-            f"{ALGORITHM} {credential}, SignedHeaders={SIGNED_HEADERS}, Signature={signature}"
-        ),
+    headers = {
+        "x-amz-content-sha256": hashlib.sha256(body).hexdigest(),
+        "x-amz-date": _timestamp(now_us),
     }
+    signed = authorization(account, method, path, query, {"host": host, **headers})
+    return {**headers, "Authorization": signed}
 
 
 def signed_url(
@@ -73,34 +77,35 @@ def signed_url(
 
     `site` has the form SCHEME://HOST[:PORT].
     """
-    timestamp, scope = _scope_of(account, now_us)
-    pairs = query_of(
-        query
-        | {
-            "X-Amz-Algorithm": ALGORITHM,
-            "X-Amz-Credential": f"{account.access_key}/{scope}",
-            "X-Amz-Date": timestamp,
-            "X-Amz-Expires": str(life_s),
-            "X-Amz-SignedHeaders": "host",
-        }
-    )
+    timestamp = _timestamp(now_us)
+    parameters = query | {
+        "X-Amz-Algorithm": ALGORITHM,
+        "X-Amz-Credential": f"{account.access_key}/{_scope(account, timestamp)}",
+        "X-Amz-Date": timestamp,
+        "X-Amz-Expires": str(life_s),
+        "X-Amz-SignedHeaders": "host",
+    }
+    pairs = sigv4.canonical_query(parameters.items())
     scheme, _, host = site.partition("://")
     # Clients omit the default port.
     host = host.removesuffix(":443" if scheme == "https" else ":80")
-    canonical = f"{method}\n{path}\n{pairs}\nhost:{host}\n\nhost\nUNSIGNED-PAYLOAD"
-    signature = _sign(account, timestamp, scope, canonical)
-    return f"{site}{path}?{pairs}&X-Amz-Signature={signature}"
+    canonical = sigv4.canonical_request(
+        method, path.encode(), pairs, {b"host": host.encode()}, b"host", sigv4.UNSIGNED_PAYLOAD
+    )
+    return f"{site}{path}?{pairs}&X-Amz-Signature={_sign(account, timestamp, canonical)}"
 
 
-def _scope_of(account: Account, now_us: int) -> tuple[str, str]:
-    """Return the signature's timestamp and credential scope."""
-    timestamp = datetime.fromtimestamp(now_us // 1_000_000, UTC).strftime("%Y%m%dT%H%M%SZ")
-    return timestamp, f"{timestamp[:8]}/{account.region}/s3/aws4_request"
+def _timestamp(now_us: int) -> str:
+    return datetime.fromtimestamp(now_us // 1_000_000, UTC).strftime("%Y%m%dT%H%M%SZ")
 
 
-def _sign(account: Account, timestamp: str, scope: str, canonical: str) -> str:
-    hashed = hashlib.sha256(canonical.encode()).hexdigest()
-    key = f"AWS4{account.secret_key}".encode()
-    for part in scope.split("/"):
-        key = hmac.digest(key, part.encode(), "sha256")
-    return hmac.digest(key, f"{ALGORITHM}\n{timestamp}\n{scope}\n{hashed}".encode(), "sha256").hex()
+def _scope(account: Account, timestamp: str) -> str:
+    return f"{timestamp[:8]}/{account.region}/s3/aws4_request"
+
+
+_signing_key = lru_cache(maxsize=16)(sigv4.signing_key)
+
+
+def _sign(account: Account, timestamp: str, canonical: bytes) -> str:
+    key = _signing_key(account.secret_key, timestamp[:8], account.region, "s3")
+    return sigv4.sign(key, sigv4.string_to_sign(canonical, timestamp, _scope(account, timestamp)))

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from core.auth.sigv4 import ALGORITHM, signing_key
 from proxy.s3 import sigv4
 from proxy.s3.errors import S3Error
 
@@ -117,7 +118,7 @@ def _verify_v4(fields: Mapping[str, str], policy: str, *, secret: str | None, re
             f"Bucket POST must contain a field named '{missing[0]}'.  If it is specified, "
             "please check the order of the fields.",
         )
-    if fields["x-amz-algorithm"] != sigv4.ALGORITHM:
+    if fields["x-amz-algorithm"] != ALGORITHM:
         raise S3Error("InvalidArgument", "X-Amz-Algorithm only supports AWS4-HMAC-SHA256.")
     parts = fields["x-amz-credential"].rsplit("/", 4)
     if (
@@ -135,7 +136,7 @@ def _verify_v4(fields: Mapping[str, str], policy: str, *, secret: str | None, re
             "InvalidArgument", "X-Amz-Date is invalid or does not match the date in the Credential."
         )
     # Bypass the cache, because a form can carry any date.
-    key = sigv4.signing_key.__wrapped__(secret or "unknown", date, signed_region, "s3")
+    key = signing_key(secret or "unknown", date, signed_region, "s3")
     expected = hmac.digest(key, policy.encode(), "sha256").hex()
     _compare(expected, fields["x-amz-signature"], access_key, known=secret is not None)
 

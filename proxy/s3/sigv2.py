@@ -15,13 +15,12 @@ import base64
 import hmac
 from collections.abc import Mapping
 
+from core.auth.sigv4 import SKEW_MAX_S, UNSIGNED_PAYLOAD
 from proxy.s3 import chunked
 from proxy.s3.errors import S3Error
 from proxy.s3.route import is_selector
 from proxy.s3.sigv4 import (
     SECURITY_TOKEN,
-    SKEW_MAX_S,
-    UNSIGNED_PAYLOAD,
     Message,
     ParsedSignature,
     Scope,
@@ -98,7 +97,7 @@ def verify(message: Message, *, bucket: str, secret: str | None, now_s: int) -> 
     if not is_valid:
         raise _mismatch(access_key, to_sign, signature)
     _check_coverage(message)
-    scope = Scope(access_key, "", "", "s3", (), frozenset(), b"")
+    scope = Scope(access_key, "", "", "s3", frozenset(), b"")
     return Verified(
         ParsedSignature(scope, basic_time(seconds), signature, _payload(message.headers)), b""
     )

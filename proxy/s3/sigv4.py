@@ -12,7 +12,6 @@ Reference: Amazon S3 API, "Authenticating Requests (AWS Signature Version 4)".
 
 from __future__ import annotations
 
-import hashlib
 import hmac
 from calendar import timegm
 from collections.abc import Callable, Mapping, Sequence
@@ -20,21 +19,17 @@ from datetime import UTC, datetime
 from email.utils import parsedate_tz
 from functools import lru_cache
 from typing import NamedTuple
-from urllib.parse import quote_from_bytes, unquote_to_bytes
 
+from core.auth import sigv4
+from core.auth.sigv4 import ALGORITHM, SKEW_MAX_S, UNSIGNED_PAYLOAD
 from proxy.s3.errors import S3Error, check_header_value
 
-ALGORITHM = "AWS4-HMAC-SHA256"
-UNSIGNED_PAYLOAD = "UNSIGNED-PAYLOAD"
-SKEW_MAX_S = 15 * 60
 DAY_S = 24 * 3600
 EXPIRES_MAX_S = 7 * DAY_S
 SIGNED_HEADERS_MAX = 128
 CACHE_ENTRIES_MAX = 1024
 CACHED_BYTES_MAX = 1024
 
-_UNRESERVED = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~"
-_PATH_SAFE = _UNRESERVED + b"/"
 # Signature parameters and body transfer settings, which are never promoted to headers.
 _NOT_PROMOTED = frozenset(
     {
@@ -71,7 +66,6 @@ class Scope(NamedTuple):
     date: str
     region: str
     service: str
-    signed_headers: tuple[bytes, ...]
     signed_set: frozenset[bytes]
     joined: bytes  # The signed header names as sent, separated by `;`.
 
@@ -114,7 +108,7 @@ def unsigned(headers: Mapping[bytes, bytes]) -> Verified:
     payload = _text(headers.get(b"x-amz-content-sha256", UNSIGNED_PAYLOAD.encode()))
     if payload.startswith("STREAMING-AWS4"):
         raise S3Error("AccessDenied")
-    scope = Scope("", "", "", "s3", (), frozenset(), b"")
+    scope = Scope("", "", "", "s3", frozenset(), b"")
     return Verified(ParsedSignature(scope, "", "", payload), b"")
 
 
@@ -225,9 +219,9 @@ def _scope(credential: str, signed_headers: str, malformed: Callable[[str], S3Er
         names = sorted({name for name in names if name})
         if not names or len(names) > SIGNED_HEADERS_MAX:
             raise malformed("SignedHeaders is not a list of header names.")
-    lowered = tuple(name.lower() for name in names)
+    lowered = frozenset(name.lower() for name in names)
     access_key, date, region, service, _ = parts
-    return Scope(access_key, date, region, service, lowered, frozenset(lowered), b";".join(names))
+    return Scope(access_key, date, region, service, lowered, b";".join(names))
 
 
 def _header_time(headers: Mapping[bytes, bytes]) -> str:
@@ -372,65 +366,23 @@ def merge_query_headers(headers: Mapping[bytes, bytes], pairs: Pairs) -> Mapping
 # -- Signature ------------------------------------------------------------------------------------
 
 
-def canonical_path(path: str) -> bytes:
-    """Return the path decoded once and canonically re-encoded, but not normalized."""
-    raw = path.encode("latin-1", "replace")
-    if not raw.translate(None, _PATH_SAFE):
-        return raw
-    return quote_from_bytes(unquote_to_bytes(raw), safe="/-._~").encode()
-
-
-def canonical_query(pairs: Pairs) -> bytes:
-    """Return the sorted, encoded query pairs without the signature."""
-    if not pairs:
-        return b""
-    encoded = sorted(
-        (_uri_encode(name), _uri_encode(value))
-        for name, value in pairs
-        if name != "X-Amz-Signature"
-    )
-    return b"&".join([name + b"=" + value for name, value in encoded])
-
-
-def _uri_encode(text: str) -> bytes:
-    raw = text.encode("utf-8", "surrogateescape")
-    if not raw.translate(None, _UNRESERVED):
-        return raw
-    return quote_from_bytes(raw, safe="-._~").encode()
-
-
 def canonical_request(
     message: Message, signed: ParsedSignature, path: bytes | None = None
 ) -> bytes:
     """Return the canonical request as bytes. `path` overrides the canonical path."""
     if path is None:
-        path = canonical_path(message.path)
-    lines = [message.method.encode(), path, canonical_query(message.pairs)]
-    headers = message.headers
-    for name in signed.scope.signed_headers:
-        value = headers.get(name, b"").strip()
-        if b"  " in value:
-            value = b" ".join([word for word in value.split(b" ") if word])
-        lines.append(name + b":" + value)
-    lines += (b"", signed.scope.joined, signed.payload_hash.encode("latin-1", "replace"))
-    return b"\n".join(lines)
-
-
-@lru_cache(maxsize=CACHE_ENTRIES_MAX)
-def signing_key(secret: str, date: str, region: str, service: str) -> bytes:
-    """Derive the signing key for one day, region and service."""
-    key = b"AWS4" + secret.encode()
-    for part in (date, region, service, "aws4_request"):
-        key = hmac.digest(key, part.encode("utf-8", "replace"), "sha256")
-    return key
-
-
-def string_to_sign(canonical: bytes, signed: ParsedSignature) -> bytes:
-    """Return the string to sign for a canonical request."""
-    digest = hashlib.sha256(canonical).hexdigest()
-    return f"{ALGORITHM}\n{signed.timestamp}\n{signed.scope.text}\n{digest}".encode(
-        "utf-8", "replace"
+        path = sigv4.canonical_path(message.path)
+    query = ""
+    if message.pairs:
+        query = sigv4.canonical_query(
+            [pair for pair in message.pairs if pair[0] != "X-Amz-Signature"]
+        )
+    return sigv4.canonical_request(
+        message.method, path, query, message.headers, signed.scope.joined, signed.payload_hash
     )
+
+
+_signing_key = lru_cache(maxsize=CACHE_ENTRIES_MAX)(sigv4.signing_key)
 
 
 def verify(
@@ -444,15 +396,16 @@ def verify(
     _check_scope(signed, region)
     _check_signed_headers(message.headers, scope)
     _check_time(signed, now_s)
-    key = signing_key(secret or _NO_SECRET, scope.date, scope.region, scope.service)
+    key = _signing_key(secret or _NO_SECRET, scope.date, scope.region, scope.service)
     canonical = canonical_request(message, signed)
-    to_sign = string_to_sign(canonical, signed)
+    to_sign = sigv4.string_to_sign(canonical, signed.timestamp, scope.text)
     is_valid = _matches(key, to_sign, signed)
     if not is_valid:
         # Many clients sign the path exactly as they send it, which covers the same bytes.
         raw = message.path.encode("latin-1", "replace")
+        as_sent = canonical_request(message, signed, raw)
         is_valid = _matches(
-            key, string_to_sign(canonical_request(message, signed, raw), signed), signed
+            key, sigv4.string_to_sign(as_sent, signed.timestamp, scope.text), signed
         )
     if secret is None:
         raise S3Error("InvalidAccessKeyId", fields=(("AWSAccessKeyId", scope.access_key),))
@@ -463,7 +416,7 @@ def verify(
 
 def _matches(key: bytes, to_sign: bytes, signed: ParsedSignature) -> bool:
     """Compare a signature with the expected one in constant time."""
-    expected = hmac.digest(key, to_sign, "sha256").hex()
+    expected = sigv4.sign(key, to_sign)
     return hmac.compare_digest(expected.encode(), signed.signature.encode("latin-1", "replace"))
 
 

@@ -8,8 +8,9 @@ from collections.abc import Awaitable, Callable
 from core.api.app import Authenticate
 from core.api.query_protocol import FORM, QueryFault, form_of
 from core.auth import ec2_signature
-from core.auth.ec2_signature import ALGORITHM, SignedRequest
+from core.auth.ec2_signature import SignedRequest
 from core.auth.identity import Identity
+from core.auth.sigv4 import ALGORITHM
 from core.env import Env
 from core.errors import Refused
 from core.http.server import Request

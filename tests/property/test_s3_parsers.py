@@ -7,6 +7,7 @@ import hashlib
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from core.auth.sigv4 import canonical_path
 from core.errors import Refused
 from proxy.s3 import (
     acl,
@@ -135,9 +136,9 @@ def test_canonical_path_preserves_decoded_name(path):
     """Canonicalization changes only the encoding, and is idempotent."""
     from urllib.parse import unquote_to_bytes
 
-    canonical = sigv4.canonical_path("/" + path)
+    canonical = canonical_path("/" + path)
     assert unquote_to_bytes(canonical) == unquote_to_bytes(("/" + path).encode("latin-1"))
-    assert sigv4.canonical_path(canonical.decode("ascii")) == canonical
+    assert canonical_path(canonical.decode("ascii")) == canonical
 
 
 @given(path=st.one_of(TARGET, st.text("/%.aA0fF2eE+", max_size=40)), host=LINE, query=TARGET)

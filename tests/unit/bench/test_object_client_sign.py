@@ -9,7 +9,8 @@ from botocore.credentials import Credentials
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cli.object_client.sign import EMPTY_SHA256, Signer, encode_path, encode_query
+from cli.object_client.sign import EMPTY_SHA256, Signer
+from core.auth.sigv4 import canonical_query, encode_path
 
 HOST = "127.0.0.1:8080"
 TEXT = st.text(st.characters(exclude_categories=["Cs", "Cc"]), min_size=1, max_size=30)
@@ -29,7 +30,7 @@ def signature(authorization: str) -> dict[str, str]:
 @given(st.sampled_from(["GET", "PUT", "HEAD", "DELETE"]), TEXT, QUERIES, HEADERS, st.binary())
 def test_signatures_match_botocore(method, name, query, headers, body):
     """The signers agree for any name, query, headers and body at the same timestamp."""
-    path, text = encode_path(f"/bucket/{name}"), encode_query(query)
+    path, text = encode_path(f"/bucket/{name}"), canonical_query(query.items())
     url = f"http://{HOST}{path}" + (f"?{text}" if text else "")
     request = AWSRequest(method, url, data=body, headers={**headers, "host": HOST})
     request.context["signing"] = {}

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from blockd import settings
-from core.auth.s3_signature import Account, headers_for, path_of, query_of, signed_url
+from core.auth.s3_signature import Account, headers_for, path_of, signed_url
+from core.auth.sigv4 import canonical_query
 from core.errors import Corrupt
 
 TARGET = (
@@ -60,7 +61,7 @@ def test_request_signature_matches_aws_example() -> None:
         "GET",
         "examplebucket.s3.amazonaws.com",
         "/",
-        query=query_of({"prefix": "J", "max-keys": "2"}),
+        query=canonical_query([("prefix", "J"), ("max-keys", "2")]),
         body=b"",
         now_us=1_369_353_600_000_000,
     )

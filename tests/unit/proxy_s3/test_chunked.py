@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from proxy.s3 import chunked, sigv4
+from core.auth.sigv4 import signing_key
+from proxy.s3 import chunked
 from proxy.s3.chunked import Decoder, SignatureChain
 from proxy.s3.errors import S3Error
 
-KEY = sigv4.signing_key("wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", "20130524", "us-east-1", "s3")
+KEY = signing_key("wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", "20130524", "us-east-1", "s3")
 STAMP, SCOPE = "20130524T000000Z", "20130524/us-east-1/s3/aws4_request"
 PLAIN = b"a" * 66_560
 CHUNKS = (
