@@ -6,37 +6,17 @@ The signature covers the host and path that the client used, so both are forward
 
 from __future__ import annotations
 
-from typing import NamedTuple, Protocol
+from typing import Protocol
 from xml.sax.saxutils import escape
 
 from core.errors import Refused, Unavailable
 from core.http.client import Reply
+from core.http.origin import ORIGIN, Origin
 from core.http.server import Request, Response
 
 SERVICES = {b"/iam/aws4_request": "iam", b"/sts/aws4_request": "sts"}
-ORIGIN = "x-ringstack-origin"
 FORM_BYTES_MAX = 256 * 1024
 _DROPPED_HEADERS = frozenset({"connection", "content-length", "date", "transfer-encoding"})
-
-
-class Origin(NamedTuple):
-    """A request's original scheme (`http` or `https`), client address, host and path."""
-
-    scheme: str
-    peer: str
-    host: str
-    path: str
-
-    @property
-    def encoded(self) -> str:
-        """The origin as a header value."""
-        return " ".join((self.scheme, self.peer or "-", self.host, self.path))
-
-    @staticmethod
-    def decoded(text: str) -> Origin:
-        """Parse an origin from its header value."""
-        scheme, peer, host, path = text.split(" ", 3)
-        return Origin(scheme, "" if peer == "-" else peer, host, path)
 
 
 def service_of(request: Request) -> str:

@@ -80,7 +80,7 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
 def make_query_app(service: Service, authenticate: Authenticate, address: str) -> App:
     """Create the CloudFormation API application for the same service.
 
-    `authenticate` must come from `cloudformation.authentication.signature_authenticator`.
+    `authenticate` must come from `core.api.signed_query.signed_query_authenticator`.
     """
     return App(
         service.env,

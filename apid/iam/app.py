@@ -15,12 +15,12 @@ from typing import Any, NamedTuple
 import msgspec
 
 from apid.iam import entities, keys, policies, sts
-from apid.iam.authentication import CONTEXT, SIGNER, sigv4_authenticator
 from apid.iam.operation import Operation
 from apid.iam.request import IamRequest, Result, not_implemented
 from apid.iam.rules import CHANGE, RULES, SHOW
 from authd.accounts import numbers
 from authd.accounts.members import invalidate_permissions
+from authd.credential.access_keys import cached_key_lookup
 from authd.service import Service as Authority
 from core.api import query_protocol
 from core.api.app import ApiConventions, App
@@ -29,6 +29,7 @@ from core.api.context import RequestContext
 from core.api.fault import Fault
 from core.api.query_protocol import COMMON_PARAMETER, FORM, XML, QueryFault, nested
 from core.api.route import OWN, Route, RouteTable
+from core.api.signed_query import CONTEXT, SIGNER, signed_query_authenticator
 from core.auth.identity_wire import KeyReply
 from core.auth.policy import Policy
 from core.auth.service_token import on_behalf
@@ -203,7 +204,9 @@ def create_app(identity_service: Authority, policy: Policy, service: Service, ad
         RouteTable(api.routes()),
         prefix=f"/{service.name}",
         policy=policy,
-        authenticate=sigv4_authenticator(identity_service, service.name),
+        authenticate=signed_query_authenticator(
+            identity_service.now_us, cached_key_lookup(identity_service), scope=service.name
+        ),
         address=address,
         conventions=ApiConventions(partial(query_protocol.error_response, service.namespace)),
     )

@@ -12,7 +12,7 @@ from apid.iam.app import run_for_stack
 from apid.iam.rules import RULES as IAM_RULES
 from authd.assignment import grants
 from authd.authentication import authenticator
-from authd.credential.access_keys import get_signer
+from authd.credential.access_keys import cached_key_lookup
 from authd.identity import users
 from authd.login.methods import find_user
 from authd.login.scope import EntityRef
@@ -20,6 +20,7 @@ from authd.resource import domains, projects
 from authd.service import Service as Authority
 from core.api.app import App
 from core.api.in_process_client import InProcessClient
+from core.api.signed_query import signed_query_authenticator
 from core.auth.policy import Policy
 from core.auth.service_token import ServiceIdentity, on_behalf
 from core.http.client import Client
@@ -35,7 +36,7 @@ from stackd.app import (
     make_query_app,
     prepare,
 )
-from stackd.cloudformation.authentication import signature_authenticator
+from stackd.cloudformation.api import FORM_BYTES_MAX
 from stackd.containers import Containers
 from stackd.rules import RULES
 from stackd.service import Service
@@ -145,8 +146,12 @@ async def open_orchestration(
     await prepare(service)
     app = make_app(service, authenticator(identity_service, TYPE, PREFIX), api_url(config))
     by_token = authenticator(identity_service, QUERY_TYPE, QUERY_PREFIX)
-    signed = signature_authenticator(
-        identity_service.env, by_token, partial(get_signer, identity_service)
+    signed = signed_query_authenticator(
+        identity_service.now_us,
+        cached_key_lookup(identity_service, iam=False),
+        scope=None,
+        form_bytes_max=FORM_BYTES_MAX,
+        by_token=by_token,
     )
     query_app = make_query_app(service, signed, api_url(config))
     return OrchestrationParts(app, query_app, service, create_worker(service))

@@ -29,7 +29,6 @@ TABLE = member
 USER, GROUP, ROLE = "user", "group", "role"
 PER_ACCOUNT_MAX = {USER: 5000, GROUP: 300, ROLE: 1000}
 GROUPS_PER_USER_MAX = 10
-LOOKUP_GRACE_US = 2_000_000  # Time for any lookup that began before a change to finish.
 
 
 class NewMember(TypedDict):
@@ -167,14 +166,14 @@ async def delete(db: Connection, service: Service, row: MemberRow) -> None:
     await invalidate_permissions(db, row["project_id"], service.now_us())
 
 
-async def invalidate_permissions(db: Connection, project_id: str, now_us: int) -> None:
-    """Invalidate the cached permissions of all keys of an account.
+async def invalidate_permissions(db: Connection, owner_id: str, now_us: int) -> None:
+    """Invalidate the cached permissions of the keys of a project, a user or `ALL_ACCOUNTS`.
 
-    This adds a revocation event for the account, and replaces any earlier one.
+    This adds a revocation event for `owner_id`, and replaces any earlier one.
     """
-    conditions = (revocation.c.kind == ACCOUNT, revocation.c.key == project_id)
+    conditions = (revocation.c.kind == ACCOUNT, revocation.c.key == owner_id)
     await rows.delete(db, revocation, *conditions)
-    await revocations.add(db, ACCOUNT, project_id, now_us + LOOKUP_GRACE_US)
+    await revocations.add(db, ACCOUNT, owner_id, now_us)
 
 
 async def delete_for_project(db: Connection, project_id: str, now_us: int) -> None:

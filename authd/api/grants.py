@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from authd.accounts.members import invalidate_permissions
 from authd.api import roles as role_api
 from authd.assignment import grants, roles
 from authd.credential import application_credentials
@@ -21,6 +22,7 @@ from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
 from core.api.listing import collection
 from core.api.route import Handler, Route
+from core.auth.revocation import ALL_ACCOUNTS
 from core.json_types import JsonObject
 from core.sql.database import Connection
 
@@ -145,6 +147,9 @@ class Grants:
                 grant_ref.role_id,
                 inherited=self._inherited(call),
             )
+            actor_kind, actor_id = grant_ref.actor
+            owner_id = actor_id if actor_kind == "user" else ALL_ACCOUNTS
+            await invalidate_permissions(db, owner_id, self._service.now_us())
 
     async def check(self, call: ApiRequest) -> None:
         """Check that a role is granted directly to the actor on the target."""

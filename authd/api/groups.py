@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated, TypedDict
 
+from authd.accounts.members import invalidate_permissions
 from authd.api import users as user_api
 from authd.api.attributes import extra_attributes
 from authd.api.projects import default_domain_id
@@ -200,7 +201,9 @@ class Groups:
     async def add(self, call: ApiRequest) -> None:
         """Add a user to a group."""
         async with self._database.write() as db:
-            await groups.add(db, *await self._group_and_user_ids(db, call, change=True))
+            group_id, user_id = await self._group_and_user_ids(db, call, change=True)
+            await groups.add(db, group_id, user_id)
+            await invalidate_permissions(db, user_id, self._service.now_us())
 
     async def check(self, call: ApiRequest) -> None:
         """Check that a user is in a group."""

@@ -5,12 +5,14 @@ The paths are `/v3/roles/{prior_role_id}/implies` and `/v3/role_inferences`.
 
 from __future__ import annotations
 
+from authd.accounts.members import invalidate_permissions
 from authd.assignment import roles
 from authd.service import Service
 from authd.tables.role import RoleRow
 from core.api.call import ApiRequest
 from core.api.fault import not_found
 from core.api.route import Route
+from core.auth.revocation import ALL_ACCOUNTS
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -75,6 +77,7 @@ class Inferences:
         async with self._database.write() as db:
             prior, implied = await self._get_roles(db, call)
             await roles.add_inference(db, prior, implied)
+            await invalidate_permissions(db, ALL_ACCOUNTS, self._service.now_us())
         return self._render_inference(call, prior, implied)
 
     async def show(self, call: ApiRequest) -> JsonObject:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Annotated, TypedDict
 
+from authd.accounts.members import invalidate_permissions
 from authd.api import immutable
 from authd.api.attributes import TagList, extra_attributes
 from authd.assignment import escalation
@@ -238,6 +239,7 @@ class Projects:
                 await domains.update(db, row, changes, self._service.now_us())
             else:
                 await projects.update(db, row, changes, self._service.now_us())
+                await invalidate_permissions(db, row["id"], self._service.now_us())
             if "tags" in attributes:
                 await tags.replace(db, row["id"], attributes["tags"])
             tag_names = await tags.get_tags(db, row["id"])

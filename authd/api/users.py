@@ -6,6 +6,7 @@ import operator
 from collections.abc import Callable
 from typing import Annotated, TypedDict, cast
 
+from authd.accounts.members import invalidate_permissions
 from authd.api import projects as project_api
 from authd.api.attributes import extra_attributes
 from authd.api.projects import default_domain_id
@@ -231,6 +232,7 @@ class Users:
             await check_default_project(db, changes.get("default_project_id"))
             await users.update(db, row, changes, self._service.now_us())
             row = {**row, **changes}
+            await invalidate_permissions(db, row["id"], self._service.now_us())
             if hashed is not None:
                 row["expires_us"] = await self._set_password(db, row, hashed)
         return {"user": render(call, row)}

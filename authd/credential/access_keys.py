@@ -6,8 +6,11 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import msgspec
 
+from authd import revocations
 from authd.accounts import members, numbers, policies, sessions
 from authd.accounts.sessions import Session
 from authd.credential import credentials, trusts
@@ -22,11 +25,33 @@ from authd.token import tokens
 from core.api.fault import Fault
 from core.auth.identity import Identity
 from core.auth.identity_wire import KeyReply
+from core.auth.key_cache import KeyCache, KeyLookup
 from core.sql import rows
 from core.sql.database import Connection
 
 INACTIVE = "Inactive"
 STATUS = "status"  # Key in a credential's `extra`. Any value but INACTIVE means active.
+
+
+def cached_key_lookup(service: Service, *, iam: bool = True) -> KeyLookup:
+    """Return a cached `get_key_holder`. Unless `iam` is set, only `get_signer`'s keys are valid.
+
+    Each call first loads new revocations, so that changes made through other API processes apply
+    immediately. The lookup raises Unavailable if the database is unreachable.
+    """
+    cache = KeyCache(service.now_us, service.revoked, partial(get_key_holder, service), _cacheable)
+
+    async def lookup(access: str, token: str) -> KeyReply | None:
+        await revocations.load_new(service.database, service.revoked)
+        key = await cache.get(access, token if iam else "")
+        return key if iam or key is None or key.policies is None else None
+
+    return lookup
+
+
+def _cacheable(key: KeyReply | None) -> bool:
+    # No revocation is written when a key becomes valid, or when a trust has no uses left.
+    return key is not None and not (key.parent or key.identity).trust_id
 
 
 async def get_signer(service: Service, access: str) -> tuple[str, Identity] | None:
@@ -48,7 +73,9 @@ async def get_signer(service: Service, access: str) -> tuple[str, Identity] | No
             now_us = service.now_us()
             if row is None or (row["expires_us"] is not None and now_us >= row["expires_us"]):
                 return None
-            auth_result = auth_result._replace(application_credential=row)
+            auth_result = auth_result._replace(
+                application_credential=row, expires_us=row["expires_us"]
+            )
         elif key["trust_id"]:
             trust = await rows.by_id(db, trusts.TABLE, key["trust_id"])
             if trust is None or trusts.has_ended(trust, service.now_us()):

@@ -9,9 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
 import logging
-from typing import NamedTuple
 
 import msgspec
 
@@ -19,6 +17,7 @@ from core.auth import identity_wire as wire
 from core.auth.access_rules import AccessRule
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
+from core.auth.key_cache import KeyCache
 from core.auth.keyring import Keyring, follow
 from core.auth.revocation import Revocation, RevocationList
 from core.env import Env
@@ -30,16 +29,8 @@ log = logging.getLogger("ringstack.identity")
 
 CALL_TIMEOUT_S = 10.0
 RETRY_S = 0.1
-KEYS_MAX = 10_000
-# After this, a cached key is refreshed if the identity service is reachable.
-KEY_FRESH_US = 300_000_000
-ABSENT_FRESH_US = 1_000_000
+CACHE_ENTRIES_MAX = 10_000
 PURGE_INTERVAL_US = 600_000_000
-
-
-class _CachedKey(NamedTuple):
-    key: wire.KeyReply | None
-    fetched_us: int
 
 
 class IdentityLink:
@@ -58,7 +49,7 @@ class IdentityLink:
         self._link = Link(env, address, cluster_key, trust=trust)
         self.revoked = RevocationList()
         self._authenticator = Authenticator(env, keyring, self.revoked)
-        self._keys: dict[str, _CachedKey] = {}
+        self._keys = KeyCache(env.wall_us, self.revoked, self._fetch_key)
         self._rules: dict[str, tuple[AccessRule, ...]] = {}
         self._projects: dict[str, wire.ProjectReply] = {}
         self._keyring = keyring
@@ -111,44 +102,11 @@ class IdentityLink:
             Unavailable: The identity service is unreachable and no usable entry is cached.
         """
         self._require_contact()
-        name = f"{access}/{hashlib.sha256(token.encode()).hexdigest()}" if token else access
-        cached = self._keys.get(name)
-        if cached is not None and self._fresh(cached):
-            return cached.key
-        try:
-            frame_status, head = await self._call(wire.ACCESS_KEY, wire.KeyCall(access, token))
-        except Unavailable:
-            if cached is not None and cached.key and not self._is_revoked(cached.key):
-                return cached.key
-            raise
-        key = None
-        if frame_status == wire.OK:
-            key = msgspec.msgpack.decode(head, type=wire.KeyReply)
-        if len(self._keys) >= KEYS_MAX:
-            self._keys.clear()
-        self._keys[name] = _CachedKey(key, self._env.wall_us())
-        return key
+        return await self._keys.get(access, token, allow_stale=True)
 
-    def _fresh(self, cached: _CachedKey) -> bool:
-        age_us = abs(self._env.wall_us() - cached.fetched_us)
-        if cached.key is None:
-            return age_us < ABSENT_FRESH_US
-        changed = self.revoked.superseded(cached.key.identity)
-        return age_us < KEY_FRESH_US and not changed and not self._is_revoked(cached.key)
-
-    def _is_revoked(self, key: wire.KeyReply) -> bool:
-        """Return True if a cached access key is revoked or its permissions are outdated.
-
-        A role session's key is also revoked if the key that assumed the role is revoked. A change
-        to the account's IAM policies outdates only keys that are authorized by such policies, and
-        not keys that are authorized by Keystone roles.
-        """
-        revocations = self.revoked
-        return (
-            revocations.revoked(key.identity)
-            or (key.parent is not None and revocations.revoked(key.parent))
-            or (key.policies is not None and revocations.superseded(key.identity))
-        )
+    async def _fetch_key(self, access: str, token: str) -> wire.KeyReply | None:
+        status, head = await self._call(wire.ACCESS_KEY, wire.KeyCall(access, token))
+        return msgspec.msgpack.decode(head, type=wire.KeyReply) if status == wire.OK else None
 
     async def access_rules(self, credential: str) -> tuple[AccessRule, ...]:
         """Return an application credential's access rules, which are immutable and cached.
@@ -164,7 +122,7 @@ class IdentityLink:
                 raise Refused("NotCovered", "the application credential is not known")
             reply = msgspec.msgpack.decode(head, type=wire.RulesReply)
             rules = tuple(AccessRule(*rule) for rule in reply.rules)
-            if len(self._rules) >= KEYS_MAX:
+            if len(self._rules) >= CACHE_ENTRIES_MAX:
                 self._rules.clear()
             self._rules[credential] = rules
         return rules
@@ -193,7 +151,7 @@ class IdentityLink:
         if status != wire.OK:
             return wire.ProjectReply("")
         reply = msgspec.msgpack.decode(head, type=wire.ProjectReply)
-        if len(self._projects) >= KEYS_MAX:
+        if len(self._projects) >= CACHE_ENTRIES_MAX:
             self._projects.clear()
         self._projects[project_id] = reply
         return reply

@@ -8,7 +8,7 @@ list's length.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from core.auth.identity import Identity
@@ -27,8 +27,10 @@ APPLICATION_CREDENTIAL = "application_credential"
 PROVIDER = "provider"  # Tokens issued through an identity provider.
 CREDENTIAL = "credential"  # An EC2 credential, by access key.
 ROLE = "role"  # Tokens that carry a role with this name.
-# Revokes nothing, but signals that the permissions of a project's access keys changed.
+# Revokes nothing, but signals that cached access keys must be looked up again. The key is a project
+# ID, a user ID or ALL_ACCOUNTS.
 ACCOUNT = "account"
+ALL_ACCOUNTS = "*"
 KINDS = (
     AUDIT,
     CHAIN,
@@ -92,6 +94,7 @@ class RevocationList:
 
     def __init__(self) -> None:
         self._until: dict[tuple[str, str], int] = {}
+        self._numbers: dict[tuple[str, str], int] = {}  # Newest event of each mark.
         self.last = 0  # Number of the newest applied event.
 
     def __len__(self) -> int:
@@ -101,6 +104,7 @@ class RevocationList:
         """Apply an event; the operation is idempotent and independent of order."""
         mark = (event.kind, event.key)
         self._until[mark] = max(event.until_us, self._until.get(mark, 0))
+        self._numbers[mark] = max(event.number, self._numbers.get(mark, 0))
         self.last = max(self.last, event.number)
 
     def revoked(self, identity: Identity) -> bool:
@@ -111,10 +115,11 @@ class RevocationList:
         issued_us = identity.issued_us
         return any(until.get(mark, -1) >= issued_us for mark in marks_of(identity))
 
-    def superseded(self, identity: Identity) -> bool:
-        """Return True if an access key's permissions changed after it was looked up."""
-        return self._until.get((ACCOUNT, identity.project_id), -1) >= identity.issued_us
+    def has_event_after(self, number: int, marks: Iterable[tuple[str, str]]) -> bool:
+        """Return True if any of the marks has an event that is newer than event `number`."""
+        return number < self.last and any(self._numbers.get(mark, 0) > number for mark in marks)
 
     def purge_before(self, us: int) -> None:
         """Drop events older than `us`, which affect only expired tokens."""
         self._until = {mark: until for mark, until in self._until.items() if until >= us}
+        self._numbers = {mark: self._numbers[mark] for mark in self._until}

@@ -18,7 +18,9 @@ from apid.iam.app import run_for_stack
 from apid.iam.rules import RULES as IAM_RULES
 from authd.service import Service as Authority
 from core.api.context import RequestContext
+from core.api.signed_query import signed_query_authenticator
 from core.auth.identity import Identity
+from core.auth.identity_wire import KeyReply
 from core.auth.policy import Policy
 from core.auth.service_token import on_behalf
 from core.sql import rows
@@ -32,7 +34,7 @@ from stackd.app import (
     make_query_app,
     prepare,
 )
-from stackd.cloudformation.authentication import signature_authenticator
+from stackd.cloudformation.api import FORM_BYTES_MAX
 from stackd.containers import Containers
 from stackd.db import stacks
 from stackd.engine import converge
@@ -105,7 +107,13 @@ class OrchestrationHarness(ComputeHarness):
         self.apps[app.prefix] = app
         self.service.apps.add(app)
         self.signers: dict[str, tuple[str, Identity]] = {}  # Secret and identity by access key.
-        signed = signature_authenticator(self.env, self.app._authenticate, self.signer_of)
+        signed = signed_query_authenticator(
+            self.env.wall_us,
+            self.signer_of,
+            scope=None,
+            form_bytes_max=FORM_BYTES_MAX,
+            by_token=self.app._authenticate,
+        )
         query_app = make_query_app(self.stackd, signed, "http://cloud.test:5000")
         self.apps[query_app.prefix] = query_app
         self.stack_worker = create_worker(self.stackd)
@@ -123,9 +131,9 @@ class OrchestrationHarness(ComputeHarness):
         assert self.authority is not None
         return await run_for_stack(self.authority, self.iam_policy, *arguments)
 
-    async def signer_of(self, access: str) -> tuple[str, Identity] | None:
-        """Look up an access key for `stackd.cloudformation.authentication`."""
-        return self.signers.get(access)
+    async def signer_of(self, access: str, token: str) -> KeyReply | None:
+        """Look up an access key for `core.api.signed_query`."""
+        return KeyReply(*self.signers[access]) if access in self.signers else None
 
     def aws(self, action: str, who: str = "demo", **params: Any) -> dict[str, Any]:
         """Call an action and return botocore's parsed response; errors are under `Error`."""

@@ -52,7 +52,10 @@ def test_policy_change_does_not_affect_keystone_users(site: IamHarness, line: Fe
     ann = site.user("ann", Action="s3:GetObject")
     wait_for_key(line, ann, lambda key_holder: key_holder is not None)
     site.allow("ann", Action="s3:ListBucket")
-    wait_for_key(line, ann, lambda key_holder: "ListBucket" in key_holder.policies[0][0])
+    # Wait for the event without looking up Ann's key, so that its cached policy is outdated.
+    wait_for_key(
+        line, Key("X", ""), lambda _: line.link.revoked.last == site.authority.revoked.last
+    )
     line.die()
     assert site.run(line.link.access_key(site.root.access)) is not None
     assert line.link.verify(token)

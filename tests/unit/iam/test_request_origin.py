@@ -9,10 +9,11 @@ from botocore.credentials import Credentials
 from core.auth.service_token import daemon_of
 from core.errors import Unavailable
 from core.http.client import Reply
+from core.http.origin import ORIGIN, Origin
 from core.http.server import Request
 from core.rpc.service_server import CALLER, request_of
 from core.rpc.service_wire import CallHead
-from proxy.iam_relay import ORIGIN, IamRelay, Origin, service_of
+from proxy.iam_relay import IamRelay, service_of
 from tests.support.iam_harness import HOST, IamHarness
 
 BODY = b"Action=GetCallerIdentity&Version=2011-06-15"

@@ -1,0 +1,177 @@
+"""A change to a cached access key applies to the next request, in every API process."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import sqlalchemy as sa
+
+from authd.app import open_service
+from authd.credential.access_keys import cached_key_lookup
+from core.auth.identity import Identity
+from core.auth.identity_wire import KeyReply
+from core.auth.key_cache import KeyCache
+from core.auth.revocation import USER, Revocation, RevocationList
+from tests.support.databases import ALL, open_database
+from tests.support.iam_harness import IamHarness, Key, document_of
+from tests.unit.authd.conftest import database_url
+
+
+class TwoProcesses:
+    """An API process that makes changes, and a second one that looks up keys."""
+
+    def __init__(self, directory: Path, url: str) -> None:
+        self.site = site = IamHarness(directory, url)
+        self.other = site.run(
+            open_service(
+                site.env,
+                open_database(directory, url),
+                site.keyring,
+                policy_file=site.policy_file,
+                federation_file=directory / "federation.yaml",
+            )
+        )
+        self._lookup = cached_key_lookup(self.other)
+        self._count = 0
+
+    def lookup(self, key: Key) -> Any:
+        return self.site.run(self._lookup(key.access, key.token or ""))
+
+    def name(self) -> str:
+        self._count += 1
+        return f"name{self._count}"
+
+    def member(self) -> tuple[Key, dict[str, str]]:
+        """Return the cached key of a new project member, and the IDs that it depends on."""
+        site = self.site
+        ids = {
+            kind: site.make(kind, name=self.name())["id"] for kind in ("user", "project", "role")
+        }
+        assert site.admin("PUT", GRANT.format(**ids)).status == 204
+        path = f"/v3/users/{ids['user']}/credentials/OS-EC2"
+        created = site.admin("POST", path, {"tenant_id": ids["project"]}).body["credential"]
+        key = Key(created["access"], created["secret"])
+        assert self.lookup(key) is self.lookup(key) is not None
+        assert "Error" not in site.aws("GetCallerIdentity", key)
+        return key, {**ids, "access": key.access}
+
+
+GRANT = "/v3/projects/{project}/users/{user}/roles/{role}"
+
+
+@pytest.fixture(scope="module", params=ALL)
+def pair(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[TwoProcesses]:
+    processes = TwoProcesses(tmp_path_factory.mktemp("keys"), database_url(request))
+    yield processes
+    processes.site.run(processes.other.database.close())
+    processes.site.close()
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body"),
+    [
+        ("DELETE", "/v3/users/{user}/credentials/OS-EC2/{access}", None),
+        ("DELETE", "/v3/users/{user}", None),
+        ("PATCH", "/v3/users/{user}", {"user": {"enabled": False}}),
+        ("DELETE", "/v3/projects/{project}", None),
+        ("PATCH", "/v3/projects/{project}", {"project": {"enabled": False}}),
+        ("DELETE", GRANT, None),
+        ("DELETE", "/v3/roles/{role}", None),
+    ],
+)
+def test_removed_access_applies_at_once(
+    pair: TwoProcesses, method: str, path: str, body: Any
+) -> None:
+    key, ids = pair.member()
+    assert pair.site.admin(method, path.format(**ids), body).status < 300
+    assert pair.lookup(key) is None
+    assert pair.site.aws("GetCallerIdentity", key)["Error"]["Code"] == "InvalidClientTokenId"
+
+
+@pytest.mark.parametrize(
+    "paths",
+    [
+        ["/v3/projects/{project}/users/{user}/roles/{new}"],
+        ["/v3/projects/{project}/groups/{group}/roles/{new}", "/v3/groups/{group}/users/{user}"],
+        ["/v3/groups/{group}/users/{user}", "/v3/projects/{project}/groups/{group}/roles/{new}"],
+        ["/v3/roles/{role}/implies/{new}"],
+    ],
+)
+def test_new_role_applies_at_once(pair: TwoProcesses, paths: list[str]) -> None:
+    key, ids = pair.member()
+    role, group = (pair.site.make(kind, name=pair.name()) for kind in ("role", "group"))
+    for path in paths:
+        assert role["name"] not in pair.lookup(key).identity.roles
+        reply = pair.site.admin("PUT", path.format(**ids, new=role["id"], group=group["id"]))
+        assert reply.status < 300
+    assert role["name"] in pair.lookup(key).identity.roles
+
+
+@pytest.mark.parametrize("kind", ["user", "project"])
+def test_rename_applies_at_once(pair: TwoProcesses, kind: str) -> None:
+    (key, ids), name = pair.member(), pair.name()
+    assert (
+        pair.site.admin("PATCH", f"/v3/{kind}s/{ids[kind]}", {kind: {"name": name}}).status == 200
+    )
+    assert getattr(pair.lookup(key).identity, f"{kind}_name") == name
+
+
+def test_iam_changes_apply_at_once(pair: TwoProcesses) -> None:
+    site, name = pair.site, pair.name()
+    key = site.user(name, Action="s3:GetObject")
+    assert "s3:GetObject" in pair.lookup(key).policies[0][0]
+    assert site.run(cached_key_lookup(pair.other, iam=False)(key.access, "")) is None
+    site.allow(name, Action="s3:PutObject")
+    assert "s3:PutObject" in pair.lookup(key).policies[0][0]
+    for status in ("Inactive", "Active"):
+        site.aws("UpdateAccessKey", UserName=name, AccessKeyId=key.access, Status=status)
+        assert (pair.lookup(key) is None) == (status == "Inactive")
+
+
+def test_role_session_ends_with_the_key_that_assumed_the_role(pair: TwoProcesses) -> None:
+    site, name = pair.site, pair.name()
+    key = site.user(name, Action="sts:AssumeRole")
+    principal = {"AWS": site.aws("GetCallerIdentity", key)["Arn"]}
+    trust = document_of(Action="sts:AssumeRole", Principal=principal)
+    arn = site.aws("CreateRole", RoleName=name, AssumeRolePolicyDocument=trust)["Role"]["Arn"]
+    issued = site.aws("AssumeRole", key, RoleArn=arn, RoleSessionName="work")["Credentials"]
+    session = Key(issued["AccessKeyId"], issued["SecretAccessKey"], issued["SessionToken"])
+    assert pair.lookup(session) is not None
+    assert pair.lookup(session._replace(token=None)) is None
+    site.aws("DeleteAccessKey", UserName=name, AccessKeyId=key.access)
+    assert pair.lookup(session) is None
+
+
+def test_cached_key_costs_one_query(pair: TwoProcesses) -> None:
+    key, _ = pair.member()
+    pair.lookup(key)
+    statements: list[str] = []
+
+    def record(connection: Any, cursor: Any, statement: str, *rest: Any) -> None:
+        statements.append(statement)
+
+    sa.event.listen(pair.other.database.engine.sync_engine, "before_cursor_execute", record)
+    pair.lookup(key)
+    assert len([statement for statement in statements if "FROM" in statement]) == 1
+
+
+@pytest.mark.parametrize("cause", ["revocation during the lookup", "expiry"])
+def test_key_is_looked_up_again(pair: TwoProcesses, cause: str) -> None:
+    """The revocation's time precedes the lookup, as when its transaction commits late."""
+    revoked, now_us = RevocationList(), 100
+    keys = [KeyReply("secret", Identity(user_id="u", issued_us=100, expires_us=200)), None]
+
+    async def lookup(access: str, token: str) -> KeyReply | None:
+        if cause != "expiry":
+            revoked.add(Revocation(1, USER, "u", 99))
+        return keys.pop(0)
+
+    cache = KeyCache(lambda: now_us, revoked, lookup)
+    assert pair.site.run(cache.get("KEY", "")) is not None
+    now_us = 200 if cause == "expiry" else 101
+    assert pair.site.run(cache.get("KEY", "")) is None
