@@ -1,101 +1,52 @@
-"""Assembly of the control plane: all services on one database.
+"""Assembly of the control plane: the enabled services on one database.
 
-The caller supplies the storage and compute backends. The API process passes the real daemons, and
-the simulator passes simulated ones.
+The API process and the simulator both use it. They differ in the backends that they register in the
+context beforehand.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
-from typing import NamedTuple
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
 
-from apid.check.checker import Checker
-from apid.check.repair import Services
-from apid.iam.app import open_iam
-from apid.remote import Remote
-from apid.services import block_storage, compute, image, network, orchestration
-from apid.services import telemetry as meters
-from authd import purge
-from authd.app import create_app
-from authd.service import Service
-from blockd.operations import stale_exports
-from computed.console_proxy import ConsoleProxy
+from authd.identity_api import IdentityAPI
 from core.api.app import App
-from core.api.in_process_client import InProcessClient
-from core.installation import Config, Installation, api_url
-from core.sql.callbacks import Callbacks
-from imaged.image_api import ImageAPI
-from meterd.collection.requests import RequestCounter
-
-
-class ControlPlane(NamedTuple):
-    """All APIs, their background loops and the consistency checker.
-
-    The loops run until they are cancelled.
-    """
-
-    apps: Sequence[App]
-    loops: Sequence[Callable[[], Awaitable[None]]]
-    checker: Checker
-    consoles: ConsoleProxy
-    requests: RequestCounter  # For the caller that mounts the APIs.
+from core.installation import api_url
+from core.service.context import ServiceContext
+from core.service.definition import ServiceDefinition
+from core.sql.schema_upgrade import migrate
 
 
 async def compose(
-    identity_service: Service, remote: Remote, installation: Installation, config: Config
-) -> ControlPlane:
-    """Migrate the tables of all services and assemble the control plane.
+    context: ServiceContext, definitions: Sequence[ServiceDefinition[Any]]
+) -> list[App]:
+    """Migrate and open the services in order, and return their APIs.
 
-    The caller must run the returned `loops`.
+    The context provides each service's state under its class afterwards. The caller must run
+    `context.loops`, and close `context.cleanup` when it stops.
     """
-    apps_client, callbacks = InProcessClient(), Callbacks()
-    network_service = await network.open_networks(identity_service, installation, config, callbacks)
-    image_service = await image.open_images(
-        identity_service, remote, installation, config, callbacks
-    )
-    image_api = ImageAPI(image_service.service)
-    block_service = await block_storage.open_block_storage(
-        identity_service, remote, installation, config, image_api, callbacks
-    )
-    dependencies = compute.ComputeDependencies(
-        network_service.api, block_service.api, image_api, apps_client, callbacks
-    )
-    compute_service = await compute.open_compute(
-        identity_service, remote, installation, config, dependencies
-    )
-    stack_service = await orchestration.open_orchestration(
-        identity_service, installation, config, apps_client
-    )
-    telemetry = await meters.open_telemetry(
-        identity_service, remote, installation, config, apps_client
-    )
-    apps = [
-        create_app(identity_service, api_url(config)),
-        image_service.app,
-        block_service.app,
-        network_service.app,
-        compute_service.app,
-        compute_service.placement,
-        stack_service.app,
-        stack_service.query_app,
-        *open_iam(identity_service, installation, config),
-        *telemetry.apps,
+    address = api_url(context.config)
+    context.catalog += [
+        entry._replace(url=address + api.prefix + entry.url)
+        for definition in definitions
+        for api in definition.apis
+        for entry in api.catalog
     ]
-    apps_client.add(*apps)
-    loops = [
-        lambda: purge.run_forever(identity_service),
-        image_service.worker.run_forever,
-        block_service.worker.run_forever,
-        lambda: stale_exports.run_forever(block_service.service),
-        compute_service.worker.run_forever,
-        stack_service.worker.run_forever,
-        *telemetry.loops,
-    ]
-    services = Services(compute_service.service, block_service.service, image_service.service)
-    return ControlPlane(
-        apps,
-        loops,
-        Checker(services),
-        ConsoleProxy(compute_service.service, identity_service.revoked.revoked),
-        RequestCounter(telemetry.service),
-    )
+    apps = []
+    for definition in definitions:
+        if definition.schema is not None:
+            await migrate(context.database, definition.schema)
+        service = await definition.open(context)
+        context.provide(type(service), service)
+        identity = context.require(IdentityAPI)
+        for api in definition.apis:
+            authenticate = identity.token_authenticator(api.service_type, api.prefix)
+            if api.authenticator is not None:
+                authenticate = api.authenticator(context, authenticate)
+            apps.append(api.create_app(service, authenticate, address, context.policy(api.policy)))
+        if definition.worker is not None:
+            context.loops.append(definition.worker(service).run_forever)
+        context.loops += [partial(loop, service) for loop in definition.loops]
+    context.apps.add(*apps)
+    return apps

@@ -6,10 +6,10 @@ import asyncio
 import contextlib
 import logging
 import socket
+from collections.abc import Iterable
 
 import sqlalchemy as sa
 
-from computed.tables.host import host as compute_hosts
 from core.api.app import error_response
 from core.api.fault import Fault
 from core.api.server import ApiServer
@@ -22,7 +22,6 @@ from core.runtime import daemon
 from core.sql.connection import database_unavailable
 from core.sql.database import Database
 from core.sql.outage import PROBE_INTERVAL_S
-from networkd.hostsync.agent_scheduler import HOSTS as NETWORK_HOSTS
 
 log = logging.getLogger("ringstack.apid")
 
@@ -73,7 +72,9 @@ async def _respond_unavailable(_request: Request) -> Response:
     return error_response(Fault(503, database_unavailable().message))
 
 
-async def record_downtime(database: Database, env: Env) -> None:
+async def record_downtime(
+    database: Database, env: Env, heartbeat_columns: Iterable[sa.ColumnElement[int]]
+) -> None:
     """Record the period in which no API process was running in `database.outages`.
 
     The period starts at the newest stored heartbeat of any host, because that is when an API
@@ -84,10 +85,10 @@ async def record_downtime(database: Database, env: Env) -> None:
     """
     async with database.read() as db:
         heartbeats = [
-            (await db.execute(sa.select(sa.func.max(table.c.heartbeat_us)))).scalar()
-            for table in (compute_hosts, NETWORK_HOSTS)
+            (await db.execute(sa.select(sa.func.max(column)))).scalar()
+            for column in heartbeat_columns
         ]
-    if newest_us := max(heartbeat_us or 0 for heartbeat_us in heartbeats):
+    if newest_us := max((heartbeat_us or 0 for heartbeat_us in heartbeats), default=0):
         database.outages.record(newest_us, database.now_us(env.wall_us()))
 
 

@@ -1,52 +1,59 @@
-"""Assembly of the identity service: migrations, bootstrap and routes."""
+"""Definition of the identity service: start-up, bootstrap and routes."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from authd import revocations, settings
+from authd import purge, revocations, settings
 from authd.api.discovery import Discovery
-from authd.authentication import authenticator
+from authd.bootstrap import BootstrapPlan, bootstrap, register_services, update_endpoint_address
 from authd.federation.oidc import OpenIdConnect
 from authd.identity.password import Hasher
+from authd.identity_api import IdentityAPI
 from authd.login.known_addresses import KnownAddresses
 from authd.migrations import SCHEMA
 from authd.resources import RESOURCES
-from authd.rules import RULES
+from authd.rules import POLICY
 from authd.service import Service
 from authd.vault import DIRECTORY, Vault
-from core.api.app import App
-from core.api.route import Route, RouteTable
+from core.api.route import Route
+from core.auth import keyring as keys
 from core.auth.keyring import Keyring
 from core.auth.policy import Policy
 from core.auth.revocation import RevocationList
 from core.env import Env
+from core.installation import Config, Installation, object_url
+from core.rpc.mtls import Trust
+from core.service.context import CatalogEntry, ServiceContext
+from core.service.definition import ApiDefinition, ServiceDefinition
 from core.sql.database import Database
-from core.sql.schema_upgrade import migrate
-
-PREFIX = "/identity"
-TYPE = "identity"
 
 
-async def open_service(
-    env: Env, database: Database, keyring: Keyring, *, policy_file: Path, federation_file: Path
+async def load_service(
+    env: Env,
+    database: Database,
+    policy: Policy,
+    node: str,
+    keyring: Keyring,
+    *,
+    settings_file: Path,
+    federation_file: Path,
 ) -> Service:
-    """Migrate the tables, load the in-memory state and return the identity service."""
-    await migrate(database, SCHEMA)
-    policy = Policy(RULES, policy_file)
+    """Load the in-memory state and return the identity service."""
     known_addresses = KnownAddresses()
     vault = Vault(keyring.directory.parent / DIRECTORY, env)
     service = Service(
         env,
         database,
         policy,
+        node,
         keyring,
         Hasher(env, known_addresses),
         RevocationList(),
         vault,
         known_addresses,
         OpenIdConnect(env, federation_file),
-        settings.load(policy_file.with_name(settings.FILE)),
+        settings.load(settings_file),
     )
 
     async def follow() -> None:
@@ -69,16 +76,59 @@ def routes_of(service: Service) -> list[Route]:
     return routes + Discovery(routes).routes()
 
 
-def create_app(service: Service, address: str) -> App:
-    """Create the Identity API application.
+def is_single_node(installation: Installation, config: Config) -> bool:
+    """Return True if this is the cloud's only node."""
+    if config.cluster_listen is None:
+        return True
+    return len(Trust(installation.identity).membership().members) == 1
 
-    `address` (`http://host:port`) is used in links if a request has no valid Host header.
-    """
-    return App(
-        service.env,
-        RouteTable(routes_of(service), unimplemented=NOT_IMPLEMENTED),
-        prefix=PREFIX,
-        policy=service.policy,
-        authenticate=authenticator(service, TYPE, PREFIX),
-        address=address,
+
+def bootstrap_plan(context: ServiceContext) -> BootstrapPlan:
+    """Return a new cloud's initial identity data: credentials, region and catalog."""
+    secrets = context.secrets
+    project_name, _, admin_name = secrets.user.partition(":")
+    swift_url = f"{object_url(context.config)}/v1/AUTH_$(project_id)s"
+    return BootstrapPlan(
+        admin_name=admin_name,
+        admin_password=secrets.key,
+        admin_project_name=project_name,
+        admin_project_id=secrets.account.removeprefix("AUTH_"),
+        access_key=secrets.access_key,
+        secret_key=secrets.secret_key,
+        demo_password=secrets.demo_key or secrets.key,
+        region=context.config.region,
+        catalog=[*context.catalog, CatalogEntry("object-store", "swift", swift_url)],
     )
+
+
+async def open_service(context: ServiceContext) -> Service:
+    """Create the identity service, bootstrap a new cloud and update the catalog."""
+    installation = context.installation
+    keys.create(installation.keys, context.env)
+    keyring = Keyring(installation.keys)
+    keyring.load()
+    service = await context.create(
+        load_service,
+        POLICY,
+        keyring,
+        settings_file=installation.policy / settings.FILE,
+        federation_file=installation.data / "federation.yaml",
+    )
+    plan = bootstrap_plan(context)
+    await bootstrap(service, plan)
+    await register_services(service, plan)
+    # Several nodes may serve one catalog, each at a different address.
+    if is_single_node(installation, context.config):
+        await update_endpoint_address(service, plan, context.config.former)
+    context.provide(IdentityAPI, IdentityAPI(service))
+    return service
+
+
+API = ApiDefinition(
+    "/identity",
+    POLICY,
+    routes_of,
+    [CatalogEntry("identity", "keystone")],
+    unimplemented=NOT_IMPLEMENTED,
+)
+DEFINITION = ServiceDefinition(open_service, [API], SCHEMA, loops=[purge.run_forever])

@@ -1,14 +1,14 @@
 """Initial data of a new cloud: a domain, projects, users, roles and the catalog.
 
-Bootstrap runs at every start and adds only the data that a new database lacks. It never reverts an
-operator's changes. If the machine's address changes, the endpoints of the cloud's services are
-updated.
+Bootstrap runs at every start and adds only the data that a new database lacks. The catalog gets an
+entry for each enabled service that has none. If the machine's address changes, the endpoints of the
+cloud's services are updated. Other changes by an operator are never reverted.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
@@ -21,17 +21,15 @@ from authd.identity import users
 from authd.resource import domains, projects
 from authd.service import Service
 from authd.tables import catalog, project
+from core.service.context import CatalogEntry
 from core.sql import rows
 from core.sql.database import Connection
 
 # Each role implies the next one.
 PERSONAS = ("admin", "manager", "member", "reader")
 OTHER_ROLES = ("service", "ResellerAdmin")
-
-
-NEWER_SERVICES = frozenset(
-    {"alarming", "cloudformation", "metric", "metric-storage", "operate", "orchestration"}
-)  # Services added after the first release.
+# Key in the `extra` column of a catalog service that `--without` has disabled.
+SUSPENDED = "suspended"
 
 
 class BootstrapPlan(NamedTuple):
@@ -45,19 +43,7 @@ class BootstrapPlan(NamedTuple):
     secret_key: str
     demo_password: str
     region: str
-    identity_url: str
-    object_url: str  # Contains `$(project_id)s`.
-    image_url: str = ""  # "" if the service is not present.
-    volume_url: str = ""
-    network_url: str = ""
-    compute_url: str = ""
-    placement_url: str = ""
-    orchestration_url: str = ""
-    cloudformation_url: str = ""
-    metric_url: str = ""
-    alarming_url: str = ""
-    series_url: str = ""
-    operate_url: str = ""
+    catalog: Sequence[CatalogEntry]
 
 
 async def bootstrap(service: Service, plan: BootstrapPlan) -> None:
@@ -100,21 +86,32 @@ async def _is_bootstrapped(db: Connection) -> bool:
     return await rows.by_id(db, project.project, domains.DEFAULT) is not None
 
 
-async def add_new_services(service: Service, plan: BootstrapPlan) -> None:
-    """Add newer services to the catalog of a cloud created by an earlier release.
+async def register_services(service: Service, plan: BootstrapPlan) -> None:
+    """Add the plan's missing services to the catalog, and enable its suspended services again.
 
-    A service that an operator disabled stays disabled.
+    A service that an operator disabled through the API stays disabled.
     """
-    types_query = sa.select(catalog.service.c.type)
-    async with service.database.read() as db:
-        existing_types = set(await rows.fetch_values(db, types_query))
-    if not NEWER_SERVICES - existing_types:
-        return
+    planned_types = {entry.type for entry in plan.catalog}
     async with service.database.write() as db:
-        existing_types = set(await rows.fetch_values(db, types_query))
-        for service_type, name, url in _services(plan):
-            if service_type in NEWER_SERVICES - existing_types:
-                await _add_service(service, db, plan.region, service_type, name, url)
+        service_rows = await rows.filter_by(db, catalog.service)
+        for row in service_rows:
+            if row["type"] in planned_types and SUSPENDED in row["extra"]:
+                extra = {key: value for key, value in row["extra"].items() if key != SUSPENDED}
+                await rows.update(db, catalog.service, row["id"], {"enabled": True, "extra": extra})
+        for entry in plan.catalog:
+            if all(row["type"] != entry.type for row in service_rows):
+                await _add_service(service, db, plan.region, *entry)
+
+
+async def suspend_services(db: Connection, service_types: Collection[str]) -> None:
+    """Disable the catalog services of these types, until `register_services` enables them.
+
+    Their IDs, endpoints and limits are kept.
+    """
+    for row in await rows.filter_by(db, catalog.service, enabled=True):
+        if row["type"] in service_types:
+            extra = {**row["extra"], SUSPENDED: True}
+            await rows.update(db, catalog.service, row["id"], {"enabled": False, "extra": extra})
 
 
 async def update_endpoint_address(
@@ -124,7 +121,7 @@ async def update_endpoint_address(
 
     Other endpoints were set by an operator and stay unchanged.
     """
-    planned = {service_type: url for service_type, _, url in _services(plan)}
+    planned = {entry.type: entry.url for entry in plan.catalog}
     endpoint, service = catalog.endpoint, catalog.service
     joined = endpoint.join(service, service.c.id == endpoint.c.service_id)
     statement = sa.select(endpoint.c.id, endpoint.c.url, service.c.type).select_from(joined)
@@ -208,48 +205,13 @@ async def _create_access_key(
     )
 
 
-def _services(plan: BootstrapPlan) -> list[tuple[str, str, str]]:
-    """Return the type, name and URL of each service.
-
-    Block storage is also listed under its legacy type.
-    """
-    services = [
-        ("identity", "keystone", plan.identity_url),
-        ("object-store", "swift", plan.object_url),
-    ]
-    if plan.image_url:
-        services.append(("image", "glance", plan.image_url))
-    if plan.volume_url:
-        services.append(("block-storage", "cinder", plan.volume_url))
-        services.append(("volumev3", "cinderv3", f"{plan.volume_url}/$(project_id)s"))
-    if plan.network_url:
-        services.append(("network", "neutron", plan.network_url))
-    if plan.compute_url:
-        services.append(("compute", "nova", plan.compute_url))
-    if plan.placement_url:
-        services.append(("placement", "placement", plan.placement_url))
-    if plan.orchestration_url:
-        services.append(("orchestration", "heat", plan.orchestration_url))
-    if plan.cloudformation_url:
-        services.append(("cloudformation", "heat-cfn", plan.cloudformation_url))
-    if plan.metric_url:
-        services.append(("metric", "gnocchi", plan.metric_url))
-    if plan.series_url:
-        services.append(("metric-storage", "prometheus", plan.series_url))
-    if plan.alarming_url:
-        services.append(("alarming", "aodh", plan.alarming_url))
-    if plan.operate_url:
-        services.append(("operate", "ringstack", plan.operate_url))
-    return services
-
-
 async def _create_catalog(identity_service: Service, db: Connection, plan: BootstrapPlan) -> None:
     await rows.insert(
         db,
         catalog.region,
         {"id": plan.region, "parent_region_id": None, "description": "", "extra": {}},
     )
-    for service in _services(plan):
+    for service in plan.catalog:
         await _add_service(identity_service, db, plan.region, *service)
 
 

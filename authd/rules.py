@@ -7,7 +7,7 @@ attribute of the target.
 
 from __future__ import annotations
 
-from core.auth.policy import Rule
+from core.auth.policy import PolicyFile, Rule
 from core.auth.service_token import MACHINE_ID, USER_ID
 
 ALL = ("system", "domain", "project")
@@ -563,3 +563,6 @@ RULES = (
     ),
     Rule("identity:revoke_tokens_for_user", "rule:admin_or_owner", ALL),
 )
+
+
+POLICY = PolicyFile("identity.yaml", RULES)

@@ -20,14 +20,15 @@ from typing import Any
 import sqlalchemy as sa
 import uvloop
 
-import networkd.app
+import networkd.migrations
 import networkd.rules
 import networkd.service
-from computed.app import create_app, prepare
+from computed.app import API
 from computed.contract import Capacity
 from computed.create import nic_request, transaction
 from computed.create import request as create_request
 from computed.db import flavors, hosts, servers
+from computed.migrations import SCHEMA
 from computed.rules import RULES
 from computed.scheduler import select_host
 from computed.service import Service
@@ -42,6 +43,7 @@ from core.real import RealEnv
 from core.runtime.daemon import tune_gc
 from core.sql.database import Connection, Database
 from core.sql.rows import insert, update
+from core.sql.schema_upgrade import migrate
 from networkd.port_api import PortAPI
 
 ROUNDS = 200
@@ -210,7 +212,7 @@ async def measure_listing(service: Service) -> list[float]:
         del request
         return caller
 
-    app, durations_ms = create_app(service, authenticate, "http://cloud:5000"), []
+    app, durations_ms = API.create_app(service, authenticate, "http://cloud:5000"), []
     for _ in range(LIST_ROUNDS):
         headers = {b"host": b"cloud:5000", b"openstack-api-version": b"compute 2.96"}
         request = Request("GET", "/compute/v2.1/servers/detail", "limit=1000", headers)
@@ -236,10 +238,10 @@ async def measure(directory: Path, host_count: int, server_count: int) -> None:
     policy = Policy(RULES, directory / "compute.yaml")
     # Server listings read network names and security groups from the Networking service.
     network_policy = Policy(networkd.rules.RULES, directory / "network.yaml")
-    networks = networkd.service.Service(env, database, network_policy)
-    await networkd.app.prepare(networks)
-    service = Service(env, database, policy, PortAPI(networks), *[unused] * 5)
-    await prepare(service)
+    networks = networkd.service.Service(env, database, network_policy, "bench")
+    await migrate(database, networkd.migrations.SCHEMA)
+    service = Service(env, database, policy, "bench", PortAPI(networks), *[unused] * 5)
+    await migrate(database, SCHEMA)
     await fill(service, host_count, server_count)
     for name, values in (
         ("schedule", await measure_scheduling(service)),

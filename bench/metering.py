@@ -60,7 +60,7 @@ async def fill(installation: Installation, host_count: int, server_count: int) -
     env, unused = RealEnv(), None
     database = Database(f"sqlite:///{installation.data}/cloud.db")
     policy = Policy(RULES, installation.data / "compute.yaml")
-    service = Service(env, database, policy, *[unused] * 6)  # type: ignore[arg-type]
+    service = Service(env, database, policy, "bench", *[unused] * 6)  # type: ignore[arg-type]
     await compute.fill(service, host_count, server_count)
     taps_by_host: dict[str, dict[str, str]] = defaultdict(dict)
     joined = sa.join(servers.TABLE, servers.NICS, servers.NICS.c.server_id == servers.TABLE.c.id)

@@ -1,26 +1,39 @@
-"""Block Storage application setup: schema migration, default types and routes."""
+"""Definition of the block storage service: backends, default types and routes."""
 
 from __future__ import annotations
 
 from functools import partial
 
+from authd.identity_api import IdentityAPI
+from blockd import settings
+from blockd.agent.client import DaemonNodes
 from blockd.api.discovery import Discovery
 from blockd.api.resources import RESOURCES
-from blockd.db import groups, volume_types
+from blockd.backup.s3_target import S3Chunks
+from blockd.backup.swift_target import SwiftChunks
+from blockd.contract import Chunks, Nodes
+from blockd.db import attachments, groups, job_queue, volume_types
 from blockd.fault import error_response
 from blockd.jobs import uploads
 from blockd.migrations import SCHEMA
+from blockd.operations import stale_exports
+from blockd.rules import POLICY
 from blockd.service import Service
 from blockd.version import MICROVERSIONS
+from blockd.volume_api import VolumeAPI
 from blockd.worker import create_worker
-from core.api.app import ApiConventions, App, Authenticate
+from core.api.app import ApiConventions, App
 from core.api.fault import Fault
-from core.api.route import Route, RouteTable
+from core.api.route import Route
 from core.http.server import Request, Response
+from core.installation import local_url
+from core.service.context import CatalogEntry, ServiceContext
+from core.service.definition import ApiDefinition, ServiceDefinition
+from core.sql import rows
 from core.sql.callbacks import Event
-from core.sql.schema_upgrade import migrate
-
-__all__ = ["PREFIX", "create_app", "create_worker", "prepare", "routes_of"]
+from core.sql.database import Connection
+from imaged.image_api import ImageAPI
+from volume.contract import BLOCK_STORAGE, Volumes
 
 PREFIX = "/volume"
 ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v3/"})
@@ -31,11 +44,10 @@ NOT_IMPLEMENTED = (  # See docs/reference/conformance-block.md.
 
 
 async def prepare(service: Service) -> None:
-    """Migrate the schema, create the default types and subscribe to image events."""
+    """Create the default types and subscribe to image events."""
     image_changed = partial(uploads.on_image_changed, service)
     service.callbacks.subscribe(image_changed, "image", Event.AFTER_UPDATE)
     service.callbacks.subscribe(uploads.check_image_not_in_use, "image", Event.BEFORE_DELETE)
-    await migrate(service.database, SCHEMA)
     async with service.database.write() as db:
         await volume_types.ensure_default(db, service)
         await groups.ensure_default(db, service)
@@ -59,17 +71,64 @@ class BlockApp(App):
         return await super().handle(request)
 
 
-def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """Create the Block Storage API application for a service.
+def _open_nodes(context: ServiceContext) -> Nodes:
+    nodes = DaemonNodes(context.env, context.installation)
+    nodes.start()
+    context.cleanup.callback(nodes.stop)
+    return nodes
 
-    `address` (`http://host:port`) is the base URL used when a request does not supply one.
-    """
-    return BlockApp(
-        service.env,
-        RouteTable(routes_of(service), unimplemented=NOT_IMPLEMENTED),
-        prefix=PREFIX,
-        policy=service.policy,
-        authenticate=authenticate,
-        address=address,
-        conventions=ApiConventions(error_response, MICROVERSIONS),
+
+def _open_chunks(context: ServiceContext) -> Chunks:
+    """Return the backup storage: the cloud's object store, or a configured target."""
+    target = settings.load(context.installation.policy / settings.FILE).backup_target
+    if target is not None:
+        return S3Chunks(context.env, target)
+    url = local_url(context.config, context.config.object_port)
+    return SwiftChunks(url, context.require(IdentityAPI).tokens)
+
+
+async def open_service(context: ServiceContext) -> Service:
+    """Create the block storage service and provide its `VolumeAPI`."""
+    service = context.create(
+        Service,
+        POLICY,
+        context.require(Volumes).for_service(BLOCK_STORAGE),
+        context.find(Nodes) or _open_nodes(context),
+        context.require(ImageAPI),
+        context.find(Chunks) or _open_chunks(context),
+        context.callbacks,
     )
+    await prepare(service)
+    context.provide(VolumeAPI, VolumeAPI(service))
+    return service
+
+
+async def disable_blocker(db: Connection) -> str | None:
+    """Return a reason if attachments need the block daemon, or if jobs may need their images."""
+    if count := await rows.count(db, attachments.TABLE):
+        return f"{count} volume attachments exist: detach the volumes first"
+    if count := await rows.count(db, job_queue.JOBS.table):
+        return f"{count} volume operations are in progress: start the cloud and let them finish"
+    return None
+
+
+API = ApiDefinition(
+    PREFIX,
+    POLICY,
+    routes_of,
+    [
+        CatalogEntry("block-storage", "cinder", "/v3"),
+        CatalogEntry("volumev3", "cinderv3", "/v3/$(project_id)s"),  # The legacy type.
+    ],
+    ApiConventions(error_response, MICROVERSIONS),
+    NOT_IMPLEMENTED,
+    BlockApp,
+)
+DEFINITION = ServiceDefinition(
+    open_service,
+    [API],
+    SCHEMA,
+    create_worker,
+    [stale_exports.run_forever],
+    disable_blocker=disable_blocker,
+)

@@ -8,7 +8,7 @@ effect. The three personas also match: administrator, project member and project
 
 from __future__ import annotations
 
-from core.auth.policy import Rule
+from core.auth.policy import PolicyFile, Rule
 
 ADMIN = "rule:admin_api"
 MEMBER = "rule:xena_system_admin_or_project_member"
@@ -204,3 +204,6 @@ RULES = (
     *(Rule(name, MEMBER) for name in MEMBER_RULES),
     *(Rule(name, READER) for name in READER_RULES),
 )
+
+
+POLICY = PolicyFile("block.yaml", RULES)

@@ -1,22 +1,34 @@
-"""Assembly of the compute service: schema migration, routes and the HTTP app."""
+"""Definition of the compute service: dependencies, routes and the HTTP application."""
 
 from __future__ import annotations
 
+from authd.identity_api import IdentityAPI
+from blockd.volume_api import VolumeAPI
 from computed.api.discovery import Discovery
 from computed.api.resources import RESOURCES
+from computed.console_proxy import ConsoleProxy
+from computed.db import consoles, hosts, servers
 from computed.fault import error_response
+from computed.hostsync.agent_client import AgentClient
 from computed.migrations import SCHEMA
+from computed.placement import app as placement
+from computed.remote import HostAgents
+from computed.rules import POLICY
 from computed.service import Service
+from computed.subscriptions import subscribe
 from computed.version import MICROVERSIONS
 from computed.worker import create_worker
-from core.api.app import ApiConventions, App, Authenticate
+from core.api.app import ApiConventions, App
 from core.api.fault import Fault
 from core.api.microversion import HEADER, version_text
-from core.api.route import Route, RouteTable
+from core.api.route import Route
 from core.http.server import Request, Response
-from core.sql.schema_upgrade import migrate
-
-__all__ = ["PREFIX", "create_app", "create_worker", "prepare", "routes_of"]
+from core.service.context import CatalogEntry, ServiceContext
+from core.service.definition import ApiDefinition, ServiceDefinition
+from core.sql import rows
+from core.sql.database import Connection
+from imaged.image_api import ImageAPI
+from networkd.port_api import PortAPI
 
 PREFIX = "/compute"
 ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v2.1/", f"{PREFIX}/v2/"})
@@ -24,11 +36,6 @@ LEGACY_VERSION_HEADER = "x-openstack-nova-api-version"
 NOT_IMPLEMENTED = (
     "v2.1/os-assisted-volume-snapshots",
 )  # See docs/reference/conformance-compute.md.
-
-
-async def prepare(service: Service) -> None:
-    """Migrate the compute tables to the current schema."""
-    await migrate(service.database, SCHEMA)
 
 
 def routes_of(service: Service) -> list[Route]:
@@ -66,17 +73,47 @@ class ComputeApp(App):
         return response
 
 
-def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """Create the Compute API application for a service.
-
-    `address` (`http://host:port`) is the base URL used when a request does not indicate one.
-    """
-    return ComputeApp(
-        service.env,
-        RouteTable(routes_of(service), unimplemented=NOT_IMPLEMENTED),
-        prefix=PREFIX,
-        policy=service.policy,
-        authenticate=authenticate,
-        address=address,
-        conventions=ApiConventions(error_response, MICROVERSIONS),
+async def open_service(context: ServiceContext) -> Service:
+    """Create the compute service, subscribe it to ports and volumes, and mount guest consoles."""
+    identity = context.require(IdentityAPI)
+    service = context.create(
+        Service,
+        POLICY,
+        context.require(PortAPI),
+        context.require(VolumeAPI),
+        context.require(ImageAPI),
+        context.find(HostAgents) or AgentClient(context.env, context.installation),
+        context.apps,
+        identity.vault,
     )
+    subscribe(service, context.callbacks)
+    context.handlers[consoles.PATH] = ConsoleProxy(service, identity.revoked.revoked).handle
+    return service
+
+
+async def disable_blocker(db: Connection) -> str | None:
+    """Return a reason if servers or jobs hold ports, volumes or images."""
+    if count := await rows.count(db, servers.TABLE, servers.TABLE.c.deleted_us == 0):
+        return f"{count} servers exist, which hold ports and volumes: delete the servers first"
+    if count := await rows.count(db, servers.JOBS.table):
+        return f"{count} server operations are in progress: start the cloud and let them finish"
+    return None
+
+
+API = ApiDefinition(
+    PREFIX,
+    POLICY,
+    routes_of,
+    [CatalogEntry("compute", "nova", "/v2.1")],
+    ApiConventions(error_response, MICROVERSIONS),
+    NOT_IMPLEMENTED,
+    ComputeApp,
+)
+DEFINITION = ServiceDefinition(
+    open_service,
+    [API, placement.API],
+    SCHEMA,
+    create_worker,
+    heartbeat_column=hosts.TABLE.c.heartbeat_us,
+    disable_blocker=disable_blocker,
+)

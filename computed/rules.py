@@ -6,7 +6,7 @@ The names follow Nova's policy reference, so overrides written for Nova have the
 
 from __future__ import annotations
 
-from core.auth.policy import Rule
+from core.auth.policy import PolicyFile, Rule
 
 ADMIN = "rule:context_is_admin"
 MEMBER = "rule:project_member_or_admin"
@@ -287,3 +287,6 @@ RULES: tuple[Rule, ...] = (
     *OTHER_RULES,
     *PLACEMENT,
 )
+
+
+POLICY = PolicyFile("compute.yaml", RULES)

@@ -5,20 +5,16 @@ These include the database, the policy, the underlying services and change notif
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import dataclass, field
 
 from authd.vault import Vault
 from blockd.volume_api import VolumeAPI
 from computed.remote import HostAgents
-from core.api.app import uuid_text
 from core.api.context import RequestContext
 from core.api.in_process_client import InProcessClient
-from core.auth.policy import Policy
 from core.auth.service_token import SERVICE, on_behalf
-from core.env import Env
 from core.notifier import NotifierRegistry
-from core.sql.database import Database
+from core.service.base import BaseService
 from core.sql.outage import HEARTBEAT_TIMEOUT_US
 from imaged.image_api import ImageAPI
 from networkd.port_api import PortAPI
@@ -28,20 +24,15 @@ DOWN_AFTER_US = HEARTBEAT_TIMEOUT_US  # A host that has not reported for this lo
 
 
 @dataclass(frozen=True)
-class Service:
+class Service(BaseService):
     """The dependencies and notification state of one compute service."""
 
-    env: Env
-    database: Database
-    policy: Policy
     networks: PortAPI
     volumes: VolumeAPI
     images: ImageAPI
     agents: HostAgents
     apps: InProcessClient  # Client for the other APIs, used by the proxy endpoints.
     vault: Vault  # Encrypts config drive secrets.
-    node: str = "localhost"
-    woken: asyncio.Event = field(default_factory=asyncio.Event)
     # Signals that a host's desired state has changed.
     desired_state_changed: NotifierRegistry = field(default_factory=NotifierRegistry)
     # Signals that a server's observed state has changed.
@@ -54,18 +45,3 @@ class Service:
         """
         identity = on_behalf(project_id, user_id) if project_id else SERVICE
         return RequestContext(self.policy, identity)
-
-    def now_us(self) -> int:
-        """Return microseconds since the Unix epoch, on the clock shared by API processes."""
-        return self.database.now_us(self.env.wall_us())
-
-    def new_id(self) -> str:
-        """Return a new random UUID."""
-        return uuid_text(self.env)
-
-    def wake(self) -> None:
-        """Wake the job worker; call this after committing a transaction that adds a job.
-
-        Hosts are notified separately, by `servers.update`.
-        """
-        self.woken.set()

@@ -1,25 +1,19 @@
-"""Assembly of the image service: migrations, routes, worker and error format."""
+"""Definition of the image service: routes, worker and error format."""
 
 from __future__ import annotations
 
-import asyncio
 import html
 from http import HTTPStatus
-from pathlib import Path
-from typing import NamedTuple
+from operator import attrgetter
 
 import msgspec
 
-from core.api.app import ApiConventions, App, Authenticate
+from core.api.app import ApiConventions, App
 from core.api.fault import JSON, Fault
-from core.api.route import Route, RouteTable
-from core.auth.policy import Policy
-from core.env import Env
+from core.api.route import Route
 from core.http.server import Request, Response
-from core.jobs.worker import Worker
-from core.sql.callbacks import Callbacks
-from core.sql.database import Database
-from core.sql.schema_upgrade import migrate
+from core.service.context import CatalogEntry, ServiceContext
+from core.service.definition import ApiDefinition, ServiceDefinition
 from imaged import settings
 from imaged.api.data import Data
 from imaged.api.definitions import MetadefTags, Objects, Properties
@@ -31,52 +25,17 @@ from imaged.api.metadefs import Namespaces
 from imaged.api.schemas import Schemas
 from imaged.api.tasks import Tasks
 from imaged.content import ImageStore
+from imaged.image_api import ImageAPI
+from imaged.metadefs import defaults
 from imaged.migrations import SCHEMA
-from imaged.rules import RULES
+from imaged.rules import POLICY
 from imaged.service import Service
 from imaged.worker import create_worker
-from volume.contract import Volumes
+from volume.contract import IMAGES, Volumes
 
 PREFIX = "/image"
 ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v2/"})
 HTML = ("Content-Type", "text/html; charset=UTF-8")
-
-
-async def open_service(
-    env: Env,
-    database: Database,
-    volumes: Volumes,
-    *,
-    data: Path,
-    policy_file: Path,
-    node: str,
-    callbacks: Callbacks,
-) -> Service:
-    """Migrate the tables, load the policy and settings, and return the shared state."""
-    await migrate(database, SCHEMA)
-    return Service(
-        env,
-        database,
-        Policy(RULES, policy_file),
-        volumes,
-        settings.load(policy_file.with_name(settings.FILE)),
-        data / "scratch" / "image",
-        node,
-        f"{node}/{env.random_bytes(8).hex()}",
-        callbacks,
-        asyncio.Event(),
-    )
-
-
-class Components(NamedTuple):
-    """The API application, its background worker and their shared state.
-
-    Run the worker with `worker.run_forever`.
-    """
-
-    app: App
-    worker: Worker[Service]
-    service: Service
 
 
 class ImageApp(App):
@@ -119,17 +78,22 @@ def error_response(fault: Fault) -> Response:
     return Response(fault.status, [JSON, *fault.headers], msgspec.json.encode(body))
 
 
-def create_service(service: Service, authenticate: Authenticate, address: str) -> Components:
-    """Build the API application and its worker.
+class Components:
+    """The image service with its job worker and its uploader, which runs uploads as jobs."""
 
-    `address` (`http://host:port`) is the base URL for requests that do not name a host.
-    """
-    worker, uploader = create_worker(service)
+    def __init__(self, service: Service) -> None:
+        self.service, self.env, self.policy = service, service.env, service.policy
+        self.worker, self.uploader = create_worker(service)
+
+
+def routes_of(components: Components) -> list[Route]:
+    """Return all routes of the Image API."""
+    service = components.service
     resources = (
         Info(service),
         Schemas(),
         Images(service),
-        Data(service, ImageStore(service), uploader),
+        Data(service, ImageStore(service), components.uploader),
         Imports(service),
         Members(service),
         Tags(service),
@@ -139,14 +103,32 @@ def create_service(service: Service, authenticate: Authenticate, address: str) -
         Properties(service),
         MetadefTags(service),
     )
-    routes: list[Route] = [route for resource in resources for route in resource.routes()]
-    app = ImageApp(
-        service.env,
-        RouteTable(routes),
-        prefix=PREFIX,
-        policy=service.policy,
-        authenticate=authenticate,
-        address=address,
-        conventions=ApiConventions(error_response, cross_origin=True),
+    return [route for resource in resources for route in resource.routes()]
+
+
+async def open_service(context: ServiceContext) -> Components:
+    """Create the image service, load the default metadata definitions and provide `ImageAPI`."""
+    service = context.create(
+        Service,
+        POLICY,
+        context.require(Volumes).for_service(IMAGES),
+        settings.load(context.installation.policy / settings.FILE),
+        context.installation.data / "scratch" / "image",
+        f"{context.config.node}/{context.env.random_bytes(8).hex()}",
+        context.callbacks,
     )
-    return Components(app, worker, service)
+    await defaults.load(service)
+    context.provide(Service, service)
+    context.provide(ImageAPI, ImageAPI(service))
+    return Components(service)
+
+
+API = ApiDefinition(
+    PREFIX,
+    POLICY,
+    routes_of,
+    [CatalogEntry("image", "glance")],
+    ApiConventions(error_response, cross_origin=True),
+    app_class=ImageApp,
+)
+DEFINITION = ServiceDefinition(open_service, [API], SCHEMA, attrgetter("worker"))

@@ -7,7 +7,7 @@ metadata namespace.
 
 from __future__ import annotations
 
-from core.auth.policy import Rule
+from core.auth.policy import PolicyFile, Rule
 
 PROJECT = ("project",)
 ADMIN = "rule:context_is_admin"
@@ -118,3 +118,6 @@ METADEFS = (
 )
 
 RULES = (*BASE, *IMAGES, *METADEFS)
+
+
+POLICY = PolicyFile("image.yaml", RULES)

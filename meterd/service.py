@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
-from core.api.app import uuid_text
 from core.api.context import RequestContext
 from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.auth.service_token import on_behalf
-from core.env import Env
-from core.sql.database import Connection, Database
+from core.service.base import BaseService
+from core.sql.database import Connection
 from meterd.contract import Measures
 from meterd.query_runner import SearchLimiter
 
@@ -38,36 +36,22 @@ AccountOf = Callable[[str], Awaitable[Account]]
 
 
 @dataclass(frozen=True)
-class Service:
-    """The dependencies and shared state of the telemetry service."""
+class Service(BaseService):
+    """The dependencies and shared state of the telemetry service.
 
-    env: Env
-    database: Database
-    metric_policy: Policy
+    `policy` is the policy of the Metric API.
+    """
+
     alarm_policy: Policy
     series_policy: Policy
     measures: Measures
     apps: InProcessClient  # Calls the other services through their public APIs.
     # Returns no roles for a user that has lost write access to the project.
     roles_of: RolesOf
-    node: str = "localhost"
     policy_dir: Path | None = None  # Directory of `metering.yaml` and `prices.yaml`.
     account_of: AccountOf | None = None  # None if there is no object store.
-    woken: asyncio.Event = field(default_factory=asyncio.Event)
     searches: SearchLimiter = field(default_factory=SearchLimiter)
 
     def context(self, project_id: str, user_id: str) -> RequestContext:
         """Return a context with member rights, for alarm actions on the owner's behalf."""
         return RequestContext(self.alarm_policy, on_behalf(project_id, user_id))
-
-    def now_us(self) -> int:
-        """Return microseconds since 1970 UTC from the clock shared by all API processes."""
-        return self.database.now_us(self.env.wall_us())
-
-    def new_id(self) -> str:
-        """Return a new UUID."""
-        return uuid_text(self.env)
-
-    def wake(self) -> None:
-        """Wake the workers because a new job is available."""
-        self.woken.set()

@@ -1,12 +1,13 @@
-"""Assembly of the Networking API: schema migration and routes."""
+"""Definition of the Networking service and its routes."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from core.api.app import ApiConventions, App, Authenticate
-from core.api.route import Route, RouteTable
-from core.sql.schema_upgrade import migrate
+from core.api.app import ApiConventions
+from core.api.route import Route
+from core.service.context import CatalogEntry, ServiceContext
+from core.service.definition import ApiDefinition, ServiceDefinition
 from networkd.api.address_groups import AddressGroups
 from networkd.api.agents import Agents
 from networkd.api.discovery import Discovery
@@ -24,15 +25,11 @@ from networkd.api.subnets import Subnets
 from networkd.api.tags import Tags
 from networkd.api.topology import Topology
 from networkd.fault import error_response
+from networkd.hostsync.agent_scheduler import HOSTS
 from networkd.migrations import SCHEMA
+from networkd.port_api import PortAPI
+from networkd.rules import POLICY
 from networkd.service import Service
-
-PREFIX = "/network"
-
-
-async def prepare(service: Service) -> None:
-    """Migrate the database tables to the current schema."""
-    await migrate(service.database, SCHEMA)
 
 
 def routes_of(service: Service) -> list[Route]:
@@ -63,17 +60,18 @@ def routes_of(service: Service) -> list[Route]:
     return [route for part in parts for route in part.routes()]
 
 
-def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """Create the Networking API application.
+async def open_service(context: ServiceContext) -> Service:
+    """Create the Networking service and provide its `PortAPI`."""
+    service = context.create(Service, POLICY, callbacks=context.callbacks)
+    context.provide(PortAPI, PortAPI(service))
+    return service
 
-    `address` (`http://host:port`) is the base URL to use when a request does not specify one.
-    """
-    return App(
-        service.env,
-        RouteTable(routes_of(service)),
-        prefix=PREFIX,
-        policy=service.policy,
-        authenticate=authenticate,
-        address=address,
-        conventions=ApiConventions(error_response),
-    )
+
+API = ApiDefinition(
+    "/network",
+    POLICY,
+    routes_of,
+    [CatalogEntry("network", "neutron")],
+    ApiConventions(error_response),
+)
+DEFINITION = ServiceDefinition(open_service, [API], SCHEMA, heartbeat_column=HOSTS.c.heartbeat_us)

@@ -14,7 +14,7 @@ from typing import Any
 
 from oslo_policy import policy as oslo
 
-from core.auth.policy import Rule
+from core.auth.policy import PolicyFile, Rule
 
 ADMIN = "rule:admin_only"
 MEMBER = "(rule:admin_only) or (role:member and project_id:%(project_id)s)"
@@ -244,3 +244,6 @@ TAGS = tuple(
 )
 
 RULES = (*BASE, *NETWORKS, *PORTS, *ROUTERS, *GROUPS, *OTHER_RULES, *TAGS)
+
+
+POLICY = PolicyFile("network.yaml", RULES)

@@ -1,13 +1,18 @@
-"""Assembly of the orchestration service: database migration and routes."""
+"""Definition of the orchestration service, with its Heat and CloudFormation APIs."""
 
 from __future__ import annotations
 
 from functools import partial
 
+from authd.identity_api import IamActions, IdentityAPI, roles_of
 from core.api import query_protocol
-from core.api.app import ApiConventions, App, Authenticate
-from core.api.route import PUBLIC, Route, RouteTable
-from core.sql.schema_upgrade import migrate
+from core.api.app import ApiConventions, Authenticate
+from core.api.route import PUBLIC, Route
+from core.api.signed_query import signed_query_authenticator
+from core.http.client import Client
+from core.installation import local_url, object_url
+from core.service.context import CatalogEntry, ServiceContext
+from core.service.definition import ApiDefinition, ServiceDefinition
 from stackd.api.configs import Configs
 from stackd.api.deployments import Deployments
 from stackd.api.discovery import Discovery
@@ -16,29 +21,13 @@ from stackd.api.snapshots import Snapshots
 from stackd.api.stacks import Stacks
 from stackd.api.template_info import TemplateInfo
 from stackd.api.view import with_masked_credentials
-from stackd.cloudformation.api import NAMESPACE, CloudFormation
+from stackd.cloudformation.api import FORM_BYTES_MAX, NAMESPACE, CloudFormation
+from stackd.containers import Containers
 from stackd.fault import error_response
 from stackd.migrations import SCHEMA
+from stackd.rules import POLICY
 from stackd.service import Service
 from stackd.worker import create_worker
-
-__all__ = [
-    "PREFIX",
-    "QUERY_PREFIX",
-    "create_worker",
-    "make_app",
-    "make_query_app",
-    "prepare",
-    "routes_of",
-]
-
-PREFIX = "/orchestration"
-QUERY_PREFIX = "/cloudformation"
-
-
-async def prepare(service: Service) -> None:
-    """Migrate the service's tables to the current schema."""
-    await migrate(service.database, SCHEMA)
 
 
 def routes_of(service: Service) -> list[Route]:
@@ -61,33 +50,42 @@ def routes_of(service: Service) -> list[Route]:
     ]
 
 
-def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """Create the Orchestration API application.
+async def open_service(context: ServiceContext) -> Service:
+    """Create the orchestration service."""
+    config = context.config
+    containers = Containers(
+        Client(local_url(config, config.object_port)),
+        context.require(IdentityAPI).issue_token,
+        object_url(config),
+    )
+    iam = context.require(IamActions)
+    return context.create(Service, POLICY, context.apps, roles_of, containers, iam, config.region)
 
-    `address` (`http://host:port`) is the base URL to use when the request does not give one.
-    """
-    return App(
-        service.env,
-        RouteTable(routes_of(service)),
-        prefix=PREFIX,
-        policy=service.policy,
-        authenticate=authenticate,
-        address=address,
-        conventions=ApiConventions(error_response),
+
+def _query_authenticator(context: ServiceContext, by_token: Authenticate) -> Authenticate:
+    identity = context.require(IdentityAPI)
+    return signed_query_authenticator(
+        identity.now_us,
+        identity.key_lookup(iam=False),
+        scope=None,
+        form_bytes_max=FORM_BYTES_MAX,
+        by_token=by_token,
     )
 
 
-def make_query_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """Create the CloudFormation API application for the same service.
-
-    `authenticate` must come from `core.api.signed_query.signed_query_authenticator`.
-    """
-    return App(
-        service.env,
-        RouteTable(CloudFormation(service).routes()),
-        prefix=QUERY_PREFIX,
-        policy=service.policy,
-        authenticate=authenticate,
-        address=address,
-        conventions=ApiConventions(partial(query_protocol.error_response, NAMESPACE)),
-    )
+API = ApiDefinition(
+    "/orchestration",
+    POLICY,
+    routes_of,
+    [CatalogEntry("orchestration", "heat", "/v1/$(project_id)s")],
+    ApiConventions(error_response),
+)
+QUERY_API = ApiDefinition[Service](
+    "/cloudformation",
+    POLICY,
+    lambda service: CloudFormation(service).routes(),
+    [CatalogEntry("cloudformation", "heat-cfn")],
+    ApiConventions(partial(query_protocol.error_response, NAMESPACE)),
+    authenticator=_query_authenticator,
+)
+DEFINITION = ServiceDefinition(open_service, [API, QUERY_API], SCHEMA, create_worker)

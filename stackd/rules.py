@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.auth.policy import Rule
+from core.auth.policy import PolicyFile, Rule
 
 READER = "rule:project_reader"
 MEMBER = "rule:project_member"
@@ -33,3 +33,6 @@ RULES = (
     *(Rule(name, READER) for name in READ),
     *(Rule(name, MEMBER) for name in WRITE),
 )
+
+
+POLICY = PolicyFile("orchestration.yaml", RULES)

@@ -6,47 +6,39 @@ They include the database, the policy, clients for other APIs and the worker's w
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeVar, TypeVarTuple
+from typing import TypeVar, TypeVarTuple
 from weakref import WeakValueDictionary
 
-from core.api.app import uuid_text
+from authd.identity_api import IamActions
 from core.api.context import RequestContext
 from core.api.in_process_client import InProcessClient
-from core.auth.policy import Policy
 from core.auth.service_token import on_behalf
-from core.env import Env
 from core.fair_lock import REQUESTER
 from core.http.ssrf import Network
-from core.sql.database import Connection, Database
+from core.service.base import BaseService
+from core.sql.database import Connection
 from stackd.containers import Containers
 
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
 # Returns a user's roles in a project.
 RolesOf = Callable[[Connection, str, str], Awaitable[frozenset[str]]]
-# Runs an IAM action with parameters for a project's user. Raises NotFound or Refused.
-Iam = Callable[[str, str, str, Mapping[str, str]], Awaitable[Mapping[str, Any]]]
 
 
 @dataclass(frozen=True)
-class Service:
+class Service(BaseService):
     """The dependencies and settings of one orchestration service instance."""
 
-    env: Env
-    database: Database
-    policy: Policy
     apps: InProcessClient  # Calls the other services through their public APIs.
     roles_of: RolesOf  # `member` may modify a project, and `admin` administers it.
     containers: Containers
-    iam: Iam
-    node: str = "localhost"
+    iam: IamActions
     region: str = "RegionOne"
     # Networks allowed for template downloads, besides the Internet.
     allow: tuple[Network, ...] = ()
-    woken: asyncio.Event = field(default_factory=asyncio.Event)
     _offload_locks: WeakValueDictionary[str, asyncio.Lock] = field(
         default_factory=WeakValueDictionary
     )
@@ -69,15 +61,3 @@ class Service:
         It has member rights unless `is_admin` is set.
         """
         return RequestContext(self.policy, on_behalf(project_id, user_id, is_admin=is_admin))
-
-    def now_us(self) -> int:
-        """Return microseconds since the Unix epoch on the API processes' shared clock."""
-        return self.database.now_us(self.env.wall_us())
-
-    def new_id(self) -> str:
-        """Return a new UUID."""
-        return uuid_text(self.env)
-
-    def wake(self) -> None:
-        """Notify the worker that a new job is available."""
-        self.woken.set()

@@ -15,42 +15,18 @@ import msgspec
 
 from apid.check.compare import Difference, compare, persistent_differences
 from apid.check.gather import gather
+from apid.check.messages import PATH, CheckResult, RepairRequest, RepairResult
 from apid.check.repair import REPAIRERS, Finding, Services
+from blockd.service import Service as BlockService
+from computed.service import Service as ComputeService
 from core import limits
 from core.api.app import error_response
 from core.api.fault import JSON, Fault
 from core.errors import RingstackError
 from core.http.server import Handler, Request, Response
 from core.rpc.service_server import caller_of
-
-PATH = "/check"
-
-
-class CheckResult(msgspec.Struct, frozen=True):
-    """The result of one check. `looked` counts the compared resources by type."""
-
-    differences: tuple[Difference, ...]
-    notes: tuple[str, ...]
-    looked: dict[str, int]
-
-
-class RepairRequest(msgspec.Struct, frozen=True):
-    """A request to repair differences.
-
-    All safe repairs among `differences` are applied. Destructive repairs are applied only to the
-    IDs in `remove`.
-    """
-
-    differences: tuple[Difference, ...]
-    remove: tuple[str, ...] = ()
-
-
-class RepairResult(msgspec.Struct, frozen=True):
-    """The result of a repair request. `failed` describes each failed repair and its cause."""
-
-    mended: tuple[Difference, ...]
-    failed: tuple[str, ...]
-
+from core.service.context import ServiceContext
+from imaged.service import Service as ImageService
 
 RESOURCE_TABLES = {
     "servers": "compute_server",
@@ -124,3 +100,9 @@ class Checker:
             return await self.check()
         raw = await request.body.read_all(limits.FRAME_BYTES_MAX)
         return await self.repair(msgspec.json.decode(raw, type=RepairRequest))
+
+
+def open_checker(context: ServiceContext) -> Checker:
+    """Return the checker for the compute, block storage and image services of a context."""
+    compute, block = context.require(ComputeService), context.require(BlockService)
+    return Checker(Services(compute, block, context.require(ImageService)))

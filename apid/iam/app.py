@@ -17,24 +17,26 @@ import msgspec
 from apid.iam import entities, keys, policies, sts
 from apid.iam.operation import Operation
 from apid.iam.request import IamRequest, Result, not_implemented
-from apid.iam.rules import CHANGE, RULES, SHOW
+from apid.iam.rules import CHANGE, POLICY, SHOW
 from authd.accounts import numbers
 from authd.accounts.members import invalidate_permissions
-from authd.credential.access_keys import cached_key_lookup
+from authd.identity_api import IamActions, IdentityAPI
 from authd.service import Service as Authority
 from core.api import query_protocol
-from core.api.app import ApiConventions, App
+from core.api.app import ApiConventions, Authenticate
 from core.api.call import ApiRequest, ApiResponse
 from core.api.context import RequestContext
 from core.api.fault import Fault
 from core.api.query_protocol import COMMON_PARAMETER, FORM, XML, QueryFault, nested
-from core.api.route import OWN, Route, RouteTable
+from core.api.route import OWN, Route
 from core.api.signed_query import CONTEXT, SIGNER, signed_query_authenticator
 from core.auth.identity_wire import KeyReply
 from core.auth.policy import Policy
 from core.auth.service_token import on_behalf
+from core.env import Env
 from core.errors import NotFound, Refused
-from core.installation import Config, Installation, api_url
+from core.service.context import ServiceContext
+from core.service.definition import ApiDefinition, ServiceDefinition
 
 STATUSES = {
     "AccessDenied": 403,
@@ -185,28 +187,37 @@ async def run_for_stack(
         raise error_type(error.code, error.message) from None
 
 
-def open_iam(identity_service: Authority, installation: Installation, config: Config) -> list[App]:
-    """Return the IAM and STS applications."""
-    policy = Policy(RULES, installation.policy / "iam.yaml")
-    return [
-        create_app(identity_service, policy, service, api_url(config)) for service in (IAM, STS)
-    ]
+class IamService(NamedTuple):
+    """The state of the IAM and STS APIs, whose rows belong to the identity service."""
+
+    env: Env
+    policy: Policy
+    identity_service: Authority
 
 
-def create_app(identity_service: Authority, policy: Policy, service: Service, address: str) -> App:
-    """Create the application for IAM or STS.
+async def open_service(context: ServiceContext) -> IamService:
+    """Create the state of the IAM and STS APIs, and provide `IamActions`."""
+    identity_service, policy = context.require(Authority), context.policy(POLICY)
+    context.provide(IamActions, partial(run_for_stack, identity_service, policy))
+    return IamService(context.env, policy, identity_service)
 
-    `address` (`http://host:port`) is used in links if a request has no valid Host header.
-    """
-    api = QueryApi(identity_service, service)
-    return App(
-        identity_service.env,
-        RouteTable(api.routes()),
-        prefix=f"/{service.name}",
-        policy=policy,
-        authenticate=signed_query_authenticator(
-            identity_service.now_us, cached_key_lookup(identity_service), scope=service.name
-        ),
-        address=address,
+
+def api_of(service: Service) -> ApiDefinition[IamService]:
+    """Return the definition of the IAM or STS API, which accepts only signed requests."""
+
+    def authenticator(context: ServiceContext, _by_token: Authenticate) -> Authenticate:
+        identity = context.require(IdentityAPI)
+        return signed_query_authenticator(
+            identity.now_us, identity.key_lookup(), scope=service.name
+        )
+
+    return ApiDefinition(
+        f"/{service.name}",
+        POLICY,
+        lambda iam: QueryApi(iam.identity_service, service).routes(),
         conventions=ApiConventions(partial(query_protocol.error_response, service.namespace)),
+        authenticator=authenticator,
     )
+
+
+DEFINITION = ServiceDefinition(open_service, [api_of(IAM), api_of(STS)])

@@ -7,7 +7,7 @@ rules.
 
 from __future__ import annotations
 
-from core.auth.policy import Rule
+from core.auth.policy import PolicyFile, Rule
 
 SHOW, CHANGE = "iam:show", "iam:change"
 PROJECT = ("project",)
@@ -16,3 +16,6 @@ RULES = (
     Rule(SHOW, "role:reader", PROJECT),
     Rule(CHANGE, "role:manager", PROJECT),
 )
+
+
+POLICY = PolicyFile("iam.yaml", RULES)

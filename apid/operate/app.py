@@ -1,4 +1,4 @@
-"""Assembly of the operator API, `/operate/v1`."""
+"""Definition of the operator API, `/operate/v1`."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from typing import Any
 
 from apid.operate.cloud_api import CloudApi
 from apid.operate.ring_api import RingApi
+from apid.operate.rules import POLICY
 from apid.operate.service import Service
-from core.api.app import App, Authenticate
 from core.api.call import ApiRequest
-from core.api.route import PUBLIC, Route, RouteTable
-
-PREFIX = "/operate"
-TYPE = "operate"
+from core.api.route import PUBLIC, Route
+from core.service.context import CatalogEntry, ServiceContext
+from core.service.definition import ApiDefinition, ServiceDefinition
+from store.cluster import Cluster
 
 
 async def versions(call: ApiRequest) -> dict[str, Any]:
@@ -31,13 +31,11 @@ def routes_of(service: Service) -> list[Route]:
     ]
 
 
-def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """Create the operator API application."""
-    return App(
-        service.env,
-        RouteTable(routes_of(service)),
-        prefix=PREFIX,
-        policy=service.policy,
-        authenticate=authenticate,
-        address=address,
-    )
+async def open_service(context: ServiceContext) -> Service:
+    """Create the state of the operator API."""
+    cluster = context.require(Cluster)
+    return Service(context.env, context.installation, cluster, context.policy(POLICY), context.apps)
+
+
+API = ApiDefinition("/operate", POLICY, routes_of, [CatalogEntry("operate", "ringstack", "/v1")])
+DEFINITION = ServiceDefinition(open_service, [API], loops=[Service.record_capacity])

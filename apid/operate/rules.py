@@ -5,7 +5,7 @@ They admit only cloud administrators, unless `DATA/policy/operate.yaml` override
 
 from __future__ import annotations
 
-from core.auth.policy import Rule
+from core.auth.policy import PolicyFile, Rule
 
 ADMIN = "rule:context_is_admin"
 READ = "operate:read"
@@ -19,3 +19,6 @@ RULES = (
     Rule(READ, ADMIN, former_name="operate:look"),
     *(Rule(name, ADMIN) for name in (STAGE, APPLY, WHY, REQUESTS)),
 )
+
+
+POLICY = PolicyFile("operate.yaml", RULES)

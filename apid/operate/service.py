@@ -154,7 +154,9 @@ class Service:
         return Health(findings, rows, self.env.wall_us())
 
     async def _agents(self) -> list[dict[str, Any]]:
-        """Return the agents that the network service lists."""
+        """Return the agents that the network service lists, or none if it is disabled."""
+        if not self.apps.has("/network"):
+            return []
         context = RequestContext(self.policy, SERVICE)
         status, body = await self.apps.request(context, "GET", "/network/v2.0/agents")
         if status != 200:

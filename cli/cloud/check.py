@@ -14,8 +14,8 @@ import click
 import msgspec
 from rich.console import Console
 
-from apid.check.checker import PATH, CheckResult, RepairRequest, RepairResult
 from apid.check.compare import Difference, persistent_differences
+from apid.check.messages import PATH, REQUIRED_SERVICE, CheckResult, RepairRequest, RepairResult
 from cli.api_client import checked_body
 from cli.options import data_option, json_option
 from core.errors import Conflict
@@ -83,6 +83,9 @@ async def check_twice(
     Raises:
         RingstackError: The API call failed.
     """
+    if REQUIRED_SERVICE in installation.config().without:
+        note = f"nothing was compared, because the check needs the service {REQUIRED_SERVICE}"
+        return CheckResult((), (note,), {}), [], RepairResult((), ())
     api = ServiceLink.to_api(RealEnv(), installation)
 
     async def call_check_api(

@@ -1,4 +1,4 @@
-"""Assembly of the Placement API, which uses the compute service's tables."""
+"""Definition of the Placement API, which uses the compute service's tables."""
 
 from __future__ import annotations
 
@@ -6,15 +6,16 @@ from computed.placement.claims_api import Allocations
 from computed.placement.fault import error_response
 from computed.placement.names import ClassesAndTraits
 from computed.placement.providers import Providers
+from computed.rules import POLICY
 from computed.service import Service
 from computed.version import PLACEMENT_MICROVERSIONS
-from core.api.app import ApiConventions, App, Authenticate
+from core.api.app import ApiConventions
 from core.api.call import ApiRequest
 from core.api.microversion import version_text
-from core.api.route import PUBLIC, Route, RouteTable
+from core.api.route import PUBLIC, Route
 from core.json_types import JsonObject
-
-PREFIX = "/placement"
+from core.service.context import CatalogEntry
+from core.service.definition import ApiDefinition
 
 
 async def versions(call: ApiRequest) -> JsonObject:
@@ -40,14 +41,10 @@ def routes_of(service: Service) -> list[Route]:
     return route_list
 
 
-def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """Create the Placement API application for a compute service."""
-    return App(
-        service.env,
-        RouteTable(routes_of(service)),
-        prefix=PREFIX,
-        policy=service.policy,
-        authenticate=authenticate,
-        address=address,
-        conventions=ApiConventions(error_response, PLACEMENT_MICROVERSIONS),
-    )
+API = ApiDefinition(
+    "/placement",
+    POLICY,
+    routes_of,
+    [CatalogEntry("placement", "placement")],
+    ApiConventions(error_response, PLACEMENT_MICROVERSIONS),
+)

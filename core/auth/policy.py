@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ast
 import logging
-from collections.abc import Iterable, Mapping, MutableMapping
+from collections.abc import Iterable, Mapping, MutableMapping, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -148,6 +148,13 @@ def _stamp(path: Path) -> tuple[int, int, int]:
     except FileNotFoundError:
         return 0, 0, 0
     return file_stat.st_ino, file_stat.st_size, file_stat.st_mtime_ns
+
+
+class PolicyFile(NamedTuple):
+    """Default policy rules, and the name of the operator's file that overrides them."""
+
+    name: str
+    rules: Sequence[Rule]
 
 
 class Policy:

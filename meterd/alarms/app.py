@@ -1,17 +1,18 @@
-"""Assembly of the Alarming API application."""
+"""Definition of the Alarming API."""
 
 from __future__ import annotations
 
-from core.api.app import ApiConventions, App, Authenticate
-from core.api.route import Route, RouteTable
+from core.api.app import ApiConventions
+from core.api.route import Route
+from core.service.context import CatalogEntry
+from core.service.definition import ApiDefinition
 from meterd.alarms.api.alarms import Alarms
 from meterd.alarms.api.discovery import Discovery
 from meterd.alarms.api.queries import Queries
 from meterd.alarms.api.quotas import Quotas
 from meterd.alarms.fault import error_response
+from meterd.alarms.rules import POLICY
 from meterd.service import Service
-
-PREFIX = "/alarming"
 
 
 def routes_of(service: Service) -> list[Route]:
@@ -20,17 +21,10 @@ def routes_of(service: Service) -> list[Route]:
     return [route for handler in handlers for route in handler.routes()]
 
 
-def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """Build the Alarming API application.
-
-    `address` (`http://host:port`) is the base URL for requests that do not name a host.
-    """
-    return App(
-        service.env,
-        RouteTable(routes_of(service)),
-        prefix=PREFIX,
-        policy=service.alarm_policy,
-        authenticate=authenticate,
-        address=address,
-        conventions=ApiConventions(error_response),
-    )
+API = ApiDefinition(
+    "/alarming",
+    POLICY,
+    routes_of,
+    [CatalogEntry("alarming", "aodh")],
+    ApiConventions(error_response),
+)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.auth.policy import Rule
+from core.auth.policy import PolicyFile, Rule
 
 READER = "rule:project_reader_or_admin"
 MEMBER = "rule:project_member_or_admin"
@@ -30,3 +30,6 @@ RULES = (
     *(Rule(name, MEMBER) for name in WRITE),
     *(Rule(name, ADMIN) for name in ADMINISTER),
 )
+
+
+POLICY = PolicyFile("alarming.yaml", RULES)

@@ -1,4 +1,4 @@
-"""Assembly of the Metric API: migrations, defaults, routes and error format."""
+"""Definition of the Metric API: routes and error format."""
 
 from __future__ import annotations
 
@@ -8,44 +8,34 @@ from typing import Any
 
 import msgspec
 
-from core.api.app import ApiConventions, App, Authenticate
+from core.api.app import ApiConventions, App
 from core.api.call import ApiRequest
 from core.api.fault import Fault
-from core.api.route import Handler, Route, RouteTable
+from core.api.route import Handler, Route
 from core.http.server import Request, Response
-from core.sql.schema_upgrade import migrate
+from core.service.context import CatalogEntry
+from core.service.definition import ApiDefinition
 from meterd.accounting.routes import Usage
 from meterd.collection.host_calls import HostCalls
 from meterd.collection.traffic import TrafficCalls
 from meterd.metrics.aggregate_routes import Aggregates
 from meterd.metrics.archive_policies import ArchivePolicies
 from meterd.metrics.batches import Batches
-from meterd.metrics.defaults import insert_defaults
 from meterd.metrics.discovery import Discovery
 from meterd.metrics.fault import error_response, to_html_response
 from meterd.metrics.legacy_aggregation import LegacyAggregation
 from meterd.metrics.metric_routes import Metrics
-from meterd.metrics.metrics import sweep
 from meterd.metrics.resource_routes import Resources
 from meterd.metrics.resource_types import ResourceTypes
-from meterd.migrations import SCHEMA
+from meterd.metrics.rules import POLICY
 from meterd.service import Service
 
-__all__ = ["PREFIX", "create_app", "prepare", "routes_of", "sweep"]
-
-PREFIX = "/metric"
 SLASHES = re.compile("/{2,}")
 NOT_IMPLEMENTED = ("/v1/influxdb", "/v1/prometheus")
 JSON_TYPES = frozenset({"application/json", "application/*", "*/*"})
 HTML_TYPES = frozenset({"text/html", "text/*", "*/*"})
 # Smaller responses are spaced like Gnocchi's, because users' scripts search the text.
 SPACED_BYTES_MAX = 100_000
-
-
-async def prepare(service: Service) -> None:
-    """Migrate the tables, and insert the defaults in a new cloud."""
-    await migrate(service.database, SCHEMA)
-    await insert_defaults(service)
 
 
 def _allow_not_found(handler: Handler) -> Handler:
@@ -117,17 +107,12 @@ class MetricApp(App):
         return response
 
 
-def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """Build the Metric API application.
-
-    `address` (`http://host:port`) is the base URL for requests that do not name a host.
-    """
-    return MetricApp(
-        service.env,
-        RouteTable(routes_of(service), unimplemented=NOT_IMPLEMENTED),
-        prefix=PREFIX,
-        policy=service.metric_policy,
-        authenticate=authenticate,
-        address=address,
-        conventions=ApiConventions(error_response),
-    )
+API = ApiDefinition(
+    "/metric",
+    POLICY,
+    routes_of,
+    [CatalogEntry("metric", "gnocchi")],
+    ApiConventions(error_response),
+    NOT_IMPLEMENTED,
+    MetricApp,
+)

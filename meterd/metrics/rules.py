@@ -9,7 +9,7 @@ cannot change anything.
 
 from __future__ import annotations
 
-from core.auth.policy import Rule
+from core.auth.policy import PolicyFile, Rule
 
 ADMIN = "role:admin"
 SERVICE = "rule:admin_or_service"
@@ -58,3 +58,6 @@ RULES = (
     Rule("ringstack:metric:usage", "role:admin or (role:reader and project_id:%(project_id)s)"),
     Rule("get measures", f"{SERVICE} or rule:creator or rule:metric_owner"),
 )
+
+
+POLICY = PolicyFile("metric.yaml", RULES)

@@ -1,14 +1,16 @@
-"""Assembly of the Prometheus API application under its URL prefix."""
+"""Definition of the Prometheus API."""
 
 from __future__ import annotations
 
-from core.api.app import ApiConventions, App, Authenticate
-from core.api.route import Route, RouteTable
+from authd.identity_api import IdentityAPI
+from core.api.app import ApiConventions
+from core.service.context import CatalogEntry
+from core.service.definition import ApiDefinition
 from meterd.prometheus.api import Prometheus
 from meterd.prometheus.fault import error_response
+from meterd.prometheus.rules import POLICY
 from meterd.service import Service
 
-PREFIX = "/prometheus"
 NOT_IMPLEMENTED = (
     *(
         "/api/v1/alertmanagers",
@@ -21,22 +23,14 @@ NOT_IMPLEMENTED = (
 )
 
 
-def routes_of(service: Service) -> list[Route]:
-    """Return the routes of all implemented Prometheus API operations."""
-    return Prometheus(service).routes()
-
-
-def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """Create the Prometheus API application.
-
-    `address` (`http://host:port`) is the base URL to use when a request does not specify one.
-    """
-    return App(
-        service.env,
-        RouteTable(routes_of(service), unimplemented=NOT_IMPLEMENTED),
-        prefix=PREFIX,
-        policy=service.series_policy,
-        authenticate=authenticate,
-        address=address,
-        conventions=ApiConventions(error_response, cross_origin=True),
-    )
+API = ApiDefinition[Service](
+    "/prometheus",
+    POLICY,
+    lambda service: Prometheus(service).routes(),
+    [CatalogEntry("metric-storage", "prometheus")],
+    ApiConventions(error_response, cross_origin=True),
+    NOT_IMPLEMENTED,
+    authenticator=lambda context, by_token: context.require(IdentityAPI).basic_authenticator(
+        by_token
+    ),
+)

@@ -5,7 +5,7 @@ The names match those of Aetos, OpenStack's proxy for Prometheus.
 
 from __future__ import annotations
 
-from core.auth.policy import Rule
+from core.auth.policy import PolicyFile, Rule
 
 READ = ("label", "labels", "metadata", "query", "series")
 
@@ -19,3 +19,6 @@ RULES = (
     Rule("telemetry:status", "rule:project_reader"),
     Rule("telemetry:query:all_projects", "role:admin"),
 )
+
+
+POLICY = PolicyFile("prometheus.yaml", RULES)

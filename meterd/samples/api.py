@@ -12,11 +12,12 @@ from urllib.parse import urlencode
 
 import sqlalchemy as sa
 
-from core.api.app import ApiConventions, App, Authenticate
+from core.api.app import ApiConventions
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
-from core.api.route import OWN, PUBLIC, Route, RouteTable
+from core.api.route import OWN, PUBLIC, Route
 from core.json_types import JsonObject
+from core.service.definition import ApiDefinition
 from core.sql import rows
 from meterd.alarms.alarms import time_text
 from meterd.alarms.api.discovery import Discovery
@@ -25,6 +26,7 @@ from meterd.alarms.definition import Duration
 from meterd.alarms.fault import error_response, invalid, not_implemented
 from meterd.alarms.query import Condition
 from meterd.collection.resource_registry import METRICS, RESOURCES
+from meterd.metrics.rules import POLICY
 from meterd.samples import view
 from meterd.samples.messages import (
     NEWEST,
@@ -259,17 +261,10 @@ def _first_or_404(
     return matches[0]
 
 
-def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
-    """Create the Ceilometer API application.
-
-    `address` (`http://host:port`) is the base URL to use when a request does not specify one.
-    """
-    return App(
-        service.env,
-        RouteTable(Samples(service).routes(), unimplemented=NOT_IMPLEMENTED),
-        prefix=PREFIX,
-        policy=service.metric_policy,
-        authenticate=authenticate,
-        address=address,
-        conventions=ApiConventions(error_response),
-    )
+API = ApiDefinition[Service](
+    PREFIX,
+    POLICY,
+    lambda service: Samples(service).routes(),
+    conventions=ApiConventions(error_response),
+    unimplemented=NOT_IMPLEMENTED,
+)

@@ -9,17 +9,20 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import closing
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from apid.control_plane import compose
 from apid.main import Mounts
-from apid.remote import Remote
-from apid.services.identity import open_identity
+from apid.services import enabled_services
+from authd.service import Service as IdentityService
 from authd.token.revocation_feed import RevocationFeed
+from blockd.contract import Chunks, Nodes
 from computed.agent.api_client import ComputeApiClient
 from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.loop import Agent, CommandLog
 from computed.contract import Capacity
+from computed.remote import HostAgents
 from core.api.server import ApiServer
 from core.auth.identity import Identity
 from core.auth.keyring import Keyring
@@ -31,15 +34,17 @@ from core.observability.metrics import Metrics
 from core.rpc import service_wire
 from core.rpc.service_client import ServiceLink
 from core.rpc.service_server import ServiceCalls
+from core.service.context import ServiceContext
 from core.sql.database import Database
 from imaged.content import Hasher
+from meterd.contract import Measures
 from meterd.local_measures import LocalMeasures
 from meterd.points import MemoryPoints
 from sim.env import SimEnv, T
 from sim.plane.ledger import MARK_BLOCK
 from sim.plane.remote import FakeAgents, FakeChunks, FakeExports, FakeNodes, UnreliableProxy
 from sim.plane.world import World
-from volume.contract import BLOCK_BYTES, BLOCK_STORAGE, Fenced
+from volume.contract import BLOCK_BYTES, BLOCK_STORAGE, Fenced, Volumes
 from volume.memory import MemoryVolumes
 
 API_PORT, LINK_PORT = 5000, 5001
@@ -167,18 +172,19 @@ class SimCloud:
             self.world.violations.append(f"process ended: {process}: {task.exception()!r}")
             self.world.loop.call_soon(self.world.kill, process)
 
-    def _remote(self) -> Remote:
+    def _provide_backends(self, context: ServiceContext) -> None:
         def remote_proxy(inner: Any, name: str, *, daemon: bool = True) -> Any:
             return UnreliableProxy(self.world, inner, name, told=TRACED_METHODS, daemon=daemon)
 
         def volumes_of(service: str) -> Any:
             return remote_proxy(self.volumes.for_service(service), "volumes", daemon=False)
 
-        nodes = FakeNodes(remote_proxy(self.exports, "exports"))
-        measures = remote_proxy(LocalMeasures(self.points), "measures")
-        return Remote(
-            volumes_of, nodes, remote_proxy(self.chunks, "backups"), FakeAgents(), measures
-        )
+        volumes: Any = SimpleNamespace(for_service=volumes_of)
+        context.provide(Volumes, volumes)
+        context.provide(Nodes, FakeNodes(remote_proxy(self.exports, "exports")))
+        context.provide(Chunks, remote_proxy(self.chunks, "backups"))
+        context.provide(HostAgents, FakeAgents())
+        context.provide(Measures, remote_proxy(LocalMeasures(self.points), "measures"))
 
     async def _run_api(self, node: str) -> None:
         """Run the equivalent of `apid.main`."""
@@ -186,15 +192,17 @@ class SimCloud:
         config = Config("sim", host, 8080, API_PORT, "region", (), 1, node)
         url = f"sqlite:///{self.data}/cloud.db"
         database = Database(url, self.world.connect)
-        authority = await open_identity(env, database, installation, config, SECRETS)
-        plane = await compose(authority, self._remote(), installation, config)
-        mounts = Mounts(env, plane.apps, Metrics(), SilentLog())
-        revocation_feed = RevocationFeed(authority, SECRETS.cluster_key, {})
+        context = ServiceContext(env, database, installation, config, SECRETS)
+        self._provide_backends(context)
+        # The operator API needs a real storage cluster.
+        apps = await compose(context, [entry.load() for entry in enabled_services({"operate"})])
+        mounts = Mounts(context, apps, Metrics(), SilentLog())
+        revocation_feed = RevocationFeed(context.require(IdentityService), SECRETS.cluster_key, {})
         revocation_feed.extra_handlers[service_wire.CALL] = ServiceCalls(mounts.handle).handle
         await revocation_feed.listen(f"tcp:{host}:{LINK_PORT}")
         await ApiServer(mounts.handle, CLIENTS_MAX).listen(host, API_PORT)
         self.ready[node].set()
-        await asyncio.gather(*(run_loop() for run_loop in plane.loops))
+        await asyncio.gather(*(run_loop() for run_loop in context.loops))
 
     async def _run_agent(self, host: str) -> None:
         """Run the equivalent of `computed.agent.main`."""

@@ -17,6 +17,7 @@ from core.auth.service_token import SERVICE
 from core.http.client import Reply
 from core.telemetry.traffic import Report
 from dashboard.charts.time_series import chart_of, path_of, rounded_up
+from meterd.collection.requests import RequestCounter
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 COMPUTE, VOLUME, METRIC = "/compute/v2.1", "/volume/v3/{}", "/metric/v1"
@@ -132,7 +133,7 @@ def test_bucket_metrics_count_s3_and_swift_traffic(tmp_path: Path) -> None:
     with contextlib.closing(ConsoleHarness(tmp_path, objects=True)) as site:
         user, objects, apps = ConsoleUser(site, "demo", "demo"), site.objects, InProcessClient()
         assert objects is not None
-        apps.add(*site.plane.apps)
+        apps.add(*site.apps)
         project = site.call_api(user, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
         metrics_path, path = "/console/bucket/pages/measurements", f"/v1/AUTH_{project}/pages/a"
         user.post("/console/buckets", name="pages")
@@ -204,7 +205,7 @@ def test_api_requests_are_counted_per_calling_project(site: ConsoleHarness) -> N
 
     def request_counts() -> list[float]:
         site.env.advance(60)
-        site.run(site.plane.requests.store())
+        site.run(site.context.require(RequestCounter).store())
         samples = site.call_api(user, "GET", "/metering/v2/meters/api.request").body
         return [sample["counter_volume"] for sample in samples]
 

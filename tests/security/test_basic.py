@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
-import apid.basic_auth
+import authd.basic_auth
 from authd.authentication import authenticator
 from core.api.fault import Fault
 from core.auth.identity import Identity
@@ -35,7 +35,7 @@ def authenticate(site: IdentityHarness, name: str, secret: str) -> Identity | in
     request = Request("GET", "/prometheus/api/v1/query", "", headers)
     try:
         identity: Identity | None = site.run(
-            apid.basic_auth.basic_authenticator(site.authority, by_token)(request)
+            authd.basic_auth.basic_authenticator(site.authority, by_token)(request)
         )
     except Fault as fault:
         return fault.status
@@ -71,7 +71,7 @@ def test_access_key_with_access_rules_is_rejected(
     async def signer(*_: object) -> tuple[str, Identity]:
         return "s3cret", identity
 
-    monkeypatch.setattr(apid.basic_auth, "get_signer", signer)
+    monkeypatch.setattr(authd.basic_auth, "get_signer", signer)
     assert authenticate(site, "key", "s3cret") == identity
     assert authenticate(site, "key", "other") == 401
     identity = msgspec.structs.replace(identity, access_limited=True)
@@ -86,6 +86,6 @@ def test_rate_limited_login_is_reported_as_unavailable(
     async def busy(*_: object) -> None:
         raise Fault(429, "Too many concurrent logins.")
 
-    monkeypatch.setattr(apid.basic_auth, "application_credential", busy)
+    monkeypatch.setattr(authd.basic_auth, "application_credential", busy)
     with pytest.raises(Unavailable):
         authenticate(site, "somebody", "s3cret")

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from apid import basic_auth
+from authd import basic_auth
 from authd.authentication import authenticator
 from core.api.fault import Fault
 from core.auth.authenticator import Authenticator

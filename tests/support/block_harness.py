@@ -16,11 +16,13 @@ from urllib.parse import urlsplit
 import sqlalchemy as sa
 
 from authd.migrations import SCHEMA as IDENTITY
-from blockd.app import create_app, create_worker, prepare
+from blockd.app import API, prepare
 from blockd.contract import ExportInfo, ExportRow, Limits
 from blockd.db import job_queue
+from blockd.migrations import SCHEMA
 from blockd.rules import RULES
 from blockd.service import Service
+from blockd.worker import create_worker
 from core.api.fault import unauthorized
 from core.auth import keyring as keys
 from core.auth.authenticator import Authenticator
@@ -34,12 +36,13 @@ from core.http.server import Request
 from core.sql import rows
 from core.sql.callbacks import Callbacks
 from core.sql.schema_upgrade import migrate
-from imaged.app import create_service, open_service
+from imaged.app import Components
 from imaged.content import ImageStore
 from imaged.db import images
 from imaged.image_api import ImageAPI
 from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv, Reply, reply_of
+from tests.support.image_service import open_image_service
 from tests.support.task_cleanup import cancel_tasks_and_close
 from volume.contract import BLOCK_STORAGE, IMAGES
 from volume.memory import MemoryVolumes
@@ -149,7 +152,7 @@ class Images:
         # Project limits are stored in the identity tables.
         harness.run(migrate(harness.database, IDENTITY))
         self.library = harness.run(
-            open_service(
+            open_image_service(
                 harness.env,
                 harness.database,
                 harness.volumes.for_service(IMAGES),
@@ -160,7 +163,7 @@ class Images:
             )
         )
         self.api = ImageAPI(self.library)
-        self.worker = create_service(self.library, harness.authenticate, "http://x").worker
+        self.worker = Components(self.library).worker
 
     def add(
         self, data: bytes = b"", *, who: str = "demo", status: str = "active", **columns: Any
@@ -257,15 +260,16 @@ class BlockStorageHarness:
             self.env,
             self.database,
             Policy(RULES, self.policy_file),
+            "node1",
             self.volumes,
             self.nodes,
             self.images.api,
             self.chunks,
-            "node1",
             self.callbacks,
         )
+        self.run(migrate(self.database, SCHEMA))
         self.run(prepare(self.service))
-        self.app = create_app(self.service, self.authenticate, "http://cloud.test:5000")
+        self.app = API.create_app(self.service, self.authenticate, "http://cloud.test:5000")
         self.worker = create_worker(self.service)
         self.settles = True  # Run jobs after each call.
         self._tokens: dict[str, str] = {}

@@ -29,8 +29,10 @@ from core.sql import rows
 from core.sql.callbacks import Callbacks
 from core.sql.database import Connection
 from core.sql.rows import Row
+from core.sql.schema_upgrade import migrate
 from imaged import job_queue
-from imaged.app import create_service, open_service
+from imaged.app import API as IMAGE_API
+from imaged.app import Components
 from imaged.db import images
 from imaged.image_api import Image, ImageAPI
 from imaged.service import Service
@@ -38,6 +40,7 @@ from networkd.db import ports
 from networkd.port_api import Binding, Port, PortAPI
 from networkd.tables import network as network_tables
 from tests.support.block_harness import MemoryChunks, MemoryExports, MemoryNodes
+from tests.support.image_service import open_image_service
 from volume.memory import MemoryVolumes
 
 if TYPE_CHECKING:
@@ -83,9 +86,9 @@ class Networks(ComputeDependency):
         self.service = networkd.service.Service(
             harness.env, harness.database, policy, node="node1", callbacks=callbacks
         )
-        harness.run(networkd.app.prepare(self.service))
+        harness.run(migrate(harness.database, networkd.app.SCHEMA))
         self.api = PortAPI(self.service)
-        self.app = networkd.app.create_app(self.service, authenticate, ADDRESS)
+        self.app = networkd.app.API.create_app(self.service, authenticate, ADDRESS)
 
     def begin(self) -> None:
         """Create the network and subnet that test servers use."""
@@ -168,7 +171,7 @@ class Images(ComputeDependency):
         self.volumes = MemoryVolumes(harness.env.wall_us)
         policy_file = harness.directory / "policy" / "image.yaml"
         self.library = harness.run(
-            open_service(
+            open_image_service(
                 harness.env,
                 harness.database,
                 self.volumes,
@@ -180,8 +183,11 @@ class Images(ComputeDependency):
         )
         super().__init__(harness, self.library.policy)
         self.api = ImageAPI(self.library)
-        image_service = create_service(self.library, authenticate, ADDRESS)
-        self.app, self.worker = image_service.app, image_service.worker
+        image_service = Components(self.library)
+        self.app, self.worker = (
+            IMAGE_API.create_app(image_service, authenticate, ADDRESS),
+            image_service.worker,
+        )
         # Skip hashing: a gigabyte of zeros takes seconds, and the image service's own tests cover
         # it.
         self.worker._handlers[job_queue.HASH] = JobHandler(complete_immediately)  # type: ignore[index]
@@ -247,16 +253,17 @@ class Volumes(ComputeDependency):
             harness.env,
             harness.database,
             policy,
+            "node1",
             self.engine,
             MemoryNodes(exports),
             image_service.api,
             MemoryChunks(),
-            "node1",
             callbacks=callbacks,
         )
+        harness.run(migrate(harness.database, blockd.app.SCHEMA))
         harness.run(blockd.app.prepare(self.service))
         self.api = VolumeAPI(self.service)
-        self.app = blockd.app.create_app(self.service, authenticate, ADDRESS)
+        self.app = blockd.app.API.create_app(self.service, authenticate, ADDRESS)
         self.worker = blockd.app.create_worker(self.service)
 
     @property

@@ -25,14 +25,16 @@ from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.freezer import Freezer
 from computed.agent.loop import Agent, CommandLog
 from computed.agent.nvram import NvramStore
-from computed.app import create_app, create_worker, prepare
+from computed.app import API
 from computed.contract import Capacity, DesiredHostState, HostReport
 from computed.db import servers
 from computed.hostsync import desired_state, observed_state
+from computed.migrations import SCHEMA
 from computed.placement import app as placement
 from computed.rules import RULES
 from computed.service import Service
 from computed.subscriptions import subscribe
+from computed.worker import create_worker
 from core.api.fault import unauthorized
 from core.api.in_process_client import InProcessClient
 from core.auth import keyring as keys
@@ -225,19 +227,21 @@ class ComputeHarness:
             self.env,
             self.database,
             Policy(RULES, self.policy_file),
+            "node1",
             self.networks.api,
             self.volumes.api,
             self.images.api,
             FakeDaemons(self),
             apps,
             Vault(directory / "vault", self.env),
-            "node1",
         )
-        self.run(prepare(self.service))
+        self.run(migrate(self.database, SCHEMA))
         subscribe(self.service, callbacks)
-        self.app = create_app(self.service, authenticate, "http://cloud.test:5000")
+        self.app = API.create_app(self.service, authenticate, "http://cloud.test:5000")
         dependency_apps = (self.networks.app, self.volumes.app, self.images.app)
-        placement_app = placement.create_app(self.service, authenticate, "http://cloud.test:5000")
+        placement_app = placement.API.create_app(
+            self.service, authenticate, "http://cloud.test:5000"
+        )
         self.apps = {
             api_app.prefix: api_app for api_app in (self.app, placement_app, *dependency_apps)
         }

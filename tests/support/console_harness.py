@@ -7,10 +7,10 @@ loop whenever a page is requested.
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import gzip
 import json
 import threading
-from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode, urljoin, urlsplit
@@ -19,32 +19,37 @@ from lxml import html
 
 from apid.control_plane import compose
 from apid.main import Mounts
-from apid.operate.app import PREFIX, TYPE, create_app
-from apid.remote import Remote
-from apid.services.identity import open_identity
-from apid.storage import get_account_usage
-from authd.authentication import authenticator
+from apid.operate.app import API as OPERATE_API
+from apid.services import enabled_services
+from authd.identity_api import IdentityAPI
+from authd.service import Service as IdentityService
+from blockd.contract import Chunks, Nodes
 from computed.contract import Capacity
 from computed.db import hosts
+from computed.remote import HostAgents
+from computed.service import Service as ComputeService
 from core.http.server import Request, Response
 from core.installation import Config, Installation, Secrets
 from core.observability.metrics import Metrics
+from core.service.context import CatalogEntry, ServiceContext
 from dashboard.app import Console
 from dashboard.login import cookie_name_for
 from dashboard.login_links import LoginLinks
 from dashboard.request_context import ConsoleContext, PageRequest
 from dashboard.request_context import Reply as ApiReply
+from meterd.contract import Measures
 from meterd.local_measures import LocalMeasures
 from meterd.points import MemoryPoints
 from sim.plane.remote import FakeAgents, FakeChunks, FakeExports, FakeNodes
 from sim.plane.sim_cloud import SilentLog
+from store.contract import Store
 from tests.dashboard.console_client import LoadedPage
 from tests.support.console_objects import ConsoleObjectStore
 from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv
 from tests.support.operate_harness import OperateHarness
 from tests.support.task_cleanup import cancel_tasks_and_close
-from volume.contract import BLOCK_STORAGE
+from volume.contract import BLOCK_STORAGE, Volumes
 from volume.memory import MemoryVolumes
 
 PASSWORD = "admin-secret"
@@ -108,39 +113,51 @@ class ConsoleHarness:
         for service, values in settings.items():
             (installation.policy / f"{service}-settings.json").write_text(json.dumps(values))
         config = Config("test", "127.0.0.1", 8080, 5000, "region", (), 1, "node1")
-        authority = await open_identity(self.env, self.database, installation, config, SECRETS)
-        self.authority = authority
-        exports = FakeExports(self.volumes.for_service(BLOCK_STORAGE), lambda _: 0)
-        measures = LocalMeasures(MemoryPoints())
-        remote = Remote(
-            self.volumes.for_service, FakeNodes(exports), FakeChunks(), FakeAgents(), measures
+        self.context = context = ServiceContext(
+            self.env, self.database, installation, config, SECRETS
         )
-        self.store = store = ConsoleObjectStore(self.env, authority, "region")
-        if objects:
-            self.objects = store
-            remote = remote._replace(account_of=partial(get_account_usage, self.objects.model))
-        plane = await compose(authority, remote, installation, config)
-        self.plane, apps = plane, list(plane.apps)
+        exports = FakeExports(self.volumes.for_service(BLOCK_STORAGE), lambda _: 0)
+        context.provide(Volumes, self.volumes)
+        context.provide(Nodes, FakeNodes(exports))
+        context.provide(Chunks, FakeChunks())
+        context.provide(HostAgents, FakeAgents())
+        context.provide(Measures, LocalMeasures(MemoryPoints()))
+        # The operator API is always in the catalog, but is served only with `ring`.
+        context.catalog.append(
+            CatalogEntry("operate", "ringstack", "http://127.0.0.1:5000/operate/v1")
+        )
+        identity, *others = (entry.load() for entry in enabled_services({"operate"}))
+
+        async def open_identity(_: ServiceContext) -> IdentityService:
+            self.authority = await identity.open(context)
+            self.store = ConsoleObjectStore(self.env, self.authority, "region")
+            if objects:
+                self.objects = self.store
+                context.provide(Store, self.store.model)
+            return self.authority
+
+        self.apps = await compose(
+            context, [dataclasses.replace(identity, open=open_identity), *others]
+        )
+        apps = list(self.apps)
         if self.ring is not None:
             await self.ring.__aenter__()
             self.ring.service.apps.add(*apps)
-            apps.append(
-                create_app(self.ring.service, authenticator(authority, TYPE, PREFIX), ADDRESS)
-            )
-        mounts = Mounts(self.env, apps, Metrics(), SilentLog())
-        mounts.requests = plane.requests
+            authenticate = context.require(IdentityAPI).token_authenticator("operate", "/operate")
+            apps.append(OPERATE_API.create_app(self.ring.service, authenticate, ADDRESS))
+        mounts = Mounts(context, apps, Metrics(), SilentLog())
 
         async def counted(request: Request) -> Response:
             self.calls.append(f"{request.method} {request.path}")
             return await mounts.handle(request)
 
-        client: Any = store
+        client: Any = self.store
         object_endpoint = "http://cloud.test:8080", 8080, "region"
         self.site = ConsoleContext(
             self.env, counted, client, *object_endpoint, LoginLinks(self.env)
         )
         self.console = Console(self.site)
-        self._loops = [asyncio.ensure_future(work()) for work in plane.loops]
+        self._loops = [asyncio.ensure_future(work()) for work in context.loops]
 
     def call_api(self, user: ConsoleUser, method: str, target: str, body: Any = None) -> ApiReply:
         """Send an API request directly with a person's token, bypassing the pages."""
@@ -150,7 +167,7 @@ class ConsoleHarness:
 
     def add_host(self) -> None:
         """Register a host that reports once and is too small for any server."""
-        service = self.plane.checker._services.compute
+        service = self.context.require(ComputeService)
 
         async def report() -> None:
             async with self.database.write() as db:

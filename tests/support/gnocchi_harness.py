@@ -19,9 +19,12 @@ from core.api.server import ApiServer
 from core.auth.identity import Identity
 from core.auth.policy import Policy
 from core.http.server import Request
+from core.sql.schema_upgrade import migrate
 from meterd.local_measures import LocalMeasures
-from meterd.metrics.app import create_app, prepare
+from meterd.metrics.app import API
+from meterd.metrics.defaults import insert_defaults
 from meterd.metrics.rules import RULES
+from meterd.migrations import SCHEMA
 from meterd.points import MemoryPoints
 from meterd.service import Service
 from tests.support.databases import open_database
@@ -61,15 +64,17 @@ class GnocchiHarness:
             self.env,
             self.database,
             Policy(RULES, directory / "metric.yaml"),
+            "localhost",
             Policy((), directory / "alarming.yaml"),
             Policy((), directory / "prometheus.yaml"),
             LocalMeasures(self.points),
             InProcessClient(),
             no_roles,
         )
-        self.app = create_app(self.service, identity_from_headers, "http://cloud.test:5000")
+        self.app = API.create_app(self.service, identity_from_headers, "http://cloud.test:5000")
 
-        self.run(prepare(self.service))
+        self.run(migrate(self.database, SCHEMA))
+        self.run(insert_defaults(self.service))
 
     def run(self, coroutine: Any) -> Any:
         """Run a coroutine in the harness's event loop."""

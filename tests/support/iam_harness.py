@@ -13,8 +13,10 @@ from botocore.credentials import Credentials
 from botocore.parsers import create_parser
 from botocore.serialize import create_serializer
 
-from apid.iam.app import IAM, STS, create_app
+from apid.iam.app import IAM, STS, IamService, api_of
 from apid.iam.rules import RULES
+from authd.credential.access_keys import cached_key_lookup
+from core.api.signed_query import signed_query_authenticator
 from core.auth.policy import Policy
 from core.http.server import Request
 from tests.support.identity_harness import ADDRESS, IdentityHarness
@@ -38,7 +40,13 @@ class IamHarness(IdentityHarness):
         super().__init__(directory, url)
         policy = Policy(RULES, directory / "policy" / "iam.yaml")
         self.apis = {
-            name: create_app(self.authority, policy, service, ADDRESS)
+            name: api_of(service).create_app(
+                IamService(self.env, policy, self.authority),
+                signed_query_authenticator(
+                    self.authority.now_us, cached_key_lookup(self.authority), scope=name
+                ),
+                ADDRESS,
+            )
             for name, service in SERVICES.items()
         }
         self.root = Key(self.plan.access_key, self.plan.secret_key)

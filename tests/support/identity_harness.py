@@ -10,13 +10,23 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
-from authd.app import create_app, open_service
+from authd import settings
+from authd.app import API, load_service
+from authd.authentication import authenticator
 from authd.bootstrap import BootstrapPlan, bootstrap
+from authd.migrations import SCHEMA
+from authd.rules import RULES
 from authd.service import Service
+from core.api.app import App
 from core.auth import keyring as keys
 from core.auth.keyring import Keyring
+from core.auth.policy import Policy
+from core.env import Env
 from core.http.server import Request, Response
 from core.real import RealEnv
+from core.service.context import CatalogEntry
+from core.sql.database import Database
+from core.sql.schema_upgrade import migrate
 from tests.support.databases import open_database
 from tests.support.task_cleanup import cancel_tasks_and_close
 
@@ -57,6 +67,31 @@ class Reply(NamedTuple):
     raw: bytes
 
 
+async def open_service(
+    env: Env, database: Database, keyring: Keyring, *, policy_file: Path, federation_file: Path
+) -> Service:
+    """Migrate the tables and return an identity service that is not yet bootstrapped."""
+    await migrate(database, SCHEMA)
+    files = {
+        "settings_file": policy_file.with_name(settings.FILE),
+        "federation_file": federation_file,
+    }
+    return await load_service(env, database, Policy(RULES, policy_file), "node1", keyring, **files)
+
+
+def create_app(service: Service, address: str) -> App:
+    """Return the Identity API with token authentication."""
+    return API.create_app(service, authenticator(service, API.service_type, API.prefix), address)
+
+
+def basic_catalog(identity_url: str, object_url: str) -> list[CatalogEntry]:
+    """Return the catalog of a cloud that has only the identity service and the object store."""
+    return [
+        CatalogEntry("identity", "keystone", identity_url),
+        CatalogEntry("object-store", "swift", object_url),
+    ]
+
+
 class IdentityHarness:
     """A harness for the Identity API that issues admin and demo tokens on demand."""
 
@@ -87,8 +122,9 @@ class IdentityHarness:
             secret_key="root-secret",
             demo_password=DEMO_PASSWORD,
             region="us-east-1",
-            identity_url=f"{ADDRESS}/identity",
-            object_url="http://cloud.test:8080/v1/AUTH_$(project_id)s",
+            catalog=basic_catalog(
+                f"{ADDRESS}/identity", "http://cloud.test:8080/v1/AUTH_$(project_id)s"
+            ),
         )
         self.run(bootstrap(self.authority, self.plan))
         self.app = create_app(self.authority, ADDRESS)

@@ -28,12 +28,14 @@ from core.sql import rows
 from core.sql.callbacks import Callbacks
 from core.sql.database import Database
 from core.sql.schema_upgrade import migrate
-from imaged.app import create_service, open_service
+from imaged.app import API as IMAGE_API
+from imaged.app import Components
 from imaged.db import images
 from imaged.service import Service
 from imaged.settings import FILE
 from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv, Reply
+from tests.support.image_service import open_image_service
 from tests.support.task_cleanup import cancel_tasks_and_close
 from volume.contract import Volumes
 from volume.memory import MemoryVolumes
@@ -92,7 +94,7 @@ class ImageHarness:
         # Project limits are stored in the identity tables.
         self.run(migrate(self.database, IDENTITY))
         self.library = self.run(
-            open_service(
+            open_image_service(
                 self.env,
                 self.database,
                 self.volumes,
@@ -102,8 +104,9 @@ class ImageHarness:
                 callbacks=Callbacks(),
             )
         )
-        self.service = create_service(self.library, self._authenticate, "http://cloud.test:5000")
-        self.app, self.runner = self.service.app, Runner(self.service.worker)
+        self.service = Components(self.library)
+        self.app = IMAGE_API.create_app(self.service, self._authenticate, "http://cloud.test:5000")
+        self.runner = Runner(self.service.worker)
         self.run(self.service.worker.release_stale())
 
     async def _authenticate(self, request: Request) -> Identity | None:

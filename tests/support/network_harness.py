@@ -21,8 +21,10 @@ from core.auth.revocation import RevocationList
 from core.auth.token import audit_text, encrypt_identity
 from core.errors import Refused
 from core.http.server import Request
-from networkd.app import create_app, prepare
+from core.sql.schema_upgrade import migrate
+from networkd.app import API
 from networkd.contract import HostState
+from networkd.migrations import SCHEMA
 from networkd.rules import RULES
 from networkd.service import Service
 from tests.support.databases import open_database
@@ -56,8 +58,8 @@ class NetworkHarness:
         self.keyring.load()
         self.policy_file = directory / "policy" / "network.yaml"
         policy = Policy(RULES, self.policy_file)
-        self.service = Service(self.env, self.database, policy)
-        self.run(prepare(self.service))
+        self.service = Service(self.env, self.database, policy, "")
+        self.run(migrate(self.database, SCHEMA))
         verifier = Authenticator(self.env, self.keyring, RevocationList())
 
         async def authenticate(request: Request) -> Identity | None:
@@ -67,7 +69,7 @@ class NetworkHarness:
             except Refused:
                 raise unauthorized() from None
 
-        self.app = create_app(self.service, authenticate, "http://cloud.test:5000")
+        self.app = API.create_app(self.service, authenticate, "http://cloud.test:5000")
         self._tokens: dict[str, str] = {}
 
     def run(self, coroutine: Any) -> Any:

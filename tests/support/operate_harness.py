@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from apid.operate.app import create_app
+from apid.operate.app import API
 from apid.operate.rules import RULES
 from apid.operate.service import Service
 from core.api.app import App
@@ -46,7 +46,7 @@ class OperateHarness(LocalCluster):
         apps.add(*others)
         policy = Policy(RULES, self.installation.policy / "operate.yaml")
         self.service = Service(self.env, self.installation, self.cluster, policy, apps)
-        self.app = create_app(self.service, _authenticate, "http://cloud.test:5000")
+        self.app = API.create_app(self.service, _authenticate, "http://cloud.test:5000")
 
     async def call(self, method: str, path: str, body: Any = None, who: str = "admin") -> Reply:
         """Send a request to a path below /operate."""

@@ -26,20 +26,16 @@ from core.auth.service_token import on_behalf
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from stackd.app import (
-    PREFIX,
-    QUERY_PREFIX,
-    create_worker,
-    make_app,
-    make_query_app,
-    prepare,
-)
+from core.sql.schema_upgrade import migrate
+from stackd.app import API, QUERY_API
 from stackd.cloudformation.api import FORM_BYTES_MAX
 from stackd.containers import Containers
 from stackd.db import stacks
 from stackd.engine import converge
+from stackd.migrations import SCHEMA
 from stackd.rules import RULES
 from stackd.service import Service
+from stackd.worker import create_worker
 from tests.support.compute_harness import PROJECTS, ComputeHarness
 from tests.support.identity_harness import Reply
 from tests.support.object_store import ObjectStore
@@ -91,6 +87,7 @@ class OrchestrationHarness(ComputeHarness):
             self.env,
             self.database,
             policy,
+            "localhost",
             self.service.apps,
             self.roles_of,
             containers,
@@ -102,8 +99,8 @@ class OrchestrationHarness(ComputeHarness):
         self.iam_policy = Policy(IAM_RULES, directory / "policy" / "iam.yaml")
         self.left: set[str] = set()  # Users that have lost all roles.
         self.demoted: set[str] = set()  # Users that have lost the admin role.
-        self.run(prepare(self.stackd))
-        app = make_app(self.stackd, self.app._authenticate, "http://cloud.test:5000")
+        self.run(migrate(self.database, SCHEMA))
+        app = API.create_app(self.stackd, self.app._authenticate, "http://cloud.test:5000")
         self.apps[app.prefix] = app
         self.service.apps.add(app)
         self.signers: dict[str, tuple[str, Identity]] = {}  # Secret and identity by access key.
@@ -114,7 +111,7 @@ class OrchestrationHarness(ComputeHarness):
             form_bytes_max=FORM_BYTES_MAX,
             by_token=self.app._authenticate,
         )
-        query_app = make_query_app(self.stackd, signed, "http://cloud.test:5000")
+        query_app = QUERY_API.create_app(self.stackd, signed, "http://cloud.test:5000")
         self.apps[query_app.prefix] = query_app
         self.stack_worker = create_worker(self.stackd)
 
@@ -127,7 +124,7 @@ class OrchestrationHarness(ComputeHarness):
         return frozenset({"member", "admin"} if is_admin else {"member"})
 
     async def iam(self, *arguments: Any) -> Mapping[str, Any]:
-        """Implement `stackd.service.Iam`; this requires the `identity` fixture."""
+        """Implement `authd.identity_api.IamActions`; this requires the `identity` fixture."""
         assert self.authority is not None
         return await run_for_stack(self.authority, self.iam_policy, *arguments)
 
@@ -144,7 +141,7 @@ class OrchestrationHarness(ComputeHarness):
             "/",
             who=who,
             raw=urlencode(form).encode(),
-            prefix=QUERY_PREFIX,
+            prefix=QUERY_API.prefix,
             content_type="application/x-www-form-urlencoded; charset=utf-8",
         )
         raw_response = {"body": reply.raw, "headers": reply.headers, "status_code": reply.status}
@@ -153,7 +150,7 @@ class OrchestrationHarness(ComputeHarness):
 
     def stack(self, method: str, path: str, body: Any = None, who: str = "demo") -> Reply:
         """Send a request to a path below the caller's project URL."""
-        prefix = f"{PREFIX}/v1/{PROJECTS[who.partition(':')[0]]}"
+        prefix = f"{API.prefix}/v1/{PROJECTS[who.partition(':')[0]]}"
         return self.call(method, path, body, who=who, prefix=prefix)
 
     def make(

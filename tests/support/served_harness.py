@@ -6,13 +6,13 @@ import secrets
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from authd.app import create_app, open_service
 from authd.bootstrap import BootstrapPlan, bootstrap
 from core.api.app import error_response
 from core.api.fault import Fault
 from core.api.server import ApiServer
 from core.http.server import Request, Response
 from tests.support.compute_harness import ComputeHarness
+from tests.support.identity_harness import basic_catalog, create_app, open_service
 
 T = TypeVar("T")
 REGION = "RegionOne"
@@ -60,8 +60,7 @@ class ServedHarness:
             secret_key=password,
             demo_password=password,
             region=REGION,
-            identity_url=f"{self.url}/identity",
-            object_url=f"{self.url}/v1/AUTH_$(project_id)s",
+            catalog=basic_catalog(f"{self.url}/identity", f"{self.url}/v1/AUTH_$(project_id)s"),
         )
         await bootstrap(authority, plan)
         harness.apps["/identity"] = create_app(authority, self.url)

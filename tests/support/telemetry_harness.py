@@ -11,24 +11,26 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from apid.storage import get_account_usage
 from authd.tables import project
 from computed.agent.meters import Meters, MetricApiClient
 from computed.agent.outbox import Outbox
 from core.auth.policy import Policy
 from core.sql import rows
+from core.sql.schema_upgrade import migrate
 from meterd.accounting.record import UsageRecorder
 from meterd.alarms import app as alarms
 from meterd.alarms import events
 from meterd.alarms.evaluator import Evaluator
 from meterd.alarms.rules import RULES as ALARM_RULES
+from meterd.app import DEFINITION
+from meterd.collection.object_usage import get_account_usage
 from meterd.local_measures import LocalMeasures
-from meterd.metrics import app as metrics
 from meterd.metrics import rules as metric_rules
+from meterd.metrics.defaults import insert_defaults
+from meterd.migrations import SCHEMA
 from meterd.points import MemoryPoints
 from meterd.prometheus import app as prometheus
 from meterd.prometheus.rules import RULES as SERIES_RULES
-from meterd.samples import api as samples
 from meterd.service import Service
 from meterd.settings import FILE
 from meterd.tables import alarm
@@ -60,6 +62,7 @@ class TelemetryHarness(OrchestrationHarness):
             self.env,
             self.database,
             Policy(metric_rules.RULES, directory / "policy" / "metric.yaml"),
+            "localhost",
             Policy(ALARM_RULES, directory / "policy" / "alarming.yaml"),
             Policy(SERIES_RULES, directory / "policy" / "prometheus.yaml"),
             LocalMeasures(self.points),
@@ -69,17 +72,22 @@ class TelemetryHarness(OrchestrationHarness):
             account_of=partial(get_account_usage, self.objects),
         )
         self.choose()
-        self.run(metrics.prepare(self.meterd))
+        self.run(migrate(self.database, SCHEMA))
+        self.run(insert_defaults(self.meterd))
         events.subscribe(self.meterd)
         self.record = UsageRecorder(self.meterd)
         self.record.subscribe()
-        for make in (
-            metrics.create_app,
-            alarms.create_app,
-            prometheus.create_app,
-            samples.create_app,
-        ):
-            app = make(self.meterd, self.app._authenticate, "http://cloud.test:5000")
+        policies = {
+            alarms.API.prefix: self.meterd.alarm_policy,
+            prometheus.API.prefix: self.meterd.series_policy,
+        }
+        for api in DEFINITION.apis:
+            app = api.create_app(
+                self.meterd,
+                self.app._authenticate,
+                "http://cloud.test:5000",
+                policies.get(api.prefix),
+            )
             self.apps[app.prefix] = app
             self.service.apps.add(app)
         self.notices = events.create_worker(self.meterd)

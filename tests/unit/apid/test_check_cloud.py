@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 
-from apid.check.checker import Checker, RepairRequest, RepairResult
+from apid.check.checker import Checker
+from apid.check.messages import RepairRequest, RepairResult
 from apid.check.repair import Services
 from blockd.db import attachments, volumes
 from computed.contract import RUNNING

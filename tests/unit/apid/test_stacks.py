@@ -8,9 +8,8 @@ from typing import Any
 
 import pytest
 
-from apid.services.orchestration import issue_stack_token, roles_of
+from authd.identity_api import IdentityAPI, roles_of
 from core.auth.authenticator import Authenticator
-from core.auth.service_token import ServiceIdentity
 from proxy.caller import caller_of
 from tests.support.identity_harness import IdentityHarness
 
@@ -102,7 +101,6 @@ def test_stack_accesses_the_object_store_under_its_owners_name(site: IdentityHar
     project = site.make("project", name="p", domain_id=domain)["id"]
     user = site.make("user", name="bob", domain_id=domain)["id"]
     authority = site.authority
-    tokens = ServiceIdentity(authority.env, authority.keyring)
-    token = site.run(issue_stack_token(authority, tokens, project, user))
+    token = site.run(IdentityAPI(authority).issue_token(project, user))
     verified = Authenticator(authority.env, authority.keyring, authority.revoked).verify(token)
     assert caller_of(verified).principal.arns == (f"arn:aws:iam::{project}:user/bob",)

@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from authd.bootstrap import add_new_services, update_endpoint_address
-from tests.support.identity_harness import IdentityHarness
+from authd.bootstrap import register_services, update_endpoint_address
+from core.service.context import CatalogEntry
+from tests.support.identity_harness import IdentityHarness, basic_catalog
 
 NUMBERS = itertools.count()
 
@@ -47,13 +48,13 @@ def test_endpoints_follow_a_change_of_the_machines_address(site: IdentityHarness
         }
 
     before = urls()
+    identity_url = "http://10.0.0.1:6000/identity"
     moved = site.plan._replace(
-        identity_url=site.plan.identity_url.replace("cloud.test:5000", "10.0.0.1:6000"),
-        object_url="http://10.0.0.1:9999/v1/AUTH_$(project_id)s",
+        catalog=basic_catalog(identity_url, "http://10.0.0.1:9999/v1/AUTH_$(project_id)s")
     )
     site.run(update_endpoint_address(site.authority, moved, ["cloud.test:5000"]))
     unchanged = {url for url in before if ":8080/" in url}
-    assert urls() == {moved.identity_url, *unchanged}
+    assert urls() == {identity_url, *unchanged}
     site.run(update_endpoint_address(site.authority, site.plan, ["10.0.0.1:6000"]))
     assert urls() == before
 
@@ -189,10 +190,14 @@ def test_most_specific_endpoint_policy_applies(site: IdentityHarness) -> None:
 def test_upgrade_adds_new_services_to_the_catalog(site: IdentityHarness) -> None:
     """Each is added once, and not again after an operator has disabled it."""
     plan = site.plan._replace(
-        orchestration_url="http://cloud.test:5000/orchestration/v1/$(project_id)s"
+        catalog=[
+            CatalogEntry(
+                "orchestration", "heat", "http://cloud.test:5000/orchestration/v1/$(project_id)s"
+            )
+        ]
     )
     for _ in range(2):
-        site.run(add_new_services(site.authority, plan))
+        site.run(register_services(site.authority, plan))
         matches = site.admin("GET", "/v3/services?type=orchestration").body["services"]
         assert len(matches) == 1
         site.admin("PATCH", f"/v3/services/{matches[0]['id']}", {"service": {"enabled": False}})

@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 import sqlalchemy as sa
 
-from blockd.app import create_worker
 from blockd.db import job_queue
+from blockd.worker import create_worker
 from core.errors import NotFound
 from core.sql import rows
 from tests.support.block_harness import BlockStorageHarness

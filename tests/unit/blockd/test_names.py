@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from blockd.app import create_worker
 from blockd.db import job_queue
 from blockd.jobs.snapshots import delete as delete_snapshot
+from blockd.worker import create_worker
 from core.errors import NotFound, Unavailable
 from core.sql import rows
 from sim.block.crash_store import CrashObjects

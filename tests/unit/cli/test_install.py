@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from apid.services.identity import is_single_node
+from authd.app import is_single_node
 from cli.cloud.init_data_dir import REGION, device_paths, install, node_name, policies_for
 from cli.cloud.ports import free_port
 from cli.cloud.up import (

@@ -329,7 +329,7 @@ def test_host_behind_the_change_log_reads_its_state_again(
 def test_changes_are_visible_to_every_process(postgres: PostgresServer, tmp_path: Path) -> None:
     """A host that polls one process is notified of writes by another process."""
     site = NetworkHarness(tmp_path, postgres.new_database())
-    other = Service(site.env, Database(site.database.url), site.service.policy)
+    other = Service(site.env, Database(site.database.url), site.service.policy, "")
     site.host("node1")
     snapshot = host_snapshot(site, "node1")
 

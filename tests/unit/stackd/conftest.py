@@ -7,10 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from authd.app import create_app, open_service
 from authd.bootstrap import BootstrapPlan, bootstrap
 from tests.support.compute_harness import PROJECTS
-from tests.support.identity_harness import ADDRESS
+from tests.support.identity_harness import ADDRESS, basic_catalog, create_app, open_service
 from tests.support.orchestration_harness import OrchestrationHarness
 
 
@@ -41,8 +40,9 @@ def identity(site: OrchestrationHarness, tmp_path: Path) -> OrchestrationHarness
             secret_key="root-secret",
             demo_password="demo-secret",
             region="RegionOne",
-            identity_url=f"{ADDRESS}/identity",
-            object_url="http://cloud.test:8080/v1/AUTH_$(project_id)s",
+            catalog=basic_catalog(
+                f"{ADDRESS}/identity", "http://cloud.test:8080/v1/AUTH_$(project_id)s"
+            ),
         )
         files = {
             "policy_file": tmp_path / "identity.yaml",

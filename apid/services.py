@@ -1,0 +1,86 @@
+"""The list of the control-plane services.
+
+The API process, the simulator, the migrations, the catalog, the access matrix and `--without`
+derive from this list. It holds the facts that are needed without importing a service, because a
+disabled service is never imported. See docs/internals/services.md.
+"""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from core.errors import Refused
+
+if TYPE_CHECKING:
+    from core.service.definition import ServiceDefinition
+
+
+class ServiceEntry(NamedTuple):
+    """A service in the list.
+
+    Attributes:
+        name: The name for `--without`.
+        package: The package whose `app` module holds the service's `DEFINITION`.
+        requires: The optional services that this service calls or imports.
+        daemon: The name of the supervised process that only this service needs.
+        optional: Whether `--without` accepts the service.
+    """
+
+    name: str
+    package: str
+    requires: tuple[str, ...] = ()
+    daemon: str = ""
+    optional: bool = True
+
+    def load(self) -> ServiceDefinition[Any]:
+        """Import the service and return its definition."""
+        definition: ServiceDefinition[Any] = importlib.import_module(
+            f"{self.package}.app"
+        ).DEFINITION
+        return definition
+
+
+# Services open in this order, so each one follows the services that it requires.
+SERVICES = (
+    ServiceEntry("identity", "authd", optional=False),
+    ServiceEntry("iam", "apid.iam", optional=False),
+    ServiceEntry("image", "imaged"),
+    ServiceEntry("block-storage", "blockd", requires=("image",), daemon="blockd"),
+    ServiceEntry("network", "networkd"),
+    ServiceEntry("compute-api", "computed", requires=("block-storage", "network")),
+    ServiceEntry("orchestration", "stackd", requires=("compute-api",)),
+    ServiceEntry("telemetry", "meterd", requires=("compute-api",), daemon="meterd"),
+    ServiceEntry("operate", "apid.operate"),
+)
+OPTIONAL = tuple(entry.name for entry in SERVICES if entry.optional)
+COMPUTE = "compute"  # Not a service: `--without compute` disables the guests of one machine.
+
+
+def enabled_services(without: Collection[str]) -> list[ServiceEntry]:
+    """Return the services that remain enabled, in the order in which they open.
+
+    Raises:
+        Refused: `without` has an unknown name, or a service that an enabled service requires.
+    """
+    if unknown := sorted(set(without) - {COMPUTE, *OPTIONAL}):
+        choices = ", ".join((COMPUTE, *OPTIONAL))
+        raise Refused("UnknownService", f"cannot disable {unknown[0]}: choose from {choices}")
+    dependents: list[str] = []
+    for entry in SERVICES:
+        if entry.name not in without and not {*without, *dependents}.isdisjoint(entry.requires):
+            dependents.append(entry.name)
+    if dependents:
+        options = " ".join(f"--without {name}" for name in dependents)
+        names = ", ".join(name for name in OPTIONAL if name in without)
+        raise Refused(
+            "ServiceRequired",
+            f"cannot run without {names}, because enabled services need them: also pass {options}",
+        )
+    return [entry for entry in SERVICES if entry.name not in without]
+
+
+def runs_guests(without: Collection[str]) -> bool:
+    """Return True if a machine with this `without` setting runs guests and their networks."""
+    return COMPUTE not in without and "compute-api" not in without

@@ -1,1 +1,0 @@
-"""Construction of each control-plane service inside the API process."""

@@ -1,0 +1,123 @@
+"""The identity service's interface for other services."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Protocol
+
+import msgspec
+import sqlalchemy as sa
+
+from authd.assignment import grants
+from authd.authentication import authenticator
+from authd.basic_auth import basic_authenticator
+from authd.credential.access_keys import cached_key_lookup
+from authd.identity import users
+from authd.login.methods import find_user
+from authd.login.scope import EntityRef
+from authd.resource import domains, projects
+from authd.service import Service
+from core.api.app import Authenticate
+from core.auth.key_cache import KeyLookup
+from core.auth.service_token import ServiceIdentity, on_behalf
+from core.sql import rows
+from core.sql.database import Connection
+
+NONE, MEMBER = frozenset[str](), frozenset({"member"})
+
+
+class IamActions(Protocol):
+    """IAM actions for other services. The IAM service provides the implementation."""
+
+    async def __call__(
+        self, project_id: str, user_id: str, action: str, parameters: Mapping[str, str], /
+    ) -> Mapping[str, Any]:
+        """Run an IAM action for an administrator of a project. Raise NotFound or Refused."""
+        ...
+
+
+class IdentityAPI:
+    """Authenticators, tokens and secrets for other services.
+
+    Attributes:
+        tokens: The issuer of the services' own tokens.
+        now_us: The clock against which credentials expire.
+        vault: The encryption of stored secrets.
+        revoked: The revocations that apply to tokens.
+    """
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self.tokens = ServiceIdentity(service.env, service.keyring)
+        self.now_us = service.now_us
+        self.vault = service.vault
+        self.revoked = service.revoked
+
+    def token_authenticator(self, service_type: str, prefix: str) -> Authenticate:
+        """Return the token authenticator for an API with this catalog type and URL prefix."""
+        return authenticator(self._service, service_type, prefix)
+
+    def basic_authenticator(self, by_token: Authenticate) -> Authenticate:
+        """Return an authenticator that accepts `Authorization: Basic` as well as tokens."""
+        return basic_authenticator(self._service, by_token)
+
+    def key_lookup(self, *, iam: bool = True) -> KeyLookup:
+        """Return a cached lookup of access keys. Without `iam`, it rejects IAM and STS keys."""
+        return cached_key_lookup(self._service, iam=iam)
+
+    async def issue_token(self, project_id: str, user_id: str) -> str:
+        """Issue a token with which a service accesses the object store on behalf of a user.
+
+        The token includes the names and domain IDs of the user and the project, because access
+        policies may match on them.
+
+        Raises:
+            Unavailable: The database is unavailable.
+        """
+        identity = on_behalf(project_id, user_id)
+        async with self._service.database.read() as db:
+            user = await rows.by_id(db, users.TABLE, user_id)
+            project = await rows.by_id(db, projects.TABLE, project_id)
+        if user is not None and project is not None:
+            identity = msgspec.structs.replace(
+                identity,
+                user_name=user["name"],
+                user_domain_id=user["domain_id"],
+                project_name=project["name"],
+                project_domain_id=project["domain_id"] or project["id"],
+            )
+        return self.tokens.issue(identity)
+
+
+async def roles_of(db: Connection, project_id: str, user_id: str) -> frozenset[str]:
+    """Return the roles with which a user can currently modify a project.
+
+    The result is `{"member", "admin"}` for an administrator of this project. It is `{"member"}` for
+    a member of this project, and for a user with the `admin` role on another scope. It is empty for
+    all other users.
+    """
+    if await find_user(db, EntityRef(id=user_id)) is None:
+        return NONE
+    role_names = await _roles(db, user_id, "project", project_id)
+    if "admin" in role_names:
+        return MEMBER | {"admin"}
+    if "member" in role_names:
+        return MEMBER
+    table = grants.TABLE
+    scopes = sa.select(table.c.target, table.c.target_id).where(grants.applies_to_user(user_id))
+    for target, target_id in await rows.fetch_tuples(db, scopes.distinct()):
+        if "admin" in await _roles(db, user_id, target, target_id):
+            return MEMBER
+    return NONE
+
+
+async def _roles(db: Connection, user_id: str, target: str, target_id: str) -> set[str]:
+    """Return a user's role names on a target; none if the project is disabled."""
+    if target == "project":
+        project = await rows.by_id(db, projects.TABLE, target_id)
+        if project is None or not project["enabled"]:
+            return set()
+        domain = await rows.by_id(db, domains.TABLE, project["domain_id"] or project["id"])
+        if domain is None or not domain["enabled"]:
+            return set()
+    return {role["name"] for role in await grants.effective_roles(db, user_id, target, target_id)}

@@ -1,0 +1,1 @@
+"""The framework of the control-plane services: definitions, context and shared state."""

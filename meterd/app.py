@@ -1,0 +1,69 @@
+"""Definition of the telemetry service: its four APIs and its background loops."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from authd.identity_api import roles_of
+from core.service.context import ServiceContext
+from core.service.definition import ServiceDefinition
+from meterd.accounting.record import UsageRecorder
+from meterd.alarms import app as alarms
+from meterd.alarms import events
+from meterd.alarms.evaluator import Evaluator
+from meterd.collection.object_usage import get_account_usage
+from meterd.collection.pollsters import Pollsters
+from meterd.collection.requests import RequestCounter
+from meterd.contract import Measures
+from meterd.daemon_measures import DaemonMeasures
+from meterd.metrics import app as metrics
+from meterd.metrics.defaults import insert_defaults
+from meterd.migrations import SCHEMA
+from meterd.prometheus import app as prometheus
+from meterd.samples import api as samples
+from meterd.service import Service
+from store.contract import Store
+
+
+def _open_measures(context: ServiceContext) -> Measures:
+    socket = context.installation.meter_socket
+    measures = DaemonMeasures(context.env, socket, context.secrets.cluster_key)
+    context.cleanup.callback(measures.close)
+    return measures
+
+
+async def open_service(context: ServiceContext) -> Service:
+    """Create the telemetry service, and subscribe it to resource changes and API requests."""
+    store = context.find(Store)
+    service = context.create(
+        Service,
+        metrics.API.policy,
+        context.policy(alarms.API.policy),
+        context.policy(prometheus.API.policy),
+        context.find(Measures) or _open_measures(context),
+        context.apps,
+        roles_of,
+        policy_dir=context.installation.policy,
+        account_of=None if store is None else partial(get_account_usage, store),
+    )
+    await insert_defaults(service)
+    recorder, counter = UsageRecorder(service), RequestCounter(service)
+    recorder.subscribe()
+    events.subscribe(service)
+    context.provide(RequestCounter, counter)
+    context.request_observers.append(counter.count)
+    context.loops += [recorder.run_forever, counter.run_forever]
+    context.cleanup.push_async_callback(counter.flush_on_shutdown)
+    return service
+
+
+DEFINITION = ServiceDefinition(
+    open_service,
+    [metrics.API, alarms.API, prometheus.API, samples.API],
+    SCHEMA,
+    events.create_worker,
+    [
+        lambda service: Pollsters(service).run_forever(),
+        lambda service: Evaluator(service).run_forever(),
+    ],
+)
