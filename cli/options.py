@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 import click
 
-from cli.cloud.compute_prerequisites import COMPUTE
+from apid.services import COMPUTE, OPTIONAL
 from cli.locate_data_dir import canonical_data_dir, default_data, expand_path
 from cli.ownership import check_ownership, restore_owner_after
 from core.installation import Installation
@@ -69,10 +69,12 @@ def json_option(command: Command) -> Command:
 
 
 def without_option(command: Command) -> Command:
-    """Add the `--without compute` option."""
+    """Add the `--without` option."""
     return click.option(
         "--without",
         multiple=True,
-        type=click.Choice([COMPUTE]),
-        help="Disable compute and networking.",
+        type=click.Choice([COMPUTE, *OPTIONAL]),
+        metavar="NAME",
+        help=f"Disable a service: {', '.join(OPTIONAL)}. `compute` keeps the APIs, but runs no "
+        "guests on this machine. May be repeated.",
     )(command)

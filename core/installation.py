@@ -44,8 +44,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             that uses only Unix sockets.
         plain_links: Disables TLS on the data path between nodes.
         objectd_count: The maximum number of storage processes. None means one per device.
-        without: Components that this machine does not run. `compute` covers guests and their
-            networks.
+        without: The disabled services (see `apid.services`). `compute` is not a service: it means
+            that this machine runs no guests and no guest networks.
         former: Previous client addresses (HOST:PORT), which the catalog may still list.
         public_url: The APIs' address (SCHEME://HOST[:PORT]) if it is not this machine's own.
         public_object_url: The same for the object store.
@@ -93,6 +93,11 @@ def host_of(config: Config) -> str:
     """
     host = "127.0.0.1" if config.listen in {"0.0.0.0", "::"} else config.listen  # noqa: S104
     return f"[{host}]" if ":" in host else host
+
+
+def has_telemetry(config: Config) -> bool:
+    """Return True if the daemons of this machine report to the telemetry service."""
+    return "telemetry" not in config.without
 
 
 def api_url(config: Config) -> str:
@@ -177,6 +182,7 @@ class Installation:
         self.api_socket = f"unix:{self.run}/apid.sock"
         # RPC socket of this node's block daemon.
         self.block_socket = f"unix:{self.run}/blockd.sock"
+        self.database_file = self.data / "cloud.db"  # Unused with PostgreSQL.
         self.meter_socket = (
             # Receives metric measures, on the node that runs the identity service.
             f"unix:{self.run}/meterd.sock"
@@ -355,3 +361,8 @@ class Installation:
         except OSError:
             return False
         return module.encode() in command and bytes(self.data) in command
+
+
+def database_url(installation: Installation, config: Config) -> str:
+    """Return the SQLAlchemy URL of the control plane's database."""
+    return config.database or f"sqlite:///{installation.database_file}"

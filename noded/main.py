@@ -14,7 +14,7 @@ import os
 from pathlib import Path
 
 from core.errors import RingstackError
-from core.installation import Installation
+from core.installation import Installation, has_telemetry
 from core.jump_safe_clock import SECOND_US
 from core.observability.metrics import Metrics
 from core.real import RealEnv
@@ -23,7 +23,6 @@ from core.runtime import daemon
 from noded import device_cluster_record
 from noded.conductor import RingFiles, conduct, follow_throttle
 from noded.gossip import Gossip
-from noded.scraping import scrape_forever
 from noded.server import NodeServer
 from proxy.s3 import storage_class
 from proxy.s3.expiration import LifecycleWorker
@@ -79,7 +78,6 @@ async def serve(data: Path) -> None:
         asyncio.create_task(agent.run()),
         asyncio.create_task(follow_throttle(rings, agent)),
         asyncio.create_task(sweep.run_forever(cluster, config.node)),
-        asyncio.create_task(scrape_forever(env, installation)),
         asyncio.create_task(
             expiration.run_forever(
                 # Only one node needs to run expiration.
@@ -88,6 +86,10 @@ async def serve(data: Path) -> None:
             )
         ),
     ]
+    if has_telemetry(config):
+        from noded.scraping import scrape_forever
+
+        tasks.append(asyncio.create_task(scrape_forever(env, installation)))
     trust = Trust(installation.identity) if config.cluster_listen is not None else None
     if trust is None or trust.membership().keeper == config.node:
         rings.track_built_epochs()

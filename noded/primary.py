@@ -152,6 +152,10 @@ def admit(installation: Installation, request: JoinRequest, now_us: int) -> Join
         if request.data_format != DATA_FORMAT:
             text = describe_mismatch("the joining node", request.data_format)
             raise Refused("OtherDataFormat", text)
+        config = installation.config()
+        if config.database and (names := sorted(set(request.without) - set(config.without))):
+            text = "nodes that share a database must run the same services"
+            raise Refused("OtherServices", f"{text}: omit --without {names[0]}")
         epoch = store.current()
         if epoch is None:
             raise Refused("NoRing", "the primary node has no ring yet")
@@ -169,7 +173,6 @@ def admit(installation: Installation, request: JoinRequest, now_us: int) -> Join
         join_token.use(directory, request.secret)
         store.write_draft(draft)
         certificate_authority.store_membership(directory, signed)
-    config = installation.config()
     return JoinResponse(
         certificate,
         encode_signed(signed),
@@ -182,6 +185,7 @@ def admit(installation: Installation, request: JoinRequest, now_us: int) -> Join
         keys,
         identity_url(config),
         DATA_FORMAT,
+        config.without,
     )
 
 

@@ -64,6 +64,7 @@ class JoinRequest(msgspec.Struct, array_like=True, frozen=True):
     objectd_count: int | None
     plain_links: bool
     data_format: int = UNVERSIONED
+    without: tuple[str, ...] = ()  # The services that the node disables.
 
 
 class Readdressed(msgspec.Struct, array_like=True, frozen=True):
@@ -88,6 +89,7 @@ class JoinResponse(msgspec.Struct, array_like=True, frozen=True):
     keys: dict[str, bytes]
     identity: str  # Address of the identity service's API.
     data_format: int = UNVERSIONED
+    without: tuple[str, ...] = ()  # The primary node's setting of that name.
 
 
 def encode(value: object) -> bytes:

@@ -20,7 +20,7 @@ from core.auth.keyring import load_when_ready
 from core.http.forwarded import TrustedProxies
 from core.http.server import HttpServer
 from core.http.server_certificate import tls_context
-from core.installation import Config, Installation, Secrets
+from core.installation import Config, Installation, Secrets, has_telemetry
 from core.observability.log import AccessLog
 from core.observability.metrics import Metrics
 from core.real import RealEnv
@@ -93,7 +93,10 @@ async def serve(data: Path, number: int) -> None:
     )
     metrics_port = await daemon.serve_metrics(metrics)
     path = f"/metric/host/{quote(config.node, safe='')}/traffic"
-    tasks = [asyncio.create_task(router.traffic.report_forever(partial(api.call, "POST", path)))]
+    tasks = []
+    if has_telemetry(config):
+        send = partial(api.call, "POST", path)
+        tasks.append(asyncio.create_task(router.traffic.report_forever(send)))
     if number == 0:
         tasks.append(asyncio.create_task(expirer.run_forever(cluster, store)))
     daemon.report_ready({"http": port, "metrics": metrics_port})
@@ -101,10 +104,11 @@ async def serve(data: Path, number: int) -> None:
     for task in tasks:
         task.cancel()
     await server.stop()
-    final_report = router.traffic.report(
-        partial(api.call, "POST", path, timeout_s=FINAL_REPORT_TIMEOUT_S)
-    )
-    await asyncio.gather(store.reaper.flush(FLUSH_TIMEOUT_S), final_report)
+    flushes = [store.reaper.flush(FLUSH_TIMEOUT_S)]
+    if has_telemetry(config):
+        send = partial(api.call, "POST", path, timeout_s=FINAL_REPORT_TIMEOUT_S)
+        flushes.append(router.traffic.report(send))
+    await asyncio.gather(*flushes)
     access.flush()
     identity.close()
     api.close()

@@ -9,9 +9,7 @@ from typing import Any
 
 import msgspec
 
-from blockd.agent import wire as volumes
 from core.rpc import service_wire as services
-from meterd import wire as meters
 from objectd import wire as objects
 
 TAIL_BYTES = 1 << 20  # Read from the end of each log; about 8,000 requests.
@@ -31,18 +29,19 @@ OPERATION_LABELS = {  # Labels for frame types; other types are shown by number.
         objects.GET_BLOB: "read blob",
         objects.GET_BYTE_RANGES: "read blob",
         objects.TOUCH: "touch blob",
-        volumes.OPEN: "open volume",
-        volumes.CLOSE: "close volume",
-        volumes.FLUSH: "flush volume",
-        volumes.RESIZE: "resize volume",
-        volumes.SNAPSHOT: "create snapshot",
+        # Numbers from `blockd.agent.wire` and `meterd.wire`, whose services may be disabled.
+        80: "open volume",
+        81: "close volume",
+        82: "flush volume",
+        83: "resize volume",
+        84: "create snapshot",
         services.CALL: "call service",
         services.HOST: "call host agent",
-        meters.WRITE: "write measures",
-        meters.DELETE: "delete measures",
-        meters.METRIC_IDS: "list metrics",
-        meters.CALCULATE: "aggregate measures",
-        meters.CONTINUE: "aggregate measures",
+        112: "write measures",
+        113: "delete measures",
+        114: "list metrics",
+        115: "aggregate measures",
+        116: "aggregate measures",
     }.items()
 }
 

@@ -137,6 +137,8 @@ def show(result: CheckResult, differences: Sequence[Difference], done: RepairRes
         click.echo(f"not repaired: {text}")
     for note in result.notes:
         click.echo(f"note: {note}")
+    if not result.looked:
+        return
     checked = ", ".join(f"{count:,} {kind}" for kind, count in result.looked.items())
     count = f"{len(differences):,} difference" + "s" * (len(differences) != 1)
     click.echo(f"{checked}: {count if differences else 'all agree'}")

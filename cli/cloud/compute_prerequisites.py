@@ -16,17 +16,13 @@ import tempfile
 from pathlib import Path
 
 from cli.main import find_system_tools
-from computed.agent.domain_xml import OVMF
-from networkd.agent import prerequisites
 
-COMPUTE = "compute"
 INSTALLED_COMMAND = Path("/usr/local/bin/ringstack")  # Created by `make install`.
 PACKAGES = {  # Debian package of each program.
     "qemu-system-x86_64": "qemu-system-x86",
     "libvirtd": "libvirt-daemon",
     "virtlogd": "libvirt-daemon",
     "ssh": "openssh-client",  # Used by the demo.
-    **prerequisites.PROGRAMS,
 }
 TOOLS = {  # Tools for non-raw images and for `ringstack volume attach`.
     "qemu-img": "qemu-utils",
@@ -38,7 +34,6 @@ TOOLS = {  # Tools for non-raw images and for `ringstack volume attach`.
     "mkfs.vfat": "dosfstools",
     "mkfs.xfs": "xfsprogs",
 }
-TOOL_FILES = {Path(OVMF.code): "ovmf"}  # Firmware for images that require UEFI.
 FILES = {
     Path("/usr/lib/x86_64-linux-gnu/libvirt/connection-driver/libvirt_driver_qemu.so"): (
         "libvirt-daemon-driver-qemu"
@@ -54,14 +49,20 @@ ACCOUNT = "libvirt-qemu"  # libvirt looks up this account even when it does not 
 
 def missing_packages() -> list[str]:
     """Return the required Debian packages that are missing."""
-    programs = {PACKAGES[name] for name in PACKAGES if shutil.which(name) is None}
+    from networkd.agent import prerequisites  # Imported here, because the service is optional.
+
+    packages = {**PACKAGES, **prerequisites.PROGRAMS}
+    programs = {packages[name] for name in packages if shutil.which(name) is None}
     return sorted(programs | {FILES[path] for path in FILES if not path.exists()})
 
 
 def missing_tool_packages() -> list[str]:
     """Return the Debian packages of missing optional tools. Guests can run without these tools."""
+    from computed.agent.domain_xml import OVMF  # Imported here, because the service is optional.
+
     programs = {TOOLS[name] for name in TOOLS if shutil.which(name) is None}
-    return sorted(programs | {TOOL_FILES[path] for path in TOOL_FILES if not path.exists()})
+    # The firmware is for images that require UEFI.
+    return sorted(programs if Path(OVMF.code).exists() else {*programs, "ovmf"})
 
 
 def has_account() -> bool:

@@ -18,8 +18,8 @@ from pathlib import Path
 from rich.console import Console
 
 from apid.operate.processes import processes
+from apid.services import COMPUTE
 from cli.api_client import Body, OpenStack, poll_until
-from cli.cloud.compute_prerequisites import COMPUTE
 from cli.guest import image as guest_image
 from cli.services.image import ImageClient
 from core.errors import RingstackError, Unavailable

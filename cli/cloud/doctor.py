@@ -15,7 +15,7 @@ import click
 
 from apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding, check_cloud, is_serving
 from apid.operate.processes import processes
-from cli.cloud import compute_prerequisites
+from apid.services import runs_guests
 from cli.options import data_option
 from core.auth.keyring import Keyring
 from core.auth.service_token import ServiceIdentity
@@ -24,7 +24,6 @@ from core.errors import RingstackError
 from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
-from networkd.agent import prerequisites
 
 OPEN_FILES_MIN = 4096
 FREE_BYTES_MIN = 1 << 30
@@ -72,12 +71,11 @@ def check_installation(installation: Installation) -> Iterator[Finding]:
     yield from asyncio.run(
         check_cloud(env, installation, rows, lambda: fetch_network_agents(env, installation))
     )
-    has_guests = (
-        compute_prerequisites.COMPUTE not in installation.config().without
-        and not prerequisites.missing()
-    )
-    if has_guests and is_serving(rows, "apid"):
-        yield from check_egress(installation)
+    if runs_guests(installation.config().without) and is_serving(rows, "apid"):
+        from networkd.agent import prerequisites  # Imported here, because the service is optional.
+
+        if not prerequisites.missing():
+            yield from check_egress(installation)
 
 
 async def fetch_network_agents(env: Env, installation: Installation) -> list[dict[str, Any]]:

@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 
 from apid.operate.processes import helper_processes
-from cli.cloud import compute_prerequisites
+from apid.services import runs_guests
 from cli.options import data_option
 from core.errors import Unavailable
 from core.installation import Installation
@@ -73,9 +73,8 @@ def stop(installation: Installation, pid: int) -> None:
         os.kill(pid, signal.SIGCONT)  # A stopped process cannot handle SIGTERM.
         os.kill(pid, signal.SIGTERM)
     started = time.monotonic()
-    notice_done = (
-        compute_prerequisites.COMPUTE in installation.config().without
-    )  # Without compute, the notice about servers does not apply.
+    # Without guests, the notice about servers does not apply.
+    notice_done = not runs_guests(installation.config().without)
     # Wait for the process to exit, so that the disk can be unmounted.
     while installation.process_runs(pid, "cli.supervisor"):
         elapsed_s = time.monotonic() - started

@@ -19,6 +19,8 @@ def variables(installation: Installation, secrets: Secrets) -> dict[str, str]:
     """Return the environment variables for OpenStack, S3 and Swift clients."""
     config = installation.config()
     values = _variables(installation, secrets, object_url(config), identity_url(config))
+    if "orchestration" in config.without:
+        del values["AWS_ENDPOINT_URL_CLOUDFORMATION"]
     if uses_self_signed_certificate(installation, config):
         if not config.public_url:
             values["OS_CACERT"] = config.certificate

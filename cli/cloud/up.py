@@ -20,8 +20,10 @@ import msgspec
 
 from apid.operate.processes import processes
 from apid.operate.shared_disks import shared_disk_warning
+from apid.services import OPTIONAL, runs_guests
 from cli.cloud import compute_prerequisites
 from cli.cloud.init_data_dir import REGION, default_proxy_count, device_paths, install
+from cli.cloud.optional_services import apply_without, requested_without
 from cli.cloud.ports import check_ports_free, free_port
 from cli.cloud.public_address import public_options, refresh_self_signed_certificate
 from cli.cluster.readdress import (
@@ -56,7 +58,6 @@ IMMUTABLE_OPTIONS = {  # Options that are fixed at creation, mapped to their set
     "database": "database",
     "region": "region",
     "objectd_count": "objectd_count",
-    "without": "without",
 }
 # Settings for the address at which clients reach the cloud.
 ADDRESS_SETTINGS = ("listen", "object_port", "api_port")
@@ -79,6 +80,14 @@ DATABASE_URL_PREFIX = "postgresql+asyncpg://"
 @click.option("--zone", type=click.IntRange(0, 65535), default=1, show_default=True)
 @click.option("--region", default=REGION, show_default=True, help="Region name.")
 @without_option
+@click.option(
+    "--with",
+    "enable",
+    multiple=True,
+    type=click.Choice(OPTIONAL),
+    metavar="NAME",
+    help="Enable a disabled service again.",
+)
 @click.option("--objectd-count", type=click.IntRange(1, 64), help="[default: one per device]")
 @click.option(
     "--proxies",
@@ -104,6 +113,7 @@ def up(
     objectd_count: int | None,
     proxies: int | None,
     without: tuple[str, ...],
+    enable: tuple[str, ...],
     public: Mapping[str, Any],
 ) -> None:
     """Start a cloud on this machine, creating it on first use."""
@@ -115,6 +125,7 @@ def up(
             f"--database must have the form {DATABASE_URL_PREFIX}USER:PASSWORD@HOST/NAME",
         )
     wait_until_settled(installation)
+    without = requested_without(installation, without, enable)
     if installation.supervisor_pid() is not None:
         if devices:
             check_same_devices(installation, split_devices(devices))
@@ -160,6 +171,7 @@ def up(
         apply_changed_options(
             installation, {**overrides, **public}, cluster_listen, plain_links=plain_links
         )
+        apply_without(installation, without)
     save_address_settings(installation, public)
     refresh_self_signed_certificate(installation)
     config = installation.config()
@@ -358,7 +370,7 @@ def prepare_compute(installation: Installation) -> dict[str, str]:
         as why servers cannot run. The key "egress" holds a problem with their outbound access.
     """
     config = installation.config()
-    if compute_prerequisites.COMPUTE in config.without:
+    if not runs_guests(config.without):
         return {"servers": "not on this machine"} if config.identity else {}
     if missing := compute_prerequisites.missing_reason(installation.data):
         return {"servers": f"not on this machine: {missing}"}
@@ -427,11 +439,10 @@ def check_same_settings(config: Config, cli_options: Mapping[str, object]) -> No
             continue
         if option == "database" and requested and current:
             continue  # The same database may have a new password or host.
-        current_text = ", ".join(current) if isinstance(current, tuple) else current
         raise Conflict(
             "Settled",
             (
-                f"--{option.replace('_', '-')} was set to {current_text or 'none'!r} when the "
+                f"--{option.replace('_', '-')} was set to {current or 'none'!r} when the "
                 "cloud was created and cannot change: omit it, or create another cloud with "
                 "--data"
             ),
@@ -447,6 +458,7 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
     from noded import device_cluster_record
 
     installation.upgrade_data_format()
+    apply_without(installation, installation.config().without)
     for directory in (installation.run, installation.logs):
         directory.mkdir(exist_ok=True, mode=0o700)
     make_directory(installation.policy)  # Created empty, for the operator's policy files.

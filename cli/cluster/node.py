@@ -20,8 +20,8 @@ import click
 import msgspec
 
 from apid.operate.nodes import node_statuses
+from apid.services import COMPUTE, enabled_services
 from cli.api_client import OpenStack
-from cli.cloud import compute_prerequisites
 from cli.cloud.init_data_dir import (
     check_devices_unused,
     check_never_ran,
@@ -164,6 +164,7 @@ def join(
             "Exists", f"a cloud already exists in {installation.data}: choose another --data"
         )
     check_never_ran(installation)
+    enabled_services(without)
     member = Member(name or node_name(), f"tls:{cluster_listen}", zone, region)
     check_member(member)
     paths = device_paths(installation, split_devices(devices))
@@ -242,6 +243,7 @@ def become_member(
         config.objectd_count,
         config.plain_links,
         DATA_FORMAT,
+        tuple(name for name in config.without if name != COMPUTE),
     )
 
     async def request_join() -> tuple[bytes, wire.JoinResponse]:
@@ -279,9 +281,9 @@ def store_join_response(
             raise Corrupt("BadKeyName", f"the primary node has a key file named {name!r}")
         make_directory((installation.data / "keys" / name).parent)
         write_durably(installation.data / "keys" / name, key)
-    without = set(config.without)
+    without = set(config.without) | (set(response.without) - {COMPUTE})
     if not response.database and is_remote_loopback(response.identity, config):
-        without.add(compute_prerequisites.COMPUTE)
+        without.add(COMPUTE)
     installation.write(
         msgspec.structs.replace(
             config,
@@ -383,6 +385,8 @@ def is_reachable(installation: Installation, name: str) -> bool:
 
 async def servers_on(installation: Installation, name: str) -> list[str]:
     """Return the IDs of all projects' servers on a host, or raise RingstackError."""
+    if "compute-api" in installation.config().without:
+        return []
     api = OpenStack(installation)
     await api.log_in()
     listing = await api.call("GET", f"/compute/v2.1/servers?all_tenants=1&host={quote(name)}")

@@ -123,7 +123,7 @@ def _run_in_transaction(
     installation: Installation, url: str, work: Callable[[Connection], Awaitable[None]]
 ) -> None:
     """Run `work` in one transaction if the database exists, or raise Unavailable."""
-    file = installation.data / "cloud.db"
+    file = installation.database_file
 
     async def run() -> None:
         database = Database(url or f"sqlite:///{file}")

@@ -26,6 +26,7 @@ from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
 
 from apid.operate.processes import processes
+from apid.services import runs_guests
 from cli.cloud import compute_prerequisites
 from cli.cloud.console import link_to_console
 from cli.cloud.env import local_variables
@@ -42,8 +43,6 @@ from cli.cloud.up import (
     wait_in_foreground,
     wait_until_settled,
 )
-from cli.demo.server import run_server_demo
-from cli.demo.stack import run_stack_demo
 from cli.object_client.clients import Failed, Response, S3Client, SwiftClient
 from cli.options import data_option
 from core.errors import Corrupt, Refused, RingstackError
@@ -86,11 +85,19 @@ def demo(
     supervisor = ensure_running(installation, object_port, api_port, detach=not remain)
     try:
         if part == "stack":
+            if "orchestration" in installation.config().without:
+                raise Refused(
+                    "NoStacks",
+                    "this demo requires the orchestration service: restart the cloud with "
+                    "`ringstack up --with orchestration`",
+                )
             if not prepare_guests(installation):
                 raise Refused(
                     "NoServers",
                     "this demo requires the compute service, which this cloud does not run",
                 )
+            from cli.demo.stack import run_stack_demo
+
             asyncio.run(run_stack_demo(installation))
         else:
             asyncio.run(
@@ -145,7 +152,7 @@ def prepare_guests(installation: Installation) -> bool:
 
     If prerequisites are missing, print the reason.
     """
-    if compute_prerequisites.COMPUTE in installation.config().without:
+    if not runs_guests(installation.config().without):
         return False
     if missing := compute_prerequisites.missing_reason(installation.data):
         click.echo(f"no servers on this machine: {missing}")
@@ -163,6 +170,8 @@ def run_guest_demo(installation: Installation, *, stay: bool) -> None:
     A RingstackError is printed, and is re-raised unless `stay` is set, because the cloud is still
     useful without servers.
     """
+    from cli.demo.server import run_server_demo
+
     try:
         asyncio.run(run_server_demo(installation, Path("screen.png").absolute()))
     except RingstackError as error:

@@ -24,6 +24,7 @@ from pathlib import Path
 
 import msgspec
 
+from apid.services import COMPUTE, SERVICES, runs_guests
 from cli.cloud import compute_prerequisites
 from cli.listener import listener_at
 from cli.ownership import restore_owner
@@ -286,18 +287,16 @@ def specs_of(installation: Installation) -> list[DaemonSpec]:
         specs.append(DaemonSpec("meterd", 1, arguments, late=True, low_memory=True, stop_order=2))
     specs.append(DaemonSpec("blockd", 1, ("blockd.agent.main", "--data", data), late=True))
     specs.append(DaemonSpec("noded", 1, ("noded.main", "--data", data), late=True, low_memory=True))
-    if (
-        compute_prerequisites.COMPUTE not in config.without
-        and not compute_prerequisites.missing_reason(installation.data)
-    ):
+    if runs_guests(config.without) and not compute_prerequisites.missing_reason(installation.data):
         specs += agent_specs(installation)
-    return specs
+    unused = {entry.daemon for entry in SERVICES if entry.name in config.without}
+    return [spec for spec in specs if spec.name not in unused]
 
 
 def agent_specs(installation: Installation) -> list[DaemonSpec]:
     """Return the specs of the network and compute agents, in start order."""
     data = str(installation.data)
-    return [agent_spec("network", 2, data), agent_spec(compute_prerequisites.COMPUTE, 3, data)]
+    return [agent_spec("network", 2, data), agent_spec(COMPUTE, 3, data)]
 
 
 def agent_spec(name: str, order: int, data: str) -> DaemonSpec:

@@ -27,7 +27,7 @@ from computed.agent.outbox import OUTBOX_DIR
 from computed.agent.paths import HostPaths
 from computed.agent.rpc import AgentRpc, listen
 from computed.contract import Capacity
-from core.installation import Installation
+from core.installation import Installation, has_telemetry
 from core.observability.metrics import Metrics
 from core.real import RealEnv, make_directory
 from core.rpc.service_client import ServiceLink
@@ -95,9 +95,10 @@ async def serve(data: Path) -> None:
     tasks = [
         asyncio.create_task(agent.run_forever()),
         asyncio.create_task(nvram.upload_forever()),
-        asyncio.create_task(measure_forever(meters)),
         asyncio.create_task(libvirtd.supervise(host_uuid)),
     ]
+    if has_telemetry(installation.config()):
+        tasks.append(asyncio.create_task(measure_forever(meters)))
     stop_signal = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
     await daemon.wait_for_stop_or_failure(stop_signal, tasks)
     for task in tasks:

@@ -63,7 +63,8 @@ class InProcessClient:
         request.body.finish()
         app = self._apps.get("/" + path.split("/")[1])
         if app is None:
-            return 404, None
+            # Not 404, which a caller would take as proof that the resource is deleted.
+            return 501, {"error": {"message": f"The service at {path} is disabled."}}
         response = await app.handle(request)
         response_bytes = await read_response_body(response)
         return response.status, msgspec.json.decode(response_bytes) if response_bytes else None

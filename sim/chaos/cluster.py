@@ -18,7 +18,7 @@ from pathlib import Path
 
 import msgspec
 
-from cli.cloud import compute_prerequisites
+from apid.services import COMPUTE
 from cli.cloud.init_data_dir import CODEC, install
 from cli.cluster.node import repair_now, store_join_response
 from core.auth import keyring
@@ -123,7 +123,7 @@ class LiveCluster:
             zone=first.zone,
             cluster_listen=first.cluster_listen,
             objectd_count=1,
-            without=(compute_prerequisites.COMPUTE,),
+            without=(COMPUTE,),
         )
         # The node's first start would normally create the keyring.
         keyring.create(first.installation.keys, RealEnv())
@@ -188,7 +188,7 @@ class LiveCluster:
             *("--cluster-listen", node.cluster_listen, "--listen", node.address),
             *("--devices", str(self.device_count), "--objectd-count", "1"),
             *("--object-port", str(OBJECT_PORT), "--api-port", str(API_PORT), "--proxies", "1"),
-            *("--without", compute_prerequisites.COMPUTE),
+            *("--without", COMPUTE),
         )
         return node
 

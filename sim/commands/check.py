@@ -20,7 +20,7 @@ import click
 import msgspec
 
 from apid.operate.processes import processes
-from cli.cloud import compute_prerequisites
+from apid.services import COMPUTE
 from cli.cloud.check import cloud
 from cli.cloud.env import local_variables
 from cli.cloud.init_data_dir import install
@@ -136,7 +136,7 @@ def run_on_single_node(directory: Path, options: LinearizabilityOptions) -> Outc
         object_port=free_port("127.0.0.1"),
         api_port=free_port("127.0.0.1"),
         proxy_count=2,
-        without=(compute_prerequisites.COMPUTE,),
+        without=(COMPUTE,),
     )
     config = installation.config()
     installation.write_config(msgspec.structs.replace(config, lifecycle_day_s=RULE_DAY_S))

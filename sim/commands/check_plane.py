@@ -22,7 +22,7 @@ import click
 import msgspec
 
 from apid.operate.processes import processes
-from cli.cloud import compute_prerequisites
+from apid.services import COMPUTE
 from cli.cloud.check import check_twice
 from cli.cloud.init_data_dir import install
 from cli.cloud.ports import free_port
@@ -148,7 +148,7 @@ def running_cloud(directory: Path, database: str) -> Iterator[list[Installation]
         api_port=free_port("127.0.0.1"),
         proxy_count=1,
         database=database,
-        without=(compute_prerequisites.COMPUTE,),
+        without=(COMPUTE,),
     )
     clouds = [first]
     with contextlib.ExitStack() as stack:

@@ -27,13 +27,10 @@ from core.auth.revocation import RevocationList
 from core.auth.token import encrypt_identity
 from core.installation import Installation
 from core.real import RealEnv
-from tests.access.victim_resources import PLACEHOLDER, RESOURCE_SPECS
+from tests.access.matrix import RESOURCE_SPECS
+from tests.access.victim_resources import PLACEHOLDER
 from tests.support.running_cloud import RunningCloud
 
-SERVICES = (
-    *("alarming", "compute", "identity", "image", "network", "object", "operate", "orchestration"),
-    *("placement", "volume"),
-)
 OCTET_STREAM = "application/octet-stream"
 JSON_PATCH_TYPE = "application/openstack-images-v2.1-json-patch"
 PASSWORD = "correct horse battery"

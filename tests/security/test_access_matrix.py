@@ -6,7 +6,7 @@ The requests target a victim's real resources.
 has one) and body. `<kind>` stands for the victim's resource of that type.
 
 Only the callers listed in `tests/access/allowed.yaml` may succeed. A new route without a row fails
-the test.
+the test. A service may keep its rows in its own package; see `tests.access.matrix`.
 """
 
 from __future__ import annotations
@@ -18,35 +18,20 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-import yaml
 
-from computed.placement.app import routes_of as placement_routes
 from core.api.action import Actions
 from core.api.route import Route, RouteTable
 from proxy.swift import app as swift_app
-from tests.access.cloud import SERVICES, Reply, VictimCloud
+from tests.access.cloud import Reply, VictimCloud
+from tests.access.matrix import ALLOWED, ROWS
 from tests.access.victim_resources import PLACEHOLDER
 from tests.api.test_tempest_compute import memory_hosts
-from tests.support.block_harness import BlockStorageHarness
-from tests.support.compute_harness import ComputeHarness
-from tests.support.identity_harness import IdentityHarness
-from tests.support.image_harness import ImageHarness
-from tests.support.network_harness import NetworkHarness
+from tests.support.console_harness import ConsoleHarness
 from tests.support.operate_harness import OperateHarness
-from tests.support.orchestration_harness import OrchestrationHarness
 from tests.support.running_cloud import RunningCloud
-from tests.support.telemetry_harness import TelemetryHarness
 
-ROWS_DIR = Path(__file__).parents[1] / "access"
-HARNESSES = {
-    "alarming": TelemetryHarness,
-    "compute": ComputeHarness,
-    "identity": IdentityHarness,
-    "image": ImageHarness,
-    "network": NetworkHarness,
-    "orchestration": OrchestrationHarness,
-    "volume": BlockStorageHarness,
-}
+# APIs whose access rules have tests of their own. Every other API needs rows.
+WITHOUT_ROWS = {"cloudformation", "iam", "sts", "metering", "metric", "prometheus"}
 READ_METHODS = {"GET", "HEAD"}
 # Matches a route that may duplicate another one with the project in its path.
 PROJECT_IN_PATH = re.compile(r"(/v[0-9.]+)/\{\w+\}")
@@ -80,8 +65,8 @@ class Row(NamedTuple):
 
 def rows() -> Iterator[Row]:
     """Yield the rows of all service files."""
-    for service in SERVICES:
-        for entry in yaml.safe_load((ROWS_DIR / f"{service}.yaml").read_text()):
+    for service, entries in ROWS.items():
+        for entry in entries:
             ((operation, body),) = entry.items()
             method, path, version = (*operation.split(), "latest")[:3]
             yield Row(service, method, path, version, body)
@@ -107,20 +92,11 @@ def mutating_operations(table: RouteTable) -> set[tuple[str, str, str]]:
 
 def test_every_mutating_operation_has_a_row(tmp_path: Path) -> None:
     """The rows must match the routing tables exactly, including individual actions."""
-    tables = {}
-    for service, harness_class in HARNESSES.items():
-        (tmp_path / service).mkdir()
-        site = harness_class(tmp_path / service)
-        tables[service] = (
-            site.apps[f"/{service}"].table
-            if isinstance(site, OrchestrationHarness)
-            else site.app.table
-        )
-        if service == "compute":
-            tables["placement"] = RouteTable(placement_routes(site.service))
-        site.close()
-    operators = OperateHarness(tmp_path)
-    tables["operate"] = operators.app.table
+    site = ConsoleHarness(tmp_path)
+    operators = OperateHarness(tmp_path / "ring")
+    apps = {app.prefix[1:]: app for app in (*site.apps, operators.app)}
+    tables = {name: app.table for name, app in apps.items() if name not in WITHOUT_ROWS}
+    site.close()
     operators.cluster.close()
     listed = defaultdict(set)
     for row in rows():
@@ -159,7 +135,6 @@ def test_no_caller_can_change_another_projects_resources(
 
     The victim's resources must be unchanged afterwards.
     """
-    allowed = yaml.safe_load((ROWS_DIR / "allowed.yaml").read_text())
     running = RunningCloud(tmp_path_factory.mktemp("access") / "data")
     running.up("--without", "compute")
     try:
@@ -175,7 +150,7 @@ def test_no_caller_can_change_another_projects_resources(
                         succeeded[row.name].append(caller)
                         # Diagnostic output, shown if the test fails.
                         print(row.name, caller, reply.status, reply.body)
-            assert succeeded == {name: callers.split(", ") for name, callers in allowed.items()}
+            assert succeeded == {name: callers.split(", ") for name, callers in ALLOWED.items()}
             assert cloud.state() == before
     finally:
         running.end()

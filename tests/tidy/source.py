@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache, cached_property
@@ -10,27 +11,8 @@ from itertools import chain
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = (
-    "core",
-    "authd",
-    "blockd",
-    "imaged",
-    "networkd",
-    "computed",
-    "stackd",
-    "meterd",
-    "apid",
-    "dashboard",
-    "ring",
-    "objectd",
-    "store",
-    "proxy",
-    "volume",
-    "noded",
-    "cli",
-    "sim",
-    "bench",
-)
+_PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
+PACKAGES = tuple(_PROJECT["tool"]["importlinter"]["root_packages"])
 
 
 @dataclass(frozen=True)

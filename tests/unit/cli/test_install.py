@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from authd.app import is_single_node
 from cli.cloud.init_data_dir import REGION, device_paths, install, node_name, policies_for
+from cli.cloud.optional_services import requested_without
 from cli.cloud.ports import free_port
 from cli.cloud.up import (
     check_same_devices,
@@ -133,15 +134,13 @@ def test_node_name_is_valid_in_the_ring() -> None:
     assert device.node == node_name()
 
 
-@pytest.mark.parametrize(
-    "named",
-    [{"region": "mars"}, {"without": ("compute",)}],
-)
-def test_first_start_options_cannot_change_later(tmp_path: Path, named: dict[str, object]) -> None:
+def test_first_start_options_cannot_change_later(tmp_path: Path) -> None:
     """An option that would have no effect is rejected, and the error names it."""
-    config = install_cloud(tmp_path / "cloud", "1").config()
-    with pytest.raises(Conflict, match=f"--{next(iter(named)).replace('_', '-')}"):
-        check_same_settings(config, named)
+    installation = install_cloud(tmp_path / "cloud", "1")
+    with pytest.raises(Conflict, match="--region"):
+        check_same_settings(installation.config(), {"region": "mars"})
+    with pytest.raises(Conflict, match="--without"):
+        requested_without(installation, ["compute"], [])
 
 
 def test_region_name_is_configurable_and_validated(tmp_path: Path) -> None:

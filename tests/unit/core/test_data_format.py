@@ -10,6 +10,7 @@ import msgspec
 import pytest
 import xxhash
 
+from apid.services import SERVICES
 from core.checksummed_json import with_sum, without_sum
 from core.data_format import DATA_FORMAT
 from core.errors import Corrupt, Refused
@@ -21,9 +22,7 @@ from tests.unit.noded.cluster import create_primary
 
 DEVICE = DeviceIdentity(3, "d3", "installation", 10, 7)
 
-SERVICES = ("authd", "blockd", "computed", "imaged", "meterd", "networkd", "stackd")
 VERSION_CONSTANTS = (
-    *(f"{service}.migrations:HEAD" for service in SERVICES),
     "blockd.backup.manifest:FORMAT",
     "blockd.agent.spool:MAGIC",
     "meterd.store.block:MAGIC",
@@ -64,7 +63,10 @@ def resolve(path: str) -> object:
 
 
 def test_changed_stored_format_requires_a_new_version() -> None:
-    constants = [resolve(path) for path in VERSION_CONSTANTS]
+    schemas = [entry.load().schema for entry in sorted(SERVICES, key=lambda entry: entry.package)]
+    # The first tables of a new service change no format, because older releases ignore them.
+    heads = [schema.head for schema in schemas if schema and schema.head != "0001"]
+    constants = [*heads, *(resolve(path) for path in VERSION_CONSTANTS)]
     fields = [resolve(path).__struct_encode_fields__ for path in STORED_RECORDS]
     fingerprint = xxhash.xxh3_64_hexdigest(repr((constants, fields)).encode())
     assert (max(FINGERPRINTS), FINGERPRINTS[DATA_FORMAT]) == (DATA_FORMAT, fingerprint), (

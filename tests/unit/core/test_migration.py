@@ -13,23 +13,15 @@ from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 from alembic.script import ScriptDirectory
 
-from authd.migrations import SCHEMA as IDENTITY
+from apid.services import SERVICES
 from blockd.migrations import SCHEMA as BLOCK
-from computed.migrations import SCHEMA as COMPUTE
 from core.errors import Refused
 from core.sql.database import Database, Schema
 from core.sql.migration import config_of, draft, migrate_fully
 from core.sql.schema_upgrade import migrate
-from imaged.migrations import SCHEMA as IMAGE
-from meterd.migrations import SCHEMA as TELEMETRY
-from networkd.migrations import SCHEMA as NETWORK
-from stackd.migrations import SCHEMA as ORCHESTRATION
 
-SCHEMAS = pytest.mark.parametrize(
-    "schema",
-    [IDENTITY, BLOCK, IMAGE, NETWORK, COMPUTE, ORCHESTRATION, TELEMETRY],
-    ids=["identity", "block", "image", "network", "compute", "orchestration", "telemetry"],
-)
+SCHEMA_BY_SERVICE = {entry.name: schema for entry in SERVICES if (schema := entry.load().schema)}
+SCHEMAS = pytest.mark.parametrize("schema", SCHEMA_BY_SERVICE.values(), ids=SCHEMA_BY_SERVICE)
 
 
 @SCHEMAS

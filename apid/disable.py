@@ -1,0 +1,65 @@
+"""Preparation of the database for services that an operator disables.
+
+`ringstack up` runs `python -m apid.disable --data DIR SERVICE…` once, while the cloud is stopped.
+It is a separate process, so that no lasting process imports a disabled service.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import sys
+from collections.abc import Collection
+from pathlib import Path
+
+from apid.services import SERVICES
+from authd.bootstrap import suspend_services
+from core.errors import Conflict, RingstackError
+from core.installation import Installation, database_url
+from core.sql.database import Database
+from core.sql.schema_upgrade import migrate
+
+
+async def disable_services(database: Database, names: Collection[str]) -> None:
+    """Remove services from the catalog. Their tables and their stored data stay unchanged.
+
+    Raises:
+        Conflict: A service protects resources of other services. No service is disabled.
+        Unavailable: The database does not respond.
+    """
+    definitions = {entry.name: entry.load() for entry in SERVICES}
+    for definition in definitions.values():
+        if definition.schema is not None:  # The queries below need the current tables.
+            await migrate(database, definition.schema)
+    async with database.write() as db:
+        for name in names:
+            definition = definitions[name]
+            if definition.disable_blocker and (reason := await definition.disable_blocker(db)):
+                raise Conflict("InUse", f"cannot disable {name}, because {reason}")
+            types = [entry.type for api in definition.apis for entry in api.catalog]
+            await suspend_services(db, types)
+
+
+def main() -> None:
+    """Disable the named services, or exit with the reason on standard error."""
+    parser = argparse.ArgumentParser(prog="apid.disable")
+    parser.add_argument("--data", type=Path, required=True)
+    parser.add_argument("services", nargs="+")
+    arguments = parser.parse_args()
+    installation = Installation(arguments.data)
+
+    async def run() -> None:
+        database = Database(database_url(installation, installation.config()))
+        try:
+            await disable_services(database, arguments.services)
+        finally:
+            await database.close()
+
+    try:
+        asyncio.run(run())
+    except RingstackError as error:
+        sys.exit(error.message)
+
+
+if __name__ == "__main__":
+    main()

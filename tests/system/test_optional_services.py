@@ -1,0 +1,101 @@
+"""Tests that disable and enable services of a real cloud."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
+
+import pytest
+
+from apid.services import OPTIONAL, SERVICES
+from tests.support.running_cloud import BIN, RunningCloud
+
+ALL_OFF = [word for name in OPTIONAL for word in ("--without", name)]
+ALL_ON = [word for name in OPTIONAL for word in ("--with", name)]
+# The CLI shares modules with the operator API, so only its definition counts.
+PACKAGES = [entry.package for entry in SERVICES if entry.optional and entry.name != "operate"]
+OPTIONAL_IMPORT = re.compile(rf"import '((?:{'|'.join(PACKAGES)}|apid\.operate\.app)\b[\w.]*)'")
+
+
+@pytest.fixture
+def running(tmp_path: Path) -> Iterator[RunningCloud]:
+    cloud = RunningCloud(tmp_path / "data")
+    yield cloud
+    cloud.end()
+
+
+class Admin:
+    """The administrator's API session, with the catalog's service IDs by type."""
+
+    def __init__(self, cloud: RunningCloud) -> None:
+        env, domain = cloud.env, {"id": "default"}
+        self._url, self._token = env["OS_AUTH_URL"].removesuffix("/identity/v3"), ""
+        user = {"name": env["OS_USERNAME"], "domain": domain, "password": env["OS_PASSWORD"]}
+        auth = {
+            "identity": {"methods": ["password"], "password": {"user": user}},
+            "scope": {"project": {"name": env["OS_PROJECT_NAME"], "domain": domain}},
+        }
+        token = self.call("/identity/v3/auth/tokens", {"auth": auth})["token"]
+        self.catalog = {entry["type"]: entry["id"] for entry in token["catalog"]}
+
+    def call(self, path: str, body: Any = None, method: str | None = None) -> Any:
+        headers = {"Content-Type": "application/json", "X-Auth-Token": self._token}
+        data = None if body is None else json.dumps(body).encode()
+        with urlopen(Request(self._url + path, data, headers, method=method)) as response:
+            self._token = response.headers.get("X-Subject-Token", self._token)
+            return json.loads(response.read() or "null")
+
+
+def run_command(cloud: RunningCloud, *arguments: str) -> subprocess.CompletedProcess[str]:
+    command = [BIN / "ringstack", *arguments, "--data", cloud.data]
+    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+
+
+def test_disabled_services_are_not_imported(
+    running: RunningCloud, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The interpreter logs every import, including one inside a function."""
+    monkeypatch.setenv("PYTHONVERBOSE", "1")
+    options = ("--detach", "--devices", "1", "--object-port", "0", "--api-port", "0", *ALL_OFF)
+    for arguments in (("up", *options), ("status",), ("env",), ("doctor",), ("check", "cloud")):
+        result = run_command(running, *arguments)
+        assert result.returncode == 0, result.stdout
+        assert OPTIONAL_IMPORT.findall(result.stderr) == [], arguments
+    assert "nothing was compared" in result.stdout
+    assert {row["name"] for row in running.processes()}.isdisjoint(
+        {"blockd", "meterd", "compute", "network"}
+    )
+    assert "import 'authd.service'" in (running.data / "logs" / "apid.log").read_text()
+    for name in ("apid", "supervisor"):
+        assert OPTIONAL_IMPORT.findall((running.data / "logs" / f"{name}.log").read_text()) == []
+
+
+def test_disabled_services_keep_their_data_and_catalog_ids(running: RunningCloud) -> None:
+    running.up("--devices", "1")
+    admin = Admin(running)
+    catalog = admin.catalog
+    network = admin.call("/network/v2.0/networks", {"network": {"name": "kept"}})["network"]
+    disabled_by_operator = f"/identity/v3/services/{catalog.pop('volumev3')}"
+    admin.call(disabled_by_operator, {"service": {"enabled": False}}, "PATCH")
+    assert "stop the cloud first" in run_command(running, "up", *ALL_OFF).stderr
+    running.down()
+
+    running.up(*ALL_OFF)
+    admin = Admin(running)
+    assert set(admin.catalog) == {"identity", "object-store"}
+    assert "AWS_ENDPOINT_URL_CLOUDFORMATION" not in running.env
+    with pytest.raises(HTTPError, match="404") as error:
+        admin.call("/network/v2.0/networks")
+    error.value.close()
+    running.down()
+
+    running.up(*ALL_ON)
+    admin = Admin(running)
+    assert admin.catalog == catalog
+    assert admin.call(f"/network/v2.0/networks/{network['id']}")["network"]["name"] == "kept"

@@ -1,0 +1,73 @@
+"""Tests for the list of services and for the conditions under which one can be disabled."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from apid.disable import disable_services
+from apid.operate.slow_requests import OPERATION_LABELS
+from apid.services import SERVICES, ServiceEntry, enabled_services
+from blockd.agent import wire as block_wire
+from core.errors import Conflict, Refused
+from meterd import wire as meter_wire
+from tests.support.compute_harness import ComputeHarness
+
+ENTRIES = {entry.name: entry for entry in SERVICES}
+
+
+def required_by(entry: ServiceEntry) -> set[str]:
+    return {entry.name}.union(*(required_by(ENTRIES[name]) for name in entry.requires))
+
+
+def test_each_service_follows_the_services_that_it_requires() -> None:
+    for position, entry in enumerate(SERVICES):
+        assert set(entry.requires) <= {earlier.name for earlier in SERVICES[:position]}
+
+
+@pytest.mark.parametrize("entry", SERVICES, ids=ENTRIES)
+def test_a_service_imports_only_the_services_that_it_requires(entry: ServiceEntry) -> None:
+    script = f"import sys, {entry.package}.app; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", script], text=True).split()
+    imported = {other.name for other in SERVICES if other.optional and other.package in modules}
+    assert imported <= required_by(entry)
+
+
+def test_disabling_a_required_service_names_all_dependents() -> None:
+    with pytest.raises(Refused, match="--without compute-api --without orchestration"):
+        enabled_services({"network"})
+    with pytest.raises(Refused, match="cannot disable identity"):
+        enabled_services({"identity"})
+    assert enabled_services({"compute"}) == list(SERVICES)
+
+
+def test_compute_api_cannot_be_disabled_while_servers_exist(tmp_path: Path) -> None:
+    site = ComputeHarness(tmp_path)
+    try:
+        site.boot()
+        with pytest.raises(Conflict, match="servers exist"):
+            site.run(disable_services(site.database, ["compute-api"]))
+        with pytest.raises(Conflict, match="attachments exist"):
+            site.run(disable_services(site.database, ["block-storage"]))
+    finally:
+        site.close()
+
+
+def test_labels_of_optional_daemons_match_their_wire_protocols() -> None:
+    """The labels use plain numbers, so that they import no optional service."""
+    labels = {
+        block_wire.OPEN: "open volume",
+        block_wire.CLOSE: "close volume",
+        block_wire.FLUSH: "flush volume",
+        block_wire.RESIZE: "resize volume",
+        block_wire.SNAPSHOT: "create snapshot",
+        meter_wire.WRITE: "write measures",
+        meter_wire.DELETE: "delete measures",
+        meter_wire.METRIC_IDS: "list metrics",
+        meter_wire.CALCULATE: "aggregate measures",
+        meter_wire.CONTINUE: "aggregate measures",
+    }
+    assert {number: OPERATION_LABELS[str(number)] for number in labels} == labels
