@@ -144,7 +144,7 @@ async def _read_fields(body: Body, form: FormParser) -> list[bytes]:
     while chunk := await body.read():
         pieces = form.feed(chunk)
         if form.in_file:
-            return pieces + form.feed(b"")
+            return pieces
     form.finish()
     raise S3Error("MalformedPOSTRequest")
 

@@ -17,12 +17,13 @@ from urllib.parse import quote
 from core import limits
 from core.errors import Refused, RingstackError
 from core.http.server import BodyTruncated, Response
+from proxy.multipart_form import Part
 from proxy.snapshot import Snapshot
 from proxy.swift import draft, metadata, tempurl
 from proxy.swift.auth import authorize_expiry, check_container_rules, commit_check
 from proxy.swift.call import Call
 from proxy.swift.errors import TEXT, SwiftError, status_line, status_of
-from proxy.swift.form import FormReader, Part, boundary_of
+from proxy.swift.form import FormReader, boundary_of
 from proxy.swift.names import BAD_NAME, check_object
 from proxy.swift.quota import check_quota
 from proxy.swift.tempurl_handler import keys_by_scope

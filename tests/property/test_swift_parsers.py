@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from core.errors import Refused
 from proxy.access import container_acl as acl
 from proxy.large_objects import Segment, decode_manifest, encode_manifest
+from proxy.multipart_form import parameters
 from proxy.swift import (
     accept,
     draft,
@@ -414,6 +415,6 @@ def test_any_bytes_parse_as_form_or_are_rejected(data):
 
 @given(TEXT)
 def test_any_content_disposition_parses_without_error(text):
-    form.parameters(text)
-    form.parameters(f'form-data; name="{text}"; filename={text}')
+    parameters(text)
+    parameters(f'form-data; name="{text}"; filename={text}')
     form.boundary_of(text)
