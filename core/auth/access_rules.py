@@ -54,9 +54,9 @@ def permits(rules: Iterable[AccessRule], service: str, method: str, path: str) -
 class PathPattern:
     """A compiled path pattern of an access rule.
 
-    The pattern is a sequence of atoms, each a literal character or a wildcard. As in
-    `computed.api.regex_filter`, matching tracks all possible positions at once in a bit mask. Bit n
-    is set if the first n atoms match the input so far.
+    The pattern is a sequence of atoms, each a literal character or a wildcard. Matching tracks all
+    possible positions at once in a bit mask. Bit n is set if the first n atoms match the input so
+    far.
     """
 
     def __init__(self, text: str) -> None:

@@ -121,13 +121,13 @@ def first_server_row(site: ComputeHarness) -> Row:
 
 
 def test_worst_case_name_pattern_is_fast() -> None:
-    """500 worst-case matches take under a second; too many character classes are rejected."""
+    """500 worst-case matches take under a second; a pattern that expands is rejected."""
     pattern = Pattern(WORST_CASE_PATTERN)
     started = time.process_time()
     assert not any(pattern.search(LONG_NAME) for _ in range(500))
     assert time.process_time() - started < 1.0
-    with pytest.raises(Fault, match="classes"):
-        Pattern("".join(f"[{chr(97 + n)}-z]" for n in range(20)))
+    with pytest.raises(Fault, match="too complex"):
+        Pattern("[ab]*a[ab]{900}c")
     Pattern(r"\d" * 60 + "[a-f]" * 20)
 
 

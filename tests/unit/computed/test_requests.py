@@ -153,7 +153,8 @@ def test_lists_are_filtered_and_paged(small: ComputeHarness) -> None:
     assert "marker=" in page["servers_links"][0]["href"]
     assert small.call("GET", "/servers?status=NONSENSE").status == 400
     assert small.call("GET", "/servers?marker=gone").status == 400
-    assert small.call("GET", "/servers?name=(a%2B)%2B").status == 400
+    assert small.call("GET", "/servers?name=(a%2B").status == 400
+    assert names("name=^(db|web-1)$") == ["db", "web-1"]
     assert small.call("GET", "/servers?all_tenants=1").status == 403
     assert names("ip=10.0.0.") == ["db", "web-2", "web-1"]
 
@@ -163,8 +164,16 @@ def test_name_patterns_do_not_backtrack() -> None:
     assert not Pattern("a*a*a*a*a*a*a*a*b$").search("a" * 255)
     assert Pattern(r"^.*\-instance\-[0-9]+$").search("my-instance-42")
     assert not Pattern(r"^.*\-instance\-[0-9]+$").search("my-instance-")
+    assert not Pattern("(a+)+b").search("a" * 255)
+
+
+@pytest.mark.parametrize("text", ["[a", "a\\", r"(a)\1", "(?=a)", "(a{30}){30}", r"\pL{200}"])
+def test_bad_name_pattern_is_rejected_without_logging(
+    text: str, capfd: pytest.CaptureFixture[str]
+) -> None:
     with pytest.raises(Fault):
-        Pattern("[a")
+        Pattern(text)
+    assert not capfd.readouterr().err
 
 
 def test_metadata_is_looked_up_by_port(small: ComputeHarness) -> None:
