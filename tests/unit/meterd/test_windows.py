@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import time
 
 import pytest
 
@@ -58,3 +59,16 @@ def test_multi_day_window_stays_open() -> None:
 def test_invalid_cron_expression_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match=r"."):
         schedule(text)
+
+
+def test_window_can_start_on_the_last_day_of_a_month() -> None:
+    assert is_open("2026-02-28T11:10:00", "0 11 L * *")
+    assert not is_open("2026-03-28T11:10:00", "0 11 L * *")
+
+
+def test_expression_that_never_matches_is_cheap() -> None:
+    """The first day of a month is never its fifth Monday."""
+    started = time.process_time()
+    for _ in range(200):
+        assert not is_open("2026-12-21T11:10:00", "* * */31 * 1#5", 365 * 86_400)
+    assert time.process_time() - started < 1
