@@ -1,6 +1,7 @@
 """Lazy loader for the libvirt Python binding.
 
-It uses a binding installed in this environment, or else Debian's package, which needs no compiler.
+It uses the binding in this environment (the `compute` extra), or else Debian's package, which needs
+no compiler.
 
 The binding is loaded only when a host runs guests, so the rest of the cloud works without it.
 """
@@ -9,6 +10,7 @@ from __future__ import annotations
 
 import importlib.util
 import sys
+from importlib.machinery import EXTENSION_SUFFIXES, PathFinder
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -40,19 +42,17 @@ def monitor_command(domain: Any, command: str) -> str:
 
 def _load_from_debian(name: str) -> None:
     """Import one module from Debian's system Python without extending `sys.path`."""
-    suffixes = ("cpython-{}{}-x86_64-linux-gnu.so".format(*sys.version_info), "py")
-    module_path = next(
-        (
-            DEBIAN_PACKAGES_DIR / f"{name}.{suffix}"
-            for suffix in suffixes
-            if (DEBIAN_PACKAGES_DIR / f"{name}.{suffix}").exists()
-        ),
-        None,
-    )
-    spec = (
-        None if module_path is None else importlib.util.spec_from_file_location(name, module_path)
-    )
+    # The finder accepts only extensions that were built for this Python and architecture.
+    spec = PathFinder.find_spec(name, [str(DEBIAN_PACKAGES_DIR)])
     if spec is None or spec.loader is None:
+        builds = sorted(path.name for path in DEBIAN_PACKAGES_DIR.glob(f"{name}.*.so"))
+        if builds:
+            raise Unavailable(
+                "NoLibvirt",
+                f"{PACKAGE} provides {', '.join(builds)}, but this Python needs "
+                f"{name}{EXTENSION_SUFFIXES[0]}: run Ringstack with Debian's python3, or build "
+                "the binding with `pip install '.[compute]'` in Ringstack's source directory",
+            )
         raise Unavailable("NoLibvirt", f"libvirt is not installed: run `apt-get install {PACKAGE}`")
     module = importlib.util.module_from_spec(spec)
     sys.modules[name] = module
