@@ -18,7 +18,7 @@ from apid.operate.service import RingSnapshot, Service
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.validation import between, closed, length
+from core.api.validation import between, closed, length, wrapped
 from core.json_types import JsonObject
 from ring.goal import Goal, Throttle
 
@@ -37,9 +37,7 @@ class _Device(TypedDict, total=False):
     weight: Weight
 
 
-@closed
-class _AddBody(TypedDict):
-    device: _Device
+ADD_BODY = wrapped("device", _Device)
 
 
 @closed
@@ -47,9 +45,7 @@ class _DeviceWeight(TypedDict):
     weight: Weight
 
 
-@closed
-class _WeightBody(TypedDict):
-    device: _DeviceWeight
+WEIGHT_BODY = wrapped("device", _DeviceWeight)
 
 
 @closed
@@ -68,9 +64,7 @@ class _Throttle(TypedDict, total=False):
     rate_bytes_s: Annotated[int, between(0, RATE_BYTES_S_MAX)]
 
 
-@closed
-class _ThrottleBody(TypedDict):
-    throttle: _Throttle
+THROTTLE_BODY = wrapped("throttle", _Throttle)
 
 
 class RingApi:
@@ -84,15 +78,15 @@ class RingApi:
         stage, apply = rules.STAGE, rules.APPLY
         return [
             Route("GET", base, rules.READ, self.show),
-            Route("POST", f"{base}/devices", stage, self.add, 201, _AddBody),
-            Route("PATCH", device, stage, self.set_weight, 204, _WeightBody),
+            Route("POST", f"{base}/devices", stage, self.add, 201, ADD_BODY),
+            Route("PATCH", device, stage, self.set_weight, 204, WEIGHT_BODY),
             Route("DELETE", device, stage, self.remove, 204),
             Route("POST", f"{device}/replace", stage, self.replace, 201, _ReplaceBody),
             Route("GET", f"{base}/plan", rules.READ, self.plan),
             Route("DELETE", f"{base}/plan", stage, self.discard_staged, 204),
             Route("POST", f"{base}/apply", apply, self.apply, 202, _ApplyBody),
             Route("POST", f"{base}/abort", apply, self.abort, 202),
-            Route("PUT", f"{base}/throttle", apply, self.throttle, 200, _ThrottleBody),
+            Route("PUT", f"{base}/throttle", apply, self.throttle, 200, THROTTLE_BODY),
         ]
 
     async def show(self, call: ApiRequest) -> JsonObject:
@@ -127,7 +121,7 @@ class RingApi:
         """
         call.allow()
         installation = self._service.installation
-        fields: _Device = {"node": installation.config().node, **call.body_as(_AddBody)["device"]}
+        fields: _Device = {"node": installation.config().node, **call.body_as(_Device)}
         device = await self._service.change_ring(
             lambda: ring_change.add_device(installation, NewDevice(**fields))
         )
@@ -137,7 +131,7 @@ class RingApi:
         """Stage a new weight for a device."""
         call.allow()
         device = call.variables["device"]
-        new = float(call.body_as(_WeightBody)["device"]["weight"])
+        new = float(call.body_as(_DeviceWeight)["weight"])
         await self._service.change_ring(
             lambda: ring_change.set_weight(self._service.installation, device, new)
         )
@@ -216,7 +210,7 @@ class RingApi:
     async def throttle(self, call: ApiRequest) -> JsonObject:
         """Change the rate limit of data movement, or pause it."""
         call.allow()
-        settings = call.body_as(_ThrottleBody)["throttle"]
+        settings = call.body_as(_Throttle)
         updated = await self._service.change_ring(
             lambda: ring_change.set_throttle(self._service.installation, **settings)
         )

@@ -24,7 +24,7 @@ from core.api.fault import Fault, bad_request, forbidden
 from core.api.fields import Identifier, Name
 from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.validation import check, closed, length, matches
+from core.api.validation import check, closed, length, matches, wrapped
 from core.auth.random_secret import random_secret
 from core.json_types import JsonObject
 from core.sql.database import Connection
@@ -64,9 +64,7 @@ class _NewCredential(TypedDict, total=False):
     system: str | None
 
 
-@closed
-class _CreateBody(TypedDict):
-    application_credential: _NewCredential
+CREATE_BODY = wrapped("application_credential", _NewCredential)
 
 
 def render_rule(call: ApiRequest, row: AccessRuleRow) -> JsonObject:
@@ -108,7 +106,7 @@ class ApplicationCredentials:
         return [
             Route("GET", collection_path, policy_rule.format("list") + "s", self.list),
             Route(
-                "POST", collection_path, policy_rule.format("create"), self.create, 201, _CreateBody
+                "POST", collection_path, policy_rule.format("create"), self.create, 201, CREATE_BODY
             ),
             Route("GET", item_path, policy_rule.format("get"), self.show),
             Route("DELETE", item_path, policy_rule.format("delete"), self.delete, 204),
@@ -178,7 +176,7 @@ class ApplicationCredentials:
         Only this response contains the secret.
         """
         call.allow()
-        attributes = call.body_as(_CreateBody)["application_credential"]
+        attributes = call.body_as(_NewCredential)
         identity = call.identity
         if identity.user_id != call.variables["user_id"]:
             raise forbidden("Cannot create an application credential for another user.")

@@ -26,7 +26,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, not_found, unauthorized
 from core.api.listing import collection
 from core.api.route import OWN, PUBLIC, Route
-from core.api.validation import length
+from core.api.validation import length, wrapped
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
 from core.auth.revocation import AUDIT
@@ -55,8 +55,7 @@ class _Auth(TypedDict):
     scope: NotRequired[Any]  # Checked by `parse_scope`.
 
 
-class _LoginBody(TypedDict):
-    auth: _Auth
+LOGIN_BODY = wrapped("auth", _Auth, is_closed=False)
 
 
 class Auth:
@@ -70,7 +69,7 @@ class Auth:
 
     def routes(self) -> list[Route]:
         return [
-            Route("POST", "/v3/auth/tokens", PUBLIC, self.login, 201, _LoginBody),
+            Route("POST", "/v3/auth/tokens", PUBLIC, self.login, 201, LOGIN_BODY),
             Route("GET", "/v3/auth/tokens", "identity:validate_token", self.validate),
             Route("HEAD", "/v3/auth/tokens", "identity:check_token", self.validate),
             Route("DELETE", "/v3/auth/tokens", "identity:revoke_token", self.revoke, 204),
@@ -82,7 +81,7 @@ class Auth:
 
     async def login(self, call: ApiRequest) -> ApiResponse:
         """Authenticate the caller and issue a token for the requested scope."""
-        auth = call.body_as(_LoginBody)["auth"]
+        auth = call.body_as(_Auth)
         scope = parse_scope(auth.get("scope"))
         auth_result = await self._authenticate(call, auth["identity"])
         if not mfa_rules.is_satisfied(auth_result.user["options"], auth_result.methods):

@@ -18,7 +18,7 @@ from core.api.fault import bad_request, forbidden
 from core.api.fields import NOT_EMPTY, Identifier
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.validation import closed, length
+from core.api.validation import length, wrapped
 from core.cooperative_yield import iterate_cooperatively
 from core.json_types import JsonObject
 
@@ -46,14 +46,8 @@ class _CredentialChanges(_Optional, total=False):
     user_id: Identifier
 
 
-@closed
-class _CreateBody(TypedDict):
-    credential: _NewCredential
-
-
-@closed
-class _UpdateBody(TypedDict):
-    credential: Annotated[_CredentialChanges, NOT_EMPTY]
+CREATE_BODY = wrapped("credential", _NewCredential)
+UPDATE_BODY = wrapped("credential", _CredentialChanges, NOT_EMPTY)
 
 
 class _Ec2CreateBody(TypedDict):
@@ -117,10 +111,10 @@ class Credentials:
         return [
             Route("GET", collection_path, "identity:list_credentials", self.list),
             Route(
-                "POST", collection_path, "identity:create_credential", self.create, 201, _CreateBody
+                "POST", collection_path, "identity:create_credential", self.create, 201, CREATE_BODY
             ),
             Route("GET", item_path, "identity:get_credential", self.show),
-            Route("PATCH", item_path, "identity:update_credential", self.update, 200, _UpdateBody),
+            Route("PATCH", item_path, "identity:update_credential", self.update, 200, UPDATE_BODY),
             Route("DELETE", item_path, "identity:delete_credential", self.delete, 204),
         ]
 
@@ -152,7 +146,7 @@ class Credentials:
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a credential. An EC2 credential's ID is derived from its access key."""
-        attributes = call.body_as(_CreateBody)["credential"]
+        attributes = call.body_as(_NewCredential)
         call.allow(credential={"user_id": attributes["user_id"]})
         reject_delegated(call.identity)
         row: DecryptedCredential = {
@@ -188,7 +182,7 @@ class Credentials:
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update a credential. The caller must also be authorized for any new owner."""
-        attributes = call.body_as(_UpdateBody)["credential"]
+        attributes = call.body_as(_CredentialChanges)
         async with self._database.write() as db:
             row = await credentials.get(db, self._vault, call.variables["credential_id"])
             call.allow(credential={"user_id": row["user_id"]})

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated, TypedDict
+from typing import TypedDict
 
 from authd.api import immutable
 from authd.api.attributes import TagList, extra_attributes
@@ -14,7 +14,7 @@ from core.api.call import ApiRequest
 from core.api.fields import NOT_EMPTY, Identifier, ShortName
 from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import wrapped
 from core.json_types import JsonObject
 from core.sql.table import Partial
 
@@ -39,14 +39,8 @@ class _DomainChanges(_Optional, total=False):
     name: ShortName
 
 
-@closed
-class _CreateBody(TypedDict):
-    domain: _NewDomain
-
-
-@closed
-class _UpdateBody(TypedDict):
-    domain: Annotated[_DomainChanges, NOT_EMPTY]
+CREATE_BODY = wrapped("domain", _NewDomain)
+UPDATE_BODY = wrapped("domain", _DomainChanges, NOT_EMPTY)
 
 
 def render(call: ApiRequest, row: ProjectRow, tag_names: Sequence[str] = ()) -> JsonObject:
@@ -74,9 +68,9 @@ class Domains:
         item_path = "/v3/domains/{domain_id}"
         return [
             Route("GET", "/v3/domains", "identity:list_domains", self.list),
-            Route("POST", "/v3/domains", "identity:create_domain", self.create, 201, _CreateBody),
+            Route("POST", "/v3/domains", "identity:create_domain", self.create, 201, CREATE_BODY),
             Route("GET", item_path, "identity:get_domain", self.show),
-            Route("PATCH", item_path, "identity:update_domain", self.update, 200, _UpdateBody),
+            Route("PATCH", item_path, "identity:update_domain", self.update, 200, UPDATE_BODY),
             Route("DELETE", item_path, "identity:delete_domain", self.delete, 204),
         ]
 
@@ -104,7 +98,7 @@ class Domains:
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a domain."""
         call.allow()
-        attributes = call.body_as(_CreateBody)["domain"]
+        attributes = call.body_as(_NewDomain)
         domain_id = attributes.get("explicit_domain_id") or self._service.new_id()
         row: ProjectRow = {
             **domains.new_row(domain_id, attributes["name"], attributes.get("description") or ""),
@@ -128,7 +122,7 @@ class Domains:
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update a domain."""
-        attributes = call.body_as(_UpdateBody)["domain"]
+        attributes = call.body_as(_DomainChanges)
         # As in Keystone, this operation returns 404 to any caller.
         call.not_found_is_public = True
         async with self._database.write() as db:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypedDict
+from typing import TypedDict
 
 from authd.api import endpoints as endpoint_api
 from authd.api import projects as project_api
@@ -21,7 +21,7 @@ from core.api.fault import not_found
 from core.api.fields import NOT_EMPTY, Name
 from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -44,14 +44,8 @@ class _EndpointGroupChanges(_Optional, total=False):
     filters: EndpointFilters
 
 
-@closed
-class _CreateBody(TypedDict):
-    endpoint_group: _NewEndpointGroup
-
-
-@closed
-class _UpdateBody(TypedDict):
-    endpoint_group: Annotated[_EndpointGroupChanges, NOT_EMPTY]
+CREATE_BODY = wrapped("endpoint_group", _NewEndpointGroup)
+UPDATE_BODY = wrapped("endpoint_group", _EndpointGroupChanges, NOT_EMPTY)
 
 
 def render(call: ApiRequest, row: EndpointGroupRow) -> JsonObject:
@@ -82,11 +76,11 @@ class EndpointGroups:
                 "identity:create_endpoint_group",
                 self.create,
                 201,
-                _CreateBody,
+                CREATE_BODY,
             ),
             Route("GET", item_path, "identity:get_endpoint_group", self.show),
             Route(
-                "PATCH", item_path, "identity:update_endpoint_group", self.update, 200, _UpdateBody
+                "PATCH", item_path, "identity:update_endpoint_group", self.update, 200, UPDATE_BODY
             ),
             Route("DELETE", item_path, "identity:delete_endpoint_group", self.delete, 204),
             Route(
@@ -128,7 +122,7 @@ class EndpointGroups:
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create an endpoint group."""
         call.allow()
-        attributes = call.body_as(_CreateBody)["endpoint_group"]
+        attributes = call.body_as(_NewEndpointGroup)
         row: EndpointGroupRow = {
             "id": self._service.new_id(),
             "name": attributes["name"],
@@ -150,7 +144,7 @@ class EndpointGroups:
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update an endpoint group."""
-        attributes = call.body_as(_UpdateBody)["endpoint_group"]
+        attributes = call.body_as(_EndpointGroupChanges)
         async with self._database.write() as db:
             row = await self._get(db, call)
             changes: Partial[EndpointGroupRow] = {

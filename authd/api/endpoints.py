@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypedDict
+from typing import TypedDict
 
 from authd.api.attributes import IdText, Interface, extra_attributes
 from authd.catalog import endpoints, regions
@@ -12,7 +12,7 @@ from core.api.call import ApiRequest
 from core.api.fields import NOT_EMPTY, ShortText, Url
 from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -40,14 +40,8 @@ class _EndpointChanges(_Optional, total=False):
     url: Url
 
 
-@closed
-class _CreateBody(TypedDict):
-    endpoint: _NewEndpoint
-
-
-@closed
-class _UpdateBody(TypedDict):
-    endpoint: Annotated[_EndpointChanges, NOT_EMPTY]
+CREATE_BODY = wrapped("endpoint", _NewEndpoint)
+UPDATE_BODY = wrapped("endpoint", _EndpointChanges, NOT_EMPTY)
 
 
 def render(call: ApiRequest, row: EndpointRow) -> JsonObject:
@@ -77,10 +71,10 @@ class Endpoints:
         return [
             Route("GET", collection_path, "identity:list_endpoints", self.list),
             Route(
-                "POST", collection_path, "identity:create_endpoint", self.create, 201, _CreateBody
+                "POST", collection_path, "identity:create_endpoint", self.create, 201, CREATE_BODY
             ),
             Route("GET", item_path, "identity:get_endpoint", self.show),
-            Route("PATCH", item_path, "identity:update_endpoint", self.update, 200, _UpdateBody),
+            Route("PATCH", item_path, "identity:update_endpoint", self.update, 200, UPDATE_BODY),
             Route("DELETE", item_path, "identity:delete_endpoint", self.delete, 204),
         ]
 
@@ -96,7 +90,7 @@ class Endpoints:
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create an endpoint."""
         call.allow()
-        attributes = call.body_as(_CreateBody)["endpoint"]
+        attributes = call.body_as(_NewEndpoint)
         row: EndpointRow = {
             "id": self._service.new_id(),
             "service_id": attributes["service_id"],
@@ -135,7 +129,7 @@ class Endpoints:
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update an endpoint."""
         call.allow()
-        attributes = call.body_as(_UpdateBody)["endpoint"]
+        attributes = call.body_as(_EndpointChanges)
         if "url" in attributes:
             endpoints.check_url(attributes["url"])
         async with self._database.write() as db:

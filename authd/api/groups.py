@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Annotated, TypedDict
+from typing import TypedDict
 
 from authd.accounts.members import invalidate_permissions
 from authd.api import users as user_api
@@ -20,7 +20,7 @@ from core.api.fault import bad_request, not_found
 from core.api.fields import NOT_EMPTY, Identifier, Name, ShortName
 from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import wrapped
 from core.json_types import JsonObject
 from core.sql.database import Connection
 from core.sql.table import Partial
@@ -41,14 +41,8 @@ class _GroupChanges(_Optional, total=False):
     name: Name
 
 
-@closed
-class _CreateBody(TypedDict):
-    group: _NewGroup
-
-
-@closed
-class _UpdateBody(TypedDict):
-    group: Annotated[_GroupChanges, NOT_EMPTY]
+CREATE_BODY = wrapped("group", _NewGroup)
+UPDATE_BODY = wrapped("group", _GroupChanges, NOT_EMPTY)
 
 
 def render(call: ApiRequest, row: GroupRow) -> JsonObject:
@@ -85,9 +79,9 @@ class Groups:
         member_path, check_rule = item_path + "/users/{user_id}", "identity:check_user_in_group"
         return [
             Route("GET", collection_path, "identity:list_groups", self.list),
-            Route("POST", collection_path, "identity:create_group", self.create, 201, _CreateBody),
+            Route("POST", collection_path, "identity:create_group", self.create, 201, CREATE_BODY),
             Route("GET", item_path, "identity:get_group", self.show),
-            Route("PATCH", item_path, "identity:update_group", self.update, 200, _UpdateBody),
+            Route("PATCH", item_path, "identity:update_group", self.update, 200, UPDATE_BODY),
             Route("DELETE", item_path, "identity:delete_group", self.delete, 204),
             Route("GET", f"{item_path}/users", "identity:list_users_in_group", self.members),
             Route("PUT", member_path, "identity:add_user_to_group", self.add, 204),
@@ -115,7 +109,7 @@ class Groups:
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a group."""
-        attributes = call.body_as(_CreateBody)["group"]
+        attributes = call.body_as(_NewGroup)
         row: GroupRow = {
             "id": self._service.new_id(),
             "domain_id": attributes.get("domain_id") or default_domain_id(call.identity),
@@ -138,7 +132,7 @@ class Groups:
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update a group."""
-        attributes = call.body_as(_UpdateBody)["group"]
+        attributes = call.body_as(_GroupChanges)
         async with self._database.write() as db:
             row = await groups.get(db, call.variables["group_id"])
             call.allow(group=policy_target(row))

@@ -13,7 +13,7 @@ from core.api.fault import bad_request, forbidden
 from core.api.fields import NOT_EMPTY, Identifier, ShortText
 from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.validation import between, closed, length
+from core.api.validation import between, closed, length, wrapped
 from core.auth.identity import Identity
 from core.json_types import JsonObject
 from core.sql import rows
@@ -60,9 +60,7 @@ class _RegisterBody(TypedDict):
     registered_limits: Annotated[list[_NewRegisteredLimit], length(1, 1000)]
 
 
-@closed
-class _UpdateRegisteredBody(TypedDict):
-    registered_limit: Annotated[_RegisteredLimitChanges, NOT_EMPTY]
+UPDATE_REGISTERED_BODY = wrapped("registered_limit", _RegisteredLimitChanges, NOT_EMPTY)
 
 
 @closed
@@ -70,9 +68,7 @@ class _CreateBody(TypedDict):
     limits: Annotated[list[_NewLimit], length(1, 1000)]
 
 
-@closed
-class _UpdateBody(TypedDict):
-    limit: Annotated[_LimitChanges, NOT_EMPTY]
+UPDATE_BODY = wrapped("limit", _LimitChanges, NOT_EMPTY)
 
 
 def render_registered(call: ApiRequest, row: RegisteredLimitRow) -> JsonObject:
@@ -121,7 +117,7 @@ class RegisteredLimits:
             ),
             Route("GET", item_path, rule.format("get"), self.show),
             Route(
-                "PATCH", item_path, rule.format("update"), self.update, 200, _UpdateRegisteredBody
+                "PATCH", item_path, rule.format("update"), self.update, 200, UPDATE_REGISTERED_BODY
             ),
             Route("DELETE", item_path, rule.format("delete"), self.delete, 204),
         ]
@@ -163,7 +159,7 @@ class RegisteredLimits:
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update a registered limit."""
         call.allow()
-        attributes = call.body_as(_UpdateRegisteredBody)["registered_limit"]
+        attributes = call.body_as(_RegisteredLimitChanges)
         async with self._database.write() as db:
             row = await limits.get_registered(db, call.variables["registered_limit_id"])
             updated: RegisteredLimitRow = {
@@ -200,7 +196,7 @@ class Limits:
             Route("POST", collection_path, "identity:create_limits", self.create, 201, _CreateBody),
             Route("GET", "/v3/limits/model", "identity:get_limit_model", self.model),
             Route("GET", item_path, "identity:get_limit", self.show),
-            Route("PATCH", item_path, "identity:update_limit", self.update, 200, _UpdateBody),
+            Route("PATCH", item_path, "identity:update_limit", self.update, 200, UPDATE_BODY),
             Route("DELETE", item_path, "identity:delete_limit", self.delete, 204),
         ]
 
@@ -276,7 +272,7 @@ class Limits:
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update a limit."""
         call.allow()
-        attributes = call.body_as(_UpdateBody)["limit"]
+        attributes = call.body_as(_LimitChanges)
         async with self._database.write() as db:
             row = await limits.get(db, call.variables["limit_id"])
             row["resource_limit"] = attributes.get("resource_limit", row["resource_limit"])

@@ -15,7 +15,7 @@ from core.api.fault import not_found
 from core.api.fields import NOT_EMPTY
 from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.validation import closed, length
+from core.api.validation import length, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -41,14 +41,8 @@ class _PolicyChanges(TypedDict, total=False):
     type: RequiredText
 
 
-@closed
-class _CreateBody(TypedDict):
-    policy: _NewPolicy
-
-
-@closed
-class _UpdateBody(TypedDict):
-    policy: Annotated[_PolicyChanges, NOT_EMPTY]
+CREATE_BODY = wrapped("policy", _NewPolicy)
+UPDATE_BODY = wrapped("policy", _PolicyChanges, NOT_EMPTY)
 
 
 def render(call: ApiRequest, row: PolicyRow) -> JsonObject:
@@ -73,9 +67,9 @@ class Policies:
         base_path, item_path = "/v3/policies", "/v3/policies/{policy_id}"
         return [
             Route("GET", base_path, "identity:list_policies", self.list),
-            Route("POST", base_path, "identity:create_policy", self.create, 201, _CreateBody),
+            Route("POST", base_path, "identity:create_policy", self.create, 201, CREATE_BODY),
             Route("GET", item_path, "identity:get_policy", self.show),
-            Route("PATCH", item_path, "identity:update_policy", self.update, 200, _UpdateBody),
+            Route("PATCH", item_path, "identity:update_policy", self.update, 200, UPDATE_BODY),
             Route("DELETE", item_path, "identity:delete_policy", self.delete, 204),
         ]
 
@@ -89,7 +83,7 @@ class Policies:
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a policy."""
         call.allow()
-        attributes = call.body_as(_CreateBody)["policy"]
+        attributes = call.body_as(_NewPolicy)
         row: PolicyRow = {
             "id": self._service.new_id(),
             "type": attributes["type"],
@@ -109,7 +103,7 @@ class Policies:
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update a policy."""
         call.allow()
-        attributes = call.body_as(_UpdateBody)["policy"]
+        attributes = call.body_as(_PolicyChanges)
         async with self._database.write() as db:
             row = await policies.get(db, call.variables["policy_id"])
             changes: Partial[PolicyRow] = {

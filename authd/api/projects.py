@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated, TypedDict
+from typing import TypedDict
 
 from authd.accounts.members import invalidate_permissions
 from authd.api import immutable
@@ -18,7 +18,7 @@ from core.api.fault import bad_request, forbidden
 from core.api.fields import NOT_EMPTY, Identifier, ShortName
 from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import wrapped
 from core.auth.identity import Identity
 from core.json_types import JsonObject
 from core.sql.database import Connection
@@ -57,14 +57,8 @@ class _ProjectChanges(_Optional, total=False):
     name: ShortName
 
 
-@closed
-class _CreateBody(TypedDict):
-    project: _NewProject
-
-
-@closed
-class _UpdateBody(TypedDict):
-    project: Annotated[_ProjectChanges, NOT_EMPTY]
+CREATE_BODY = wrapped("project", _NewProject)
+UPDATE_BODY = wrapped("project", _ProjectChanges, NOT_EMPTY)
 
 
 def render(call: ApiRequest, row: ProjectRow, tag_names: Sequence[str] = ()) -> JsonObject:
@@ -124,9 +118,9 @@ class Projects:
         item_path = "/v3/projects/{project_id}"
         return [
             Route("GET", "/v3/projects", "identity:list_projects", self.list),
-            Route("POST", "/v3/projects", "identity:create_project", self.create, 201, _CreateBody),
+            Route("POST", "/v3/projects", "identity:create_project", self.create, 201, CREATE_BODY),
             Route("GET", item_path, "identity:get_project", self.show),
-            Route("PATCH", item_path, "identity:update_project", self.update, 200, _UpdateBody),
+            Route("PATCH", item_path, "identity:update_project", self.update, 200, UPDATE_BODY),
             Route("DELETE", item_path, "identity:delete_project", self.delete, 204),
         ]
 
@@ -155,7 +149,7 @@ class Projects:
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a project, or a domain if `is_domain` is set."""
-        attributes = call.body_as(_CreateBody)["project"]
+        attributes = call.body_as(_NewProject)
         row = self._new_row(call, attributes)
         call.allow(project=policy_target(row))
         async with self._database.write() as db:
@@ -220,7 +214,7 @@ class Projects:
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update a project."""
-        attributes = call.body_as(_UpdateBody)["project"]
+        attributes = call.body_as(_ProjectChanges)
         async with self._database.write() as db:
             row = await projects.get(db, call.variables["project_id"])
             call.allow(project=policy_target(row))

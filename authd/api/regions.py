@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypedDict
+from typing import TypedDict
 
 from authd.api.attributes import extra_attributes
 from authd.catalog import regions
@@ -13,7 +13,7 @@ from core.api.fault import bad_request
 from core.api.fields import NOT_EMPTY, ShortText
 from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import wrapped
 from core.json_types import JsonObject
 from core.sql.table import Partial
 
@@ -26,14 +26,8 @@ class _Region(TypedDict, total=False):
     parent_region_id: ShortText | None
 
 
-@closed
-class _CreateBody(TypedDict):
-    region: _Region
-
-
-@closed
-class _UpdateBody(TypedDict):
-    region: Annotated[_Region, NOT_EMPTY]
+CREATE_BODY = wrapped("region", _Region)
+UPDATE_BODY = wrapped("region", _Region, NOT_EMPTY)
 
 
 def render(call: ApiRequest, row: RegionRow) -> JsonObject:
@@ -58,10 +52,10 @@ class Regions:
         collection_path, item_path = "/v3/regions", "/v3/regions/{region_id}"
         return [
             Route("GET", collection_path, "identity:list_regions", self.list),
-            Route("POST", collection_path, "identity:create_region", self.create, 201, _CreateBody),
+            Route("POST", collection_path, "identity:create_region", self.create, 201, CREATE_BODY),
             Route("GET", item_path, "identity:get_region", self.show),
-            Route("PUT", item_path, "identity:create_region", self.create, 201, _CreateBody),
-            Route("PATCH", item_path, "identity:update_region", self.update, 200, _UpdateBody),
+            Route("PUT", item_path, "identity:create_region", self.create, 201, CREATE_BODY),
+            Route("PATCH", item_path, "identity:update_region", self.update, 200, UPDATE_BODY),
             Route("DELETE", item_path, "identity:delete_region", self.delete, 204),
         ]
 
@@ -75,7 +69,7 @@ class Regions:
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a region with a client-chosen or generated ID."""
         call.allow()
-        attributes = call.body_as(_CreateBody)["region"]
+        attributes = call.body_as(_Region)
         path_id = call.variables.get("region_id")
         if path_id is not None and attributes.get("id", path_id) != path_id:
             raise bad_request("The ids in the path and in the body differ.")
@@ -101,7 +95,7 @@ class Regions:
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update a region."""
         call.allow()
-        attributes = call.body_as(_UpdateBody)["region"]
+        attributes = call.body_as(_Region)
         async with self._database.write() as db:
             row = await regions.get(db, call.variables["region_id"])
             if attributes.get("id", row["id"]) != row["id"]:

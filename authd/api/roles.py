@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypedDict
+from typing import TypedDict
 
 from authd.api import immutable
 from authd.api.attributes import extra_attributes
@@ -15,7 +15,7 @@ from core.api.fault import bad_request
 from core.api.fields import NOT_EMPTY, Identifier, Name
 from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import wrapped
 from core.json_types import JsonObject
 from core.sql.table import Partial
 
@@ -36,14 +36,8 @@ class _RoleChanges(_Optional, total=False):
     name: Name
 
 
-@closed
-class _CreateBody(TypedDict):
-    role: _NewRole
-
-
-@closed
-class _UpdateBody(TypedDict):
-    role: Annotated[_RoleChanges, NOT_EMPTY]
+CREATE_BODY = wrapped("role", _NewRole)
+UPDATE_BODY = wrapped("role", _RoleChanges, NOT_EMPTY)
 
 
 def render(call: ApiRequest, row: RoleRow) -> JsonObject:
@@ -78,9 +72,9 @@ class Roles:
         item_path = "/v3/roles/{role_id}"
         return [
             Route("GET", "/v3/roles", "identity:list_roles", self.list),
-            Route("POST", "/v3/roles", "identity:create_role", self.create, 201, _CreateBody),
+            Route("POST", "/v3/roles", "identity:create_role", self.create, 201, CREATE_BODY),
             Route("GET", item_path, "identity:get_role", self.show),
-            Route("PATCH", item_path, "identity:update_role", self.update, 200, _UpdateBody),
+            Route("PATCH", item_path, "identity:update_role", self.update, 200, UPDATE_BODY),
             Route("DELETE", item_path, "identity:delete_role", self.delete, 204),
         ]
 
@@ -96,7 +90,7 @@ class Roles:
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a role."""
-        attributes = call.body_as(_CreateBody)["role"]
+        attributes = call.body_as(_NewRole)
         row: RoleRow = {
             "id": self._service.new_id(),
             "domain_id": attributes.get("domain_id") or "",
@@ -125,7 +119,7 @@ class Roles:
         call.not_found_is_public = (
             True  # The policy rule depends on whether the role is global or domain-specific.
         )
-        attributes = call.body_as(_UpdateBody)["role"]
+        attributes = call.body_as(_RoleChanges)
         async with self._database.write() as db:
             row = await roles.get(db, call.variables["role_id"])
             authorize(call, row)

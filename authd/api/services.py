@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypedDict
+from typing import TypedDict
 
 from authd.api.attributes import RequiredText, extra_attributes
 from authd.catalog import services
@@ -12,7 +12,7 @@ from core.api.call import ApiRequest
 from core.api.fields import NOT_EMPTY, ShortText
 from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.table import Partial
@@ -34,14 +34,8 @@ class _ServiceChanges(_Optional, total=False):
     type: RequiredText
 
 
-@closed
-class _CreateBody(TypedDict):
-    service: _NewService
-
-
-@closed
-class _UpdateBody(TypedDict):
-    service: Annotated[_ServiceChanges, NOT_EMPTY]
+CREATE_BODY = wrapped("service", _NewService)
+UPDATE_BODY = wrapped("service", _ServiceChanges, NOT_EMPTY)
 
 
 def render(call: ApiRequest, row: ServiceRow) -> JsonObject:
@@ -68,10 +62,10 @@ class Services:
         return [
             Route("GET", collection_path, "identity:list_services", self.list),
             Route(
-                "POST", collection_path, "identity:create_service", self.create, 201, _CreateBody
+                "POST", collection_path, "identity:create_service", self.create, 201, CREATE_BODY
             ),
             Route("GET", item_path, "identity:get_service", self.show),
-            Route("PATCH", item_path, "identity:update_service", self.update, 200, _UpdateBody),
+            Route("PATCH", item_path, "identity:update_service", self.update, 200, UPDATE_BODY),
             Route("DELETE", item_path, "identity:delete_service", self.delete, 204),
         ]
 
@@ -88,7 +82,7 @@ class Services:
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a service."""
         call.allow()
-        attributes = call.body_as(_CreateBody)["service"]
+        attributes = call.body_as(_NewService)
         row: ServiceRow = {
             "id": self._service.new_id(),
             "type": attributes["type"],
@@ -109,7 +103,7 @@ class Services:
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update a service."""
         call.allow()
-        attributes = call.body_as(_UpdateBody)["service"]
+        attributes = call.body_as(_ServiceChanges)
         async with self._database.write() as db:
             row = await services.get(db, call.variables["service_id"])
             changes: Partial[ServiceRow] = {

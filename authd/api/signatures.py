@@ -18,7 +18,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, unauthorized
 from core.api.fields import NOT_EMPTY
 from core.api.route import Route
-from core.api.validation import length
+from core.api.validation import length, wrapped
 from core.auth import ec2_signature
 from core.auth.ec2_signature import SignedRequest
 from core.auth.identity import Identity
@@ -44,8 +44,7 @@ class _Ec2Signature(_Signature, total=False):
     headers: JsonObject
 
 
-class _S3Body(TypedDict):
-    credentials: _S3Signature
+S3BODY = wrapped("credentials", _S3Signature, is_closed=False)
 
 
 class _Ec2Keys(TypedDict, total=False):
@@ -64,14 +63,14 @@ class Signatures:
 
     def routes(self) -> list[Route]:
         return [
-            Route("POST", "/v3/s3tokens", "identity:s3tokens_validate", self.s3, 200, _S3Body),
+            Route("POST", "/v3/s3tokens", "identity:s3tokens_validate", self.s3, 200, S3BODY),
             Route("POST", "/v3/ec2tokens", "identity:ec2tokens_validate", self.ec2, 200, _Ec2Body),
         ]
 
     async def s3(self, call: ApiRequest) -> JsonObject:
         """Verify an S3 signature against its string to sign, and return the signer."""
         call.allow()
-        fields = call.body_as(_S3Body)["credentials"]
+        fields = call.body_as(_S3Signature)
         try:
             raw = base64.urlsafe_b64decode(fields["token"])
         except (binascii.Error, ValueError):

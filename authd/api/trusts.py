@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import NotRequired, TypedDict
+from typing import NotRequired
 
 from authd.api import roles as role_api
 from authd.api.application_credentials import get_role, parse_expiry
@@ -20,7 +20,7 @@ from core.api.call import ApiRequest
 from core.api.fault import forbidden, not_found
 from core.api.listing import collection, filter_by_query
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import wrapped
 from core.json_types import JsonObject
 from core.sql.database import Connection
 
@@ -32,9 +32,7 @@ class _NewTrust(redelegation.TrustTerms):
     roles: NotRequired[RoleList]
 
 
-@closed
-class _CreateBody(TypedDict):
-    trust: _NewTrust
+CREATE_BODY = wrapped("trust", _NewTrust)
 
 
 RESERVED = frozenset(
@@ -71,7 +69,7 @@ class Trusts:
         collection_path, item_path = "/v3/OS-TRUST/trusts", "/v3/OS-TRUST/trusts/{trust_id}"
         return [
             Route("GET", collection_path, "identity:list_trusts", self.list),
-            Route("POST", collection_path, "identity:create_trust", self.create, 201, _CreateBody),
+            Route("POST", collection_path, "identity:create_trust", self.create, 201, CREATE_BODY),
             Route("GET", item_path, "identity:get_trust", self.show),
             Route("DELETE", item_path, "identity:delete_trust", self.delete, 204),
             Route("GET", f"{item_path}/roles", "identity:list_roles_for_trust", self.roles),
@@ -101,7 +99,7 @@ class Trusts:
 
         A caller with a trust-scoped token redelegates that trust.
         """
-        attributes, identity = call.body_as(_CreateBody)["trust"], call.identity
+        attributes, identity = call.body_as(_NewTrust), call.identity
         call.allow(trust={"trustor_user_id": attributes["trustor_user_id"]})
         reject_for_trusts(identity)
         if identity.user_id != attributes["trustor_user_id"]:

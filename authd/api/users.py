@@ -27,7 +27,7 @@ from core.api.fields import NOT_EMPTY, Identifier, Name
 from core.api.listing import collection, filter_by_query
 from core.api.query import Query
 from core.api.route import PUBLIC, Route
-from core.api.validation import closed, length
+from core.api.validation import closed, length, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -68,14 +68,8 @@ class _UserChanges(_Optional, total=False):
     name: Name
 
 
-@closed
-class _CreateBody(TypedDict):
-    user: _NewUser
-
-
-@closed
-class _UpdateBody(TypedDict):
-    user: Annotated[_UserChanges, NOT_EMPTY]
+CREATE_BODY = wrapped("user", _NewUser)
+UPDATE_BODY = wrapped("user", _UserChanges, NOT_EMPTY)
 
 
 @closed
@@ -83,8 +77,7 @@ class _PasswordCheck(TypedDict):
     password: Password
 
 
-class _CheckPasswordBody(TypedDict):
-    user: _PasswordCheck
+CHECK_PASSWORD_BODY = wrapped("user", _PasswordCheck, is_closed=False)
 
 
 class _PasswordChange(TypedDict):
@@ -92,9 +85,7 @@ class _PasswordChange(TypedDict):
     password: Password
 
 
-@closed
-class _ChangePasswordBody(TypedDict):
-    user: _PasswordChange
+CHANGE_PASSWORD_BODY = wrapped("user", _PasswordChange)
 
 
 def render(call: ApiRequest, row: users.UserWithExpiry) -> JsonObject:
@@ -125,9 +116,9 @@ class Users:
         item_path = "/v3/users/{user_id}"
         return [
             Route("GET", "/v3/users", "identity:list_users", self.list),
-            Route("POST", "/v3/users", "identity:create_user", self.create, 201, _CreateBody),
+            Route("POST", "/v3/users", "identity:create_user", self.create, 201, CREATE_BODY),
             Route("GET", item_path, "identity:get_user", self.show),
-            Route("PATCH", item_path, "identity:update_user", self.update, 200, _UpdateBody),
+            Route("PATCH", item_path, "identity:update_user", self.update, 200, UPDATE_BODY),
             Route("DELETE", item_path, "identity:delete_user", self.delete, 204),
             Route(
                 "POST",
@@ -135,7 +126,7 @@ class Users:
                 PUBLIC,
                 self.change_password,
                 204,
-                _ChangePasswordBody,
+                CHANGE_PASSWORD_BODY,
             ),
             Route(
                 "POST",
@@ -143,7 +134,7 @@ class Users:
                 "identity:check_password",
                 self.check_password,
                 200,
-                _CheckPasswordBody,
+                CHECK_PASSWORD_BODY,
             ),
             Route(
                 "DELETE", f"{item_path}/tokens", "identity:revoke_tokens_for_user", self.revoke, 204
@@ -167,7 +158,7 @@ class Users:
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a user."""
-        attributes = call.body_as(_CreateBody)["user"]
+        attributes = call.body_as(_NewUser)
         domain_id = attributes.get("domain_id") or default_domain_id(call.identity)
         now_us = self._service.now_us()
         row: UserRow = {
@@ -210,7 +201,7 @@ class Users:
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update a user."""
-        attributes = call.body_as(_UpdateBody)["user"]
+        attributes = call.body_as(_UserChanges)
         async with self._database.read() as db:
             row = await self._get(db, call)
             call.allow(user=policy_target(row))
@@ -247,7 +238,7 @@ class Users:
 
     async def change_password(self, call: ApiRequest) -> None:
         """Change the user's password, authenticated by the old one instead of a token."""
-        attributes = call.body_as(_ChangePasswordBody)["user"]
+        attributes = call.body_as(_PasswordChange)
         user_id = call.variables["user_id"]
         source = login_source_of(call.request.peer, user_id)
         self._service.hasher.check_capacity(source)
@@ -282,7 +273,7 @@ class Users:
         async with self._database.read() as db:
             row = await users.get(db, call.variables["user_id"])
             stored = await users.current_password(db, row["id"])
-        password = call.body_as(_CheckPasswordBody)["user"]["password"]
+        password = call.body_as(_PasswordCheck)["password"]
         source = login_source_of(call.request.peer, call.identity.user_id)
         if stored is None or not await self._service.hasher.verify(
             password, stored["hash"], source

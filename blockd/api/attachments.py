@@ -18,7 +18,7 @@ from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.fields import NOT_EMPTY, Uuid
 from core.api.route import Route
-from core.api.validation import closed, since
+from core.api.validation import closed, since, wrapped
 from core.json_types import JsonObject
 from core.sql.database import Connection
 
@@ -36,11 +36,7 @@ class NewAttachment(TypedDict, total=False):
     mode: Annotated[Literal["rw", "ro"], since((3, 54))]
 
 
-@closed
-class CreateBody(TypedDict):
-    """A request that creates an attachment."""
-
-    attachment: NewAttachment
+CREATE_BODY = wrapped("attachment", NewAttachment)
 
 
 @closed
@@ -50,11 +46,7 @@ class AttachmentChanges(TypedDict):
     connector: Annotated[Connector, NOT_EMPTY]
 
 
-@closed
-class UpdateBody(TypedDict):
-    """A request that updates an attachment."""
-
-    attachment: AttachmentChanges
+UPDATE_BODY = wrapped("attachment", AttachmentChanges)
 
 
 FILTERS = {
@@ -128,12 +120,12 @@ class Attachments:
                     f"{rule}_create",
                     self.create,
                     200,
-                    CreateBody,
+                    CREATE_BODY,
                     since=SINCE,
                 ),
                 Route("GET", item_path, get_rule, self.show, since=SINCE),
                 Route(
-                    "PUT", item_path, f"{rule}_update", self.update, 200, UpdateBody, since=SINCE
+                    "PUT", item_path, f"{rule}_update", self.update, 200, UPDATE_BODY, since=SINCE
                 ),
                 Route("DELETE", item_path, f"{rule}_delete", self.delete, since=SINCE),
                 Actions("POST", f"{item_path}/action", [complete_action]).route,
@@ -171,7 +163,7 @@ class Attachments:
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Reserve a volume, and export it immediately if a connector is given."""
-        attributes = call.body_as(CreateBody)["attachment"]
+        attributes = call.body_as(NewAttachment)
         call.allow(of={"project_id": caller_project_id(call)})
         async with self._database.write() as db:
             volume = await get_visible_row(
@@ -207,7 +199,7 @@ class Attachments:
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Set an attachment's connector and return its connection information."""
-        connector = call.body_as(UpdateBody)["attachment"]["connector"]
+        connector = call.body_as(AttachmentChanges)["connector"]
         async with self._database.read() as db:
             row = await self._row(db, call)
             volume = await volumes.get(db, row["volume_id"])

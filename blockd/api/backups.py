@@ -34,7 +34,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.fields import Flag, ShortText, Uuid
 from core.api.route import Route
-from core.api.validation import closed, length, matches, validate
+from core.api.validation import closed, length, matches, validate, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -61,11 +61,7 @@ class NewBackup(BackupChanges, total=False):
     availability_zone: ShortText | None
 
 
-@closed
-class CreateBody(TypedDict):
-    """A request that creates a backup."""
-
-    backup: NewBackup
+CREATE_BODY = wrapped("backup", NewBackup)
 
 
 @closed
@@ -203,7 +199,7 @@ class Backups:
             [
                 Route("GET", collection_path, "backup:get_all", self.list),
                 Route("GET", f"{collection_path}/detail", "backup:get_all", self.detail),
-                Route("POST", collection_path, "backup:create", self.create, 202, CreateBody),
+                Route("POST", collection_path, "backup:create", self.create, 202, CREATE_BODY),
                 Route(
                     "POST",
                     f"{collection_path}/import_record",
@@ -261,7 +257,7 @@ class Backups:
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Start a backup of a volume or of one of its snapshots."""
-        body = call.body_as(CreateBody)["backup"]
+        body = call.body_as(NewBackup)
         project_id = caller_project_id(call)
         call.allow(of={"project_id": project_id})
         async with self._database.write() as db:

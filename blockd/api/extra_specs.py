@@ -14,7 +14,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.fields import Integer, ShortText
 from core.api.route import Route
-from core.api.validation import between, closed
+from core.api.validation import between, closed, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -46,11 +46,7 @@ class NewEncryption(CipherFields):
     control_location: Literal["front-end", "back-end"]
 
 
-@closed
-class CreateBody(TypedDict):
-    """A request that creates encryption settings."""
-
-    encryption: NewEncryption
+CREATE_BODY = wrapped("encryption", NewEncryption)
 
 
 @closed
@@ -61,11 +57,7 @@ class EncryptionChanges(CipherFields, total=False):
     control_location: Literal["front-end", "back-end"]
 
 
-@closed
-class UpdateBody(TypedDict):
-    """A request that updates encryption settings."""
-
-    encryption: EncryptionChanges
+UPDATE_BODY = wrapped("encryption", EncryptionChanges)
 
 
 class ExtraSpecs:
@@ -171,10 +163,10 @@ class EncryptionTypes:
                     f"{ENCRYPTION_RULE}:create",
                     self.create,
                     200,
-                    CreateBody,
+                    CREATE_BODY,
                 ),
                 Route("GET", item_path, f"{ENCRYPTION_RULE}:get", self.show_item),
-                Route("PUT", item_path, f"{ENCRYPTION_RULE}:update", self.update, 200, UpdateBody),
+                Route("PUT", item_path, f"{ENCRYPTION_RULE}:update", self.update, 200, UPDATE_BODY),
                 Route("DELETE", item_path, f"{ENCRYPTION_RULE}:delete", self.delete, 202),
             ]
         )
@@ -202,7 +194,7 @@ class EncryptionTypes:
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Enable encryption for a volume type that no volume uses yet."""
-        body = call.body_as(CreateBody)["encryption"]
+        body = call.body_as(NewEncryption)
         async with self._database.write() as db:
             row = await self._get(db, call)
             if row["encryption"] is not None:
@@ -240,7 +232,7 @@ class EncryptionTypes:
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update the encryption settings of a type that no volume uses."""
-        body = call.body_as(UpdateBody)["encryption"]
+        body = call.body_as(EncryptionChanges)
         async with self._database.write() as db:
             row, encryption = await self._existing(db, call)
             await self._write(db, row, {**encryption, **body})

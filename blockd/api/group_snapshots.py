@@ -18,7 +18,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.fields import NOT_EMPTY, Uuid
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import closed, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -34,11 +34,7 @@ class NewGroupSnapshot(Naming):
     group_id: Uuid
 
 
-@closed
-class CreateBody(TypedDict):
-    """A request that creates a group snapshot."""
-
-    group_snapshot: NewGroupSnapshot
+CREATE_BODY = wrapped("group_snapshot", NewGroupSnapshot)
 
 
 @closed
@@ -107,7 +103,7 @@ class GroupSnapshots:
             [
                 Route("GET", collection_path, get_all, self.list, since=SINCE),
                 Route("GET", f"{collection_path}/detail", get_all, self.detail, since=SINCE),
-                Route("POST", collection_path, create, self.create, 202, CreateBody, since=SINCE),
+                Route("POST", collection_path, create, self.create, 202, CREATE_BODY, since=SINCE),
                 Route("GET", item_path, "group:get_group_snapshot", self.show, since=SINCE),
                 Route("PUT", item_path, update, self.update, 200, UpdateBody, since=SINCE),
                 Route("DELETE", item_path, delete, self.delete, 202, since=SINCE),
@@ -150,7 +146,7 @@ class GroupSnapshots:
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Start a snapshot of every volume in a group, at the same point in time."""
-        body = call.body_as(CreateBody)["group_snapshot"]
+        body = call.body_as(NewGroupSnapshot)
         call.allow(of={"project_id": caller_project_id(call)})
         async with self._database.write() as db:
             group = await get_visible_row(db, call, groups.TABLE, body["group_id"], "Group")

@@ -17,7 +17,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.fields import Flag, Name, ShortText
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import closed, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -37,11 +37,7 @@ class NewGroupType(TypedDict, total=False):
     group_specs: Specs | None
 
 
-@closed
-class CreateBody(TypedDict):
-    """A request that creates a group type."""
-
-    group_type: NewGroupType
+CREATE_BODY = wrapped("group_type", NewGroupType)
 
 
 @closed
@@ -53,11 +49,7 @@ class GroupTypeChanges(TypedDict, total=False):
     is_public: Flag
 
 
-@closed
-class UpdateBody(TypedDict):
-    """A request that updates a group type."""
-
-    group_type: GroupTypeChanges
+UPDATE_BODY = wrapped("group_type", GroupTypeChanges)
 
 
 @closed
@@ -100,13 +92,13 @@ class GroupTypes:
                     f"{RULE}:create",
                     self.create,
                     202,
-                    CreateBody,
+                    CREATE_BODY,
                     since=SINCE,
                 ),
                 Route("GET", f"{collection_path}/default", READ, self.default, since=SINCE),
                 Route("GET", item_path, READ, self.show, since=SINCE),
                 Route(
-                    "PUT", item_path, f"{RULE}:update", self.update, 200, UpdateBody, since=SINCE
+                    "PUT", item_path, f"{RULE}:update", self.update, 200, UPDATE_BODY, since=SINCE
                 ),
                 Route("DELETE", item_path, f"{RULE}:delete", self.delete, 202, since=SINCE),
                 Route("GET", specs_path, f"{SPEC_RULE}:get_all", self.specs, since=SINCE),
@@ -150,7 +142,7 @@ class GroupTypes:
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a group type."""
         call.allow()
-        body = call.body_as(CreateBody)["group_type"]
+        body = call.body_as(NewGroupType)
         row: GroupTypeRow = {
             "id": self._service.new_id(),
             "name": body["name"].strip(),
@@ -182,7 +174,7 @@ class GroupTypes:
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update the name, description or visibility of a group type."""
-        body = call.body_as(UpdateBody)["group_type"]
+        body = call.body_as(GroupTypeChanges)
         changes: Partial[GroupTypeRow] = {}
         if (name := body.get("name")) is not None:
             changes["name"] = name.strip()

@@ -31,7 +31,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.fields import NOT_EMPTY, UNIQUE, Flag, ShortText, Uuid
 from core.api.route import Route
-from core.api.validation import closed, length
+from core.api.validation import closed, length, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -49,11 +49,7 @@ class NewGroup(Naming):
     availability_zone: NotRequired[ShortText | None]
 
 
-@closed
-class CreateBody(TypedDict):
-    """A request that creates a group."""
-
-    group: NewGroup
+CREATE_BODY = wrapped("group", NewGroup)
 
 
 @closed
@@ -64,11 +60,7 @@ class GroupChanges(Naming, total=False):
     remove_volumes: Annotated[str, length(0, 10_000)] | None
 
 
-@closed
-class UpdateBody(TypedDict):
-    """A request that updates a group."""
-
-    group: Annotated[GroupChanges, NOT_EMPTY]
+UPDATE_BODY = wrapped("group", GroupChanges, NOT_EMPTY)
 
 
 @closed
@@ -158,7 +150,7 @@ class Groups:
                     "group:create",
                     self.create,
                     202,
-                    CreateBody,
+                    CREATE_BODY,
                     since=SINCE,
                 ),
                 Actions(
@@ -176,7 +168,7 @@ class Groups:
                     ],
                 ).route,
                 Route("GET", item_path, "group:get", self.show, since=SINCE),
-                Route("PUT", item_path, "group:update", self.update, 202, UpdateBody, since=SINCE),
+                Route("PUT", item_path, "group:update", self.update, 202, UPDATE_BODY, since=SINCE),
                 Actions(
                     "POST",
                     f"{item_path}/action",
@@ -246,7 +238,7 @@ class Groups:
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create an empty group, which is available immediately."""
-        body = call.body_as(CreateBody)["group"]
+        body = call.body_as(NewGroup)
         call.allow(of={"project_id": caller_project_id(call)})
         zone = body.get("availability_zone") or ZONE
         if zone != ZONE:
@@ -311,7 +303,7 @@ class Groups:
 
     async def update(self, call: ApiRequest) -> None:
         """Update the name, description or member volumes of a group."""
-        body = call.body_as(UpdateBody)["group"]
+        body = call.body_as(GroupChanges)
         changes = naming_changes(body)
         added_ids, removed_ids = (
             split_ids(body.get("add_volumes")),

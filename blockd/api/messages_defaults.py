@@ -26,7 +26,7 @@ from blockd.times import format_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault
 from core.api.route import OWN, Route
-from core.api.validation import closed
+from core.api.validation import closed, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.table import Partial
@@ -61,11 +61,7 @@ class DefaultType(TypedDict):
     volume_type: RequiredText
 
 
-@closed
-class DefaultTypeBody(TypedDict):
-    """A request that sets a project's default volume type."""
-
-    default_type: DefaultType
+DEFAULT_TYPE_BODY = wrapped("default_type", DefaultType)
 
 
 class Messages:
@@ -177,7 +173,7 @@ class DefaultTypes:
                     f"{RULE}_set_or_update",
                     self.set,
                     200,
-                    DefaultTypeBody,
+                    DEFAULT_TYPE_BODY,
                     since=since,
                 ),
                 Route("DELETE", item_path, f"{RULE}_unset", self.unset, 204, since=since),
@@ -213,7 +209,7 @@ class DefaultTypes:
         target_id, table = target_project_id(call), volume_types.DEFAULT
         async with self._database.write() as db:
             type_row = await volume_types.get_usable(
-                db, call, call.body_as(DefaultTypeBody)["default_type"]["volume_type"]
+                db, call, call.body_as(DefaultType)["volume_type"]
             )
             await rows.delete(db, table, table.c.project_id == target_id)
             await rows.insert(db, table, {"project_id": target_id, "type_id": type_row["id"]})

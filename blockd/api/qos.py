@@ -18,7 +18,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
 from core.api.fields import Name
 from core.api.route import Route
-from core.api.validation import closed, length, validate
+from core.api.validation import closed, length, validate, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -36,11 +36,7 @@ class NewQosSpecs(TypedDict):
     name: Name
 
 
-@closed
-class CreateBody(TypedDict):
-    """A request that creates QoS specs."""
-
-    qos_specs: NewQosSpecs
+CREATE_BODY = wrapped("qos_specs", NewQosSpecs)
 
 
 @closed
@@ -95,7 +91,7 @@ class QosSpecs:
         return with_project_variants(
             [
                 Route("GET", collection_path, f"{RULE}:get_all", self.list),
-                Route("POST", collection_path, f"{RULE}:create", self.create, 200, CreateBody),
+                Route("POST", collection_path, f"{RULE}:create", self.create, 200, CREATE_BODY),
                 Route("GET", item_path, f"{RULE}:get", self.show),
                 Route("PUT", item_path, f"{RULE}:update", self.update, 200, UpdateBody),
                 Route("DELETE", item_path, f"{RULE}:delete", self.delete, 202),
@@ -140,7 +136,7 @@ class QosSpecs:
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create QoS specs."""
         call.allow()
-        body = call.body_as(CreateBody)["qos_specs"]
+        body = call.body_as(NewQosSpecs)
         consumer, spec_values = split_consumer(body)
         row: QosRow = {
             "id": self._service.new_id(),

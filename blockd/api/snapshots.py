@@ -18,7 +18,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.fields import NOT_EMPTY, Flag, ShortText
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import closed, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection, changed, record_event
@@ -33,11 +33,7 @@ class NewSnapshot(CommonFields):
     force: NotRequired[Flag | None]
 
 
-@closed
-class CreateBody(TypedDict):
-    """A request that creates a snapshot."""
-
-    snapshot: NewSnapshot
+CREATE_BODY = wrapped("snapshot", NewSnapshot)
 
 
 @closed
@@ -139,7 +135,7 @@ class Snapshots:
                 Route("GET", collection_path, "volume:get_all_snapshots", self.list),
                 Route("GET", f"{collection_path}/detail", "volume:get_all_snapshots", self.detail),
                 Route(
-                    "POST", collection_path, "volume:create_snapshot", self.create, 202, CreateBody
+                    "POST", collection_path, "volume:create_snapshot", self.create, 202, CREATE_BODY
                 ),
                 Route("GET", item_path, "volume:get_snapshot", self.show),
                 Route("PUT", item_path, "volume:update_snapshot", self.update, 200, UpdateBody),
@@ -179,7 +175,7 @@ class Snapshots:
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Start creating a snapshot."""
-        body = call.body_as(CreateBody)["snapshot"]
+        body = call.body_as(NewSnapshot)
         call.allow(of={"project_id": caller_project_id(call)})
         force = body.get("force", False)
         if call.microversion >= (3, 66):

@@ -29,7 +29,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.fields import Flag, ShortText, Uuid
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import closed, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -49,11 +49,7 @@ class NewTransfer(TypedDict, total=False):
     no_snapshots: Flag
 
 
-@closed
-class CreateBody(TypedDict):
-    """A request that creates a transfer."""
-
-    transfer: NewTransfer
+CREATE_BODY = wrapped("transfer", NewTransfer)
 
 
 @closed
@@ -63,11 +59,7 @@ class Acceptance(TypedDict):
     auth_key: RequiredText
 
 
-@closed
-class AcceptBody(TypedDict):
-    """A request that accepts a transfer."""
-
-    accept: Acceptance
+ACCEPT_BODY = wrapped("accept", Acceptance)
 
 
 LISTING = Listing(
@@ -147,13 +139,19 @@ class Transfers:
                     "volume:create_transfer",
                     self.create,
                     202,
-                    CreateBody,
+                    CREATE_BODY,
                     since=since,
                 ),
                 Route("GET", item_path, "volume:get_transfer", self.show, since=since),
                 Route("DELETE", item_path, "volume:delete_transfer", self.delete, 202, since=since),
                 Route(
-                    "POST", f"{item_path}/accept", accept, self.accept, 202, AcceptBody, since=since
+                    "POST",
+                    f"{item_path}/accept",
+                    accept,
+                    self.accept,
+                    202,
+                    ACCEPT_BODY,
+                    since=since,
                 ),
             ]
         )
@@ -195,7 +193,7 @@ class Transfers:
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a transfer. The auth key is returned only in this response."""
-        body = call.body_as(CreateBody)["transfer"]
+        body = call.body_as(NewTransfer)
         if "no_snapshots" in body and self._path == LEGACY_PATH:
             raise bad_request(
                 "Additional properties are not allowed ('no_snapshots' was unexpected)"
@@ -253,7 +251,7 @@ class Transfers:
         project_id = caller_project_id(call)
         call.allow(of={"project_id": project_id})
         call.not_found_is_public = True
-        name, key = call.variables["transfer_id"], call.body_as(AcceptBody)["accept"]["auth_key"]
+        name, key = call.variables["transfer_id"], call.body_as(Acceptance)["auth_key"]
         async with self._database.write() as db:
             row = await rows.by_id(db, TABLE, name)
             if row is None or row["accepted"]:

@@ -20,7 +20,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
 from core.api.fields import Flag, Identifier, Name, ShortText
 from core.api.route import Route
-from core.api.validation import closed, length
+from core.api.validation import closed, length, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -58,11 +58,7 @@ class VolumeTypeChanges(TypedDict, total=False):
     is_public: Flag
 
 
-@closed
-class UpdateBody(TypedDict):
-    """A request that updates a volume type."""
-
-    volume_type: VolumeTypeChanges
+UPDATE_BODY = wrapped("volume_type", VolumeTypeChanges)
 
 
 @closed
@@ -143,7 +139,7 @@ class VolumeTypes:
                 Route("POST", collection_path, f"{rule}_create", self.create, 200, CreateBody),
                 Route("GET", f"{collection_path}/default", f"{rule}_get", self.default),
                 Route("GET", item_path, f"{rule}_get", self.show),
-                Route("PUT", item_path, f"{rule}_update", self.update, 200, UpdateBody),
+                Route("PUT", item_path, f"{rule}_update", self.update, 200, UPDATE_BODY),
                 Route("DELETE", item_path, f"{rule}_delete", self.delete, 202),
                 Route(
                     "GET",
@@ -239,7 +235,7 @@ class VolumeTypes:
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update the name, description or visibility of a volume type."""
-        attributes = call.body_as(UpdateBody)["volume_type"]
+        attributes = call.body_as(VolumeTypeChanges)
         changes: Partial[VolumeTypeRow] = {}
         if (name := attributes.get("name")) is not None:
             changes["name"] = name.strip()

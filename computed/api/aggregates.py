@@ -22,7 +22,7 @@ from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
 from core.api.fields import NOT_EMPTY, ShortText
 from core.api.route import Route
-from core.api.validation import closed, length, matches, validate
+from core.api.validation import closed, length, matches, validate, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -50,18 +50,8 @@ class AggregateChanges(TypedDict, total=False):
     availability_zone: Zone | None
 
 
-@closed
-class CreateAggregateBody(TypedDict):
-    """The body that creates an aggregate."""
-
-    aggregate: NewAggregate
-
-
-@closed
-class UpdateAggregateBody(TypedDict):
-    """The body that updates an aggregate."""
-
-    aggregate: Annotated[AggregateChanges, NOT_EMPTY]
+CREATE_AGGREGATE_BODY = wrapped("aggregate", NewAggregate)
+UPDATE_AGGREGATE_BODY = wrapped("aggregate", AggregateChanges, NOT_EMPTY)
 
 
 @closed
@@ -101,9 +91,9 @@ class Aggregates:
         return with_project_variants(
             [
                 Route("GET", base_path, f"{rule}:index", self.list),
-                Route("POST", base_path, f"{rule}:create", self.create, 200, CreateAggregateBody),
+                Route("POST", base_path, f"{rule}:create", self.create, 200, CREATE_AGGREGATE_BODY),
                 Route("GET", item_path, f"{rule}:show", self.show),
-                Route("PUT", item_path, f"{rule}:update", self.update, 200, UpdateAggregateBody),
+                Route("PUT", item_path, f"{rule}:update", self.update, 200, UPDATE_AGGREGATE_BODY),
                 Route("DELETE", item_path, f"{rule}:delete", self.delete),
                 Actions("POST", f"{item_path}/action", actions).route,
                 Route(
@@ -154,7 +144,7 @@ class Aggregates:
 
     async def create(self, call: ApiRequest) -> JsonObject:
         call.allow()
-        fields = call.body_as(CreateAggregateBody)["aggregate"]
+        fields = call.body_as(NewAggregate)
         zone = fields.get("availability_zone")
         row: AggregateRow = {
             "number": 0,
@@ -185,7 +175,7 @@ class Aggregates:
     async def update(self, call: ApiRequest) -> JsonObject:
         """Change an aggregate's name or availability zone."""
         call.allow()
-        fields = call.body_as(UpdateAggregateBody)["aggregate"]
+        fields = call.body_as(AggregateChanges)
         async with self._database.write() as db:
             row = await self._row(db, call)
             columns: Partial[AggregateRow] = {}

@@ -26,7 +26,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
 from core.api.fields import Flag, IpAddress, Uuid
 from core.api.route import Route
-from core.api.validation import closed, length, matches, since
+from core.api.validation import closed, length, matches, since, wrapped
 from core.errors import NotFound, Refused
 from core.json_types import JsonObject
 from core.sql import rows
@@ -58,18 +58,8 @@ class VolumeAttachmentChanges(TypedDict, total=False):
     id: Uuid
 
 
-@closed
-class AttachVolumeBody(TypedDict):
-    """The body that attaches a volume."""
-
-    volumeAttachment: NewVolumeAttachment
-
-
-@closed
-class UpdateAttachmentBody(TypedDict):
-    """The body that updates a volume attachment."""
-
-    volumeAttachment: VolumeAttachmentChanges
+ATTACH_VOLUME_BODY = wrapped("volumeAttachment", NewVolumeAttachment)
+UPDATE_ATTACHMENT_BODY = wrapped("volumeAttachment", VolumeAttachmentChanges)
 
 
 class FixedIp(TypedDict):
@@ -88,11 +78,7 @@ class NewInterface(TypedDict, total=False):
     tag: Annotated[Tag, since((2, 49))]
 
 
-@closed
-class AttachInterfaceBody(TypedDict):
-    """The body that attaches an interface."""
-
-    interfaceAttachment: NewInterface
+ATTACH_INTERFACE_BODY = wrapped("interfaceAttachment", NewInterface)
 
 
 def render_volume_attachment(call: ApiRequest, row: DiskRow) -> JsonObject:
@@ -128,9 +114,9 @@ class VolumeAttachments:
         return with_project_variants(
             [
                 Route("GET", base_path, f"{rule}:index", self.list),
-                Route("POST", base_path, f"{rule}:create", self.attach, 200, AttachVolumeBody),
+                Route("POST", base_path, f"{rule}:create", self.attach, 200, ATTACH_VOLUME_BODY),
                 Route("GET", item_path, f"{rule}:show", self.show),
-                Route("PUT", item_path, f"{rule}:update", self.update, 202, UpdateAttachmentBody),
+                Route("PUT", item_path, f"{rule}:update", self.update, 202, UPDATE_ATTACHMENT_BODY),
                 Route("DELETE", item_path, f"{rule}:delete", self.detach, 202),
             ]
         )
@@ -163,7 +149,7 @@ class VolumeAttachments:
 
     async def attach(self, call: ApiRequest) -> ApiResponse:
         """Reserve the volume and start the job that attaches it on the host."""
-        fields = call.body_as(AttachVolumeBody)["volumeAttachment"]
+        fields = call.body_as(NewVolumeAttachment)
         async with self._database.write() as db:
             disk = await self._attach(db, call, fields)
         self._service.wake()
@@ -239,7 +225,7 @@ class VolumeAttachments:
 
     async def update(self, call: ApiRequest) -> None:
         """Set `delete_on_termination` (2.85). Swapping volumes is not implemented."""
-        fields = call.body_as(UpdateAttachmentBody)["volumeAttachment"]
+        fields = call.body_as(VolumeAttachmentChanges)
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             disk = await self._disk(db, call, row)
@@ -295,7 +281,7 @@ class Interfaces:
         return with_project_variants(
             [
                 Route("GET", base_path, f"{rule}:list", self.list),
-                Route("POST", base_path, f"{rule}:create", self.attach, 200, AttachInterfaceBody),
+                Route("POST", base_path, f"{rule}:create", self.attach, 200, ATTACH_INTERFACE_BODY),
                 Route("GET", item_path, f"{rule}:show", self.show),
                 Route("DELETE", item_path, f"{rule}:delete", self.detach, 202),
             ]
@@ -330,7 +316,7 @@ class Interfaces:
 
     async def attach(self, call: ApiRequest) -> JsonObject:
         """Create or claim a port and start the job that attaches it on the host."""
-        fields = call.body_as(AttachInterfaceBody)["interfaceAttachment"]
+        fields = call.body_as(NewInterface)
         if fields.get("net_id") and fields.get("port_id"):
             raise bad_request("Must not input both network_id and port_id")
         if fields.get("fixed_ips") and not fields.get("net_id"):

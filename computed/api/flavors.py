@@ -26,7 +26,7 @@ from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
 from core.api.fields import Flag, ShortText
 from core.api.route import Route
-from core.api.validation import check, closed, coerce, length, matches, since, validate
+from core.api.validation import check, closed, coerce, length, matches, since, validate, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -88,18 +88,8 @@ class FlavorChanges(TypedDict):
     description: FlavorDescription | None
 
 
-@closed
-class CreateFlavorBody(TypedDict):
-    """The body that creates a flavor."""
-
-    flavor: NewFlavor
-
-
-@closed
-class UpdateFlavorBody(TypedDict):
-    """The body that updates a flavor."""
-
-    flavor: FlavorChanges
+CREATE_FLAVOR_BODY = wrapped("flavor", NewFlavor)
+UPDATE_FLAVOR_BODY = wrapped("flavor", FlavorChanges)
 
 
 @closed
@@ -191,7 +181,7 @@ class Flavors:
             [
                 Route("GET", base_path, f"{API}flavors", self.list),
                 Route("GET", f"{base_path}/detail", f"{API}flavors", self.detail),
-                Route("POST", base_path, f"{manage}:create", self.create, 200, CreateFlavorBody),
+                Route("POST", base_path, f"{manage}:create", self.create, 200, CREATE_FLAVOR_BODY),
                 Route("GET", item_path, f"{API}flavors", self.show),
                 Route(
                     "PUT",
@@ -199,7 +189,7 @@ class Flavors:
                     f"{manage}:update",
                     self.update,
                     200,
-                    UpdateFlavorBody,
+                    UPDATE_FLAVOR_BODY,
                     since=(2, 55),
                 ),
                 Route("DELETE", item_path, f"{manage}:delete", self.delete, 202),
@@ -271,7 +261,7 @@ class Flavors:
 
     async def create(self, call: ApiRequest) -> JsonObject:
         call.allow()
-        fields = call.body_as(CreateFlavorBody)["flavor"]
+        fields = call.body_as(NewFlavor)
         requested_id = fields.get("id")
         row = flavors.new_row(
             self._service,
@@ -307,7 +297,7 @@ class Flavors:
         call.allow()
         async with self._database.write() as db:
             row = await flavors.get(db, call.variables["flavor_id"])
-            row["description"] = call.body_as(UpdateFlavorBody)["flavor"]["description"]
+            row["description"] = call.body_as(FlavorChanges)["description"]
             await rows.update(db, TABLE, row["id"], {"description": row["description"]})
         return {"flavor": render_flavor(call, row)}
 

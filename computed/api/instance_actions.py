@@ -20,7 +20,7 @@ from computed.times import format_precise_time
 from core.api.call import ApiRequest
 from core.api.fault import Fault
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import closed, wrapped
 from core.cooperative_yield import iterate_cooperatively
 from core.errors import RingstackError
 from core.json_types import JsonObject
@@ -40,11 +40,7 @@ class ConsoleFields(TypedDict):
     type: Literal["novnc", "xvpvnc", "spice-html5", "rdp-html5", "serial", "webmks", "spice-direct"]
 
 
-@closed
-class ConsoleBody(TypedDict):
-    """The body that creates a remote console."""
-
-    remote_console: ConsoleFields
+CONSOLE_BODY = wrapped("remote_console", ConsoleFields)
 
 
 class InstanceActions:
@@ -287,14 +283,14 @@ class Consoles:
         )
         return with_project_variants(
             [
-                Route("POST", base_path, rule, self.open, 200, ConsoleBody, since=(2, 6)),
+                Route("POST", base_path, rule, self.open, 200, CONSOLE_BODY, since=(2, 6)),
                 Route("GET", item_path, f"{API}os-console-auth-tokens", self.show_token),
             ]
         )
 
     async def open(self, call: ApiRequest) -> JsonObject:
         """Create a console and return its URL."""
-        fields = call.body_as(ConsoleBody)["remote_console"]
+        fields = call.body_as(ConsoleFields)
         url = await consoles.open_console(self._service, call, fields["protocol"], fields["type"])
         return {"remote_console": {**fields, "url": url}}
 

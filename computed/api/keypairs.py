@@ -23,7 +23,7 @@ from computed.times import format_precise_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
 from core.api.route import Route
-from core.api.validation import closed, matches, since, validate
+from core.api.validation import closed, matches, since, validate, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -45,11 +45,7 @@ class NewKeypair(TypedDict, total=False):
     user_id: Annotated[NonEmptyText, since((2, 10))]
 
 
-@closed
-class CreateKeypairBody(TypedDict):
-    """The body that imports or generates a key pair."""
-
-    keypair: NewKeypair
+CREATE_KEYPAIR_BODY = wrapped("keypair", NewKeypair)
 
 
 def render_summary(call: ApiRequest, row: KeypairRow) -> JsonObject:
@@ -76,7 +72,7 @@ class Keypairs:
         return with_project_variants(
             [
                 Route("GET", base_path, f"{RULE}:index", self.list),
-                Route("POST", base_path, f"{RULE}:create", self.create, 200, CreateKeypairBody),
+                Route("POST", base_path, f"{RULE}:create", self.create, 200, CREATE_KEYPAIR_BODY),
                 Route("GET", item_path, f"{RULE}:show", self.show),
                 Route("DELETE", item_path, f"{RULE}:delete", self.delete, 202),
             ]
@@ -118,7 +114,7 @@ class Keypairs:
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Import a public key, or generate a key pair."""
-        fields = call.body_as(CreateKeypairBody)["keypair"]
+        fields = call.body_as(NewKeypair)
         user_id = self._authorized_user_id(call, fields.get("user_id"))
         self._validate_create(call, fields)
         private, public = "", fields.get("public_key")

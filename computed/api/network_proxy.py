@@ -17,7 +17,7 @@ from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.fields import ShortText
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import wrapped
 from core.json_types import JsonObject
 
 
@@ -28,11 +28,7 @@ class GroupFields(TypedDict, total=False):
     description: ShortText | None
 
 
-@closed
-class GroupBody(TypedDict):
-    """The body that creates or updates a security group."""
-
-    security_group: GroupFields
+GROUP_BODY = wrapped("security_group", GroupFields)
 
 
 class RuleFields(TypedDict, total=False):
@@ -46,10 +42,7 @@ class RuleFields(TypedDict, total=False):
     cidr: Any
 
 
-class RuleBody(TypedDict):
-    """The body that creates a security group rule."""
-
-    security_group_rule: RuleFields
+RULE_BODY = wrapped("security_group_rule", RuleFields, is_closed=False)
 
 
 class NetworkProxy:
@@ -101,7 +94,7 @@ class NetworkProxy:
                     202,
                 ),
                 Route("GET", groups, f"{rule}:get", self.list_groups),
-                Route("POST", groups, f"{rule}:create", self.create_group, 200, GroupBody),
+                Route("POST", groups, f"{rule}:create", self.create_group, 200, GROUP_BODY),
                 Route("GET", f"{groups}/{{group_id}}", f"{rule}:show", self.show_group),
                 Route(
                     "PUT",
@@ -109,10 +102,10 @@ class NetworkProxy:
                     f"{rule}:update",
                     self.update_group,
                     200,
-                    GroupBody,
+                    GROUP_BODY,
                 ),
                 Route("DELETE", f"{groups}/{{group_id}}", f"{rule}:delete", self.delete_group, 202),
-                Route("POST", rules, f"{rule}:rule:create", self.create_rule, 200, RuleBody),
+                Route("POST", rules, f"{rule}:rule:create", self.create_rule, 200, RULE_BODY),
                 Route(
                     "DELETE", f"{rules}/{{rule_id}}", f"{rule}:rule:delete", self.delete_rule, 202
                 ),
@@ -316,7 +309,7 @@ class NetworkProxy:
         return {"security_group": await self._render_group(call, response_body["security_group"])}
 
     def _group_attributes(self, call: ApiRequest) -> JsonObject:
-        fields = call.body_as(GroupBody)["security_group"]
+        fields = call.body_as(GroupFields)
         if not (fields.get("name") or "").strip():
             raise bad_request("Security group name cannot be empty.")
         return {
@@ -351,7 +344,7 @@ class NetworkProxy:
         """Create an ingress security group rule."""
         client, fields = (
             self._authorized_client(call),
-            call.body_as(RuleBody)["security_group_rule"],
+            call.body_as(RuleFields),
         )
         group_id = str(fields.get("parent_group_id") or "")
         if len(group_id.replace("-", "")) != 32:

@@ -16,7 +16,7 @@ from core.api.call import ApiRequest
 from core.api.fault import Fault
 from core.api.fields import ShortText
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import closed, wrapped
 from core.json_types import JsonObject
 
 API = "os_compute_api:os-volumes"
@@ -46,18 +46,8 @@ class NewSnapshot(TypedDict, total=False):
     force: bool | str
 
 
-@closed
-class CreateVolumeBody(TypedDict):
-    """The body that creates a volume."""
-
-    volume: NewVolume
-
-
-@closed
-class CreateSnapshotBody(TypedDict):
-    """The body that creates a snapshot."""
-
-    snapshot: NewSnapshot
+CREATE_VOLUME_BODY = wrapped("volume", NewVolume)
+CREATE_SNAPSHOT_BODY = wrapped("snapshot", NewSnapshot)
 
 
 def render_volume(volume: JsonObject) -> JsonObject:
@@ -112,7 +102,7 @@ class VolumeProxy:
             [
                 Route("GET", volumes_path, f"{API}:list", self.list_volumes),
                 Route("GET", f"{volumes_path}/detail", f"{API}:detail", self.list_volumes),
-                Route("POST", volumes_path, f"{API}:create", self.create, 200, CreateVolumeBody),
+                Route("POST", volumes_path, f"{API}:create", self.create, 200, CREATE_VOLUME_BODY),
                 Route("GET", f"{volumes_path}/{{name}}", f"{API}:show", self.show_volume),
                 Route("DELETE", f"{volumes_path}/{{name}}", f"{API}:delete", self.delete, 202),
                 Route("GET", snapshots_path, f"{snapshot_rule}:list", self.list_snapshots),
@@ -128,7 +118,7 @@ class VolumeProxy:
                     f"{snapshot_rule}:create",
                     self.create_snapshot,
                     200,
-                    CreateSnapshotBody,
+                    CREATE_SNAPSHOT_BODY,
                 ),
                 Route(
                     "GET", f"{snapshots_path}/{{name}}", f"{snapshot_rule}:show", self.show_snapshot
@@ -175,7 +165,7 @@ class VolumeProxy:
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a volume."""
-        fields = call.body_as(CreateVolumeBody)["volume"]
+        fields = call.body_as(NewVolume)
         body: JsonObject = {
             "size": fields["size"],
             "name": fields.get("display_name"),
@@ -208,7 +198,7 @@ class VolumeProxy:
         return {"snapshot": render_snapshot((await self._forward(call, "GET", path))["snapshot"])}
 
     async def create_snapshot(self, call: ApiRequest) -> JsonObject:
-        fields = call.body_as(CreateSnapshotBody)["snapshot"]
+        fields = call.body_as(NewSnapshot)
         body = {
             "volume_id": fields["volume_id"],
             "name": fields.get("display_name"),

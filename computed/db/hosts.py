@@ -48,7 +48,7 @@ def heartbeat_age_us(service: Service, heartbeat_us: int) -> int:
 
 async def get_by_name(db: Connection, name: str) -> HostRow | None:
     """Return the host with the given name, or None."""
-    return await rows.fetch_one(db, sa.select(TABLE).where(TABLE.c.name == name))
+    return await rows.first_by(db, TABLE, name=name)
 
 
 async def get(db: Connection, name: str) -> HostRow:

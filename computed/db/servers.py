@@ -33,6 +33,7 @@ FIRMWARE = tables.firmware
 # Jobs that move a server's disks and ports wait until no attach or detach is in progress.
 MOVES = ("resize", "revert", "evacuate", "shelve", "unshelve", "rebuild", "reimage", "rescue")
 JOBS = JobQueue(job_tables.job, [f"server.{move}" for move in (*MOVES, "unrescue")])
+UPDATE = sa.update(TABLE).where(TABLE.c.id == sa.bindparam("server_id")).returning(TABLE.c.host)
 EVENTS_MAX = 50
 # Columns that affect usage accounting.
 USAGE_COLUMNS = frozenset({"deleted_us", "flavor", "launched_us", "vm_state"})
@@ -109,10 +110,8 @@ async def update(
     """
     if not USAGE_COLUMNS.isdisjoint(columns):
         changed(db, "server", server_id)
-    changes = {**columns, "updated_us": service.now_us()}
-    statement = sa.update(TABLE).where(TABLE.c.id == server_id).values(changes)
-    host = (await db.execute(statement.returning(TABLE.c.host))).scalar()
-    notify_host(db, service, host)
+    values = {**columns, "updated_us": service.now_us(), "server_id": server_id}
+    notify_host(db, service, (await db.execute(UPDATE, values)).scalar())
 
 
 def power_request_columns(
@@ -319,8 +318,8 @@ async def start_action(
 
 async def list_on_host(db: Connection, host: str) -> list[ServerRow]:
     """Return the undeleted servers on a host."""
-    query = sa.select(TABLE).where(TABLE.c.host == host, TABLE.c.deleted_us == 0)
-    return await rows.fetch_all(db, query.order_by(TABLE.c.number))
+    server_rows = await rows.filter_by(db, TABLE, host=host, deleted_us=0)
+    return sorted(server_rows, key=lambda row: row["number"])
 
 
 def select_columns(row_type: type[R]) -> sa.Select[*tuple[Any, ...]]:

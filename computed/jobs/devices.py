@@ -313,6 +313,8 @@ async def record_attached(
 
     This happens even if the job that was attaching the disk has already failed.
     """
+    if not attachment_ids:
+        return
     disks, server = servers.DISKS, servers.TABLE
     server_ids_query = sa.select(server.c.id).where(server.c.host == host)
     waiting = sa.select(disks).where(

@@ -6,14 +6,12 @@ A handler receives an `ApiRequest` and calls `allow` with the policy target. It 
 
 from __future__ import annotations
 
-from types import FunctionType
 from typing import Any, NamedTuple, cast
 
 from core.api.context import RequestContext
 from core.api.microversion import Version
 from core.api.query import Query
 from core.api.route import ANY_VERSION, Route
-from core.api.schema import ObjectSchema
 from core.api.validation import T, validate
 from core.auth.identity import Identity
 from core.auth.policy import Policy
@@ -66,24 +64,18 @@ class ApiRequest(RequestContext):
     def validate_body(self, body_type: Any, key: str | None = None) -> None:
         """Validate the body, or only its value under `key`, for `body_as`; or raise Fault 400."""
         value = self.body if key is None else self.body[key]
-        if isinstance(body_type, ObjectSchema | FunctionType):  # Transitional.
-            body_type(value, key or "")
-            return
-        self._body_type = body_type
-        self._validated = validate(value, body_type, key or "", self.microversion)
+        validated = validate(value, body_type, key or "", self.microversion)
+        wrapped_key, self._body_type = getattr(body_type, "wraps", (None, body_type))
+        self._validated = validated[wrapped_key] if wrapped_key else validated
 
     def body_as(self, body_type: type[T]) -> T:
         """Return the validated body of the route, or the validated arguments of the action.
 
-        `body_type` must be the type that the route or action declares.
+        `body_type` must be the type that the route or action declares, or the type that it has
+        `wrapped`.
         """
         assert body_type == self._body_type, f"the route does not declare {body_type}"
         return cast("T", self._validated)
-
-    def part(self, name: str) -> dict[str, Any]:
-        """Return the object under a body key, already validated by the route's schema."""
-        value: dict[str, Any] = self.body[name]
-        return value
 
     def url(self, *segments: str) -> str:
         """Return the public URL of a path in this API."""

@@ -18,7 +18,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import cache
-from typing import Any, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple, TypedDict, TypeVar
 
 import msgspec
 from msgspec import inspect
@@ -54,6 +54,17 @@ def closed(body_type: type[T]) -> type[T]:
     """Class decorator that makes a TypedDict reject unknown keys. Subclasses do not inherit it."""
     setattr(body_type, "rejects_unknown_keys", True)  # noqa: B010
     return body_type
+
+
+def wrapped(key: str, inner: Any, *rules: msgspec.Meta, is_closed: bool = True) -> type:
+    """Return the type of a body with one key, such as `{"volume": {...}}`.
+
+    `ApiRequest.body_as(inner)` returns the value under the key, to which `rules` apply.
+    """
+    field = Annotated[inner, *rules] if rules else inner
+    body_type: Any = TypedDict("Body", {key: field})  # type: ignore[misc]
+    body_type.wraps = key, inner
+    return closed(body_type) if is_closed else body_type
 
 
 def length(minimum: int = 0, maximum: int | None = None) -> msgspec.Meta:

@@ -21,7 +21,7 @@ from core.http.admission import has_share
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.table import ID_CHARS, Id, Indexed, Partial, Table, define_table
+from core.sql.table import ID_CHARS, Id, Indexed, Partial, Table, WholeRow, define_table
 
 LEASE_US = 20_000_000
 SECOND_US = 1_000_000
@@ -99,8 +99,12 @@ class JobQueue:
         self, table: Table[JobRow], exclusive: Collection[str] = (), slow: Collection[str] = ()
     ) -> None:
         self.table = table
-        self._exclusive = exclusive
         self._slow = slow
+        # Workers poll often, and building these queries takes longer than running them.
+        claimable, of_kinds = self._claimable(exclusive), table.c.kind.in_(sa.bindparam("kinds"))
+        self._candidates = self._select_candidates(claimable)
+        self._candidates_of_kinds = self._select_candidates(claimable, of_kinds)
+        self._any_claimable = sa.select(table.c.id).where(claimable, of_kinds).limit(1)
 
     def share_key(self, row: JobRow) -> str:
         """Return the key under which a job's use of worker slots is counted.
@@ -155,19 +159,10 @@ class JobQueue:
         Returns:
             The claimed rows, in which `attempts` is the number of the new attempt.
         """
-        table = self.table
-        share = sa.case((table.c.kind.in_(list(self._slow)), SLOW), else_="") + table.c.project_id
-        rank = sa.func.row_number().over(
-            partition_by=share, order_by=(table.c.created_us, table.c.id)
-        )
-        free = (
-            sa.select(table.c.id, rank.label("place"))
-            .where(*self._claimable(now_us, running, kinds))
-            .subquery()
-        )
-        eligible = sa.select(table).join(free, free.c.id == table.c.id).where(free.c.place <= slots)
-        slots_by_share, claimed = Counter(running.values()), list[JobRow]()
-        for row in await rows.fetch_all(db, eligible.order_by(free.c.place, table.c.created_us)):
+        table, slots_by_share, claimed = self.table, Counter(running.values()), list[JobRow]()
+        values = {"now_us": now_us, "running": list(running), "kinds": list(kinds or ())}
+        query = self._candidates if kinds is None else self._candidates_of_kinds
+        for row in await rows.fetch_all(db, query, {**values, "slots": slots}):
             name = self.share_key(row)
             if not has_free_slot(name, slots_by_share, slots):
                 continue
@@ -186,20 +181,30 @@ class JobQueue:
             claimed.append(row)
         return claimed
 
-    def _claimable(
-        self, now_us: int, running: Collection[str], kinds: Collection[str] | None
-    ) -> list[sa.ColumnElement[bool]]:
+    def _select_candidates(
+        self, *conditions: sa.ColumnElement[bool]
+    ) -> sa.Select[WholeRow[JobRow]]:
+        """Return the query for each share's oldest claimable jobs, taking shares in turn."""
+        table = self.table
+        share = sa.case((table.c.kind.in_(list(self._slow)), SLOW), else_="") + table.c.project_id
+        rank = sa.func.row_number().over(
+            partition_by=share, order_by=(table.c.created_us, table.c.id)
+        )
+        free = sa.select(table.c.id, rank.label("place")).where(*conditions).subquery()
+        eligible = sa.select(table).join(free, free.c.id == table.c.id)
+        within_slots = free.c.place <= sa.bindparam("slots")
+        return eligible.where(within_slots).order_by(free.c.place, table.c.created_us)
+
+    def _claimable(self, exclusive: Collection[str]) -> sa.ColumnElement[bool]:
         table, before = self.table, self.table.alias("before")
-        free = [table.c.lease_us <= now_us, table.c.id.not_in(list(running))]
-        if kinds is not None:
-            free.append(table.c.kind.in_(list(kinds)))
-        if not self._exclusive:
+        now_us = sa.bindparam("now_us", type_=sa.BigInteger)
+        free = (table.c.lease_us <= now_us) & table.c.id.not_in(sa.bindparam("running"))
+        if not exclusive:
             return free
         same = (before.c.subject_id == table.c.subject_id, before.c.id != table.c.id)
         others = sa.exists().where(*same, before.c.created_us <= table.c.created_us)
         overdue = table.c.deadline_us <= now_us
-        eligible = table.c.kind.not_in(list(self._exclusive)) | ~others | overdue
-        return [*free, eligible]
+        return free & (table.c.kind.not_in(list(exclusive)) | ~others | overdue)
 
     async def renew(self, db: Connection, claimed: Iterable[JobRow], now_us: int) -> set[str]:
         """Renew the leases of these attempts, and return the IDs of the jobs they still hold."""
@@ -260,15 +265,12 @@ class JobQueue:
         same = (self.table.c.subject_id == subject_id, self.table.c.kind.in_(kinds))
         await rows.delete(db, self.table, *same)
 
-    async def ready(
-        self,
-        db: Connection,
-        now_us: int,
-        running: Collection[str] = (),
-        kinds: Collection[str] | None = None,
-    ) -> int:
-        """Count the claimable jobs of the given `kinds`, excluding those in `running`."""
-        return await rows.count(db, self.table, *self._claimable(now_us, running, kinds))
+    async def has_ready(
+        self, db: Connection, now_us: int, running: Collection[str], kinds: Collection[str]
+    ) -> bool:
+        """Return True if a job of the given `kinds` is claimable and not in `running`."""
+        values = {"now_us": now_us, "running": list(running), "kinds": list(kinds)}
+        return bool(await rows.fetch_values(db, self._any_claimable, values))
 
     async def has(self, db: Connection, subject_id: str, kind: str) -> bool:
         """Return True if a subject has a pending job of the given kind."""

@@ -205,7 +205,7 @@ class Worker(Generic[S]):
     async def _has_ready_jobs(self) -> bool:
         async with self._service.database.read() as db:
             now_us = self._service.now_us()
-            return await self._queue.ready(db, now_us, self._running, self._handlers) > 0
+            return await self._queue.has_ready(db, now_us, self._running, self._handlers)
 
     async def _renew_forever(self) -> None:
         while True:

@@ -7,7 +7,7 @@ row type of `table`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from functools import cache
 from typing import Any, cast
 
@@ -90,14 +90,22 @@ async def filter_by(db: Connection, table: Table[R], **filters: object) -> list[
     return await fetch_all(db, _matching(table, filter_columns), filters)
 
 
+async def first_by(db: Connection, table: Table[R], **filters: object) -> R | None:
+    """Return the first row that `filter_by` would return, or None."""
+    filter_columns = tuple((name, value is None) for name, value in filters.items())
+    return await fetch_one(db, _matching(table, filter_columns, 1), filters)
+
+
 @cache
-def _matching(table: sa.Table, filter_columns: tuple[tuple[str, bool], ...]) -> sa.Select[Any]:
+def _matching(
+    table: sa.Table, filter_columns: tuple[tuple[str, bool], ...], limit: int | None = None
+) -> sa.Select[Any]:
     """Return a cached SELECT for a tuple of (column name, is null) pairs."""
     conditions = [
         table.c[name].is_(None) if is_null else table.c[name] == sa.bindparam(name)
         for name, is_null in filter_columns
     ]
-    return sa.select(table).where(*conditions).order_by(*table.primary_key)
+    return sa.select(table).where(*conditions).order_by(*table.primary_key).limit(limit)
 
 
 async def filter_in(
@@ -138,10 +146,14 @@ async def insert_all(db: Connection, table: Table[R], new_rows: Sequence[R]) -> 
 
 async def update(db: Connection, table: Table[R], row_id: str, changes: Parameters) -> None:
     """Update columns of the row with this ID. A new value may be an SQL expression."""
-    if any(isinstance(value, sa.ClauseElement) for value in changes.values()):
+    if _has_expression(changes):
         await update_where(db, table, changes, table.c.id == row_id)
     elif changes:
         await db.execute(_update(table), {"wanted_id": row_id, **changes})
+
+
+def _has_expression(changes: Parameters) -> bool:
+    return any(isinstance(value, sa.ClauseElement) for value in changes.values())
 
 
 @cache
@@ -165,14 +177,19 @@ async def transition(
     Returns:
         True if the row was updated.
     """
-    same = (table.c.id == row_id, table.c.status.in_(event.sources))
-    return await update_where(db, table, {**changes, "status": event.to}, *same) > 0
+    statement, values = _transition(table), {"wanted_id": row_id, "sources": list(event.sources)}
+    changes = {**changes, "status": event.to}
+    if _has_expression(changes):
+        return (await db.execute(statement.values(changes), values)).rowcount > 0
+    return (await db.execute(statement, values | changes)).rowcount > 0
+
+
+@cache
+def _transition(table: sa.Table) -> sa.Update:
+    return _update(table).where(table.c.status.in_(sa.bindparam("sources", expanding=True)))
 
 
 async def delete(db: Connection, table: sa.Table, *conditions: Condition) -> int:
     """Delete the rows that match the conditions and return their number."""
     assert conditions, "delete requires at least one condition"
     return int((await db.execute(sa.delete(table).where(*conditions))).rowcount)
-
-
-Row = dict[str, Any]  # Transitional: deleted once no package imports it.

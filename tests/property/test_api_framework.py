@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any, Literal, Required, TypedDict
 
 from hypothesis import given
 from hypothesis import strategies as st
 
 from authd.login.scope import parse_scope
-from core.api import schema
 from core.api.app import decode_body
 from core.api.fault import Fault
+from core.api.fields import UNIQUE, Name, Url
 from core.api.query import Query, page_of
 from core.api.route import PUBLIC, Route, RouteTable
-from core.api.schema import ObjectSchema
+from core.api.validation import between, closed, length, validate
 from core.http.server import Request
+from core.json_types import JsonObject
 
 JSON = st.recursive(
     st.one_of(st.none(), st.booleans(), st.integers(), st.floats(allow_nan=False), st.text()),
@@ -100,26 +101,22 @@ def test_pages_concatenate_to_full_list(limit, count):
     assert listed_ids == [row["id"] for row in rows]
 
 
-SAMPLE_SCHEMA = ObjectSchema(
-    {
-        "name": schema.NAME,
-        "enabled": schema.boolean,
-        "count": schema.integer(0, 9),
-        "kind": schema.choice("a", "b"),
-        "tags": schema.array(schema.text(1, 3), maximum=2, unique=True),
-        "more": schema.nullable(schema.any_object),
-        "url": schema.URL,
-    },
-    ["name"],
-    more=False,
-)
+@closed
+class Sample(TypedDict, total=False):
+    name: Required[Name]
+    enabled: bool
+    count: Annotated[int, between(0, 9)]
+    kind: Literal["a", "b"]
+    tags: Annotated[list[Annotated[str, length(1, 3)]], length(0, 2), UNIQUE]
+    more: JsonObject | None
+    url: Url
 
 
 @given(value=JSON)
 def test_any_json_matches_schema_or_returns_400(value):
     """No other exception is raised, and the error message is short."""
     try:
-        SAMPLE_SCHEMA(value, "thing")
+        validate(value, Sample, "thing")
     except Fault as fault:
         assert_bad_request(fault)
     else:

@@ -24,8 +24,8 @@ from computed.db import servers
 from core.api.fault import Fault
 from core.auth.revocation import AUDIT, USER
 from core.fair_lock import REQUESTER, FairLock
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
 from imaged import limits
 from imaged.db.images import TABLE
 from tests.support.compute_harness import PROJECTS, ComputeHarness
@@ -94,7 +94,7 @@ def count_statements(
     return len(statements)
 
 
-def insert_copies(site: ComputeHarness, row: Row, count: int, **columns: Any) -> list[str]:
+def insert_copies(site: ComputeHarness, row: JsonObject, count: int, **columns: Any) -> list[str]:
     """Insert copies of a server row and return their IDs."""
     new_rows = [
         {**row, **columns, "id": site.service.new_id(), "number": row["number"] + 1 + n}
@@ -109,14 +109,14 @@ def insert_copies(site: ComputeHarness, row: Row, count: int, **columns: Any) ->
     return [new_row["id"] for new_row in new_rows]
 
 
-def first_server_row(site: ComputeHarness) -> Row:
+def first_server_row(site: ComputeHarness) -> JsonObject:
     """Return the first server row."""
 
-    async def work() -> Row:
+    async def work() -> JsonObject:
         async with site.database.read() as db:
             return (await rows.fetch_all(db, sa.select(servers.TABLE)))[0]
 
-    server_row: Row = site.run(work())
+    server_row: JsonObject = site.run(work())
     return server_row
 
 

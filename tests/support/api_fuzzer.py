@@ -14,7 +14,7 @@ from typing import Any
 
 from core.api.action import Actions
 from core.api.route import Route
-from core.api.schema import ObjectSchema
+from tests.support.body_types import random_body
 
 VALUES: list[Any] = [
     *(None, True, 0, -1, 1, 2**31, 2**63, 2**70, 1.5, "", "x", "a\0b", "\ud7ff", "é" * 300, [], {}),
@@ -105,15 +105,8 @@ class ApiFuzzer:
         inner = getattr(getattr(route.handler, "__wrapped__", None), "__self__", None)
         if isinstance(inner, Actions):
             action = self.rng.choice(list(inner.actions.values()))
-            return {action.name: self._shaped(action.body)}
-        return self._shaped(route.body)
-
-    def _shaped(self, schema: Any) -> Any:
-        if not isinstance(schema, ObjectSchema) or self.rng.random() < 0.05:
-            return self._value()
-        chosen = {name for name in schema.attributes if self.rng.random() < 0.5}
-        names = sorted(chosen | set(schema.required))
-        return {name: self._shaped(schema.attributes.get(name)) for name in names}
+            return {action.name: random_body(self.rng, action.body, self._value)}
+        return random_body(self.rng, route.body, self._value)
 
     def _nearly(self, body: Any) -> Any:
         """Return a copy with placeholders filled in and, usually, one value replaced."""

@@ -25,10 +25,10 @@ from core.api.context import RequestContext
 from core.auth.policy import Policy
 from core.auth.service_token import SERVICE, on_behalf
 from core.jobs.worker import Finish, JobHandler
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.callbacks import Callbacks
 from core.sql.database import Connection
-from core.sql.rows import Row
 from core.sql.schema_upgrade import migrate
 from imaged import job_queue
 from imaged.app import API as IMAGE_API
@@ -69,9 +69,9 @@ class ComputeDependency:
 
         return self.site.run(run())
 
-    def rows(self, table: sa.Table) -> list[Row]:
+    def rows(self, table: sa.Table) -> list[JsonObject]:
         """Return all rows of a table."""
-        table_rows: list[Row] = self.do(lambda db: rows.fetch_all(db, sa.select(table)))
+        table_rows: list[JsonObject] = self.do(lambda db: rows.fetch_all(db, sa.select(table)))
         return table_rows
 
 
@@ -152,7 +152,7 @@ class CountedExports(MemoryExports):
         await super().close(attachment_id)
 
 
-async def complete_immediately(library: Service, job: Row) -> Finish:
+async def complete_immediately(library: Service, job: JsonObject) -> Finish:
     """Handle a job by completing it immediately."""
     del library, job
 

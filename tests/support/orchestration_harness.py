@@ -23,9 +23,9 @@ from core.auth.identity import Identity
 from core.auth.identity_wire import KeyReply
 from core.auth.policy import Policy
 from core.auth.service_token import on_behalf
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.rows import Row
 from core.sql.schema_upgrade import migrate
 from stackd.app import API, QUERY_API
 from stackd.cloudformation.api import FORM_BYTES_MAX
@@ -185,17 +185,17 @@ class OrchestrationHarness(ComputeHarness):
         """Return a stack's API path."""
         return f"/stacks/{name}/{self.row(name)['id']}"
 
-    def row(self, name: str = "one") -> Row:
+    def row(self, name: str = "one") -> JsonObject:
         """Return the database row of the newest stack with this name."""
 
-        async def read() -> Row:
+        async def read() -> JsonObject:
             async with self.database.read() as db:
                 query = stacks.TABLE.select().where(stacks.TABLE.c.name == name)
                 newest = await rows.fetch_one(db, query.order_by(stacks.TABLE.c.created_us.desc()))
             assert newest is not None
             return newest
 
-        stack_row: Row = self.run(read())
+        stack_row: JsonObject = self.run(read())
         return stack_row
 
     def told(self, name: str = "one") -> dict[str, Any]:

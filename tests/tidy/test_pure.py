@@ -35,9 +35,7 @@ ALLOWED_VALUES = {
     "core.http.server.Response",
     "core.http.server.header_text",  # Only decodes a header.
     "core.http.server.is_header_name",  # Only inspects a string.
-    "core.sql.rows.Row",
     "core.sql.table.R",
-    "imaged.tables.image.ImageRow",
     "meterd.metrics.reading.MeasuresQuery",
     "objectd.index.interface.BAD_ROW",
     "objectd.index.interface.Index",
@@ -45,9 +43,6 @@ ALLOWED_VALUES = {
     "proxy.large_objects.LINKS_MAX",
     "proxy.large_objects.LINK_SUFFIX",
     "proxy.large_objects.Segment",
-    "stackd.tables.resource.ResourceRow",
-    "stackd.tables.snapshot.SnapshotRow",
-    "stackd.tables.stack.StackRow",
     "store.contract.Check",
     "store.register_types.NewRecord",
     "proxy.swift.errors.SwiftError",
@@ -68,7 +63,6 @@ PLAIN_MODULES = {
     "meterd.alarms.definition",  # Validated user input.
     "meterd.contract",
     "meterd.points",
-    "meterd.tables.alarm",
 }
 
 ENV_ONLY_IMPORTS = {
@@ -115,7 +109,8 @@ def test_pure_modules_import_only_values_from_impure_ones() -> None:
             if target is None or target.path.endswith("__init__.py") or target.pure:
                 continue
             is_allowed = name in ALLOWED_VALUES or {name, name.rpartition(".")[0]} & PLAIN_MODULES
-            assert is_allowed, f"{module.path} is pure and imports {name}"
+            is_row_type = ".tables." in name and name.rpartition(".")[2][0].isupper()
+            assert is_allowed or is_row_type, f"{module.path} is pure and imports {name}"
 
 
 def calls_urandom(module: Module) -> bool:

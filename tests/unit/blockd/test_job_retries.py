@@ -13,6 +13,7 @@ import sqlalchemy as sa
 from blockd.db import job_queue
 from blockd.worker import create_worker
 from core.errors import NotFound
+from core.json_types import JsonObject
 from core.sql import rows
 from tests.support.block_harness import BlockStorageHarness
 from volume.contract import Disk
@@ -330,11 +331,11 @@ def test_restored_database_does_not_overwrite_later_writes(
     elif job == "copy":
         volume = reply.body["volume"]["id"]
 
-    async def waiting() -> rows.Row:
+    async def waiting() -> JsonObject:
         async with site.database.read() as db:
             return (await rows.fetch_all(db, sa.select(job_queue.TABLE)))[0]
 
-    async def put_back(job_row: rows.Row) -> None:
+    async def put_back(job_row: JsonObject) -> None:
         async with site.database.write() as db:
             await rows.insert(db, job_queue.TABLE, job_row)
 

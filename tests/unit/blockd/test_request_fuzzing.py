@@ -9,8 +9,8 @@ import pytest
 
 from core.api.action import Actions
 from core.api.route import Route
-from core.api.schema import ObjectSchema
 from tests.support.block_harness import BlockStorageHarness
+from tests.support.body_types import random_body as shaped_body
 
 REQUESTS = 1500
 VALUES: list[Any] = [
@@ -42,16 +42,8 @@ def random_body(rng: random.Random, route: Route, values: list[Any]) -> Any:
     inner = getattr(getattr(route.handler, "__wrapped__", None), "__self__", None)
     if isinstance(inner, Actions):
         action = rng.choice(list(inner.actions.values()))
-        return {action.name: random_value(rng, action.body, values)}
-    return random_value(rng, route.body, values)
-
-
-def random_value(rng: random.Random, schema: Any, values: list[Any]) -> Any:
-    """Return an object that follows a schema's structure, with random values."""
-    if not isinstance(schema, ObjectSchema) or rng.random() < 0.05:
-        return rng.choice(values)
-    chosen = {name for name in schema.attributes if rng.random() < 0.5} | set(schema.required)
-    return {name: random_value(rng, schema.attributes.get(name), values) for name in sorted(chosen)}
+        return {action.name: shaped_body(rng, action.body, lambda: rng.choice(values))}
+    return shaped_body(rng, route.body, lambda: rng.choice(values))
 
 
 @pytest.mark.parametrize("seed", [1, 2])

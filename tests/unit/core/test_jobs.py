@@ -15,9 +15,9 @@ from core.errors import Refused, Unavailable
 from core.jobs.attempt import AttemptLost, confirm
 from core.jobs.queue import Job, JobQueue, Requester, job_table
 from core.jobs.worker import HOLD_S, Finish, JobHandler, Worker
+from core.json_types import JsonObject
 from core.sql import rows, sqlite
 from core.sql.database import Connection, Database
-from core.sql.rows import Row
 from core.sql.table import Id, define_table
 from tests.support.databases import FakeClockDatabase, open_database
 from tests.support.identity_harness import FakeClockEnv
@@ -67,7 +67,7 @@ class Cloud:
         host = Host(self.env, self.database, node, asyncio.Event())
         return Worker(host, QUEUE, {"make": JobHandler(self.make, self.on_failure)})
 
-    async def make(self, host: Host, job: Row) -> Finish:
+    async def make(self, host: Host, job: JsonObject) -> Finish:
         attempt = job["attempts"]
         self.begun.append(attempt)
         if attempt == 1:
@@ -84,7 +84,7 @@ class Cloud:
 
         return finish
 
-    async def on_failure(self, host: Host, db: Connection, job: Row, reason: str) -> None:
+    async def on_failure(self, host: Host, db: Connection, job: JsonObject, reason: str) -> None:
         del host, db, job
         self.failures.append(reason)
 
@@ -279,7 +279,7 @@ def test_rejected_job_fails_once(tmp_path: Path) -> None:
     """The failure handler receives the reason, and the job row is deleted."""
 
     async def work(cloud: Cloud) -> None:
-        async def refuse(host: Host, job: Row) -> Finish:
+        async def refuse(host: Host, job: JsonObject) -> Finish:
             del host, job
             raise Refused("No", "not here")
 
@@ -298,7 +298,7 @@ def test_job_without_a_failure_handler_is_retried_indefinitely(tmp_path: Path) -
     async def work(cloud: Cloud) -> None:
         attempts: list[bool] = []
 
-        async def make(host: Host, job: Row) -> Finish:
+        async def make(host: Host, job: JsonObject) -> Finish:
             attempts.append(len(attempts) > 12)
             if not attempts[-1]:
                 raise Unavailable("Away", "storage is away")

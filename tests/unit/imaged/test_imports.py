@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from core.http.download import Download
-from core.sql.rows import Row
+from core.json_types import JsonObject
 from imaged.db import images
 from imaged.ingest.importer import with_progress
 from tests.support import disk_images
@@ -108,7 +108,7 @@ def test_upload_wins_over_a_pending_import(site: ImageHarness) -> None:
     site.run_until_idle()
     assert site.show(image_id)["status"] == "active"
 
-    async def row() -> Row | None:
+    async def row() -> JsonObject | None:
         async with site.database.read() as db:
             return await images.get(db, image_id)
 

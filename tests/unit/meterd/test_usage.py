@@ -9,7 +9,7 @@ from urllib.parse import quote
 import pytest
 
 from core.errors import Refused
-from core.sql.rows import Row
+from core.json_types import JsonObject
 from meterd.accounting.prices import FILE, charges, parse_prices
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import TelemetryHarness
@@ -29,12 +29,12 @@ FIRST_PRICE_US = parse_prices(PRICES).lists[0].start_us
 SECOND_PRICE_US = parse_prices(PRICES).lists[1].start_us
 
 
-def usage_row(product: str, start_us: int, end_us: int | None, kind: str = "server") -> Row:
+def usage_row(product: str, start_us: int, end_us: int | None, kind: str = "server") -> JsonObject:
     """Build a usage row."""
     return {"kind": kind, "product": product, "quantity": 1, "start_us": start_us, "end_us": end_us}
 
 
-def cost(row: Row, start_us: int, end_us: int) -> Fraction:
+def cost(row: JsonObject, start_us: int, end_us: int) -> Fraction:
     """Return the cost of a usage row between two timestamps."""
     row_charges = charges(row, start_us, end_us, parse_prices(PRICES))
     return sum((charge.cost for charge in row_charges), Fraction(0))

@@ -12,8 +12,8 @@ from pathlib import Path
 import msgspec
 import sqlalchemy as sa
 
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
 from networkd.agent.state_file import StateFile
 from networkd.contract import HostState
 from networkd.plan.host_config import HostConfig
@@ -26,19 +26,19 @@ from tests.support.network_ports import in_transaction
 HOST_CONFIG = HostConfig("rs-00000000", tunnel_address="192.0.2.1")
 
 
-def back_up_database(site: NetworkHarness) -> dict[str, list[Row]]:
+def back_up_database(site: NetworkHarness) -> dict[str, list[JsonObject]]:
     """Return all rows of all tables, like a database backup."""
 
-    async def read() -> dict[str, list[Row]]:
+    async def read() -> dict[str, list[JsonObject]]:
         async with site.database.read() as db:
             all_tables = metadata.sorted_tables
             return {table.name: await rows.fetch_all(db, sa.select(table)) for table in all_tables}
 
-    backup: dict[str, list[Row]] = site.run(read())
+    backup: dict[str, list[JsonObject]] = site.run(read())
     return backup
 
 
-def restore_database(site: NetworkHarness, copy: dict[str, list[Row]]) -> None:
+def restore_database(site: NetworkHarness, copy: dict[str, list[JsonObject]]) -> None:
     async def write() -> None:
         async with site.database.write() as db:
             for table in reversed(metadata.sorted_tables):

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.rows import Row
 from stackd.db import stacks
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
@@ -170,7 +170,7 @@ def test_unusable_stored_template_fails_the_stack(
 ) -> None:
     """An older release may have accepted the template. The stack fails or rolls back."""
 
-    async def store(row: Row) -> None:
+    async def store(row: JsonObject) -> None:
         definition = {**row["definition"], "template": {**row["definition"]["template"], **odd}}
         async with site.database.write() as db:
             await rows.update(db, stacks.TABLE, row["id"], {"definition": definition})
