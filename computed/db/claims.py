@@ -16,6 +16,7 @@ from computed.service import Service
 from computed.tables import provider as tables
 from computed.tables.provider import AllocationRow, ConsumerRow
 from core.sql import rows
+from core.sql.connection import Parameters
 from core.sql.database import Connection
 
 Amounts = Mapping[str, Mapping[str, int]]  # Maps provider ID to resource class to amount.
@@ -48,7 +49,7 @@ async def set_allocations(
     """
     now_us = service.now_us()
     current = await get_allocations(db, consumer_id)
-    changes: list[rows.Parameters] = []
+    changes: list[Parameters] = []
     for provider_id in current.keys() | desired.keys():
         before, after = current.get(provider_id, {}), desired.get(provider_id, {})
         for name in before.keys() | after.keys():

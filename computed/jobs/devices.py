@@ -15,6 +15,7 @@ from typing import cast
 
 import sqlalchemy as sa
 
+from blockd.db.attachments import Export
 from blockd.operations.filesystems import Filesystem
 from blockd.volume_api import Volume, VolumeRequest
 from computed.create import local_disks
@@ -262,13 +263,13 @@ def device_name(disk: DiskRow) -> str:
     return disk["device"].removeprefix("/dev/")
 
 
-async def _open_export(job: ServerJob, disk: DiskRow, host: str) -> JsonObject:
+async def _open_export(job: ServerJob, disk: DiskRow, host: str) -> Export:
     attachment_id = servers.attachment_id_of(disk)
     return await job.service.volumes.open_export(attachment_id, host, device_name(disk))
 
 
 async def _store_connection(
-    db: Connection, job: ServerJob, disk: DiskRow, host: str, export: JsonObject
+    db: Connection, job: ServerJob, disk: DiskRow, host: str, export: Export
 ) -> None:
     """Store the connection details that a host needs to reach a disk's volume."""
     info = await job.service.volumes.attachment_connected(

@@ -62,8 +62,9 @@ def wrapped(key: str, inner: Any, *rules: msgspec.Meta, is_closed: bool = True) 
     `ApiRequest.body_as(inner)` returns the value under the key, to which `rules` apply.
     """
     field = Annotated[inner, *rules] if rules else inner
-    body_type: Any = TypedDict("Body", {key: field})  # type: ignore[misc]
-    body_type.wraps = key, inner
+    create: Any = TypedDict  # mypy supports only literal keys.
+    body_type: type = create("Body", {key: field})
+    setattr(body_type, "wraps", (key, inner))  # noqa: B010
     return closed(body_type) if is_closed else body_type
 
 
