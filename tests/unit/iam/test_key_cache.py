@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 
-from authd.app import open_service
 from authd.credential.access_keys import cached_key_lookup
 from core.auth.identity import Identity
 from core.auth.identity_wire import KeyReply
@@ -17,6 +16,7 @@ from core.auth.key_cache import KeyCache
 from core.auth.revocation import USER, Revocation, RevocationList
 from tests.support.databases import ALL, open_database
 from tests.support.iam_harness import IamHarness, Key, document_of
+from tests.support.identity_harness import open_service
 from tests.unit.authd.conftest import database_url
 
 
