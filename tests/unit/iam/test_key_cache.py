@@ -7,14 +7,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import sqlalchemy as sa
 
 from authd.credential.access_keys import cached_key_lookup
 from core.auth.identity import Identity
 from core.auth.identity_wire import KeyReply
 from core.auth.key_cache import KeyCache
 from core.auth.revocation import USER, Revocation, RevocationList
-from tests.support.databases import ALL, open_database
+from tests.support.databases import ALL, open_database, recorded_statements
 from tests.support.iam_harness import IamHarness, Key, document_of
 from tests.support.identity_harness import open_service
 from tests.unit.authd.conftest import database_url
@@ -150,14 +149,9 @@ def test_role_session_ends_with_the_key_that_assumed_the_role(pair: TwoProcesses
 def test_cached_key_costs_one_query(pair: TwoProcesses) -> None:
     key, _ = pair.member()
     pair.lookup(key)
-    statements: list[str] = []
-
-    def record(connection: Any, cursor: Any, statement: str, *rest: Any) -> None:
-        statements.append(statement)
-
-    sa.event.listen(pair.other.database.engine.sync_engine, "before_cursor_execute", record)
-    pair.lookup(key)
-    assert len([statement for statement in statements if "FROM" in statement]) == 1
+    with recorded_statements() as statements:
+        pair.lookup(key)
+    assert len([sql for sql, _ in statements if "FROM" in sql]) == 1
 
 
 @pytest.mark.parametrize("cause", ["revocation during the lookup", "expiry"])
