@@ -1,8 +1,8 @@
 """Transactional callbacks from a lower-level service to the services above it.
 
 Dependencies between services go in one direction: servers depend on ports, but ports do not depend
-on servers. Callbacks provide the reverse direction, using neutron-lib's terms. `apid` subscribes
-the upper service to resources of the lower one.
+on servers. Callbacks provide the reverse direction, using neutron-lib's terms. The upper service
+subscribes to resources of the lower one when it opens.
 
 A callback changes only its own service's rows, uses the transaction passed to it and makes no
 remote calls. It may veto a `BEFORE_…` event by raising a Fault.
