@@ -77,11 +77,11 @@ class ServiceContext:
             self._policies[file.name] = Policy(file.rules, self.installation.policy / file.name)
         return self._policies[file.name]
 
-    # `kind` is a class. It is annotated as a callable, because `type[T]` excludes protocols.
-    def provide(self, kind: Callable[..., T], instance: T) -> None:
+    def provide(self, kind: type, instance: object) -> None:
         """Register the implementation of a class or protocol, for the services that open later."""
         self._provided[kind] = instance
 
+    # `kind` is a class. It is annotated as a callable, because `type[T]` excludes protocols.
     def find(self, kind: Callable[..., T]) -> T | None:
         """Return the registered implementation of a class or protocol, or None.
 

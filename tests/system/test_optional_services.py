@@ -14,6 +14,8 @@ from urllib.request import Request, urlopen
 import pytest
 
 from apid.services import OPTIONAL, SERVICES
+from cli.cloud.ports import free_port
+from core.installation import Installation
 from tests.support.running_cloud import BIN, RunningCloud
 
 ALL_OFF = [word for name in OPTIONAL for word in ("--without", name)]
@@ -99,3 +101,16 @@ def test_disabled_services_keep_their_data_and_catalog_ids(running: RunningCloud
     admin = Admin(running)
     assert admin.catalog == catalog
     assert admin.call(f"/network/v2.0/networks/{network['id']}")["network"]["name"] == "kept"
+
+
+def test_a_joining_node_inherits_disabled_services(running: RunningCloud, tmp_path: Path) -> None:
+    addresses = [f"127.0.0.1:{free_port('127.0.0.1')}" for _ in range(2)]
+    running.up("--devices", "3", "--cluster-listen", addresses[0], "--without", "telemetry")
+    token = json.loads(running.command("node", "token", "--json"))["token"]
+    other = RunningCloud(tmp_path / "other")
+    other.command(
+        *("node", "join", addresses[0], "--token", token, "--name", "other", "--no-start"),
+        *("--cluster-listen", addresses[1], "--object-port", "0", "--api-port", "0"),
+        *("--without", "orchestration"),
+    )
+    assert Installation(other.data).config().without == ("orchestration", "telemetry")
