@@ -13,7 +13,7 @@ from typing import Generic, Literal, NamedTuple
 from core.api.fault import bad_request
 from core.api.query import Query
 from core.sql.table import R
-from imaged import times
+from core.timestamps import SECOND_US, parse_time
 from imaged.attributes import VISIBILITIES
 from imaged.tables.image import ImageRow
 
@@ -186,8 +186,11 @@ def _time_predicate(column: TimeColumn, value: str) -> Predicate:
         operator, rest = "eq", value
     if operator == "eq" and rest == value and not value[:1].isdecimal():
         raise bad_request(f"Unable to filter by unknown operator '{value.partition(':')[0][:80]}'.")
-    moment, compare = times.parse_time(rest) // times.SECOND_US, COMPARATORS[operator]
-    return lambda row: compare(row[column] // times.SECOND_US, moment)
+    time_us = parse_time(rest.strip().replace(" ", "+"))
+    if time_us is None:
+        raise bad_request(f"Invalid time: '{rest[:80]}'.")
+    moment, compare = time_us // SECOND_US, COMPARATORS[operator]
+    return lambda row: compare(row[column] // SECOND_US, moment)
 
 
 def _parse_value_list(text: str) -> frozenset[str]:

@@ -12,7 +12,6 @@ from apid.iam.request import (
     IamRequest,
     Result,
     check_combined_policies,
-    format_time,
     invalid,
     merge_tags,
     render_document,
@@ -26,6 +25,7 @@ from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.table import Partial
+from core.timestamps import format_seconds
 
 TABLE = members.TABLE
 NAME_PATTERNS = {USER: SHORT_NAME, GROUP: NAME, ROLE: SHORT_NAME}
@@ -51,7 +51,7 @@ def render_entity(request: IamRequest, row: MemberRow, *, detailed: bool = False
         f"{kind}Name": row["name"],
         f"{kind}Id": row["id"],
         "Arn": arn(request.account_number, row["kind"], row),
-        "CreateDate": format_time(row["created_us"]),
+        "CreateDate": format_seconds(row["created_us"]),
     }
     if row["kind"] == ROLE:
         rendered["AssumeRolePolicyDocument"] = render_document(row["trust"])

@@ -12,7 +12,7 @@ import msgspec
 
 from apid.iam.entities import get_entity
 from apid.iam.operation import Operation, list_operation, write_operation
-from apid.iam.request import IamRequest, Result, format_time, invalid
+from apid.iam.request import IamRequest, Result, invalid
 from authd.accounts.members import USER, invalidate_permissions
 from authd.credential import credentials
 from authd.credential.access_keys import STATUS
@@ -21,6 +21,7 @@ from authd.tables.account import MemberRow
 from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql import rows
+from core.timestamps import format_seconds
 
 KEYS_PER_USER_MAX = 2
 ACCESS_KEY_ID = re.compile(r"\w{16,128}", re.ASCII)
@@ -40,7 +41,7 @@ def _render_key(user: MemberRow, row: DecryptedCredential) -> JsonObject:
         "UserName": user["name"],
         "AccessKeyId": credentials.parse_ec2_blob(row["blob"])["access"],
         "Status": row["extra"].get(STATUS, ACTIVE),
-        "CreateDate": format_time(row["extra"].get("created_us", 0)),
+        "CreateDate": format_seconds(row["extra"].get("created_us", 0)),
     }
 
 

@@ -17,7 +17,6 @@ from apid.iam.request import (
     IamRequest,
     Result,
     check_combined_policies,
-    format_time,
     invalid,
     merge_tags,
     render_document,
@@ -29,6 +28,7 @@ from authd.tables.account import PolicyRow, PolicyVersionRow
 from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql import rows
+from core.timestamps import format_seconds
 
 TABLE = policies.TABLE
 SCOPES = re.compile("All|AWS|Local")
@@ -89,8 +89,8 @@ def _render_policy(
         "AttachmentCount": count,
         "PermissionsBoundaryUsageCount": 0,
         "IsAttachable": True,
-        "CreateDate": format_time(row["created_us"]),
-        "UpdateDate": format_time(row["updated_us"]),
+        "CreateDate": format_seconds(row["created_us"]),
+        "UpdateDate": format_seconds(row["updated_us"]),
     }
     if detailed and row["project_id"]:
         rendered["Description"] = row["description"] or None
@@ -104,7 +104,7 @@ def _render_version(
     rendered = {
         "VersionId": f"v{version['number']}",
         "IsDefaultVersion": version["number"] == row["default_version"],
-        "CreateDate": format_time(version["created_us"]),
+        "CreateDate": format_seconds(version["created_us"]),
     }
     return {**rendered, "Document": render_document(version["document"])} if detailed else rendered
 

@@ -10,7 +10,6 @@ from functools import partial
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
-from authd import times
 from authd.accounts import policies, principals
 from authd.service import Service
 from authd.tables.account import MemberRow
@@ -218,8 +217,3 @@ def render_tags(tags: Mapping[str, str]) -> list[dict[str, str]]:
 def render_document(text: str) -> str:
     """Render a policy document for a response, URL-encoded."""
     return quote(text, safe="")
-
-
-def format_time(us: int) -> str:
-    """Format a time in microseconds for a response, truncated to seconds."""
-    return times.format_time(us - us % 1_000_000).partition(".")[0] + "Z"

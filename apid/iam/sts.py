@@ -12,7 +12,7 @@ import msgspec
 
 from apid.iam.names import SHORT_NAME, arn, arn_of
 from apid.iam.operation import Operation, read_operation
-from apid.iam.request import IamRequest, Result, format_time, invalid
+from apid.iam.request import IamRequest, Result, invalid
 from authd.accounts import members, numbers, sessions
 from authd.accounts.sessions import IssuedSession
 from authd.tables.account import MemberRow
@@ -20,6 +20,7 @@ from core.api.query_protocol import QueryFault
 from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql import rows
+from core.timestamps import format_seconds
 from proxy.access.decision import principal_context
 from proxy.access.identity_policy import may_assume
 from proxy.access.policy import Policy, parse_identity, parse_trust
@@ -69,7 +70,7 @@ def _render_credentials(issued: IssuedSession) -> JsonObject:
         "AccessKeyId": issued.access,
         "SecretAccessKey": issued.session.secret,
         "SessionToken": issued.token,
-        "Expiration": format_time(issued.session.ends_us),
+        "Expiration": format_seconds(issued.session.ends_us),
     }
 
 

@@ -17,7 +17,6 @@ from authd.login.known_addresses import login_source_of
 from authd.service import Service
 from authd.tables.application_credential import AccessRuleRow, ApplicationCredentialRow
 from authd.tables.role import RoleRow
-from authd.times import format_time, parse_time
 from authd.token.tokens import render_access_rule
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, forbidden
@@ -28,6 +27,7 @@ from core.api.validation import check, closed, length, matches, wrapped
 from core.auth.random_secret import random_secret
 from core.json_types import JsonObject
 from core.sql.database import Connection
+from core.timestamps import format_microseconds, parse_time
 
 SECRET_BYTES = 64
 RULES_MAX = 1000
@@ -303,7 +303,7 @@ async def get_role(db: Connection, role_ref: RoleReference) -> RoleRow:
 
 def format_expiry(us: int | None) -> str | None:
     """Format an application credential's expiry in UTC without a zone suffix."""
-    return None if us is None else format_time(us).removesuffix("Z")
+    return None if us is None else format_microseconds(us).removesuffix("Z")
 
 
 class AccessRules:

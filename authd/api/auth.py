@@ -19,7 +19,6 @@ from authd.login.auth_result import AuthResult, combine
 from authd.login.methods import METHODS, LoginAttempt, result_for_identity
 from authd.login.scope import Scope, parse_scope
 from authd.service import Service
-from authd.times import format_time
 from authd.token import tokens
 from authd.views import TokenBodyCache
 from core.api.call import ApiRequest, ApiResponse
@@ -39,6 +38,7 @@ from core.auth.token import (
 )
 from core.errors import Refused
 from core.json_types import JsonObject
+from core.timestamps import format_microseconds
 
 RECEIPT_LIFETIME_US = 300_000_000
 RECEIPT = "Openstack-Auth-Receipt"
@@ -169,8 +169,8 @@ class Auth:
                     "name": auth_result.user["name"],
                     "domain": {"id": auth_result.user["domain_id"]},
                 },
-                "issued_at": format_time(identity.issued_us),
-                "expires_at": format_time(identity.expires_us),
+                "issued_at": format_microseconds(identity.issued_us),
+                "expires_at": format_microseconds(identity.expires_us),
             },
             "required_auth_methods": mfa_rules.format_rules(
                 mfa_rules.rules_of(auth_result.user["options"])

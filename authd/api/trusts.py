@@ -15,7 +15,6 @@ from authd.identity import users
 from authd.resource import projects
 from authd.service import Service
 from authd.tables.trust import TrustRow
-from authd.times import format_optional_time
 from core.api.call import ApiRequest
 from core.api.fault import forbidden, not_found
 from core.api.listing import collection, filter_by_query
@@ -23,6 +22,7 @@ from core.api.route import Route
 from core.api.validation import wrapped
 from core.json_types import JsonObject
 from core.sql.database import Connection
+from core.timestamps import format_microseconds
 
 
 class _NewTrust(redelegation.TrustTerms):
@@ -50,7 +50,7 @@ def render(call: ApiRequest, row: TrustRow) -> JsonObject:
         "project_id": row["project_id"],
         "impersonation": row["impersonation"],
         "remaining_uses": row["remaining_uses"],
-        "expires_at": format_optional_time(row["expires_us"]),
+        "expires_at": format_microseconds(row["expires_us"]),
         "deleted_at": None,
         "redelegation_count": row["redelegation_count"],
         "redelegated_trust_id": row["redelegated_trust_id"],

@@ -20,7 +20,6 @@ from authd.login.known_addresses import LoginSource, login_source_of
 from authd.resource import domains, projects, tags
 from authd.service import Service
 from authd.tables.user import UserOptions, UserRow
-from authd.times import format_optional_time, parse_time
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, unauthorized
 from core.api.fields import NOT_EMPTY, Identifier, Name
@@ -32,6 +31,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
+from core.timestamps import format_microseconds, parse_time
 
 PASSWORD_CHARS_MAX = 4096
 RESERVED = frozenset(
@@ -96,7 +96,7 @@ def render(call: ApiRequest, row: users.UserWithExpiry) -> JsonObject:
         "name": row["name"],
         "domain_id": row["domain_id"],
         "enabled": row["enabled"],
-        "password_expires_at": format_optional_time(row["expires_us"]),
+        "password_expires_at": format_microseconds(row["expires_us"]),
         "options": row["options"],
         "links": {"self": call.url("v3", "users", row["id"])},
     }

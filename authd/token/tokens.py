@@ -24,13 +24,13 @@ from authd.tables.application_credential import (
 from authd.tables.federation import service_provider
 from authd.tables.project import ProjectRow
 from authd.tables.trust import TrustRow, trust, trust_role
-from authd.times import format_optional_time, format_time
 from core.api.fault import forbidden, not_found, unauthorized
 from core.auth.identity import Identity
 from core.auth.token import NONCE_BYTES, audit_text, encrypt_identity
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.timestamps import format_microseconds
 
 
 class _ScopeAttributes(TypedDict, total=False):
@@ -267,13 +267,13 @@ async def render(db: Connection, identity: Identity, *, with_catalog: bool) -> J
             "id": user["id"],
             "name": user["name"],
             "domain": {"id": user["domain_id"], "name": names[user["domain_id"]]},
-            "password_expires_at": format_optional_time(
+            "password_expires_at": format_microseconds(
                 password["expires_us"] if password else None
             ),
         },
         "audit_ids": list(identity.audit_ids),
-        "expires_at": format_time(identity.expires_us),
-        "issued_at": format_time(identity.issued_us),
+        "expires_at": format_microseconds(identity.expires_us),
+        "issued_at": format_microseconds(identity.issued_us),
     }
     await _render_delegation(db, identity, token)
     if identity.unscoped:

@@ -12,7 +12,6 @@ from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.tables.attachment import AttachmentRow, Connector
 from blockd.tables.volume import VolumeRow
-from blockd.times import format_optional_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
@@ -21,6 +20,7 @@ from core.api.route import Route
 from core.api.validation import closed, since, wrapped
 from core.json_types import JsonObject
 from core.sql.database import Connection
+from core.timestamps import format_naive
 
 TABLE = attachments.TABLE
 SINCE = (3, 27)
@@ -72,7 +72,7 @@ def render(row: AttachmentRow) -> JsonObject:
     """Render an attachment with its connection information, as Nova expects."""
     return {
         **render_summary(row),
-        "attached_at": format_optional_time(row["attached_us"]) or "",
+        "attached_at": format_naive(row["attached_us"]) or "",
         "detached_at": "",
         "attach_mode": row["mode"],
         "connection_info": attachments.flatten_connection(row["connection"]),

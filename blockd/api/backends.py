@@ -16,7 +16,6 @@ from blockd.fault import resource_not_found
 from blockd.service import BACKEND, ZONE, Service
 from blockd.tables import service as service_tables
 from blockd.tables.service import ServiceRow
-from blockd.times import format_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.fields import ShortText
@@ -25,6 +24,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
+from core.timestamps import format_naive
 
 TABLE = service_tables.service
 RULE = "volume_extension:services"
@@ -137,7 +137,7 @@ class Services:
             "zone": ZONE,
             "status": "disabled" if row and row["disabled"] else "enabled",
             "state": "up",
-            "updated_at": format_time(self._service.now_us()),
+            "updated_at": format_naive(self._service.now_us()),
             "disabled_reason": row["reason"] if row else None,
         }
         if binary == "cinder-volume":
@@ -266,7 +266,7 @@ class Hosts:
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the hosts."""
         call.allow()
-        now = format_time(self._service.now_us())
+        now = format_naive(self._service.now_us())
         return {
             "hosts": [
                 {
@@ -374,7 +374,7 @@ class Pools:
                 "multiattach": True,
                 "thin_provisioning_support": True,
                 "thick_provisioning_support": False,
-                "timestamp": format_time(self._service.now_us()),
+                "timestamp": format_naive(self._service.now_us()),
             }
         return {"pools": [body]}
 

@@ -28,7 +28,6 @@ from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
 from blockd.tables.backup import BackupRow
 from blockd.tables.snapshot import SnapshotRow
 from blockd.tables.volume import VolumeRow
-from blockd.times import format_optional_time, format_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
@@ -38,6 +37,7 @@ from core.api.validation import closed, length, matches, validate, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.timestamps import format_naive
 
 TABLE = backups.TABLE
 
@@ -158,9 +158,9 @@ def format_backup(call: ApiRequest, row: BackupRow, parents: set[str]) -> JsonOb
         "object_count": row["object_count"],
         "container": row["container"],
         "availability_zone": row["availability_zone"],
-        "created_at": format_time(row["created_us"]),
-        "updated_at": format_optional_time(row["updated_us"]),
-        "data_timestamp": format_optional_time(row["data_us"]),
+        "created_at": format_naive(row["created_us"]),
+        "updated_at": format_naive(row["updated_us"]),
+        "data_timestamp": format_naive(row["data_us"]),
         "fail_reason": row["fail_reason"],
         "volume_id": row["volume_id"],
         "snapshot_id": row["snapshot_id"],

@@ -12,7 +12,6 @@ from blockd.schemas import CommonFields, Naming, ResetStatus, naming_changes, st
 from blockd.service import Service
 from blockd.states import SnapshotEvent
 from blockd.tables.group import GroupSnapshotRow
-from blockd.times import format_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
@@ -22,6 +21,7 @@ from core.api.validation import closed, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.timestamps import format_naive
 
 TABLE = groups.SNAPSHOTS
 SINCE = (3, 14)
@@ -72,7 +72,7 @@ def format_group_snapshot(call: ApiRequest, row: GroupSnapshotRow) -> JsonObject
         "name": row["name"],
         "description": row["description"],
         "status": row["status"],
-        "created_at": format_time(row["created_us"]),
+        "created_at": format_naive(row["created_us"]),
     }
     if call.microversion >= (3, 58) and call.is_allowed("group:group_project_attribute"):
         body["project_id"] = row["project_id"]

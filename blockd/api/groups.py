@@ -25,7 +25,6 @@ from blockd.service import ZONE, Service
 from blockd.states import VolumeEvent
 from blockd.tables.group import GroupRow
 from blockd.tables.volume import VolumeRow
-from blockd.times import format_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
@@ -35,6 +34,7 @@ from core.api.validation import closed, length, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.timestamps import format_naive
 
 TABLE = groups.TABLE
 SINCE = (3, 13)
@@ -103,7 +103,7 @@ def format_group(call: ApiRequest, row: GroupRow, members: list[VolumeRow] | Non
         "description": row["description"],
         "status": row["status"],
         "availability_zone": row["availability_zone"],
-        "created_at": format_time(row["created_us"]),
+        "created_at": format_naive(row["created_us"]),
         "group_type": row["group_type_id"],
         "volume_types": row["volume_types"],
     }

@@ -22,7 +22,6 @@ from blockd.schemas import RequiredText
 from blockd.service import Service
 from blockd.tables.message import MessageRow
 from blockd.tables.volume_type import Encryption
-from blockd.times import format_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault
 from core.api.route import OWN, Route
@@ -30,6 +29,7 @@ from core.api.validation import closed, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.table import Partial
+from core.timestamps import format_naive
 
 MESSAGES = Listing(
     messages.TABLE,
@@ -90,8 +90,8 @@ class Messages:
             "resource_type": row["resource_type"],
             "resource_uuid": row["resource_id"],
             "request_id": row["request_id"],
-            "created_at": format_time(row["created_us"]),
-            "guaranteed_until": format_time(row["expires_us"]),
+            "created_at": format_naive(row["created_us"]),
+            "guaranteed_until": format_naive(row["expires_us"]),
             "links": links(call, "messages", row["id"]),
         }
 

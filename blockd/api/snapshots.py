@@ -12,7 +12,6 @@ from blockd.schemas import CommonFields, LegacyNaming, RequiredText, legacy_nami
 from blockd.service import Service
 from blockd.states import SNAPSHOT_STATUSES, SnapshotEvent
 from blockd.tables.snapshot import SnapshotRow
-from blockd.times import format_optional_time, format_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
@@ -23,6 +22,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection, changed, record_event
 from core.sql.table import Partial
+from core.timestamps import format_naive
 
 
 @closed
@@ -85,8 +85,8 @@ def format_snapshot(call: ApiRequest, row: SnapshotRow) -> JsonObject:
         "status": row["status"],
         "size": row["size"],
         "metadata": row["metadata"],
-        "created_at": format_time(row["created_us"]),
-        "updated_at": format_optional_time(row["updated_us"]),
+        "created_at": format_naive(row["created_us"]),
+        "updated_at": format_naive(row["updated_us"]),
     }
     if call.microversion >= (3, 14):
         body["group_snapshot_id"] = row["group_snapshot_id"]

@@ -24,7 +24,6 @@ from blockd.tables import transfer
 from blockd.tables.snapshot import SnapshotRow
 from blockd.tables.transfer import TransferRow
 from blockd.tables.volume import VolumeRow
-from blockd.times import format_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.fields import Flag, ShortText, Uuid
@@ -34,6 +33,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
+from core.timestamps import format_naive
 
 TABLE = transfer.transfer
 LEGACY_PATH, CURRENT_PATH = "os-volume-transfer", "volume-transfers"
@@ -86,7 +86,7 @@ def format_summary(call: ApiRequest, row: TransferRow, path: str) -> JsonObject:
 
 def format_transfer(call: ApiRequest, row: TransferRow, path: str) -> JsonObject:
     """Format a transfer in detail."""
-    body = {**format_summary(call, row, path), "created_at": format_time(row["created_us"])}
+    body = {**format_summary(call, row, path), "created_at": format_naive(row["created_us"])}
     if path == CURRENT_PATH and call.microversion >= (3, 55):
         body["no_snapshots"] = row["no_snapshots"]
     if call.microversion >= (3, 57):

@@ -15,10 +15,10 @@ from blockd.db import quotas, volumes
 from blockd.service import Service
 from blockd.tables.attachment import AttachmentRow
 from blockd.tables.volume import VolumeRow
-from blockd.times import format_optional_time, format_time
 from core.api.call import ApiRequest
 from core.json_types import JsonObject
 from core.sql.database import Connection
+from core.timestamps import format_naive
 
 
 class ViewContext(NamedTuple):
@@ -64,7 +64,7 @@ def format_attachment(call: ApiRequest, row: AttachmentRow) -> JsonObject:
         "server_id": row["instance_id"],
         "host_name": row["host"] if call.is_allowed("context_is_admin") else None,
         "device": row["mountpoint"],
-        "attached_at": format_optional_time(row["attached_us"]),
+        "attached_at": format_naive(row["attached_us"]),
     }
 
 
@@ -81,8 +81,8 @@ def format_detail(call: ApiRequest, row: VolumeRow, context: ViewContext) -> Jso
         "status": row["status"],
         "size": row["size"],
         "availability_zone": row["availability_zone"],
-        "created_at": format_time(row["created_us"]),
-        "updated_at": format_optional_time(row["updated_us"]),
+        "created_at": format_naive(row["created_us"]),
+        "updated_at": format_naive(row["updated_us"]),
         "name": row["name"],
         "description": row["description"],
         "volume_type": context.type_names.get(row["volume_type_id"]),

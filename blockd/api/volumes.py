@@ -24,7 +24,6 @@ from blockd.operations import create_volume, delete_volume
 from blockd.schemas import CommonFields, VolumeFields, legacy_naming_changes
 from blockd.service import Service
 from blockd.tables.volume import VolumeRow
-from blockd.times import parse_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.fields import Uuid
@@ -33,6 +32,7 @@ from core.api.validation import closed, validate
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.timestamps import parse_query_time
 
 CreateBody = TypedDict(
     "CreateBody",
@@ -104,7 +104,7 @@ def time_conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
         column = volumes.TABLE.c[name]
         for part in raw.split(","):
             operator, _, timestamp = part.partition(":")
-            us = parse_time(timestamp)
+            us = parse_query_time(timestamp)
             if us is None or operator not in OPERATORS:
                 raise bad_request(f"Invalid value for {field}: '{part[:80]}'")
             clauses.append(OPERATORS[operator](column, us))

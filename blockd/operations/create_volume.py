@@ -27,7 +27,6 @@ from blockd.schemas import CommonFields, VolumeFields, stripped
 from blockd.service import GIB, ZONE, Service
 from blockd.tables.volume import VolumeRow
 from blockd.tables.volume_type import VolumeTypeRow
-from blockd.times import parse_time
 from core.api.context import EMPTY_TARGET, RequestContext
 from core.api.fault import Fault, bad_request
 from core.api.fields import Integer
@@ -37,6 +36,7 @@ from core.errors import Conflict, NotFound
 from core.sql import rows
 from core.sql.database import Connection, changed
 from core.sql.table import Partial
+from core.timestamps import parse_query_time
 from imaged.image_api import Image
 from volume.contract import SIZE_MAX
 
@@ -214,7 +214,7 @@ async def point_in_time_parameters(
     text = metadata.get(POINT_IN_TIME_KEY)
     if text is None:
         return EMPTY_TARGET
-    time_us, now_us = parse_time(text), service.now_us()
+    time_us, now_us = parse_query_time(text), service.now_us()
     if time_us is None or time_us > now_us:
         raise bad_request(
             f"{POINT_IN_TIME_KEY} must be a time in the past, as in 2026-01-31T12:00:00."

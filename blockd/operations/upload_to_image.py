@@ -14,7 +14,6 @@ from blockd.schemas import RequiredText
 from blockd.service import Service
 from blockd.states import USABLE, VolumeEvent
 from blockd.tables.volume import VolumeRow
-from blockd.times import format_optional_time
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.fields import Flag
@@ -24,6 +23,7 @@ from core.image_attributes import new_image
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.timestamps import format_naive
 
 DiskFormat = Literal[
     "raw", "vmdk", "vdi", "qcow2", "vhd", "vhdx", "ploop", "iso", "ami", "ari", "aki"
@@ -103,7 +103,7 @@ async def _format_upload(
     type_row = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
     body = {
         "id": row["id"],
-        "updated_at": format_optional_time(row["updated_us"]),
+        "updated_at": format_naive(row["updated_us"]),
         "status": "uploading",
         "display_description": row["description"],
         "size": row["size"],

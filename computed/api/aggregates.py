@@ -16,7 +16,6 @@ from computed.schemas import MetadataKey, NonEmptyText, PositiveInteger, Trimmed
 from computed.service import Service
 from computed.tables import host as tables
 from computed.tables.host import AggregateRow, ServerGroupRow
-from computed.times import format_precise_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
@@ -27,6 +26,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
+from core.timestamps import format_naive
 
 API = "os_compute_api:"
 AGGREGATES, GROUPS = tables.aggregate, tables.server_group
@@ -115,8 +115,8 @@ class Aggregates:
             "availability_zone": row["metadata"].get(hosts.ZONE_KEY),
             "hosts": row["hosts"],
             "metadata": row["metadata"],
-            "created_at": format_precise_time(row["created_us"]),
-            "updated_at": format_precise_time(row["updated_us"]),
+            "created_at": format_naive(row["created_us"]),
+            "updated_at": format_naive(row["updated_us"]),
             "deleted_at": None,
             "deleted": False,
         }

@@ -16,7 +16,6 @@ from computed.service import Service
 from computed.tables.host import MigrationRow
 from computed.tables.server import ActionRow, ServerRow
 from computed.tables.server_json import ActionEvent
-from computed.times import format_precise_time
 from core.api.call import ApiRequest
 from core.api.fault import Fault
 from core.api.route import Route
@@ -26,6 +25,7 @@ from core.errors import RingstackError
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.timestamps import format_naive
 
 API = "os_compute_api:"
 ACTIONS = servers.ACTIONS
@@ -77,11 +77,11 @@ class InstanceActions:
             "message": row["message"],
             "project_id": row["project_id"],
             "request_id": row["request_id"],
-            "start_time": format_precise_time(row["start_us"]),
+            "start_time": format_naive(row["start_us"]),
             "user_id": row["user_id"],
         }
         if call.microversion >= (2, 58):
-            body["updated_at"] = format_precise_time(row["updated_us"])
+            body["updated_at"] = format_naive(row["updated_us"])
         return body
 
     async def list(self, call: ApiRequest) -> JsonObject:
@@ -134,8 +134,8 @@ class InstanceActions:
     def _render_event(self, call: ApiRequest, row: ServerRow, event: ActionEvent) -> JsonObject:
         body = {
             "event": event["event"],
-            "start_time": format_precise_time(event["start_us"]),
-            "finish_time": format_precise_time(event["finish_us"]),
+            "start_time": format_naive(event["start_us"]),
+            "finish_time": format_naive(event["finish_us"]),
             "result": event["result"],
         }
         details = call.is_allowed(f"{API}os-instance-actions:events:details")
@@ -219,7 +219,7 @@ class Migrations:
     def _render(self, call: ApiRequest, row: MigrationRow) -> JsonObject:
         version = call.microversion
         body = {
-            "created_at": format_precise_time(row["created_us"]),
+            "created_at": format_naive(row["created_us"]),
             "dest_compute": row["target"],
             "dest_host": None,
             "dest_node": row["target"],
@@ -230,7 +230,7 @@ class Migrations:
             "source_compute": row["source"],
             "source_node": row["source"],
             "status": row["status"],
-            "updated_at": format_precise_time(row["updated_us"]),
+            "updated_at": format_naive(row["updated_us"]),
         }
         if version >= (2, 23):
             body["migration_type"] = row["kind"]

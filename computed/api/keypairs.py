@@ -19,7 +19,6 @@ from computed.schemas import NonEmptyText, TrimmedName
 from computed.service import Service
 from computed.tables import flavor as tables
 from computed.tables.flavor import KeypairRow
-from computed.times import format_precise_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
 from core.api.route import Route
@@ -27,6 +26,7 @@ from core.api.validation import closed, matches, since, validate, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.timestamps import format_naive
 
 TABLE = tables.keypair
 SSH = "ssh"
@@ -168,7 +168,7 @@ class Keypairs:
             **render_summary(call, row),
             "user_id": row["user_id"],
             "id": row["number"],
-            "created_at": format_precise_time(row["created_us"]),
+            "created_at": format_naive(row["created_us"]),
             "updated_at": None,
             "deleted": False,
             "deleted_at": None,

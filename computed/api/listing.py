@@ -16,7 +16,6 @@ from computed.access import is_admin
 from computed.api.regex_filter import Pattern
 from computed.db import servers
 from computed.tables.server_json import NicAddress
-from computed.times import end_of, parse_time
 from core.api import fields as core_fields
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
@@ -25,6 +24,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Database
 from core.sql.table import R
+from core.timestamps import SECOND_US, parse_query_time
 
 LIMIT_MAX = 1000
 NUMBER_MAX = 2**31 - 1
@@ -302,13 +302,15 @@ def change_time_conditions(
     bounds = {}
     for name in ("changes-since", "changes-before"):
         if name in fields:
-            us = parse_time(fields[name])
+            us = parse_query_time(fields[name])
             if us is None:
                 raise bad_request(
                     f"Invalid input for query parameters {name}. Value: {fields[name][:80]}."
                 )
             bounds[name] = us
-            clauses.append(column >= us if name == "changes-since" else column <= end_of(us))
+            # The API displays whole seconds, so an upper bound includes all of its second.
+            end_us = us if us % SECOND_US else us + SECOND_US - 1
+            clauses.append(column >= us if name == "changes-since" else column <= end_us)
     if len(bounds) == 2 and bounds["changes-since"] > bounds["changes-before"]:
         raise bad_request(
             "The value of changes-since must be less than or equal to changes-before."

@@ -13,7 +13,6 @@ from computed.schemas import IntegerOrMinusOne
 from computed.service import Service
 from computed.tables.host import QuotaClassRow, QuotaRow
 from computed.tables.server_json import EmbeddedFlavor
-from computed.times import format_precise_time, parse_time
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.fields import Flag
@@ -23,6 +22,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import R, Table
+from core.timestamps import format_naive, parse_query_time
 
 API = "os_compute_api:"
 FILE_QUOTAS = ("injected_files", "injected_file_content_bytes", "injected_file_path_bytes")
@@ -309,7 +309,7 @@ class Usage:
         bounds = []
         for name, default in (("start", now_us - 28 * DAY_US), ("end", now_us)):
             raw = call.query.get(name)
-            us = default if raw is None else parse_time(raw)
+            us = default if raw is None else parse_query_time(raw)
             if us is None:
                 raise bad_request(f"datetime is in invalid format: {(raw or '')[:80]}")
             bounds.append(us)
@@ -346,8 +346,8 @@ class Usage:
             "memory_mb": flavor["ram_mb"],
             "local_gb": flavor["disk_gb"] + flavor["ephemeral_gb"],
             "vcpus": flavor["vcpus"],
-            "started_at": format_precise_time(row["launched_us"] or row["created_us"]),
-            "ended_at": format_precise_time(row["deleted_us"]) if row["deleted_us"] else None,
+            "started_at": format_naive(row["launched_us"] or row["created_us"]),
+            "ended_at": format_naive(row["deleted_us"]) if row["deleted_us"] else None,
             "state": "terminated"
             if row["deleted_us"]
             else states.status_of(row["vm_state"], None).lower(),
@@ -359,8 +359,8 @@ class Usage:
     ) -> JsonObject:
         return {
             "tenant_id": project_id,
-            "start": format_precise_time(period[0]),
-            "stop": format_precise_time(period[1]),
+            "start": format_naive(period[0]),
+            "stop": format_naive(period[1]),
             "total_hours": sum(usage["hours"] for usage in usages),
             "total_local_gb_usage": sum(usage["hours"] * usage["local_gb"] for usage in usages),
             "total_memory_mb_usage": sum(usage["hours"] * usage["memory_mb"] for usage in usages),
@@ -425,7 +425,7 @@ class Usage:
     async def audit_before(self, call: ApiRequest) -> JsonObject:
         """Return an empty audit log for the period before a given time."""
         call.allow()
-        us = parse_time(call.variables["before"])
+        us = parse_query_time(call.variables["before"])
         if us is None:
             raise bad_request(f"Invalid timestamp for date {call.variables['before'][:80]}")
         return {"instance_usage_audit_log": self._empty_audit_log(us)}
@@ -439,8 +439,8 @@ class Usage:
             "num_hosts_not_run": 0,
             "num_hosts_running": 0,
             "overall_status": "ALL hosts done. 0 errors.",
-            "period_beginning": format_precise_time(until_us - 30 * DAY_US),
-            "period_ending": format_precise_time(until_us),
+            "period_beginning": format_naive(until_us - 30 * DAY_US),
+            "period_ending": format_naive(until_us),
             "total_errors": 0,
             "total_instances": 0,
         }

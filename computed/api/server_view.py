@@ -13,10 +13,10 @@ from computed.db import hosts, servers
 from computed.service import Service
 from computed.tables.server import DiskRow, NicRow
 from computed.tables.server_json import EmbeddedFlavor, EmbeddedImage, ServerFault
-from computed.times import format_precise_time, format_time
 from core.api.call import ApiRequest
 from core.json_types import JsonObject
 from core.sql.database import Connection
+from core.timestamps import format_naive, format_seconds
 
 IN_PROGRESS = frozenset({"ACTIVE", "BUILD", "REBUILD", "RESIZE", "VERIFY_RESIZE", "REVERT_RESIZE"})
 ADMIN_PREFIX = "OS-EXT-SRV-ATTR:"
@@ -212,8 +212,8 @@ def render_detail(
         "flavor": render_embedded_flavor(
             call, row["flavor"], specs=context.show_extra_specs and version >= (2, 47)
         ),
-        "created": format_time(row["created_us"]),
-        "updated": format_time(row["updated_us"]),
+        "created": format_seconds(row["created_us"]),
+        "updated": format_seconds(row["updated_us"]),
         "addresses": render_addresses(nics),
         "accessIPv4": row["access_ipv4"] or "",
         "accessIPv6": row["access_ipv6"] or "",
@@ -222,8 +222,8 @@ def render_detail(
         "OS-EXT-AZ:availability_zone": row["availability_zone"] if row["host"] else "",
         "config_drive": "True" if row["config_drive"] else "",
         "key_name": row["key_name"],
-        "OS-SRV-USG:launched_at": format_precise_time(row["launched_us"]),
-        "OS-SRV-USG:terminated_at": format_precise_time(row["terminated_us"]),
+        "OS-SRV-USG:launched_at": format_naive(row["launched_us"]),
+        "OS-SRV-USG:terminated_at": format_naive(row["terminated_us"]),
         "OS-EXT-STS:task_state": row["task_state"],
         "OS-EXT-STS:vm_state": row["vm_state"],
         "OS-EXT-STS:power_state": states.POWER_STATE_CODES[row["observed_power"]],
@@ -259,7 +259,7 @@ def render_fault(fault: ServerFault) -> JsonObject:
     """Return the `fault` field, which explains why a server is in error."""
     return {
         "code": fault["code"],
-        "created": format_time(fault["created_us"]),
+        "created": format_seconds(fault["created_us"]),
         "message": fault["message"],
     }
 

@@ -13,7 +13,6 @@ from computed.scheduler import filters
 from computed.schemas import NonEmptyText
 from computed.service import DEFAULT_ZONE, Service
 from computed.tables.host import HostLiveness, HostRow
-from computed.times import format_precise_time
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.fields import Flag
@@ -24,6 +23,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
+from core.timestamps import format_naive
 
 API = "os_compute_api:"
 BINARY = "nova-compute"
@@ -113,7 +113,7 @@ class Services:
             "id": row["service_id"] if uses_uuid else row["number"],
             "state": "up" if hosts.is_alive(self._service, row) else "down",
             "status": "disabled" if row["disabled"] else "enabled",
-            "updated_at": format_precise_time(row["heartbeat_us"]),
+            "updated_at": format_naive(row["heartbeat_us"]),
             "zone": zone,
         }
         if version >= (2, 11):
@@ -408,4 +408,4 @@ class Zones:
         return {"availabilityZoneInfo": rendered}
 
     def _render_service(self, heartbeat_us: int, *, active: bool, up: bool) -> JsonObject:
-        return {"active": active, "available": up, "updated_at": format_precise_time(heartbeat_us)}
+        return {"active": active, "available": up, "updated_at": format_naive(heartbeat_us)}

@@ -15,7 +15,8 @@ from core.api.validation import T, validate
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from imaged import listing, times
+from core.timestamps import format_seconds
+from imaged import listing
 from imaged.api.body import json_object
 from imaged.metadefs import db as metadefs_db
 from imaged.metadefs.bodies import AssociationBody, NamespaceBody
@@ -68,8 +69,8 @@ def render_namespace(row: NamespaceRow) -> dict[str, Any]:
     attributes = {name: row[name] for name in COLUMNS if row[name] is not None}
     return {
         **attributes,
-        "created_at": times.format_time(row["created_us"]),
-        "updated_at": times.format_time(row["updated_us"]),
+        "created_at": format_seconds(row["created_us"]),
+        "updated_at": format_seconds(row["updated_us"]),
         "self": f"/v2/metadefs/namespaces/{row['namespace']}",
         "schema": "/v2/schemas/metadefs/namespace",
     }
@@ -80,8 +81,8 @@ def render_association(row: AssociationRow) -> dict[str, Any]:
     attributes = {name: row[name] for name in ("name", "prefix", "properties_target")}
     return {
         **{name: value for name, value in attributes.items() if value is not None},
-        "created_at": times.format_time(row["created_us"]),
-        "updated_at": times.format_time(row["updated_us"]),
+        "created_at": format_seconds(row["created_us"]),
+        "updated_at": format_seconds(row["updated_us"]),
     }
 
 
@@ -92,8 +93,8 @@ def render_object(namespace: str, row: DefinitionRow) -> dict[str, Any]:
         "required": [],
         "properties": {},
         **row["body"],
-        "created_at": times.format_time(row["created_us"]),
-        "updated_at": times.format_time(row["updated_us"]),
+        "created_at": format_seconds(row["created_us"]),
+        "updated_at": format_seconds(row["updated_us"]),
         "self": f"/v2/metadefs/namespaces/{namespace}/objects/{row['name']}",
         "schema": "/v2/schemas/metadefs/object",
     }
@@ -247,7 +248,7 @@ class Namespaces:
         call.allow(None, {"project_id": call.identity.project_id, "visibility": "public"})
         async with self._database.read() as db:
             names = await metadefs_db.resource_types(db)
-        timestamp = times.format_time(0)
+        timestamp = format_seconds(0)
         return {
             "resource_types": [
                 {"name": name, "created_at": timestamp, "updated_at": timestamp} for name in names

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from core.json_types import JsonObject
-from imaged import states, times
+from core.timestamps import format_seconds
+from imaged import states
 from imaged.protection import PropertyRule, is_allowed
 from imaged.service import STORE
 from imaged.tables.image import ImageRow
@@ -49,8 +50,8 @@ def render_image(
     body |= {name: row[name] if is_readable or name == "size" else None for name in CONTENT_FIELDS}
     image_path = f"/v2/images/{row['id']}"
     body |= {
-        "created_at": times.format_time(row["created_us"]),
-        "updated_at": times.format_time(row["updated_us"]),
+        "created_at": format_seconds(row["created_us"]),
+        "updated_at": format_seconds(row["updated_us"]),
         "self": image_path,
         "file": f"{image_path}/file",
         "schema": "/v2/schemas/image",
@@ -66,8 +67,8 @@ def render_member(row: MemberRow) -> dict[str, Any]:
         "member_id": row["member_id"],
         "image_id": row["image_id"],
         "status": row["status"],
-        "created_at": times.format_time(row["created_us"]),
-        "updated_at": times.format_time(row["updated_us"]),
+        "created_at": format_seconds(row["created_us"]),
+        "updated_at": format_seconds(row["updated_us"]),
         "schema": "/v2/schemas/member",
     }
 
@@ -79,13 +80,13 @@ def render_task_summary(row: TaskRow) -> dict[str, Any]:
         "type": row["type"],
         "status": row["status"],
         "owner": row["owner"],
-        "created_at": times.format_time(row["created_us"]),
-        "updated_at": times.format_time(row["updated_us"]),
+        "created_at": format_seconds(row["created_us"]),
+        "updated_at": format_seconds(row["updated_us"]),
         "self": f"/v2/tasks/{row['id']}",
         "schema": "/v2/schemas/task",
     }
     if row["expires_us"] is not None:
-        body["expires_at"] = times.format_time(row["expires_us"])
+        body["expires_at"] = format_seconds(row["expires_us"])
     return body
 
 

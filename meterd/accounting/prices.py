@@ -15,7 +15,6 @@ keys:
 
 from __future__ import annotations
 
-import datetime as dt
 import itertools
 import re
 from collections.abc import Mapping, Sequence
@@ -26,6 +25,7 @@ from typing import Any, NamedTuple
 import yaml
 
 from core.errors import Refused
+from core.timestamps import parse_time
 from meterd.accounting.billable_resources import KINDS
 from meterd.metrics.fault import invalid_value
 from meterd.metrics.validators import Path as ValuePath
@@ -99,13 +99,9 @@ def _by_product(value: Any, path: ValuePath = ()) -> dict[str, Fraction]:
 
 def _date(value: Any, path: ValuePath = ()) -> int:
     """Parse a date (midnight UTC) or a timestamp into microseconds since 1970 UTC."""
-    try:
-        parsed = dt.datetime.fromisoformat(value if isinstance(value, str) else "")
-    except ValueError:
-        raise invalid_value("expected a date", path) from None
-    if parsed.tzinfo is None:
-        parsed = parsed.replace(tzinfo=dt.UTC)
-    return (parsed - dt.datetime(1970, 1, 1, tzinfo=dt.UTC)) // dt.timedelta(microseconds=1)
+    if (time_us := parse_time(value)) is None:
+        raise invalid_value("expected a date", path)
+    return time_us
 
 
 FILE_SCHEMA = fields(

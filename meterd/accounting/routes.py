@@ -15,11 +15,11 @@ from core.api.route import Route
 from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql import rows
+from core.timestamps import format_with_offset
 from meterd.accounting import prices
 from meterd.accounting.prices import UNITS, Prices
 from meterd.metrics.arguments import instant
 from meterd.metrics.fault import MetricFault, invalid_argument
-from meterd.metrics.times import format_timestamp
 from meterd.service import Service
 from meterd.tables.usage import UsageRow, usage
 
@@ -45,8 +45,8 @@ def render_charges(
         yield {
             "id": row["resource_id"],
             **{name: row[name] for name in names},
-            "start": format_timestamp(charge.start_us),
-            "end": format_timestamp(charge.end_us),
+            "start": format_with_offset(charge.start_us),
+            "end": format_with_offset(charge.end_us),
             "seconds": decimal_text(Fraction(charge.end_us - charge.start_us, 1_000_000)),
             "unit": UNITS[row["kind"]][0],
             "price": None if charge.price is None else decimal_text(charge.price),
@@ -90,8 +90,8 @@ class Usage:
             statement = sa.select(usage).where(*conditions).order_by(usage.c.id).limit(ROWS_MAX)
             usage_rows = await rows.fetch_all(db, statement)
         return {
-            "start": format_timestamp(start_us),
-            "end": format_timestamp(end_us),
+            "start": format_with_offset(start_us),
+            "end": format_with_offset(end_us),
             "currency": price_table.currency or None,
             "usage": [
                 charge

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime as dt
 import json
 from typing import Final, NamedTuple
 
@@ -14,6 +13,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
+from core.timestamps import format_naive_short
 from meterd.alarms.action import render_action
 from meterd.alarms.definition import (
     ACTIONS,
@@ -36,7 +36,6 @@ ALARMS_MAX = 1000  # Default for projects without their own quota.
 CREATION, RULE_CHANGE, TRANSITION = "creation", "rule change", "state transition"
 ACTION_FAILED = "action failed"
 NOT_EVALUATED, SET_MANUALLY = "Not evaluated yet", "Manually set via API"
-EPOCH = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - Aodh's timestamps have no time zone
 
 
 class Actor(NamedTuple):
@@ -47,11 +46,6 @@ class Actor(NamedTuple):
 
 
 SERVICE_ACTOR = Actor(SERVICE.project_id, SERVICE.user_id)
-
-
-def time_text(time_us: int | None) -> str | None:
-    """Format a timestamp in UTC, like `2026-12-21T15:04:05.000001`."""
-    return None if time_us is None else (EPOCH + dt.timedelta(microseconds=time_us)).isoformat()
 
 
 def history_detail(row: AlarmRow) -> JsonObject:
@@ -68,8 +62,8 @@ def history_detail(row: AlarmRow) -> JsonObject:
             for state, name in ACTIONS.items()
         },
         "time_constraints": row["time_constraints"],
-        "timestamp": time_text(row["changed_us"]),
-        "state_timestamp": time_text(row["state_us"]),
+        "timestamp": format_naive_short(row["changed_us"]),
+        "state_timestamp": format_naive_short(row["state_us"]),
         "rule": row["rule"],
     }
 
@@ -78,7 +72,7 @@ def render_alarm(row: AlarmRow) -> JsonObject:
     """Return the API representation of an alarm."""
     body = history_detail(row)
     body[f"{row['type']}_rule"] = body.pop("rule")
-    return body | {"evaluate_timestamp": time_text(row["evaluated_us"])}
+    return body | {"evaluate_timestamp": format_naive_short(row["evaluated_us"])}
 
 
 def render_change(row: ChangeRow) -> JsonObject:
@@ -95,7 +89,7 @@ def render_change(row: ChangeRow) -> JsonObject:
     return {
         "event_id": row["id"],
         **{name: row[name] for name in columns},
-        "timestamp": time_text(row["changed_us"]),
+        "timestamp": format_naive_short(row["changed_us"]),
     }
 
 

@@ -16,10 +16,11 @@ from core.jobs.queue import Job, JobRow, Requester
 from core.jobs.worker import Finish, JobHandler, Worker
 from core.sql import rows
 from core.sql.database import Changes, Connection, ResourceEvent, after_commit, recorded_events
+from core.timestamps import format_naive_short
 from meterd import project_cleanup
 from meterd.accounting import billable_resources
 from meterd.alarms import notifier, time_constraints
-from meterd.alarms.alarms import TABLE, time_text
+from meterd.alarms.alarms import TABLE
 from meterd.alarms.definition import ALARM, EVENT
 from meterd.alarms.evaluator import apply_decision
 from meterd.alarms.event import event_decision, matches
@@ -70,7 +71,7 @@ async def queue_events(
             "message_id": name,
             "event_type": kind.types[resource_event.action],
             "traits": traits_of(kind, row),
-            "generated": time_text(now_us),
+            "generated": format_naive_short(now_us),
         }
         requester = Requester(project_id, row.get("user_id", ""), f"req-{name}")
         parameters = {"event": event, "after": ""}

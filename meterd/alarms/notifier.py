@@ -20,6 +20,7 @@ from core.jobs.worker import Finish, JobHandler
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection, after_commit
+from core.timestamps import format_naive_short
 from meterd.alarms import action, alarms
 from meterd.alarms.definition import EVENT
 from meterd.alarms.evaluation import Decision
@@ -58,7 +59,7 @@ async def queue_actions(
         if alarm["type"] != EVENT:
             return
         if await _is_queue_full(db, alarm):
-            minute = alarms.time_text(service.now_us() // MINUTE_US * MINUTE_US)
+            minute = format_naive_short(service.now_us() // MINUTE_US * MINUTE_US)
             reason = (
                 f"notifications dropped for events in the minute starting {minute}: too many "
                 "are already queued"

@@ -5,7 +5,6 @@ It covers `q.field=…` list filters and Aodh's JSON query language.
 
 from __future__ import annotations
 
-import datetime as dt
 import operator
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
@@ -17,6 +16,7 @@ from core.api.body import decode_json
 from core.api.fault import bad_request
 from core.api.query import Query
 from core.api.validation import length
+from core.timestamps import parse_time
 from meterd.alarms.attribute import Boolean, parse_value
 from meterd.alarms.definition import SEVERITIES
 from meterd.alarms.fault import invalid, not_authorized, not_implemented
@@ -57,12 +57,9 @@ class QueryFilter(NamedTuple):
 
 def time_us(name: str, value: Any) -> int:
     """Parse an ISO 8601 time, UTC by default, into microseconds since 1970."""
-    try:
-        parsed = dt.datetime.fromisoformat(value)
-        aware = parsed if parsed.tzinfo else parsed.replace(tzinfo=dt.UTC)
-        return (aware - dt.datetime.fromtimestamp(0, dt.UTC)) // dt.timedelta(microseconds=1)
-    except (TypeError, ValueError, OverflowError):
-        raise invalid(name, value, "Failed to parse the timestamp value.") from None
+    if (parsed_us := parse_time(value)) is None:
+        raise invalid(name, value, "Failed to parse the timestamp value.")
+    return parsed_us
 
 
 PARSE_STRING: Parser = partial(parse_value, Annotated[str, length(0, 1024)])

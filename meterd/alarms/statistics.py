@@ -15,7 +15,7 @@ from urllib.parse import quote, urlencode
 from core.api.body import decode_json
 from core.api.fault import Fault, bad_request
 from core.json_types import JsonObject
-from meterd.alarms.alarms import time_text
+from core.timestamps import format_naive_short
 from meterd.alarms.definition import (
     BY_METRICS,
     BY_RESOURCES,
@@ -84,7 +84,7 @@ def build_request(rule: AlarmRule, now_us: int) -> tuple[str, str, Any]:
         return "GET", f"{PROMQL}?{urlencode(params)}", None
     # Request one extra period, because the latest is still incomplete.
     window_us = rule["granularity"] * (rule["evaluation_periods"] + 1) * SECOND_US
-    times = {"start": time_text(now_us - window_us), "stop": time_text(now_us)}
+    times = {"start": format_naive_short(now_us - window_us), "stop": format_naive_short(now_us)}
     common = {**times, "granularity": rule["granularity"]}
     method = rule["aggregation_method"]
     if rule["type"] == RESOURCES:

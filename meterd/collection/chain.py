@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from core.errors import Corrupt
 from core.telemetry import batches
-from meterd.metrics.times import format_timestamp
+from core.timestamps import format_with_offset
 
 
 class Finding(NamedTuple):
@@ -18,7 +18,7 @@ class Finding(NamedTuple):
     problem: str
 
     def __str__(self) -> str:
-        return f"batch {self.number} of {format_timestamp(self.taken_us)}: {self.problem}"
+        return f"batch {self.number} of {format_with_offset(self.taken_us)}: {self.problem}"
 
 
 class Link(NamedTuple):
@@ -74,7 +74,7 @@ class Chain:
             yield Finding(number, taken_us, "repeated: another batch has the same number")
             return
         missing = number - self.last.number - 1
-        since = format_timestamp(self.last.taken_us)
+        since = format_with_offset(self.last.taken_us)
         yield Finding(number, taken_us, f"lost: {missing} before it, since {since}")
 
     def end(self, number: int) -> Iterator[Finding]:

@@ -11,8 +11,9 @@ from typing import Any, NamedTuple
 
 from core.json_types import JsonObject
 from core.sql.table import Partial
+from core.timestamps import format_with_offset
 from meterd.metrics.fault import InputFault, MetricFault, invalid_value
-from meterd.metrics.times import format_timestamp, parse_timestamp
+from meterd.metrics.times import parse_timestamp
 from meterd.metrics.validators import (
     Check,
     Path,
@@ -161,7 +162,7 @@ def fill_of(name: str, spec: AttributeSpec, fill: object, now_ns: int) -> Any:
 def render_attributes(specs: Mapping[str, AttributeSpec], values: AttributeValues) -> JsonObject:
     """Return the API representation of a row's attribute values."""
     return {
-        name: format_timestamp(value)
+        name: format_with_offset(value)
         if isinstance(value := values.get(name), int) and spec["type"] == "datetime"
         else value
         for name, spec in specs.items()

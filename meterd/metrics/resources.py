@@ -11,6 +11,7 @@ from core.api.call import ApiRequest
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.timestamps import format_with_offset
 from meterd import tables
 from meterd.metrics import attributes, creator, metrics, paging
 from meterd.metrics.fault import MetricFault
@@ -18,7 +19,6 @@ from meterd.metrics.paging import Page
 from meterd.metrics.resource_id import id_validator, resource_id
 from meterd.metrics.resource_types import GENERIC, require_type
 from meterd.metrics.search import Field, FieldOf, as_number, as_text
-from meterd.metrics.times import format_timestamp
 from meterd.metrics.validators import Check, Path, fields, identifier, optional, span, text
 from meterd.service import Service
 from meterd.tables.metric import (
@@ -209,7 +209,7 @@ def render_resource(
         **{name: row[name] for name in STRING_COLUMNS},
         **creator.creator_fields(row),
         **{
-            name: None if (time_us := row[column]) is None else format_timestamp(time_us)
+            name: None if (time_us := row[column]) is None else format_with_offset(time_us)
             for name, column in TIME_COLUMNS.items()
         },
     }

@@ -1,4 +1,4 @@
-"""Parsing and formatting of timestamps and timespans in Gnocchi's formats. Pure.
+"""Parsing of timestamps and timespans in Gnocchi's formats. Pure.
 
 A timestamp is a number of seconds since 1970, an ISO 8601 string (UTC by default, up to nanosecond
 precision), or an offset from now ("-5 minutes"). A timespan is a number of seconds, or a string of
@@ -158,11 +158,6 @@ def parse_timespan(value: Any) -> int:
 def format_timespan(span: int) -> str:
     """Format a timespan in nanoseconds as a string such as `30 days, 0:05:00`."""
     return str(timedelta(microseconds=span / 1000))
-
-
-def format_timestamp(instant_us: int) -> str:
-    """Format microseconds since 1970 as an ISO 8601 timestamp in UTC."""
-    return (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=instant_us)).isoformat()
 
 
 def seconds_of(span: int) -> float:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from datetime import UTC, datetime
 from functools import wraps
 from typing import Any
 from urllib.parse import parse_qsl
@@ -20,6 +19,7 @@ from core.api.fault import Fault, forbidden
 from core.api.route import PUBLIC, Route
 from core.cooperative_yield import iterate_cooperatively, yield_to_others
 from core.errors import Refused
+from core.timestamps import format_with_offset
 from meterd.contract import Incoming
 from meterd.prometheus import arguments, remote_write, series
 from meterd.prometheus.fault import QueryFault
@@ -261,8 +261,7 @@ class Prometheus:
         The response reveals nothing about the process.
         """
         del call
-        now = datetime.fromtimestamp(self._service.now_us() / 1e6, UTC)
-        return {"serverTime": now.isoformat().replace("+00:00", "Z")}
+        return {"serverTime": format_with_offset(self._service.now_us()).replace("+00:00", "Z")}
 
     async def build_info(self, call: ApiRequest) -> dict[str, str]:
         """Return the Prometheus version that this API is compatible with."""

@@ -19,7 +19,7 @@ from core.api.route import OWN, PUBLIC, Route
 from core.json_types import JsonObject
 from core.service.definition import ApiDefinition
 from core.sql import rows
-from meterd.alarms.alarms import time_text
+from core.timestamps import format_naive_short
 from meterd.alarms.api.discovery import Discovery
 from meterd.alarms.attribute import parse_value
 from meterd.alarms.definition import Duration
@@ -130,8 +130,8 @@ class Samples:
             if name not in by_name:
                 by_name[name] = view.owner(row) | {
                     "metadata": view.metadata(row),
-                    "first_sample_timestamp": time_text(row["started_us"]),
-                    "last_sample_timestamp": time_text(row["ended_us"]),
+                    "first_sample_timestamp": format_naive_short(row["started_us"]),
+                    "last_sample_timestamp": format_naive_short(row["ended_us"]),
                     "links": [{"rel": "self", "href": call.url("v2", "resources", name)}],
                 }
             if links:

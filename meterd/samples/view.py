@@ -7,7 +7,7 @@ import math
 from collections.abc import Sequence
 
 from core.json_types import JsonObject
-from meterd.alarms.alarms import time_text
+from core.timestamps import format_naive_short
 from meterd.collection.meters import TRAFFIC, names_of
 from meterd.samples.messages import PointStatistics
 from meterd.samples.selection import SOURCE
@@ -43,7 +43,9 @@ def owner(row: MeterRow) -> JsonObject:
 def metadata(row: MeterRow) -> JsonObject:
     """Return the current attributes of a resource as strings."""
     return {
-        name: time_text(value) if name.endswith("_at") and isinstance(value, int) else str(value)
+        name: format_naive_short(value)
+        if name.endswith("_at") and isinstance(value, int)
+        else str(value)
         for name, value in row["attributes"].items()
         if value is not None
     }
@@ -59,7 +61,7 @@ def meter(row: MeterRow) -> JsonObject:
 def sample(row: MeterRow, time_ns: int, value: float) -> JsonObject:
     """Format one point as a sample."""
     meter_fields = {"meter": row["meter"], "type": type_of(row["meter"]), "unit": row["unit"]}
-    times = dict.fromkeys(("timestamp", "recorded_at"), time_text(time_ns // 1000))
+    times = dict.fromkeys(("timestamp", "recorded_at"), format_naive_short(time_ns // 1000))
     sample_fields = {
         "id": f"{row['metric_id']}-{time_ns}",
         "volume": value,
@@ -91,7 +93,7 @@ def statistics(
     period = (start_ns, start_ns + period_s * SECOND_NS) if period_s else span
     names = "duration_start", "duration_end", "period_start", "period_end"
     body: JsonObject = {
-        name: time_text(ns // 1000) for name, ns in zip(names, span + period, strict=True)
+        name: format_naive_short(ns // 1000) for name, ns in zip(names, span + period, strict=True)
     }
     body |= {"period": period_s, "duration": (span[1] - span[0]) / SECOND_NS}
     body |= {

@@ -15,6 +15,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
+from core.timestamps import format_with_space
 from networkd.api.attributes import parse_value
 from networkd.api.listing import View, page, parse_list_query
 from networkd.api.networks import Networks
@@ -28,7 +29,6 @@ from networkd.hostsync.invalidation import changing
 from networkd.service import ZONE, Service
 from networkd.tables import host, port
 from networkd.tables.host import AgentRow
-from networkd.times import format_agent_time
 
 BINARY = {
     L2_AGENT: "neutron-linuxbridge-agent",
@@ -77,9 +77,9 @@ def view_of(row: hosts.AgentWithHost) -> View:
         "alive": row["_alive"],
         "availability_zone": ZONE if has_zone else None,
         "description": row["description"],
-        "created_at": format_agent_time(row["created_us"]),
-        "started_at": format_agent_time(reported["started_us"]),
-        "heartbeat_timestamp": format_agent_time(reported["heartbeat_us"]),
+        "created_at": format_with_space(row["created_us"]),
+        "started_at": format_with_space(reported["started_us"]),
+        "heartbeat_timestamp": format_with_space(reported["heartbeat_us"]),
         "resources_synced": True,
         "configurations": settings,
     }

@@ -24,6 +24,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial, Table
+from core.timestamps import format_seconds
 from networkd.api.attributes import Attributes, NamedValues, V, Values
 from networkd.api.listing import (
     Page,
@@ -39,7 +40,6 @@ from networkd.fault import NetworkFault, bad_request, malformed, resource_not_fo
 from networkd.hostsync.invalidation import changing, notify_hosts
 from networkd.service import Service
 from networkd.tables.metadata import StandardRow
-from networkd.times import format_time
 
 Conditions = Sequence[sa.ColumnElement[bool]]
 
@@ -58,8 +58,8 @@ def standard_view(row: StandardRow) -> View:
         "project_id": row["project_id"],
         "tenant_id": row["project_id"],
         "description": row["description"],
-        "created_at": format_time(row["created_us"]),
-        "updated_at": format_time(row["updated_us"]),
+        "created_at": format_seconds(row["created_us"]),
+        "updated_at": format_seconds(row["updated_us"]),
         "revision_number": row["revision_number"],
     }
 

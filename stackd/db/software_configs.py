@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import datetime as dt
-
 import msgspec
 
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import R, Table
+from core.timestamps import format_seconds
 from stackd.fault import StackFault
 from stackd.service import Service
 from stackd.tables import config
@@ -59,9 +58,7 @@ async def check_row_limit(
 
 def time_text(time_us: int | None) -> str | None:
     """Format microseconds since 1970 as `2026-12-21T15:04:05Z`, or None if unset."""
-    if not time_us:
-        return None
-    return dt.datetime.fromtimestamp(time_us // 1_000_000, dt.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return format_seconds(time_us or None)
 
 
 def render_summary(row: ConfigListing) -> JsonObject:

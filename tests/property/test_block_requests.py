@@ -10,7 +10,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from blockd import times
 from blockd.api.backups import decode_record
 from blockd.backup import manifest
 from blockd.backup.manifest import CHUNK_BYTES, Chunk, Manifest
@@ -19,6 +18,7 @@ from blockd.schemas import Metadata, Specs
 from core.api.fault import Fault
 from core.api.validation import validate
 from core.errors import Corrupt
+from core.timestamps import parse_query_time
 from imaged import locations
 from tests.support.block_harness import BlockStorageHarness
 
@@ -87,7 +87,7 @@ def test_records_times_and_locations_parse_or_reject(text):
     else:
         status = 400
     assert status == 400
-    time_us = times.parse_time(text)
+    time_us = parse_query_time(text)
     assert time_us is None or isinstance(time_us, int)
     location = locations.parse_location(text)
     assert location is None or (location.volume_id and location.snapshot_id)

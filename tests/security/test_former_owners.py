@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from blockd.contract import ExportInfo
-from blockd.times import format_time
+from core.timestamps import format_naive
 from tests.support.block_harness import BlockStorageHarness, MemoryExports
 
 TRANSFERS = "/volume-transfers"
@@ -75,7 +75,7 @@ def test_volume_history_is_not_transferred(site: BlockStorageHarness) -> None:
     site.call("POST", "/types", {"volume_type": type_body}, who="admin")
     volume = site.make("volume", size=1, volume_type="looked back")["id"]
     site.write(volume, 0, b"secret" * 1000)
-    then = format_time(site.env.wall_us())
+    then = format_naive(site.env.wall_us())
     site.env.advance(60)
     site.write(volume, 0, b"\0" * 6000)
     transfer = site.call("POST", TRANSFERS, {"transfer": {"volume_id": volume}}).body["transfer"]
@@ -90,6 +90,6 @@ def test_volume_history_is_not_transferred(site: BlockStorageHarness) -> None:
 
     assert look_back(then) == 400
     site.env.advance(60)
-    now = format_time(site.env.wall_us())
+    now = format_naive(site.env.wall_us())
     site.env.advance(1)
     assert look_back(now) == 202

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from blockd.times import format_time
+from core.timestamps import format_naive
 from tests.support.block_harness import PROJECTS, BlockStorageHarness
 
 GIB = 1 << 30
@@ -54,14 +54,14 @@ def test_point_in_time_clone(site: BlockStorageHarness) -> None:
     site.call("POST", "/types", {"volume_type": type_spec}, who="admin")
     first = site.make("volume", size=1, volume_type="looked back")
     site.write(first["id"], 0, b"before" * 1000)
-    then = format_time(site.env.wall_us())
+    then = format_naive(site.env.wall_us())
     site.env.advance(60)
     site.write(first["id"], 0, b"after!" * 1000)
     old = site.make("volume", source_volid=first["id"], metadata={"ringstack:at": then})
     assert site.read(old["id"], 0, 6) == b"before"
     assert old["metadata"] == {"ringstack:at": then}
     site.env.advance(3600)
-    for at in (then, "yesterday", format_time(site.env.wall_us() + 60_000_000)):
+    for at in (then, "yesterday", format_naive(site.env.wall_us() + 60_000_000)):
         attributes = {"source_volid": first["id"], "metadata": {"ringstack:at": at}}
         assert site.call("POST", "/volumes", {"volume": attributes}).status == 400
 

@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 
 from core.errors import Refused
+from core.timestamps import format_with_offset
 from meterd.metrics.archive_policy import methods_of, span_of
 from meterd.metrics.filter_parser import parse_filter
 from meterd.metrics.operations import parse_s_expression
 from meterd.metrics.times import (
     SECOND_NS,
     format_timespan,
-    format_timestamp,
     parse_timespan,
     parse_timestamp,
 )
@@ -67,7 +67,7 @@ def test_invalid_timespans_are_rejected(given: Any) -> None:
 
 
 def test_times_are_formatted_as_in_gnocchi() -> None:
-    assert format_timestamp(1388714522_000_000) == "2014-01-03T02:02:02+00:00"
+    assert format_with_offset(1388714522_000_000) == "2014-01-03T02:02:02+00:00"
     assert format_timespan(2_592_300 * SECOND_NS) == "30 days, 0:05:00"
 
 

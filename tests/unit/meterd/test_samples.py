@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from meterd.alarms.alarms import time_text
+from core.timestamps import format_naive_short
 from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
 from meterd.samples.api import Samples
 from meterd.settings import SettingsFile
@@ -44,7 +44,7 @@ def own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
 
 def minute(number: int) -> str:
     """Return the timestamp `number` minutes after the first sample."""
-    return str(time_text(START_US + number * MINUTE_US))
+    return str(format_naive_short(START_US + number * MINUTE_US))
 
 
 def get_metering(
