@@ -39,16 +39,6 @@ def resource_not_found(resource_type: str, name: str) -> Fault:
     return Fault(404, f"{resource_type} {name} could not be found.")
 
 
-def over_quota(resource: str, *, requested: int, used: int, limit: int) -> Fault:
-    """Return the 413 Fault for a request that would exceed a quota."""
-    return Fault(
-        413,
-        f"Requested {resource} exceed the allowed quota: requested {requested}, used {used}, "
-        f"limit {limit}.",
-        headers=(("Retry-After", "0"),),
-    )
-
-
 def wrong_status(resource_type: str, name: str, status: str, allowed: str) -> Fault:
     """Return the 400 Fault for an operation that the current status forbids."""
     return Fault(400, f"Invalid {resource_type}: {name} is {status}; it must be {allowed}.")

@@ -49,6 +49,22 @@ class Conflict(Refused):
     """The resource's state forbids the change: it exists, is not empty or is in use."""
 
 
+class OverQuota(Refused):
+    """A request would raise the usage of a resource above its limit.
+
+    `others` holds the errors for further resources that the same request would exceed.
+    """
+
+    def __init__(self, resource: str, requested: int, used: int, limit: int) -> None:
+        super().__init__(
+            "OverQuota",
+            f"Quota exceeded for {resource}: requested {requested}, but already used {used} of "
+            f"{limit}. Release some, or ask an administrator to raise the limit.",
+        )
+        self.resource, self.requested, self.used, self.limit = resource, requested, used, limit
+        self.others: list[OverQuota] = []
+
+
 class PreconditionFailed(Refused):
     """The condition of a conditional request, such as an expected ETag, is not met.
 

@@ -12,14 +12,26 @@ from collections.abc import Mapping
 
 from authd.resource import limits
 from core.api.context import RequestContext
+from core.api.fault import Fault
 from core.auth.service_token import PROJECT_ID, is_service
+from core.errors import OverQuota
 from core.sql.database import Connection
+from core.sql.quota import check_limits
 from imaged import quota
 from imaged.db import images
 from imaged.tables.image import ImageRow
 
 SERVICE_TYPE = "image"
 IMAGES_PER_PROJECT_MAX = 10_000
+
+
+def over_limit(error: OverQuota) -> Fault:
+    """Return the Image API's 413 fault for an exceeded limit."""
+    return Fault(
+        413,
+        f"Project is over its limit for {error.resource}: {error.used} used, {error.requested} "
+        f"more requested, limit {error.limit}.",
+    )
 
 
 async def get_project_limits(db: Connection, project_id: str) -> dict[str, int]:
@@ -46,8 +58,7 @@ async def check_quota(db: Connection, owner: str | None, requested: Mapping[str,
     project_limits = {quota.COUNT: IMAGES_PER_PROJECT_MAX, **await get_project_limits(db, owner)}
     if project_limits.keys() & requested.keys():
         used = quota.usage(await images.list_sizes(db, owner))
-        for resource, amount in requested.items():
-            quota.check(project_limits, used, resource, amount)
+        check_limits(project_limits, used, requested, over_limit)
 
 
 async def check_bytes(db: Connection, row: ImageRow, size: int) -> float:
@@ -61,5 +72,5 @@ async def check_bytes(db: Connection, row: ImageRow, size: int) -> float:
     if project_limits.get(resource, -1) < 0:
         return math.inf
     used = quota.usage(await images.list_sizes(db, owner))
-    quota.check(project_limits, used, resource, quota.mib(size))
+    check_limits(project_limits, used, {resource: quota.mib(size)}, over_limit)
     return (project_limits[resource] - used[resource]) * quota.MIB

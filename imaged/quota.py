@@ -1,4 +1,4 @@
-"""Usage calculation and checks for the Image API's unified limits. Pure.
+"""Usage calculation for the Image API's unified limits. Pure.
 
 Names and units are Glance's. `image_size_total` and `image_stage_total` are in MiB;
 `image_count_total` and `image_count_uploading` are counts. A resource without a registered limit is
@@ -7,10 +7,8 @@ unlimited.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import TypedDict
-
-from core.api.fault import Fault
 
 MIB = 1 << 20
 SIZE, STAGED = "image_size_total", "image_stage_total"
@@ -48,16 +46,3 @@ def usage(images: Iterable[ImageSize]) -> dict[str, int]:
         COUNT: len(rows),
         UPLOADING: sum(row["status"] in IN_PROGRESS for row in rows),
     }
-
-
-def check(
-    limits: Mapping[str, int], used: Mapping[str, int], resource: str, amount: int = 1
-) -> None:
-    """Raise Fault 413 if `amount` units of a resource would exceed its limit."""
-    limit = limits.get(resource, -1)
-    if limit >= 0 and used[resource] + amount > limit:
-        raise Fault(
-            413,
-            f"Project is over its limit for {resource}: {used[resource]} used, {amount} more "
-            f"requested, limit {limit}.",
-        )

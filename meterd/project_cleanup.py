@@ -45,8 +45,8 @@ def subscribe(service: Service) -> None:
 async def _start_cleanup(service: Service, db: Connection, project_id: str) -> None:
     disabled: Partial[AlarmRow] = {"enabled": False, "due_us": None}
     await rows.update_where(db, alarms.TABLE, disabled, alarms.TABLE.c.project_id == project_id)
-    for table in (JOBS.table, alarms.QUOTAS):
-        await rows.delete(db, table, table.c.project_id == project_id)
+    await rows.delete(db, JOBS.table, JOBS.table.c.project_id == project_id)
+    await alarms.QUOTA.reset(db, project_id)
     requester = Requester(SERVICE.project_id, SERVICE.user_id)
     job = Job(
         service.new_id(), KIND, project_id, requester, service.now_us(), POSTPONED_DEADLINE_S, 0, {}

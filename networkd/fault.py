@@ -84,8 +84,3 @@ def resource_not_found(resource_name: str, name: str) -> NetworkFault:
     return ResourceNotFound(
         404, f"{kind}NotFound", f"{resource_name} {name[:80]} could not be found."
     )
-
-
-def over_quota(*resources: str) -> NetworkFault:
-    """Return a 409 OverQuota fault for the given resources."""
-    return NetworkFault(409, "OverQuota", f"Quota exceeded for resources: {list(resources)}.")

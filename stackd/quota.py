@@ -6,6 +6,8 @@ more.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -14,6 +16,7 @@ import sqlalchemy as sa
 from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.quota import check_limits
 from stackd.fault import StackFault
 from stackd.tables import change_set, snapshot, stack
 
@@ -30,8 +33,7 @@ def size_of(value: Any) -> int:
 
 async def check(db: Connection, project_id: str, extra_bytes: int) -> None:
     """Raise Fault 403 if `extra_bytes` would exceed the project's quota."""
-    if not await fits_quota(db, project_id, extra_bytes):
-        raise StackFault(403, "RequestLimitExceeded", exceeded_message())
+    await _check(db, project_id, extra_bytes, partial(StackFault, 403))
 
 
 async def check_nested(db: Connection, project_id: str, extra_bytes: int) -> None:
@@ -39,30 +41,24 @@ async def check_nested(db: Connection, project_id: str, extra_bytes: int) -> Non
 
     A nested stack stores its own copy of the values that its parent passes in.
     """
-    if extra_bytes > SMALL_BYTES and not await fits_quota(db, project_id, extra_bytes):
-        raise Refused("RequestLimitExceeded", exceeded_message())
+    if extra_bytes > SMALL_BYTES:
+        await _check(db, project_id, extra_bytes, Refused)
 
 
-def exceeded_message() -> str:
-    """Return the error message for an exceeded quota."""
-    return (
-        "A project's templates, files, snapshots and change sets are limited to "
-        f"{QUOTA_BYTES >> 20} MiB in total: delete some."
-    )
-
-
-async def fits_quota(db: Connection, project_id: str, extra_bytes: int) -> bool:
-    """Return True if the project's quota allows `extra_bytes` more."""
+async def _check(
+    db: Connection, project_id: str, extra_bytes: int, new_error: Callable[[str, str], Refused]
+) -> None:
     table = stack.stack
     not_deleted = (table.c.project_id == project_id, table.c.deleted_us == 0)
     summaries = await rows.fetch_values(db, sa.select(table.c.summary).where(*not_deleted))
     used_bytes = sum(summary.get("bytes", 0) * DEFINITIONS_PER_STACK for summary in summaries)
     for sized_table in (snapshot.snapshot, change_set.change_set):
         in_project = sized_table.c.stack_id.in_(sa.select(table.c.id).where(*not_deleted))
-        used_bytes += int(
-            (
-                await db.execute(sa.select(sa.func.sum(sized_table.c.size_bytes)).where(in_project))
-            ).scalar()
-            or 0
-        )
-    return bool(used_bytes + extra_bytes <= QUOTA_BYTES)
+        total = sa.select(sa.func.sum(sized_table.c.size_bytes)).where(in_project)
+        used_bytes += int((await db.execute(total)).scalar() or 0)
+    message = (
+        "A project's templates, files, snapshots and change sets are limited to "
+        f"{QUOTA_BYTES >> 20} MiB in total: delete some."
+    )
+    limits, used, requested = {"bytes": QUOTA_BYTES}, {"bytes": used_bytes}, {"bytes": extra_bytes}
+    check_limits(limits, used, requested, lambda _: new_error("RequestLimitExceeded", message))

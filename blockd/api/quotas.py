@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypedDict
+from typing import TypedDict
 
 from blockd.access import target_project_id
 from blockd.api.listing import parse_query_boolean
 from blockd.api.paths import with_project_variants
-from blockd.db import quotas
+from blockd.db.quotas import QUOTA
 from blockd.service import Service
-from blockd.tables.quota import QuotaClassRow, QuotaRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
-from core.api.fields import Integer
+from core.api.fields import QuotaLimit
 from core.api.route import Route
-from core.api.validation import between, closed, validate
+from core.api.validation import closed, validate
 from core.json_types import JsonObject
-from core.sql import rows
-from core.sql.database import Connection
 
-Limit = Annotated[Integer, between(-1, 2**31 - 1)]
 IGNORED = frozenset({"id", "tenant_id", "project_id", "class_name", "skip_validation"})
 ABSOLUTE = {
     "maxTotalVolumes": ("limit", "volumes"),
@@ -61,7 +57,7 @@ def parse_limits(body: JsonObject, current_limits: dict[str, int]) -> dict[str, 
             continue
         if name not in current_limits:
             raise bad_request(f"Bad key(s) in quota set: {name[:80]}")
-        new_limits[name] = validate(value, Limit, name)
+        new_limits[name] = validate(value, QuotaLimit, name)
     return new_limits
 
 
@@ -91,8 +87,8 @@ class QuotaSets:
         target_id = self._target(call)
         usage = parse_query_boolean(call.query.get("usage") or "false", "usage")
         async with self._database.read() as db:
-            limits = await quotas.get_limits(db, target_id)
-            used = await quotas.get_usage(db, target_id) if usage else {}
+            limits = await QUOTA.get_limits(db, target_id)
+            used = await QUOTA.get_usage(db, target_id) if usage else {}
         quota_body: JsonObject = dict(limits)
         if usage:
             quota_body = {
@@ -105,30 +101,23 @@ class QuotaSets:
         """Show the default limits, which apply to a project without overrides."""
         target_id = self._target(call)
         async with self._database.read() as db:
-            limits = await quotas.defaults(db)
+            limits = await QUOTA.get_defaults(db)
         return {"quota_set": {"id": target_id, **limits}}
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update the given limits of a project."""
         target_id = self._target(call)
-        table = quotas.LIMITS
         async with self._database.write() as db:
-            current_limits = await quotas.get_limits(db, target_id)
-            for name, limit in parse_limits(
-                call.body_as(QuotaSetBody)["quota_set"], current_limits
-            ).items():
-                conditions = (table.c.project_id == target_id, table.c.resource == name)
-                await rows.delete(db, table, *conditions)
-                row: QuotaRow = {"project_id": target_id, "resource": name, "hard_limit": limit}
-                await rows.insert(db, table, row)
-            limits = await quotas.get_limits(db, target_id)
-        return {"quota_set": limits}
+            limits = await QUOTA.get_limits(db, target_id)
+            changes = parse_limits(call.body_as(QuotaSetBody)["quota_set"], limits)
+            await QUOTA.set_limits(db, target_id, changes)
+        return {"quota_set": limits | changes}
 
     async def delete(self, call: ApiRequest) -> None:
         """Reset the limits of a project to the defaults."""
         target_id = self._target(call)
         async with self._database.write() as db:
-            await rows.delete(db, quotas.LIMITS, quotas.LIMITS.c.project_id == target_id)
+            await QUOTA.reset(db, target_id)
 
 
 class QuotaClasses:
@@ -151,7 +140,7 @@ class QuotaClasses:
         call.allow()
         name = call.variables["class_name"]
         async with self._database.read() as db:
-            limits = await quotas.defaults(db, name)
+            limits = await QUOTA.get_defaults(db, name)
         return {"quota_class_set": {"id": name, **limits}}
 
     async def update(self, call: ApiRequest) -> JsonObject:
@@ -160,18 +149,11 @@ class QuotaClasses:
         name = call.variables["class_name"]
         if len(name) > 255:
             raise bad_request("The name of the class is too long.")
-        table = quotas.CLASSES
         async with self._database.write() as db:
-            current_limits = await quotas.defaults(db, name)
-            for resource, limit in parse_limits(
-                call.body_as(ClassSetBody)["quota_class_set"], current_limits
-            ).items():
-                conditions = (table.c.class_name == name, table.c.resource == resource)
-                await rows.delete(db, table, *conditions)
-                row: QuotaClassRow = {"class_name": name, "resource": resource, "hard_limit": limit}
-                await rows.insert(db, table, row)
-            limits = await quotas.defaults(db, name)
-        return {"quota_class_set": limits}
+            limits = await QUOTA.get_defaults(db, name)
+            changes = parse_limits(call.body_as(ClassSetBody)["quota_class_set"], limits)
+            await QUOTA.set_class_limits(db, name, changes)
+        return {"quota_class_set": limits | changes}
 
 
 class Limits:
@@ -196,12 +178,7 @@ class Limits:
         if other and call.microversion >= (3, 39) and call.is_allowed("context_is_admin"):
             project_id = other
         async with self._database.read() as db:
-            absolute = await self._absolute(db, project_id)
+            limits = await QUOTA.get_limits(db, project_id)
+            values = {"limit": limits, "used": await QUOTA.get_usage(db, project_id)}
+        absolute = {name: values[kind][resource] for name, (kind, resource) in ABSOLUTE.items()}
         return {"limits": {"rate": [], "absolute": absolute}}
-
-    async def _absolute(self, db: Connection, project_id: str) -> dict[str, int]:
-        values = {
-            "limit": await quotas.get_limits(db, project_id),
-            "used": await quotas.get_usage(db, project_id),
-        }
-        return {name: values[kind][resource] for name, (kind, resource) in ABSOLUTE.items()}

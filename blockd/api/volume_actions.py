@@ -12,6 +12,7 @@ from blockd.api.attach_actions import AttachActions
 from blockd.api.image_metadata import ImageMetadata
 from blockd.api.paths import with_project_variants
 from blockd.db import attachments, job_queue, quotas, references, snapshots, volume_types, volumes
+from blockd.db.quotas import QUOTA
 from blockd.operations import (
     create_volume,
     delete_volume,
@@ -177,7 +178,7 @@ class VolumeActions:
                 )
             type_names = await quotas.type_names(db)
             project_id = row["project_id"]
-            await quotas.check_size(db, project_id, size)
+            await QUOTA.check_amount(db, project_id, "per_volume_gigabytes", size)
             quota_deltas = {"gigabytes": size - row["size"]}
             await quotas.check(
                 db, project_id, quota_deltas, type_names.get(row["volume_type_id"], "")

@@ -1,10 +1,4 @@
-"""Project quota limits, usage, and the check made in the allocating transaction.
-
-A limit of -1 means unlimited.
-
-Usage is counted from the rows, so it cannot drift. Write transactions are serialized, so two
-requests cannot both take the last unit of a quota.
-"""
+"""Block storage quotas of projects, in total and per volume type."""
 
 from __future__ import annotations
 
@@ -12,15 +6,14 @@ from collections.abc import Iterable, Mapping
 
 import sqlalchemy as sa
 
-from blockd.fault import over_quota
 from blockd.tables import backup, group, quota, snapshot, volume, volume_type
 from blockd.tables import job as job_tables
+from core.api.fault import Fault
+from core.errors import OverQuota
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.quota import UNLIMITED, Quota
 
-LIMITS = quota.quota
-CLASSES = quota.quota_class
-DEFAULT_CLASS = "default"
 DEFAULTS = {
     "volumes": 10,
     "per_volume_gigabytes": -1,
@@ -44,27 +37,12 @@ def per_type_resource_names(names: Iterable[str]) -> list[str]:
     return [f"{resource}_{name}" for name in names for resource in PER_TYPE_RESOURCES]
 
 
-async def defaults(db: Connection, class_name: str = DEFAULT_CLASS) -> dict[str, int]:
-    """Return the limits of a quota class for every resource."""
-    limits = DEFAULTS | dict.fromkeys(per_type_resource_names((await type_names(db)).values()), -1)
-    limit_rows = await rows.fetch_all(
-        db, sa.select(CLASSES).where(CLASSES.c.class_name == class_name)
-    )
-    limits.update({row["resource"]: row["hard_limit"] for row in limit_rows})
-    return limits
+async def _builtin_limits(db: Connection) -> dict[str, int]:
+    per_type = per_type_resource_names((await type_names(db)).values())
+    return DEFAULTS | dict.fromkeys(per_type, UNLIMITED)
 
 
-async def get_limits(db: Connection, project_id: str) -> dict[str, int]:
-    """Return a project's limits, falling back to those of the default class."""
-    limits = await defaults(db)
-    limit_rows = await rows.fetch_all(
-        db, sa.select(LIMITS).where(LIMITS.c.project_id == project_id)
-    )
-    limits.update({row["resource"]: row["hard_limit"] for row in limit_rows})
-    return limits
-
-
-async def get_usage(db: Connection, project_id: str) -> dict[str, int]:
+async def _count_usage(db: Connection, project_id: str, _user_id: str) -> dict[str, int]:
     """Return a project's usage of every quota resource.
 
     Gigabytes count both volumes and snapshots.
@@ -107,6 +85,17 @@ async def _pending_extends(db: Connection, project_id: str) -> list[tuple[str, i
     return [(type_id, parameters["size"] - size) for type_id, size, parameters in pending_extends]
 
 
+def _over_quota(error: OverQuota) -> Fault:
+    message = (
+        f"Requested {error.resource} exceed the allowed quota: requested {error.requested}, "
+        f"used {error.used}, limit {error.limit}."
+    )
+    return Fault(413, message, headers=(("Retry-After", "0"),))
+
+
+QUOTA = Quota(quota.quota, _builtin_limits, _count_usage, quota.quota_class, _over_quota)
+
+
 async def check(
     db: Connection, project_id: str, deltas: Mapping[str, int], type_name: str = ""
 ) -> None:
@@ -114,16 +103,6 @@ async def check(
 
     If `type_name` is given, the quotas of that volume type also apply.
     """
-    limits, used = await get_limits(db, project_id), await get_usage(db, project_id)
-    for resource, delta in deltas.items():
-        for name in (resource, f"{resource}_{type_name}" if type_name else ""):
-            limit = limits.get(name, -1)
-            if delta > 0 and limit >= 0 and used.get(name, 0) + delta > limit:
-                raise over_quota(name, requested=delta, used=used.get(name, 0), limit=limit)
-
-
-async def check_size(db: Connection, project_id: str, size: int) -> None:
-    """Raise a 413 Fault if `size` exceeds the project's per-volume limit."""
-    limit = (await get_limits(db, project_id))["per_volume_gigabytes"]
-    if 0 <= limit < size:
-        raise over_quota("per_volume_gigabytes", requested=size, used=0, limit=limit)
+    suffixes = ("", f"_{type_name}") if type_name else ("",)
+    requested = {name + suffix: delta for name, delta in deltas.items() for suffix in suffixes}
+    await QUOTA.check(db, project_id, requested)

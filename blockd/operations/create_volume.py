@@ -21,6 +21,7 @@ from blockd.db import (
     volume_types,
     volumes,
 )
+from blockd.db.quotas import QUOTA
 from blockd.fault import resource_not_found
 from blockd.operations.filesystems import Filesystem
 from blockd.schemas import CommonFields, VolumeFields, stripped
@@ -331,7 +332,7 @@ async def begin(
     if zone != ZONE:
         raise bad_request(f"Availability zone '{zone[:80]}' is invalid.")
     if not is_service(context.identity):
-        await quotas.check_size(db, project_id, size)
+        await QUOTA.check_amount(db, project_id, "per_volume_gigabytes", size)
         await quotas.check(db, project_id, {"volumes": 1, "gigabytes": size}, type_row["name"])
     row = new_row(service, context, body, size=size, kind=type_row)
     rejection = await rejection_reason(db, type_row)

@@ -10,7 +10,8 @@ from computed.access import authorize_for_project, caller_project, is_admin
 from computed.api import listing
 from computed.api.paths import with_project_variants
 from computed.api.services import get_host_or_404
-from computed.db import hosts, quotas, servers
+from computed.db import hosts, servers
+from computed.db.quotas import QUOTA
 from computed.fault import not_implemented
 from computed.schemas import MetadataKey, NonEmptyText, PositiveInteger, TrimmedName
 from computed.service import Service
@@ -373,10 +374,8 @@ class ServerGroups:
             "created_us": self._service.now_us(),
         }
         async with self._database.write() as db:
-            limits = await quotas.get_limits(db, row["project_id"])
             used = await rows.count(db, GROUPS, GROUPS.c.project_id == row["project_id"])
-            if 0 <= limits["server_groups"] <= used:
-                raise Fault(403, "Quota exceeded, too many server groups.")
+            await QUOTA.check_amount(db, row["project_id"], "server_groups", 1, used)
             await rows.insert(db, GROUPS, row)
             return {"server_group": await self._render(db, call, row)}
 

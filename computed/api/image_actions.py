@@ -6,7 +6,8 @@ from typing import NotRequired, TypedDict
 
 from computed.access import get_authorized_server, policy_target
 from computed.create import request as create_request
-from computed.db import quotas, servers
+from computed.db import servers
+from computed.db.quotas import QUOTA
 from computed.db.servers import ActionStart
 from computed.jobs import images, quiesce
 from computed.schemas import MetadataItems, NonEmptyText, NonNegativeInteger, PrintableName
@@ -66,9 +67,7 @@ class ImageActions:
             raise bad_request("Invalid input for field 'name'")
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
-            await quotas.check_per_server_limit(
-                db, row["project_id"], "metadata_items", len(metadata)
-            )
+            await QUOTA.check_amount(db, row["project_id"], "metadata_items", len(metadata))
             validate(metadata, MetadataItems, "metadata")
             servers.check_state(row, "createImage")
             quiesce.check_possible(row)
@@ -114,9 +113,7 @@ class ImageActions:
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
-            await quotas.check_per_server_limit(
-                db, row["project_id"], "metadata_items", len(properties)
-            )
+            await QUOTA.check_amount(db, row["project_id"], "metadata_items", len(properties))
             servers.check_state(row, "createImage")
             if not row["image_id"]:
                 raise bad_request("Backup is not supported for volume-backed instances.")

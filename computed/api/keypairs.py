@@ -13,7 +13,8 @@ import sqlalchemy as sa
 
 from computed.api import listing
 from computed.api.paths import with_project_variants
-from computed.db import hosts, quotas
+from computed.db import hosts
+from computed.db.quotas import QUOTA
 from computed.guest import keypairs
 from computed.schemas import NonEmptyText, TrimmedName
 from computed.service import Service
@@ -127,9 +128,8 @@ class Keypairs:
         )
         fingerprint = get_fingerprint(public)
         async with self._database.write() as db:
-            limits = await quotas.get_limits(db, call.identity.project_id)
-            if 0 <= limits["key_pairs"] <= await quotas.count_keypairs(db, user_id):
-                raise Fault(403, "Quota exceeded, too many key pairs.")
+            used = await rows.count(db, TABLE, TABLE.c.user_id == user_id)
+            await QUOTA.check_amount(db, call.identity.project_id, "key_pairs", 1, used)
             conditions = (TABLE.c.user_id == user_id, TABLE.c.name == fields["name"])
             if await rows.count(db, TABLE, *conditions):
                 raise conflict(f"Key pair '{fields['name']}' already exists.")

@@ -7,7 +7,8 @@ from typing import Annotated, Any, NotRequired, TypedDict
 from computed import states
 from computed.access import get_authorized_server, policy_target
 from computed.create import request as create_request
-from computed.db import claims, flavors, hosts, migration_records, quotas, servers
+from computed.db import claims, flavors, hosts, migration_records, servers
+from computed.db.quotas import QUOTA
 from computed.db.servers import ActionStart
 from computed.fault import not_implemented
 from computed.scheduler import select_host
@@ -130,7 +131,7 @@ class MoveActions:
                 "ram": new["ram_mb"] - old["ram_mb"],
             }
             increase = {name: amount for name, amount in increase.items() if amount > 0}
-            await quotas.check(db, row["project_id"], row["user_id"], increase)
+            await QUOTA.check(db, row["project_id"], increase, row["user_id"])
             if fields.get("OS-DCF:diskConfig"):
                 await servers.update(
                     db, self._service, row["id"], disk_config=fields["OS-DCF:diskConfig"]

@@ -9,9 +9,9 @@ from computed import states
 from computed.api import listing
 from computed.api.paths import with_project_variants
 from computed.db import quotas, servers
+from computed.db.quotas import QUOTA
 from computed.schemas import IntegerOrMinusOne
 from computed.service import Service
-from computed.tables.host import QuotaClassRow, QuotaRow
 from computed.tables.server_json import EmbeddedFlavor
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
@@ -20,8 +20,6 @@ from core.api.route import Route
 from core.api.validation import closed, validate
 from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.database import Connection
-from core.sql.table import R, Table
 from core.timestamps import format_naive, parse_query_time
 
 API = "os_compute_api:"
@@ -68,11 +66,14 @@ def quota_resource_names(call: ApiRequest) -> list[str]:
     return resource_names
 
 
+def _visible_limits(call: ApiRequest, limits: dict[str, int]) -> dict[str, int]:
+    return {name: limits[name] for name in quota_resource_names(call)}
+
+
 class Quotas:
     """Handlers for project and user quotas and for the default quota class."""
 
     def __init__(self, service: Service) -> None:
-        self._service = service
         self._database = service.database
 
     def routes(self) -> list[Route]:
@@ -107,21 +108,16 @@ class Quotas:
         """Show the limits of a project, or of a user within the project."""
         project_id = self._authorized_project_id(call)
         async with self._database.read() as db:
-            limits = await quotas.get_limits(db, project_id, call.query.get("user_id") or "")
-        return {
-            "quota_set": {
-                "id": project_id,
-                **{name: limits[name] for name in quota_resource_names(call)},
-            }
-        }
+            limits = await QUOTA.get_limits(db, project_id, call.query.get("user_id") or "")
+        return {"quota_set": {"id": project_id, **_visible_limits(call, limits)}}
 
     async def detail(self, call: ApiRequest) -> JsonObject:
         """Show the limits together with current usage."""
         project_id = self._authorized_project_id(call)
         user_id = call.query.get("user_id") or ""
         async with self._database.read() as db:
-            limits = await quotas.get_limits(db, project_id, user_id)
-            used = await quotas.get_usage(db, project_id, user_id)
+            limits = await QUOTA.get_limits(db, project_id, user_id)
+            used = await QUOTA.get_usage(db, project_id, user_id)
         details = {
             name: {"limit": limits[name], "in_use": used.get(name, 0), "reserved": 0}
             for name in quota_resource_names(call)
@@ -133,13 +129,8 @@ class Quotas:
         project_id = call.variables["target_id"]
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
-            limits = await quotas.defaults(db)
-        return {
-            "quota_set": {
-                "id": project_id,
-                **{name: limits[name] for name in quota_resource_names(call)},
-            }
-        }
+            limits = await QUOTA.get_defaults(db)
+        return {"quota_set": {"id": project_id, **_visible_limits(call, limits)}}
 
     def _parse_limits(self, call: ApiRequest, fields: JsonObject) -> dict[str, int]:
         limits = {}
@@ -163,8 +154,8 @@ class Quotas:
         new_limits = self._parse_limits(call, fields)
         force = validate(fields.get("force", False), Flag, "force")
         async with self._database.write() as db:
-            used = await quotas.get_usage(db, project_id, user_id)
-            project_limits = await quotas.get_limits(db, project_id) if user_id else {}
+            used = await QUOTA.get_usage(db, project_id, user_id)
+            project_limits = await QUOTA.get_limits(db, project_id) if user_id else {}
             for name, limit in new_limits.items():
                 if not force and 0 <= limit < used.get(name, 0):
                     raise bad_request(
@@ -176,46 +167,27 @@ class Quotas:
                         f"Quota limit {limit} for {name} must be less than or equal to "
                         f"{project_limits[name]}."
                     )
-                row: QuotaRow = {
-                    "project_id": project_id,
-                    "user_id": user_id,
-                    "resource": name,
-                    "hard_limit": limit,
-                }
-                await self._set_limit(db, quotas.TABLE, row)
-            limits = await quotas.get_limits(db, project_id, user_id)
-        return {"quota_set": {name: limits[name] for name in quota_resource_names(call)}}
-
-    async def _set_limit(self, db: Connection, table: Table[R], row: R) -> None:
-        conditions = [column == row[column.name] for column in table.primary_key]
-        if not await rows.update_where(db, table, row, *conditions):
-            await rows.insert(db, table, row)
+            await QUOTA.set_limits(db, project_id, new_limits, user_id)
+            limits = await QUOTA.get_limits(db, project_id, user_id)
+        return {"quota_set": _visible_limits(call, limits)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Reset the limits to the defaults."""
         project_id = self._authorized_project_id(call)
-        table = quotas.TABLE
-        conditions = [table.c.project_id == project_id]
-        if call.query.get("user_id"):
-            conditions.append(table.c.user_id == call.query.get("user_id"))
         async with self._database.write() as db:
-            await rows.delete(db, table, *conditions)
+            await QUOTA.reset(db, project_id, call.query.get("user_id") or "")
 
     async def show_class(self, call: ApiRequest) -> JsonObject:
         """Show the limits of a quota class; the class `default` applies to all projects."""
         call.allow()
         name = call.variables["class_name"]
         async with self._database.read() as db:
-            limits = await quotas.defaults(db, name)
+            limits = await QUOTA.get_defaults(db, name)
         return {"quota_class_set": {"id": name, **self._class_limits(call, limits)}}
 
     def _class_limits(self, call: ApiRequest, limits: dict[str, int]) -> dict[str, int]:
-        resource_names = quota_resource_names(call)
-        if call.microversion < (2, 50):
-            resource_names = [
-                resource for resource in resource_names if not resource.startswith("server_group")
-            ]
-        return {name: limits[name] for name in resource_names}
+        hidden = ("server_groups", "server_group_members") if call.microversion < (2, 50) else ()
+        return {name: limits[name] for name in quota_resource_names(call) if name not in hidden}
 
     async def update_class(self, call: ApiRequest) -> JsonObject:
         """Set the limits of a quota class."""
@@ -223,10 +195,8 @@ class Quotas:
         name = call.variables["class_name"]
         new_limits = self._parse_limits(call, call.body_as(QuotaClassBody)["quota_class_set"])
         async with self._database.write() as db:
-            for resource, limit in new_limits.items():
-                row: QuotaClassRow = {"name": name, "resource": resource, "hard_limit": limit}
-                await self._set_limit(db, quotas.CLASSES, row)
-            limits = await quotas.defaults(db, name)
+            await QUOTA.set_class_limits(db, name, new_limits)
+            limits = await QUOTA.get_defaults(db, name)
         return {"quota_class_set": self._class_limits(call, limits)}
 
 
@@ -247,8 +217,8 @@ class Limits:
         if project_id is not None and project_id != caller_project_id:
             call.allow(f"{API}limits:other_project")
         async with self._database.read() as db:
-            limits = await quotas.get_limits(db, project_id or caller_project_id)
-            used = await quotas.get_usage(db, project_id or caller_project_id)
+            limits = await QUOTA.get_limits(db, project_id or caller_project_id)
+            used = await QUOTA.get_usage(db, project_id or caller_project_id)
         absolute = {
             "maxTotalInstances": limits["instances"],
             "maxTotalCores": limits["cores"],

@@ -6,7 +6,8 @@ from typing import Annotated, TypedDict
 
 from computed.access import get_authorized_server
 from computed.api.paths import with_project_variants
-from computed.db import quotas, servers
+from computed.db import servers
+from computed.db.quotas import QUOTA
 from computed.schemas import TAG_CHARS, TAG_COUNT_MAX, MetaBody, MetadataBody, Tag
 from computed.service import Service
 from computed.tables.server import ServerRow
@@ -52,7 +53,7 @@ class Metadata:
         self, db: Connection, row: ServerRow, new: dict[str, str], *, action: str = "update"
     ) -> None:
         servers.check_state(row, f"{action}_server_metadata")
-        await quotas.check_per_server_limit(db, row["project_id"], "metadata_items", len(new))
+        await QUOTA.check_amount(db, row["project_id"], "metadata_items", len(new))
         await servers.update(db, self._service, row["id"], metadata=new)
 
     async def list(self, call: ApiRequest) -> JsonObject:

@@ -15,7 +15,8 @@ from computed.contract import ABSENT, STOPPED
 from computed.create import nic_request
 from computed.create import request as create_request
 from computed.create.nic_request import Nics
-from computed.db import claims, flavors, hosts, quotas, servers
+from computed.db import claims, flavors, hosts, servers
+from computed.db.quotas import QUOTA
 from computed.jobs import devices
 from computed.jobs.server_job import fault_of
 from computed.scheduler import select_host
@@ -131,9 +132,7 @@ async def get_server_group(
         raise bad_request(f"Instance group {group_id} could not be found.")
     table = servers.TABLE
     count = await rows.count(db, table, table.c.group_id == group_id, table.c.deleted_us == 0)
-    limits = await quotas.get_limits(db, row["project_id"])
-    if 0 <= limits["server_group_members"] < count + new_members:
-        raise Fault(403, "Quota exceeded, too many servers in group")
+    await QUOTA.check_amount(db, row["project_id"], "server_group_members", new_members, count)
     return row
 
 
@@ -218,15 +217,15 @@ async def create(
     per_server = {"instances": 1, "cores": flavor["vcpus"], "ram": flavor["ram_mb"]}
     count = resolved.max_count
     if resolved.min_count < count:
-        allowed = await quotas.servers_within_quota(
-            db, identity.project_id, identity.user_id, per_server, count
+        allowed = await QUOTA.count_allowed(
+            db, identity.project_id, per_server, count, identity.user_id
         )
         count = max(allowed, resolved.min_count)
         resolved = resolved._replace(max_count=count)
     group = await get_server_group(db, call, resolved.hints, count)
     await check_per_server_quotas(db, identity.project_id, fields)
     requested = {name: count * amount for name, amount in per_server.items()}
-    await quotas.check(db, identity.project_id, identity.user_id, requested)
+    await QUOTA.check(db, identity.project_id, requested, identity.user_id)
     reservation_id = "r-" + service.env.random_bytes(4).hex()
     number = await hosts.next_number(db, servers.TABLE)
     created = []
@@ -256,7 +255,7 @@ async def check_per_server_quotas(db: Connection, project_id: str, fields: Guest
     }
     for name, count in counts.items():
         if count:
-            await quotas.check_per_server_limit(db, project_id, name, count)
+            await QUOTA.check_amount(db, project_id, name, count)
 
 
 def root_image_id(resolved: CreateRequest) -> str:

@@ -8,7 +8,7 @@ import re
 from collections.abc import Sized
 from typing import Annotated
 
-from core.api.validation import check, coerce, length, matches
+from core.api.validation import between, check, coerce, length, matches
 
 TRUE = frozenset({"1", "true", "t", "yes", "y", "on"})
 FALSE = frozenset({"0", "false", "f", "no", "n", "off"})
@@ -67,6 +67,7 @@ BASE64 = check(_check_base64)
 
 Flag = Annotated[bool, coerce(_to_boolean)]  # Also accepts `1`, `"True"`, `"off"` and so on.
 Integer = Annotated[int, coerce(_to_integer)]  # Also accepts a string of digits.
+QuotaLimit = Annotated[Integer, between(-1, 2**31 - 1)]  # -1 means unlimited.
 Uuid = Annotated[str, check(_check_uuid)]  # With or without dashes.
 IpAddress = Annotated[str, length(1, 64), check(_check_ip_address)]
 Identifier = Annotated[str, length(1, 64), matches(r"[a-zA-Z0-9-]+")]

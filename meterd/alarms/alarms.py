@@ -9,9 +9,11 @@ import sqlalchemy as sa
 
 from core.api.fault import Fault
 from core.auth.service_token import SERVICE
+from core.errors import OverQuota
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.quota import Quota
 from core.sql.table import Partial
 from core.timestamps import format_naive_short
 from meterd.alarms.action import render_action
@@ -27,12 +29,12 @@ from meterd.service import Service
 from meterd.tables import alarm as tables
 from meterd.tables.alarm import AlarmRow, ChangeRow
 
-TABLE, CHANGES, QUOTAS = tables.alarm, tables.change, tables.quota
+TABLE, CHANGES = tables.alarm, tables.change
 EVALUATION_INTERVAL_US = 60_000_000  # Interval between evaluations of an alarm.
 HISTORY_MAX = 1000  # History entries per alarm; the oldest are deleted.
 # Total size of an alarm's history details, enforced on each rule change.
 HISTORY_CHARS_MAX = 256 << 10
-ALARMS_MAX = 1000  # Default for projects without their own quota.
+QUOTA = Quota(tables.quota, {"alarms": 1000}, {"alarms": TABLE}, limit_column="alarms_max")
 CREATION, RULE_CHANGE, TRANSITION = "creation", "rule change", "state transition"
 ACTION_FAILED = "action failed"
 NOT_EVALUATED, SET_MANUALLY = "Not evaluated yet", "Manually set via API"
@@ -185,16 +187,11 @@ async def create(
 async def check_quota(db: Connection, definition: AlarmDefinition) -> None:
     """Raise Fault 403 if another alarm would exceed the project's quota."""
     project_id = definition["project_id"]
-    limit = await alarms_max(db, project_id)
-    if 0 <= limit <= await rows.count(db, TABLE, TABLE.c.project_id == project_id):
+    try:
+        await QUOTA.check(db, project_id, {"alarms": 1})
+    except OverQuota:
         message = f"Alarm quota exceeded for user {definition['user_id']} on project {project_id}"
-        raise Fault(403, message)
-
-
-async def alarms_max(db: Connection, project_id: str) -> int:
-    """Return a project's alarm quota; -1 means unlimited."""
-    quota_row = await rows.fetch_one(db, sa.select(QUOTAS).where(QUOTAS.c.project_id == project_id))
-    return ALARMS_MAX if quota_row is None else quota_row["alarms_max"]
+        raise Fault(403, message) from None
 
 
 async def replace(

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from core.api.call import ApiRequest
+from core.errors import OverQuota
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.quota import check_limits
 from meterd import tables
 from meterd.metrics.fault import MetricFault
 
@@ -24,7 +26,10 @@ async def check(db: Connection, call: ApiRequest) -> None:
         created_by_caller = table.c.creator_project_id == identity.project_id
         if not identity.project_id:
             created_by_caller &= table.c.creator_user_id == identity.user_id
-        if await rows.count(db, table, created_by_caller) >= ROWS_MAX:
-            raise MetricFault(
-                413, f"A project can have at most {ROWS_MAX} {label}: delete some first"
-            )
+        used = await rows.count(db, table, created_by_caller)
+        check_limits({label: ROWS_MAX}, {label: used}, {label: 1}, _over_quota)
+
+
+def _over_quota(error: OverQuota) -> MetricFault:
+    message = f"A project can have at most {error.limit} {error.resource}: delete some first"
+    return MetricFault(413, message)

@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Annotated
-
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
-from core.api.fields import Flag, Integer
+from core.api.fields import Flag, QuotaLimit
 from core.api.route import Route
-from core.api.validation import between
 from core.json_types import JsonObject
-from core.sql import rows
 from core.sql.database import Connection
 from networkd.api.attributes import parse_value
 from networkd.api.resource import PROJECT
 from networkd.db import quotas
+from networkd.db.quotas import QUOTA
 from networkd.fault import NetworkFault, bad_request, malformed
-from networkd.fields import INTEGER_MAX
 from networkd.service import Service
-from networkd.tables.quota import QuotaRow
-
-Limit = Annotated[Integer, between(-1, INTEGER_MAX)]
+from networkd.tables import quota
 
 
 class Quotas:
@@ -64,12 +58,12 @@ class Quotas:
         """List the quotas of projects that have custom limits."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._service.database.read() as db:
-            statement = sa.select(quotas.LIMITS.c.project_id).distinct()
+            statement = sa.select(quota.c.project_id).distinct()
             if not call.is_allowed("context_is_admin"):
-                statement = statement.where(quotas.LIMITS.c.project_id == call.identity.project_id)
+                statement = statement.where(quota.c.project_id == call.identity.project_id)
             names = sorted(str(name) for name in (await db.execute(statement)).scalars())
             views = [
-                {"project_id": name, "tenant_id": name, **await quotas.get_limits(db, name)}
+                {"project_id": name, "tenant_id": name, **await QUOTA.get_limits(db, name)}
                 for name in names
             ]
         return {"quotas": views}
@@ -82,7 +76,7 @@ class Quotas:
             return {"tenant": {"tenant_id": caller_project, "project_id": caller_project}}
         name = self._project(call, reads=True)
         async with self._service.database.read() as db:
-            return {"quota": await quotas.get_limits(db, name)}
+            return {"quota": await QUOTA.get_limits(db, name)}
 
     async def default(self, call: ApiRequest) -> JsonObject:
         """Return the default quotas."""
@@ -96,7 +90,7 @@ class Quotas:
         """
         name = self._project(call, reads=True)
         async with self._service.database.read() as db:
-            limits, used = await quotas.get_limits(db, name), await quotas.get_usage(db, name)
+            limits, used = await QUOTA.get_limits(db, name), await QUOTA.get_usage(db, name)
         return {
             "quota": {
                 resource: {"limit": limit, "used": used[resource], "reserved": 0}
@@ -119,20 +113,17 @@ class Quotas:
         if unknown:
             raise malformed(f"Unrecognized attribute(s) '{unknown[0][:80]}'")
         limits = {
-            resource: parse_value(value, Limit, resource) for resource, value in changes.items()
+            resource: parse_value(value, QuotaLimit, resource)
+            for resource, value in changes.items()
         }
         async with self._service.database.write() as db:
             if check:
                 await self._check(db, name, limits)
-            for resource, limit in limits.items():
-                key = (quotas.LIMITS.c.project_id == name, quotas.LIMITS.c.resource == resource)
-                await rows.delete(db, quotas.LIMITS, *key)
-                row: QuotaRow = {"project_id": name, "resource": resource, "hard_limit": limit}
-                await rows.insert(db, quotas.LIMITS, row)
-            return {"quota": await quotas.get_limits(db, name)}
+            await QUOTA.set_limits(db, name, limits)
+            return {"quota": await QUOTA.get_limits(db, name)}
 
     async def _check(self, db: Connection, name: str, limits: dict[str, int]) -> None:
-        used = await quotas.get_usage(db, name)
+        used = await QUOTA.get_usage(db, name)
         for resource, limit in limits.items():
             if 0 <= limit < used[resource]:
                 raise bad_request(
@@ -145,7 +136,7 @@ class Quotas:
         """Reset a project's quotas to the defaults."""
         name = self._project(call)
         async with self._service.database.write() as db:
-            if not await rows.delete(db, quotas.LIMITS, quotas.LIMITS.c.project_id == name):
+            if not await QUOTA.reset(db, name):
                 raise NetworkFault(
                     404, "ProjectQuotaNotFound", f"Quota for project {name} could not be found."
                 )

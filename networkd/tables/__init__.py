@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from networkd.tables import host, network, port, quota, router, security_group, topology
+from core.sql.quota import quota_table
+from networkd.tables import host, network, port, router, security_group, topology
 from networkd.tables.metadata import metadata
+
+quota = quota_table("network_quota", metadata)
 
 __all__ = [
     "host",

@@ -9,8 +9,7 @@ from core.api.fault import bad_request
 from core.api.route import Route
 from core.api.validation import between, length
 from core.json_types import JsonObject
-from core.sql import rows
-from meterd.alarms import alarms
+from meterd.alarms.alarms import QUOTA
 from meterd.alarms.attribute import WholeNumber, one_of, parse_attributes
 from meterd.service import Service
 
@@ -52,7 +51,7 @@ class Quotas:
         project_id = call.query.get("project_id") or call.identity.project_id
         call.allow(of={"project_id": project_id})
         async with self._database.read() as db:
-            return _render_quota(project_id, await alarms.alarms_max(db, project_id))
+            return _render_quota(project_id, (await QUOTA.get_limits(db, project_id))["alarms"])
 
     async def replace(self, call: ApiRequest) -> JsonObject:
         """Set a project's quota."""
@@ -62,18 +61,15 @@ class Quotas:
             raise bad_request("quotas must contain exactly one item, for the alarms resource")
         project_id = params["project_id"]
         limit = parse_attributes(QuotaLimit, params["quotas"][0], "quotas")["limit"]
-        of_project = alarms.QUOTAS.c.project_id == project_id
         async with self._database.write() as db:
-            await rows.delete(db, alarms.QUOTAS, of_project)
-            await rows.insert(db, alarms.QUOTAS, {"project_id": project_id, "alarms_max": limit})
+            await QUOTA.set_limits(db, project_id, {"alarms": limit})
         return _render_quota(project_id, limit)
 
     async def delete(self, call: ApiRequest) -> None:
         """Reset a project's quota to the default."""
         call.allow()
-        of_project = alarms.QUOTAS.c.project_id == call.variables["project_id"]
         async with self._database.write() as db:
-            await rows.delete(db, alarms.QUOTAS, of_project)
+            await QUOTA.reset(db, call.variables["project_id"])
 
 
 def _render_quota(project_id: str, limit: int) -> JsonObject:

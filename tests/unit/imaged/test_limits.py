@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from core.api.fault import Fault
+from core.sql.quota import check_limits
 from imaged import limits, quota
 from tests.support.image_harness import PROJECTS, ImageHarness
 
@@ -45,8 +46,8 @@ def test_usage_calculation() -> None:
         "image_count_total": 4,
         "image_count_uploading": 2,
     }
-    quota.check({}, used, quota.COUNT)
-    quota.check({quota.COUNT: -1}, used, quota.COUNT)
-    quota.check({quota.COUNT: 5}, used, quota.COUNT)
+    check_limits({}, used, {quota.COUNT: 1}, limits.over_limit)
+    check_limits({quota.COUNT: -1}, used, {quota.COUNT: 1}, limits.over_limit)
+    check_limits({quota.COUNT: 5}, used, {quota.COUNT: 1}, limits.over_limit)
     with pytest.raises(Fault, match="over its limit"):
-        quota.check({quota.COUNT: 4}, used, quota.COUNT)
+        check_limits({quota.COUNT: 4}, used, {quota.COUNT: 1}, limits.over_limit)

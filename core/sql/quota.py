@@ -1,0 +1,192 @@
+"""Project quotas: default limits, stored overrides, usage and the check. -1 means unlimited.
+
+Usage is counted from rows, so it cannot drift. Call `Quota.check` in the write transaction that
+consumes the quota: writers are serialized, so two requests cannot both take the last unit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from dataclasses import dataclass
+from typing import Any, TypedDict
+
+import sqlalchemy as sa
+
+from core.errors import OverQuota
+from core.sql import rows
+from core.sql.connection import Connection
+from core.sql.table import Id, Table, define_table
+
+UNLIMITED = -1
+DEFAULT_CLASS = "default"  # The quota class whose limits apply to every project.
+
+Amounts = Mapping[str, int]  # By resource name.
+Translate = Callable[[OverQuota], Exception]
+
+
+class QuotaRow(TypedDict):
+    """A project's limit for one resource."""
+
+    project_id: Id
+    resource: Id
+    hard_limit: int
+
+
+def quota_table(name: str, metadata: sa.MetaData) -> Table[QuotaRow]:
+    """Define the table for the limits of a service's projects."""
+    return define_table(name, metadata, QuotaRow)
+
+
+def check_limits(
+    limits: Amounts, used: Amounts, requested: Amounts, translate: Translate | None = None
+) -> None:
+    """Check requested amounts against limits. A resource without a limit is unlimited.
+
+    Raises:
+        OverQuota: Usage plus a requested amount exceeds a limit. If `translate` is given, its
+            result for that error is raised instead.
+    """
+    exceeded = [
+        OverQuota(name, amount, used.get(name, 0), limits[name])
+        for name, amount in requested.items()
+        if 0 <= limits.get(name, UNLIMITED) < used.get(name, 0) + amount
+    ]
+    if exceeded:
+        error, *error.others = exceeded
+        raise translate(error) if translate else error
+
+
+@dataclass(frozen=True)
+class Quota:
+    """The quotas of one service.
+
+    Each source of limits overrides the one before it: `defaults`, the default class, the project,
+    the user.
+
+    Attributes:
+        table: The overrides, with the columns of `QuotaRow`. A `user_id` column, which is empty
+            for the whole project, enables per-user limits. A service with only one resource may
+            omit the `resource` column.
+        defaults: The built-in limits, or a function that queries them.
+        usage: For each resource, the table whose rows count by `project_id`. Alternatively, a
+            function of the connection, project ID and user ID that returns the usage.
+        classes: The limits of quota classes, whose name is the table's first column.
+        translate: Converts `OverQuota` to the error of an upstream API.
+        limit_column: The name of the column that stores a limit.
+    """
+
+    table: Table[Any]
+    defaults: Amounts | Callable[[Connection], Awaitable[Amounts]]
+    usage: Mapping[str, sa.Table] | Callable[[Connection, str, str], Awaitable[Amounts]]
+    classes: Table[Any] | None = None
+    translate: Translate | None = None
+    limit_column: str = "hard_limit"
+
+    async def get_defaults(self, db: Connection, class_name: str = DEFAULT_CLASS) -> dict[str, int]:
+        """Return the limits of a quota class, by default those of projects without overrides."""
+        limits = dict(await self.defaults(db) if callable(self.defaults) else self.defaults)
+        if self.classes is not None:
+            limits |= await self._read(db, self.classes, {self.classes.c[0].name: class_name})
+        return limits
+
+    async def get_limits(
+        self, db: Connection, project_id: str, user_id: str = ""
+    ) -> dict[str, int]:
+        """Return the effective limits of a project, or of a user within it."""
+        limits = await self.get_defaults(db)
+        for scope in dict.fromkeys(("", user_id)):
+            limits |= await self._read(db, self.table, self._key(project_id, scope))
+        return limits
+
+    async def set_limits(
+        self, db: Connection, project_id: str, limits: Amounts, user_id: str = ""
+    ) -> None:
+        """Override some limits of a project, or of a user within it."""
+        await self._write(db, self.table, self._key(project_id, user_id), limits)
+
+    async def set_class_limits(self, db: Connection, class_name: str, limits: Amounts) -> None:
+        """Override some limits of a quota class."""
+        assert self.classes is not None, "the service has no quota classes"
+        await self._write(db, self.classes, {self.classes.c[0].name: class_name}, limits)
+
+    async def reset(self, db: Connection, project_id: str, user_id: str = "") -> bool:
+        """Delete the overrides of a user, or of a project and its users; True if any existed."""
+        of_user = [self.table.c.user_id == user_id] if user_id else []
+        of_project = self.table.c.project_id == project_id
+        return await rows.delete(db, self.table, of_project, *of_user) > 0
+
+    async def get_usage(
+        self, db: Connection, project_id: str, user_id: str = "", names: Collection[str] = ()
+    ) -> Amounts:
+        """Return the usage of a project or user, for at least `names`, by default all resources."""
+        if callable(self.usage):
+            return await self.usage(db, project_id, user_id)
+        key = self._key(project_id, user_id) if user_id else {"project_id": project_id}
+        return {
+            name: await rows.count(db, table, *_matching(table, key))
+            for name, table in self.usage.items()
+            if not names or name in names
+        }
+
+    async def check(
+        self, db: Connection, project_id: str, requested: Amounts, user_id: str = ""
+    ) -> None:
+        """Raise like `check_limits` if increases exceed the project's limits, or the user's.
+
+        An amount of zero or less always passes, even if the project is over its quota.
+        """
+        increases = {name: amount for name, amount in requested.items() if amount > 0}
+        for scope, limits in await self._limits_by_scope(db, project_id, user_id):
+            if limited := [name for name in increases if limits.get(name, UNLIMITED) >= 0]:
+                used = await self.get_usage(db, project_id, scope, limited)
+                check_limits(limits, used, increases, self.translate)
+
+    async def check_amount(
+        self, db: Connection, project_id: str, resource: str, requested: int, used: int = 0
+    ) -> None:
+        """Check a limit whose usage is not counted per project, such as the size of one volume."""
+        limits = await self.get_limits(db, project_id)
+        check_limits(limits, {resource: used}, {resource: requested}, self.translate)
+
+    async def count_allowed(
+        self, db: Connection, project_id: str, per_item: Amounts, count: int, user_id: str = ""
+    ) -> int:
+        """Return how many items, from 0 to `count`, fit the limits if each uses `per_item`."""
+        for scope, limits in await self._limits_by_scope(db, project_id, user_id):
+            used = await self.get_usage(db, project_id, scope, per_item)
+            for name, amount in per_item.items():
+                if limits[name] >= 0 and amount > 0:
+                    count = min(count, (limits[name] - used[name]) // amount)
+        return max(count, 0)
+
+    async def _limits_by_scope(
+        self, db: Connection, project_id: str, user_id: str
+    ) -> list[tuple[str, Amounts]]:
+        """Return `("", project limits)`, and `(user_id, user limits)` if the user has overrides."""
+        limits = await self.get_limits(db, project_id)
+        if user_id and (own := await self._read(db, self.table, self._key(project_id, user_id))):
+            return [("", limits), (user_id, limits | own)]
+        return [("", limits)]
+
+    def _key(self, project_id: str, user_id: str) -> dict[str, str]:
+        has_users = user_id or "user_id" in self.table.c
+        return {"project_id": project_id} | ({"user_id": user_id} if has_users else {})
+
+    async def _read(self, db: Connection, table: Table[Any], key: dict[str, str]) -> dict[str, int]:
+        limit_rows = await rows.filter_by(db, table, **key)
+        if "resource" in table.c:
+            return {row["resource"]: row[self.limit_column] for row in limit_rows}
+        names = await self.get_defaults(db)
+        return {name: row[self.limit_column] for name in names for row in limit_rows}
+
+    async def _write(
+        self, db: Connection, table: Table[Any], key: dict[str, str], limits: Amounts
+    ) -> None:
+        for resource, limit in limits.items():
+            row_key = key | {"resource": resource} if "resource" in table.c else key
+            await rows.delete(db, table, *_matching(table, row_key))
+            await rows.insert(db, table, {**row_key, self.limit_column: limit})
+
+
+def _matching(table: sa.Table, key: Mapping[str, str]) -> list[rows.Condition]:
+    return [table.c[name] == value for name, value in key.items()]
