@@ -13,7 +13,7 @@ from computed.api.proxies import API, LAST_PROXY_VERSION, ProxyClient, body_or_f
 from computed.schemas import MetaBody, MetadataBody
 from computed.service import Service
 from core.api.call import ApiRequest
-from core.api.fault import Fault, bad_request
+from core.api.metadata import Edit, Items, MetadataHandlers, MetadataRules
 from core.api.route import Route
 from core.json_types import JsonObject
 
@@ -29,8 +29,10 @@ GLANCE_STATUSES = {"ACTIVE": "active", "SAVING": "saving", "DELETED": "deleted"}
 JSON_PATCH_TYPE = "application/openstack-images-v2.1-json-patch"
 
 
-class ImageProxy:
-    """Handlers for the `/images` proxy API."""
+class ImageProxy(MetadataHandlers):
+    """Handlers for the `/images` proxy API, whose metadata is the image's properties."""
+
+    all_body, item_body = MetadataBody, MetaBody
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -38,11 +40,7 @@ class ImageProxy:
     def routes(self) -> list[Route]:
         """Return the routes; the metadata routes are available up to microversion 2.38."""
         base_path, item_path, rule = "/images", "/images/{image_id}", f"{API}images"
-        metadata_path, key_path, metadata_rule = (
-            f"{item_path}/metadata",
-            f"{item_path}/metadata/{{key}}",
-            f"{API}image-metadata",
-        )
+        rules = MetadataRules(rule, rule, *[f"{API}image-metadata"] * 4)
         return with_project_variants(
             [
                 Route("GET", base_path, rule, self.list),
@@ -51,19 +49,7 @@ class ImageProxy:
                 Route("DELETE", item_path, rule, self.delete, 204),
             ],
             until=LAST_PROXY_VERSION,
-        ) + with_project_variants(
-            [
-                Route("GET", metadata_path, rule, self.metadata),
-                Route("POST", metadata_path, metadata_rule, self.add_metadata, 200, MetadataBody),
-                Route(
-                    "PUT", metadata_path, metadata_rule, self.replace_metadata, 200, MetadataBody
-                ),
-                Route("GET", key_path, rule, self.show_item),
-                Route("PUT", key_path, metadata_rule, self.set_item, 200, MetaBody),
-                Route("DELETE", key_path, metadata_rule, self.remove_item, 204),
-            ],
-            until=(2, 38),
-        )
+        ) + with_project_variants(self.metadata_routes(item_path, rules), until=(2, 38))
 
     def _authorized_client(self, call: ApiRequest) -> ProxyClient:
         call.allow(of={"project_id": caller_project(call)})
@@ -156,11 +142,13 @@ class ImageProxy:
         path = f"/images/{quote(image_id, safe='')}"
         await self._authorized_client(call).image("DELETE", path, label=f"Image {image_id[:80]}")
 
-    async def metadata(self, call: ApiRequest) -> JsonObject:
-        """Return the image's properties as metadata."""
-        return {"metadata": self._render(call, await self._image(call))["metadata"]}
+    async def read(self, call: ApiRequest) -> Items:
+        items: Items = self._render(call, await self._image(call))["metadata"]
+        return items
 
-    async def _patch(self, call: ApiRequest, before: dict[str, str], after: dict[str, str]) -> None:
+    async def change(self, call: ApiRequest, edit: Edit) -> Items:
+        before = await self.read(call)
+        after = edit(before)
         changes: list[JsonObject] = []
         for name in sorted(before.keys() | after.keys()):
             pointer = "/" + name.replace("~", "~0").replace("/", "~1")
@@ -176,46 +164,7 @@ class ImageProxy:
                 call, "PATCH", path, changes, content_type=JSON_PATCH_TYPE
             )
             body_or_fault(status, response_body, "Image")
-
-    async def add_metadata(self, call: ApiRequest) -> JsonObject:
-        """Merge items into the image's metadata."""
-        before = self._render(call, await self._image(call))["metadata"]
-        after = {**before, **call.body_as(MetadataBody)["metadata"]}
-        await self._patch(call, before, after)
-        return {"metadata": after}
-
-    async def replace_metadata(self, call: ApiRequest) -> JsonObject:
-        """Replace all of the image's metadata."""
-        before = self._render(call, await self._image(call))["metadata"]
-        after = call.body_as(MetadataBody)["metadata"]
-        await self._patch(call, before, after)
-        return {"metadata": after}
-
-    async def show_item(self, call: ApiRequest) -> JsonObject:
-        """Show one metadata item."""
-        key = call.variables["key"]
-        properties = self._render(call, await self._image(call))["metadata"]
-        if key not in properties:
-            raise Fault(404, "Metadata item was not found")
-        return {"meta": {key: properties[key]}}
-
-    async def set_item(self, call: ApiRequest) -> JsonObject:
-        """Set one metadata item."""
-        meta, key = call.body_as(MetaBody)["meta"], call.variables["key"]
-        if list(meta) != [key]:
-            raise bad_request("Request body and URI mismatch")
-        before = self._render(call, await self._image(call))["metadata"]
-        await self._patch(call, before, {**before, **meta})
-        return {"meta": meta}
-
-    async def remove_item(self, call: ApiRequest) -> None:
-        """Remove one metadata item."""
-        key = call.variables["key"]
-        before = self._render(call, await self._image(call))["metadata"]
-        if key not in before:
-            raise Fault(404, "Metadata item was not found")
-        after = {name: value for name, value in before.items() if name != key}
-        await self._patch(call, before, after)
+        return after
 
 
 BASE_ATTRIBUTES = frozenset(

@@ -13,6 +13,7 @@ from computed.service import Service
 from computed.tables.server import ServerRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
+from core.api.metadata import Edit, Items, MetadataHandlers, MetadataRules
 from core.api.route import Route
 from core.api.validation import closed, length, validate
 from core.json_types import JsonObject
@@ -28,83 +29,33 @@ class TagsBody(TypedDict):
     tags: Annotated[list[Tag], length(0, TAG_COUNT_MAX)]
 
 
-class Metadata:
+class Metadata(MetadataHandlers):
     """Handlers for server metadata."""
+
+    all_body, item_body = MetadataBody, MetaBody
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
-        base_path = "/servers/{server_id}/metadata"
-        item_path, rule = f"{base_path}/{{key}}", f"{API}server-metadata"
-        return with_project_variants(
-            [
-                Route("GET", base_path, f"{rule}:index", self.list),
-                Route("POST", base_path, f"{rule}:create", self.add, 200, MetadataBody),
-                Route("PUT", base_path, f"{rule}:update_all", self.replace, 200, MetadataBody),
-                Route("GET", item_path, f"{rule}:show", self.show),
-                Route("PUT", item_path, f"{rule}:update", self.set, 200, MetaBody),
-                Route("DELETE", item_path, f"{rule}:delete", self.remove, 204),
-            ]
-        )
+        actions = ("index", "show", "create", "update_all", "update", "delete")
+        rules = MetadataRules(*(f"{API}server-metadata:{action}" for action in actions))
+        return with_project_variants(self.metadata_routes("/servers/{server_id}", rules))
 
-    async def _write(
-        self, db: Connection, row: ServerRow, new: dict[str, str], *, action: str = "update"
-    ) -> None:
-        servers.check_state(row, f"{action}_server_metadata")
-        await QUOTA.check_amount(db, row["project_id"], "metadata_items", len(new))
-        await servers.update(db, self._service, row["id"], metadata=new)
+    async def read(self, call: ApiRequest) -> Items:
+        async with self._service.database.read() as db:
+            return (await get_authorized_server(db, call))["metadata"]
 
-    async def list(self, call: ApiRequest) -> JsonObject:
-        async with self._database.read() as db:
-            return {"metadata": (await get_authorized_server(db, call))["metadata"]}
-
-    async def add(self, call: ApiRequest) -> JsonObject:
-        """Merge items into the server's metadata."""
-        async with self._database.write() as db:
+    async def change(self, call: ApiRequest, edit: Edit) -> Items:
+        async with self._service.database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
-            new = {**row["metadata"], **call.body_as(MetadataBody)["metadata"]}
-            await self._write(db, row, new)
-        return {"metadata": new}
-
-    async def replace(self, call: ApiRequest) -> JsonObject:
-        """Replace all of the server's metadata."""
-        async with self._database.write() as db:
-            row = await get_authorized_server(db, call)
-            servers.check_unlocked(call, row)
-            new = call.body_as(MetadataBody)["metadata"]
-            await self._write(db, row, new)
-        return {"metadata": new}
-
-    async def show(self, call: ApiRequest) -> JsonObject:
-        key = call.variables["key"]
-        async with self._database.read() as db:
-            row = await get_authorized_server(db, call)
-        if key not in row["metadata"]:
-            raise Fault(404, "Metadata item was not found")
-        return {"meta": {key: row["metadata"][key]}}
-
-    async def set(self, call: ApiRequest) -> JsonObject:
-        meta, key = call.body_as(MetaBody)["meta"], call.variables["key"]
-        if list(meta) != [key]:
-            raise bad_request("Request body and URI mismatch")
-        async with self._database.write() as db:
-            row = await get_authorized_server(db, call)
-            servers.check_unlocked(call, row)
-            await self._write(db, row, {**row["metadata"], **meta})
-        return {"meta": meta}
-
-    async def remove(self, call: ApiRequest) -> None:
-        key = call.variables["key"]
-        async with self._database.write() as db:
-            row = await get_authorized_server(db, call)
-            servers.check_unlocked(call, row)
-            if key not in row["metadata"]:
-                raise Fault(404, "Metadata item was not found")
-            remaining = {name: value for name, value in row["metadata"].items() if name != key}
-            await self._write(db, row, remaining, action="delete")
+            items = edit(row["metadata"])
+            action = "delete" if call.route.method == "DELETE" else "update"
+            servers.check_state(row, f"{action}_server_metadata")
+            await QUOTA.check_amount(db, row["project_id"], "metadata_items", len(items))
+            await servers.update(db, self._service, row["id"], metadata=items)
+        return items
 
 
 class Tags:
