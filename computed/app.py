@@ -8,7 +8,6 @@ from computed.api.discovery import Discovery
 from computed.api.resources import RESOURCES
 from computed.console_proxy import ConsoleProxy
 from computed.db import consoles, hosts, servers
-from computed.fault import error_response
 from computed.hostsync.agent_client import AgentClient
 from computed.migrations import SCHEMA
 from computed.placement import app as placement
@@ -19,6 +18,7 @@ from computed.subscriptions import subscribe
 from computed.version import MICROVERSIONS
 from computed.worker import create_worker
 from core.api.app import ApiConventions, App
+from core.api.error_formats import nova_error
 from core.api.fault import Fault
 from core.api.microversion import HEADER, version_text
 from core.api.route import Route
@@ -55,7 +55,7 @@ class ComputeApp(App):
         """Handle a request, translating legacy `/v2` paths and microversion headers."""
         path = request.path
         if path.endswith("/") and path not in ROOTS and not path.startswith(f"{PREFIX}/metadata/"):
-            return error_response(Fault(404, "The resource could not be found."))
+            return nova_error(Fault(404, "The resource could not be found."))
         if path == f"{PREFIX}/v2" or path.startswith(f"{PREFIX}/v2/"):
             request.path = PREFIX + "/v2.1" + path[len(PREFIX) + 3 :]
             request.context["old"] = "v2"
@@ -105,7 +105,7 @@ API = ApiDefinition(
     POLICY,
     routes_of,
     [CatalogEntry("compute", "nova", "/v2.1")],
-    ApiConventions(error_response, MICROVERSIONS),
+    ApiConventions(nova_error, MICROVERSIONS),
     NOT_IMPLEMENTED,
     ComputeApp,
 )

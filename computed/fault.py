@@ -1,34 +1,10 @@
-"""Errors in the Compute API format, such as `{"badRequest": {"code", "message"}}`. Pure."""
+"""Faults of the Compute API. Pure."""
 
 from __future__ import annotations
 
 from typing import Any
 
-import msgspec
-
-from core.api.fault import JSON, Fault
-from core.http.server import Response
-
-FAULT_NAMES = {
-    400: "badRequest",
-    401: "unauthorized",
-    403: "forbidden",
-    404: "itemNotFound",
-    405: "badMethod",
-    409: "conflictingRequest",
-    413: "overLimit",
-    415: "badMediaType",
-    429: "overLimit",
-    501: "notImplemented",
-    503: "serviceUnavailable",
-}
-
-
-def error_response(fault: Fault) -> Response:
-    """Return the HTTP response for a fault."""
-    detail = {"code": fault.status, "message": fault.message}
-    body = msgspec.json.encode({FAULT_NAMES.get(fault.status, "computeFault"): detail})
-    return Response(fault.status, [JSON, *fault.headers], body)
+from core.api.fault import Fault
 
 
 def resource_not_found(resource_type: str, name: str) -> Fault:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import html
-from http import HTTPStatus
 from operator import attrgetter
 
 import msgspec
 
 from core.api.app import ApiConventions, App
+from core.api.error_formats import json_error
 from core.api.fault import JSON, Fault
 from core.api.route import Route
 from core.http.server import Request, Response
@@ -73,9 +73,9 @@ def _convert_to_html(response: Response) -> None:
 
 def error_response(fault: Fault) -> Response:
     """Render a Fault in Glance's JSON error format."""
-    title = HTTPStatus(fault.status).phrase
+    title = fault.title
     body = {"message": fault.message, "code": f"{fault.status} {title}", "title": title}
-    return Response(fault.status, [JSON, *fault.headers], msgspec.json.encode(body))
+    return json_error(fault, body)
 
 
 class Components:

@@ -5,9 +5,8 @@ The types are the names of Neutron's exceptions, which clients inspect.
 
 from __future__ import annotations
 
-import msgspec
-
-from core.api.fault import JSON, Fault
+from core.api.error_formats import json_error
+from core.api.fault import Fault
 from core.errors import Conflict, NotFound
 from core.http.server import Response
 
@@ -50,9 +49,7 @@ def error_response(fault: Fault) -> Response:
     if isinstance(fault, NetworkFault):
         kind = fault.kind
     detail = {"type": kind, "message": fault.message, "detail": ""}
-    return Response(
-        fault.status, [JSON, *fault.headers], msgspec.json.encode({"NeutronError": detail})
-    )
+    return json_error(fault, {"NeutronError": detail})
 
 
 def bad_request(message: str, kind: str = "BadRequest") -> NetworkFault:

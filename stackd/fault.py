@@ -7,11 +7,9 @@ from __future__ import annotations
 
 import logging
 import traceback
-from http import HTTPStatus
 
-import msgspec
-
-from core.api.fault import JSON, Fault
+from core.api.error_formats import json_error
+from core.api.fault import Fault
 from core.errors import Refused
 from core.http.server import Response
 
@@ -58,14 +56,13 @@ class StackFault(Fault):
 
 def error_response(fault: Fault) -> Response:
     """Return the HTTP response for an error."""
-    title = HTTPStatus(fault.status).phrase
     error = {
-        "type": getattr(fault, "kind", title.replace(" ", "")),
+        "type": getattr(fault, "kind", fault.title.replace(" ", "")),
         "message": fault.message,
         "traceback": None,
     }
-    body = {"code": fault.status, "title": title, "explanation": fault.message, "error": error}
-    return Response(fault.status, [JSON, *fault.headers], msgspec.json.encode(body))
+    body = {"code": fault.status, "title": fault.title, "explanation": fault.message}
+    return json_error(fault, {**body, "error": error})
 
 
 def invalid(error: Refused) -> StackFault:

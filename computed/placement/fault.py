@@ -5,11 +5,8 @@ The body is `{"errors": [{"status", "title", "detail", "code"}]}`.
 
 from __future__ import annotations
 
-from http import HTTPStatus
-
-import msgspec
-
-from core.api.fault import JSON, Fault
+from core.api.error_formats import json_error
+from core.api.fault import Fault
 from core.http.server import Response
 
 CONCURRENT = "placement.concurrent_update"
@@ -30,11 +27,11 @@ def error_response(fault: Fault) -> Response:
     code = fault.reason if isinstance(fault, CodedFault) else "placement.undefined_code"
     error = {
         "status": fault.status,
-        "title": HTTPStatus(fault.status).phrase,
+        "title": fault.title,
         "detail": fault.message,
         "code": code,
     }
-    return Response(fault.status, [JSON, *fault.headers], msgspec.json.encode({"errors": [error]}))
+    return json_error(fault, {"errors": [error]})
 
 
 def concurrent_update(label: str) -> CodedFault:

@@ -1,4 +1,4 @@
-"""API errors in OpenStack's format, `{"error": {"code", "message", "title"}}`. Pure.
+"""API errors with an HTTP status. Pure.
 
 A fault may be raised anywhere below a handler and is converted to a response in one place. Its
 message is meant for people. It never contains a secret, another tenant's data or a traceback.
@@ -9,8 +9,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 from http import HTTPStatus
-
-import msgspec
 
 from core.errors import Conflict, Full, NotFound, Refused, Unavailable
 
@@ -27,14 +25,10 @@ class Fault(Refused):
         self.status = status
         self.headers = headers
 
-    def body(self) -> bytes:
-        """Return the JSON response body."""
-        error = {
-            "code": self.status,
-            "message": self.message,
-            "title": HTTPStatus(self.status).phrase,
-        }
-        return msgspec.json.encode({"error": error})
+    @property
+    def title(self) -> str:
+        """The reason phrase of the status, such as `Not Found`."""
+        return HTTPStatus(self.status).phrase
 
 
 @contextlib.contextmanager

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
-
-from core.api.fault import JSON, Fault, bad_request
+from core.api.error_formats import json_error
+from core.api.fault import Fault, bad_request
 from core.http.server import Response
 
 
@@ -20,8 +19,7 @@ def error_response(fault: Fault) -> Response:
         "faultcode": "Client" if fault.status < 500 else "Server",
         "debuginfo": None,
     }
-    body = msgspec.json.encode({"error_message": error_message})
-    return Response(fault.status, [JSON, *fault.headers], body)
+    return json_error(fault, {"error_message": error_message})
 
 
 def invalid(name: str, value: Any, reason: str) -> Fault:

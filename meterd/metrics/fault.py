@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from html import escape
-from http import HTTPStatus
 from typing import Any
 
 import msgspec
 
+from core.api.error_formats import json_error
 from core.api.fault import JSON, Fault
 from core.http.server import Response
 
@@ -61,10 +61,10 @@ def error_response(fault: Fault) -> Response:
     """Render a Fault as a Gnocchi JSON error response."""
     body = {
         "code": fault.status,
-        "title": HTTPStatus(fault.status).phrase,
+        "title": fault.title,
         "description": getattr(fault, "description", fault.message),
     }
-    return Response(fault.status, [JSON, *fault.headers], msgspec.json.encode(body))
+    return json_error(fault, body)
 
 
 def to_html_response(response: Response) -> Response:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import msgspec
-
-from core.api.fault import JSON, Fault
+from core.api.error_formats import json_error
+from core.api.fault import Fault
 from core.http.server import Response
 
 STATUS = {"bad_data": 400, "execution": 422, "timeout": 503}
@@ -32,4 +31,4 @@ def error_response(fault: Fault) -> Response:
         fault, "kind", KINDS.get(fault.status, "internal" if fault.status >= 500 else "bad_data")
     )
     body = {"status": "error", "errorType": kind, "error": fault.message}
-    return Response(fault.status, [JSON, *fault.headers], msgspec.json.encode(body))
+    return json_error(fault, body)
