@@ -6,26 +6,15 @@ All other callers get a 404.
 from __future__ import annotations
 
 import re
-from typing import TypedDict, TypeVar
 
 from blockd.fault import resource_not_found
 from core.api.context import RequestContext
 from core.api.fault import Fault
-from core.sql import rows
+from core.api.visibility import Owned, OwnedRow, get_visible
 from core.sql.database import Connection
 from core.sql.table import Table
 
 PROJECT_ID_PATTERN = re.compile(r"[A-Za-z0-9_-]{1,64}")
-
-
-class OwnedRow(TypedDict):
-    """The columns of every resource that belongs to a project."""
-
-    id: str
-    project_id: str
-
-
-Owned = TypeVar("Owned", bound=OwnedRow)
 
 
 def policy_target(row: OwnedRow) -> dict[str, str]:
@@ -45,11 +34,9 @@ async def get_visible_row(
     Raises:
         Fault: The row is missing or invisible (404). This is never converted to a 403.
     """
-    context.not_found_is_public = True
-    row = await rows.by_id(db, table, resource_id)
-    if row is None or not is_visible(context, row):
-        raise resource_not_found(resource_type, resource_id[:80])
-    return row
+    return await get_visible(
+        db, context, table, resource_id, lambda name: resource_not_found(resource_type, name[:80])
+    )
 
 
 async def get_authorized_row(
@@ -63,13 +50,6 @@ async def get_authorized_row(
     row = await get_visible_row(db, context, table, resource_id, resource_type)
     context.allow(of=policy_target(row))
     return row
-
-
-def is_visible(context: RequestContext, row: OwnedRow) -> bool:
-    """Return True if the caller is in the row's project or is an administrator."""
-    return row["project_id"] == context.identity.project_id or context.is_allowed(
-        "context_is_admin"
-    )
 
 
 def target_project_id(context: RequestContext) -> str:

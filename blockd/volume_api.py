@@ -18,7 +18,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from blockd.access import caller_project_id, get_authorized_row, is_visible, policy_target
+from blockd.access import caller_project_id, get_authorized_row, policy_target
 from blockd.db import attachments, job_queue, references, snapshots, volume_types, volumes
 from blockd.operations import create_volume, delete_volume, export_placement, reimage
 from blockd.operations.filesystems import Filesystem
@@ -30,6 +30,7 @@ from blockd.tables.snapshot import SnapshotRow
 from blockd.tables.volume import VolumeRow
 from core.api.context import RequestContext
 from core.api.fault import faults_as_errors
+from core.api.visibility import is_visible
 from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql import rows
@@ -325,7 +326,11 @@ class VolumeAPI:
         """
         row = await rows.by_id(db, snapshots.TABLE, snapshot_id)
         block_context = self._context_for_rule(context, "volume:delete_snapshot")
-        if row is None or row["status"] == "deleting" or not is_visible(block_context, row):
+        if (
+            row is None
+            or row["status"] == "deleting"
+            or not is_visible(block_context, row["project_id"])
+        ):
             return
         try:
             block_context.allow(of=policy_target(row))

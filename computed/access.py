@@ -6,28 +6,20 @@ callers.
 
 from __future__ import annotations
 
+from functools import partial
+
 from computed.db import servers
 from computed.fault import resource_not_found
 from computed.tables.server import ServerRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
-from core.sql import rows
+from core.api.visibility import get_visible
 from core.sql.database import Connection
 
 
 def policy_target(row: ServerRow) -> dict[str, str]:
     """Return the attributes of a server that policy rules check: its project ID and user ID."""
     return {"project_id": row["project_id"], "user_id": row["user_id"]}
-
-
-def is_admin(call: ApiRequest) -> bool:
-    """Return True if the caller is an administrator."""
-    return call.is_allowed("context_is_admin")
-
-
-def is_visible(call: ApiRequest, row: ServerRow) -> bool:
-    """Return True if the caller may see a server."""
-    return row["project_id"] == call.identity.project_id or is_admin(call)
 
 
 async def get_visible_server(
@@ -41,11 +33,11 @@ async def get_visible_server(
         Fault: 404 if the server is missing or not visible. The status stays 404 even if the
             route's policy rule would deny the caller.
     """
-    call.not_found_is_public = True
     server_id = name or call.variables["server_id"]
-    row = await rows.by_id(db, servers.TABLE, server_id)
-    if row is None or row["deleted_us"] or not is_visible(call, row):
-        raise resource_not_found("Instance", server_id)
+    not_found = partial(resource_not_found, "Instance")
+    row = await get_visible(db, call, servers.TABLE, server_id, not_found)
+    if row["deleted_us"]:
+        raise not_found(server_id)
     return row
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from core.api.context import RequestContext
 from core.api.fault import Fault, forbidden
+from core.api.visibility import is_admin
 from core.sql.database import Connection
 from imaged import protection
 from imaged.db import images
@@ -15,11 +16,6 @@ from imaged.db import visibility as visibility_rules
 from imaged.db.images import VisibleImage
 from imaged.service import Service
 from imaged.tables.image import ImageRow
-
-
-def is_admin(context: RequestContext) -> bool:
-    """Return True if the caller is an administrator."""
-    return context.is_allowed("context_is_admin")
 
 
 def can_see_all_projects(context: RequestContext) -> bool:

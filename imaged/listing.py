@@ -1,67 +1,74 @@
 """Filtering, sorting and pagination of image listings. Pure.
 
-Filters, comparison operators (`in:`, `gt:` …), both sort syntaxes and the visibility rules follow
-the Image API. Rows are passed as stored. Callers must pass only rows that the requester may see.
+Filters, comparison operators (`in:`, `gt:` …) and both sort syntaxes follow the Image API.
 """
 
 from __future__ import annotations
 
 import csv
-from collections.abc import Callable, Iterable, Mapping
-from typing import Generic, Literal, NamedTuple
+import operator as op
+import re
+from typing import NamedTuple
 
 from core.api.fault import bad_request
+from core.api.paging import ColumnMap, Dialect, by_name, page_url
 from core.api.query import Query
+from core.json_types import JsonObject
+from core.sql.paging import (
+    Column,
+    Page,
+    PageRequest,
+    RowFilter,
+)
+from core.sql.rows import Condition
 from core.sql.table import R
 from core.timestamps import SECOND_US, parse_time
 from imaged.attributes import VISIBILITIES
-from imaged.tables.image import ImageRow
+from imaged.tables.image import ImageRow, image
 
-LIMIT_DEFAULT = 25
-LIMIT_MAX = 1000
-SORT_KEYS: Mapping[str, str] = {
-    name: name for name in ("name", "status", "container_format", "disk_format", "size", "id")
-} | {"created_at": "created_us", "updated_at": "updated_us"}
+DIALECT = Dialect(
+    limit_default=25,
+    number_max=10**20,
+    unknown_marker=lambda marker: bad_request(f"Invalid marker: {marker} could not be found."),
+    invalid_number="limit param must be an integer",
+    mixed_sort="Old and new sorting syntax cannot be combined",
+)
+READ_BATCH_SIZE = 200  # Images per read, because their properties can be large.
+SORT_KEYS = by_name(
+    image.c.name,
+    image.c.status,
+    image.c.container_format,
+    image.c.disk_format,
+    image.c.size,
+    image.c.id,
+    created_at=image.c.created_us,
+    updated_at=image.c.updated_us,
+)
 MEMBER_STATUSES = ("pending", "accepted", "rejected", "all")
 # Query parameters that are not equality filters.
 NON_FILTER_PARAMS = frozenset(
-    {"limit", "marker", "sort", "sort_key", "sort_dir", "member_status", "tag"}
+    {"limit", "marker", "sort", "sort_key", "sort_dir", "member_status", "tag", "visibility"}
 )
-IN_FILTERS = frozenset({"id", "name", "status", "container_format", "disk_format"})
-NUMBER_FILTERS = frozenset({"min_ram", "min_disk", "size", "virtual_size"})
-STRING_FILTERS = frozenset({"owner", "checksum", "os_hash_algo", "os_hash_value"})
-BOOLEAN_FILTERS = frozenset({"protected", "os_hidden"})
-TimeColumn = Literal["created_us", "updated_us"]
-TIME_FILTERS: Mapping[str, TimeColumn] = {"created_at": "created_us", "updated_at": "updated_us"}
-COMPARATORS: Mapping[str, Callable[[int, int], bool]] = {
-    "gt": lambda value, other: value > other,
-    "gte": lambda value, other: value >= other,
-    "lt": lambda value, other: value < other,
-    "lte": lambda value, other: value <= other,
-    "eq": lambda value, other: value == other,
-    "neq": lambda value, other: value != other,
-}
-
-Predicate = Callable[[ImageRow], bool]
-
-
-class Order(NamedTuple):
-    """Sort column and direction."""
-
-    column: str
-    descending: bool
+IN_FILTERS = by_name(
+    image.c.id, image.c.name, image.c.status, image.c.container_format, image.c.disk_format
+)
+NUMBER_FILTERS = by_name(image.c.min_ram, image.c.min_disk, image.c.size, image.c.virtual_size)
+STRING_FILTERS = by_name(
+    image.c.owner, image.c.checksum, image.c.os_hash_algo, image.c.os_hash_value
+)
+BOOLEAN_FILTERS = by_name(image.c.protected, image.c.os_hidden)
+TIME_FILTERS = by_name(created_at=image.c.created_us, updated_at=image.c.updated_us)
+COMPARATORS = {"gt": op.gt, "gte": op.ge, "lt": op.lt, "lte": op.le, "eq": op.eq, "neq": op.ne}
 
 
 class ListQuery(NamedTuple):
     """Parsed list request. `visibility` is None, an API visibility value or `all`."""
 
-    predicates: tuple[Predicate, ...]
-    order: tuple[Order, ...]
-    limit: int
-    marker: str | None
+    conditions: list[Condition]
+    row_filter: RowFilter[ImageRow]
+    page: PageRequest
     visibility: str | None
     member_status: str
-    owner: str | None  # Also one of the predicates, but SQL applies it first.
 
 
 def parse_list_query(query: Query) -> ListQuery:
@@ -74,104 +81,59 @@ def parse_list_query(query: Query) -> ListQuery:
         raise bad_request(f"Invalid status: {member_status[:80]}")
     if "changes-since" in query:
         raise bad_request('The "changes-since" filter is no longer available on v2.')
-    predicates = [_predicate(name, value) for name, value in _filters(query).items()]
-    tags = [value.strip() for name, value in query.fields if name == "tag"]
-    if tags:
-        predicates.append(lambda row: set(tags) <= set(row["tags"]))
-    if "os_hidden" not in query:
-        predicates.append(lambda row: not row["os_hidden"])
-    return ListQuery(
-        tuple(predicates),
-        order_of(query, SORT_KEYS),
-        limit_of(query),
-        query.marker(),
-        visibility or None,
-        member_status,
-        _filters(query).get("owner"),
-    )
+    filters = {name: value for name, value in query.fields if name not in NON_FILTER_PARAMS}
+    conditions, properties = [], {}
+    for name, value in {"os_hidden": "false", **filters}.items():
+        if (condition := _condition(name, value)) is None:
+            properties[name] = value
+        else:
+            conditions.append(condition)
+    tags = {value.strip() for value in query.values("tag")}
+
+    def accepts(row: ImageRow) -> bool:
+        return tags <= set(row["tags"]) and properties.items() <= row["properties"].items()
+
+    row_filter = RowFilter(accepts, batch_rows_max=READ_BATCH_SIZE)
+    page = page_request(query, SORT_KEYS)
+    return ListQuery(conditions, row_filter, page, visibility or None, member_status)
 
 
-def _filters(query: Query) -> dict[str, str]:
-    return {
-        name: value
-        for name, value in query.fields
-        if name not in NON_FILTER_PARAMS and name != "visibility"
-    }
-
-
-def limit_of(query: Query) -> int:
-    """Return the page size, capped at `LIMIT_MAX`, or raise Fault 400."""
-    raw = query.get("limit")
-    if raw is None:
-        return LIMIT_DEFAULT
-    try:
-        limit = int(raw)
-    except ValueError:
-        raise bad_request("limit param must be an integer") from None
-    if limit < 0:
-        raise bad_request("limit param must be positive")
-    return min(limit, LIMIT_MAX)
-
-
-def order_of(query: Query, keys: Mapping[str, str]) -> tuple[Order, ...]:
-    """Parse `sort=name:asc,size` or `sort_key=name&sort_dir=asc`, or raise Fault 400."""
-    combined = query.get("sort")
-    names = [value.strip() for name, value in query.fields if name == "sort_key"]
-    directions = [value.strip() for name, value in query.fields if name == "sort_dir"]
-    if combined is not None:
-        if names or directions:
-            raise bad_request("Old and new sorting syntax cannot be combined")
-        pairs = [part.partition(":") for part in combined.strip().split(",")]
-        names = [name.strip() for name, _, _ in pairs]
-        directions = [direction.strip() or "desc" for _, _, direction in pairs]
-    names = names or ["created_at"]
-    directions = directions or ["desc"]
-    if len(directions) == 1:
-        directions *= len(names)
-    if len(directions) != len(names):
+def page_request(query: Query, keys: ColumnMap) -> PageRequest:
+    """Parse the paging and sorting parameters of any Image API list, or raise Fault 400."""
+    if len(query.values("sort_dir")) not in {0, 1, len(query.values("sort_key"))}:
         raise bad_request("Number of sort dirs does not match the number of sort keys")
-    for name, direction in zip(names, directions, strict=True):
-        if name not in keys:
-            raise bad_request(
-                f"Invalid sort key: {name[:80]}. It must be one of the following: "
-                f"{', '.join(keys)}."
-            )
-        if direction not in {"asc", "desc"}:
-            raise bad_request(f"Invalid sort direction: {direction[:80]}")
-    orders: dict[str, Order] = {}  # A repeated sort key has no effect.
-    for name, direction in zip(names, directions, strict=True):
-        orders.setdefault(name, Order(keys[name], direction == "desc"))
-    return tuple(orders.values())
+    if re.fullmatch("-[0-9]+", query.get("limit") or ""):
+        raise bad_request("limit param must be positive")
+    return DIALECT.sorted_page(query, keys, keys["created_at"], keys["id"])
 
 
-def _predicate(name: str, value: str) -> Predicate:
+def page_links(query: Query, collection: str, page: Page[R], key: str = "id") -> JsonObject:
+    """Return the `first`, `next` and `schema` fields of a list. `key` is the marker's column."""
+    path = f"/v2/{collection}"
+    links = {"first": page_url(path, query), "schema": f"/v2/schemas/{collection}"}
+    return links | ({"next": page_url(path, query, page.rows[-1][key])} if page.is_full else {})
+
+
+def _condition(name: str, value: str) -> Condition | None:
+    """Return the SQL condition for a filter, or None if it names a custom property."""
     if name in BOOLEAN_FILTERS:
-        return _boolean_predicate(name, value)
+        if value.lower() not in {"true", "false"}:
+            raise bad_request(
+                f"Invalid value '{value[:80]}' for '{name}' filter. "
+                "Valid values are 'true' or 'false'."
+            )
+        return BOOLEAN_FILTERS[name] == (value.lower() == "true")
     if name in NUMBER_FILTERS:
-        number = _parse_number(name, value)
-        return lambda row: row.get(name) == number
+        return NUMBER_FILTERS[name] == _parse_number(name, value)
     if name in {"size_min", "size_max"}:
         bound = _parse_number(name, value)
-        if name == "size_min":
-            return lambda row: row["size"] is not None and row["size"] >= bound
-        return lambda row: row["size"] is not None and row["size"] <= bound
+        return image.c.size >= bound if name == "size_min" else image.c.size <= bound
     if name in TIME_FILTERS:
-        return _time_predicate(TIME_FILTERS[name], value)
+        return _time_condition(TIME_FILTERS[name], value)
     if name in IN_FILTERS and value.startswith("in:"):
-        options = _parse_value_list(value[3:])
-        return lambda row: row.get(name) in options
-    if name in IN_FILTERS or name in STRING_FILTERS:
-        return lambda row: row.get(name) == value
-    return lambda row: row["properties"].get(name) == value
-
-
-def _boolean_predicate(name: str, value: str) -> Predicate:
-    if value.lower() not in {"true", "false"}:
-        raise bad_request(
-            f"Invalid value '{value[:80]}' for '{name}' filter. Valid values are 'true' or 'false'."
-        )
-    flag = value.lower() == "true"
-    return lambda row: row.get(name) == flag
+        return IN_FILTERS[name].in_(sorted(_parse_value_list(value[3:])))
+    column = (IN_FILTERS | STRING_FILTERS).get(name)
+    return None if column is None else column == value
 
 
 def _parse_number(name: str, value: str) -> int:
@@ -180,7 +142,7 @@ def _parse_number(name: str, value: str) -> int:
     return int(value)
 
 
-def _time_predicate(column: TimeColumn, value: str) -> Predicate:
+def _time_condition(column: Column, value: str) -> Condition:
     operator, separator, rest = value.partition(":")
     if not separator or operator not in COMPARATORS:
         operator, rest = "eq", value
@@ -189,8 +151,8 @@ def _time_predicate(column: TimeColumn, value: str) -> Predicate:
     time_us = parse_time(rest.strip().replace(" ", "+"))
     if time_us is None:
         raise bad_request(f"Invalid time: '{rest[:80]}'.")
-    moment, compare = time_us // SECOND_US, COMPARATORS[operator]
-    return lambda row: compare(row[column] // SECOND_US, moment)
+    condition: Condition = COMPARATORS[operator](column // SECOND_US, time_us // SECOND_US)
+    return condition
 
 
 def _parse_value_list(text: str) -> frozenset[str]:
@@ -201,59 +163,3 @@ def _parse_value_list(text: str) -> frozenset[str]:
     except (csv.Error, ValueError):
         raise bad_request(f"Invalid filter value {text[:80]}.") from None
     return frozenset(values)
-
-
-def is_listed(
-    row: ImageRow, request: ListQuery, *, project_id: str, admin: bool, status: str | None
-) -> bool:
-    """Return True if an image is visible to the caller and matches a list request's filters.
-
-    `status` is the image member status of the caller's project, such as `accepted`, or None if the
-    project is not a member.
-    """
-    is_owner = bool(project_id) and row["owner"] == project_id
-    if not admin and not is_owner:
-        shared = row["visibility"] == "shared" and (
-            status is not None and request.member_status in {"all", status}
-        )
-        if not shared and row["visibility"] not in {"public", "community"}:
-            return False
-    if request.visibility == "all":
-        visibility_matches = True
-    elif request.visibility is not None:
-        visibility_matches = row["visibility"] == request.visibility
-    else:
-        visibility_matches = is_owner or row["visibility"] != "community"
-    return visibility_matches and all(predicate(row) for predicate in request.predicates)
-
-
-class Page(NamedTuple, Generic[R]):
-    """One page of rows. `next` is the marker for the next page, or None."""
-
-    rows: list[R]
-    next: str | None
-
-
-def paginate(
-    candidates: Iterable[R], order: tuple[Order, ...], *, limit: int, marker: str | None
-) -> Page[R]:
-    """Sort rows and return the page after `marker`; raise Fault 400 if it is unknown."""
-    rows = list(candidates)
-    last_descending = order[-1].descending
-    for column, descending in reversed(
-        (*order, Order("created_us", last_descending), Order("id", last_descending))
-    ):
-        rows.sort(
-            key=lambda row, column=column: (row[column] is not None, row[column]),  # type: ignore[misc]
-            reverse=descending,
-        )
-    begin = 0
-    if marker is not None:
-        indexes = [index for index, row in enumerate(rows) if row["id"] == marker]
-        if not indexes:
-            raise bad_request(f"Invalid marker: {marker[:80]} could not be found.")
-        begin = indexes[0] + 1
-    page_rows = rows[begin : begin + limit]
-    return Page(
-        page_rows, str(page_rows[-1]["id"]) if page_rows and len(page_rows) == limit else None
-    )

@@ -14,6 +14,7 @@ from apid.iam.request import (
     check_combined_policies,
     invalid,
     merge_tags,
+    pagination_elements,
     render_document,
     render_tags,
 )
@@ -24,6 +25,11 @@ from authd.tables.account import MemberRow, membership
 from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql import rows
+from core.sql.paging import (
+    PageRequest,
+    SortKey,
+    fetch_page,
+)
 from core.sql.table import Partial
 from core.timestamps import format_seconds
 
@@ -122,13 +128,10 @@ async def list_all(request: IamRequest, kind: str) -> Result:
         TABLE.c.lookup > page.after,
         sa.func.substr(TABLE.c.path, 1, len(prefix)) == prefix,
     )
-    page_query = query.order_by(TABLE.c.lookup).limit(page.size + 1)
-    page_rows, pagination = page.truncate(
-        await rows.fetch_all(request.db, page_query), lambda item: item["lookup"]
-    )
+    found = await fetch_page(request.db, query, PageRequest([SortKey(TABLE.c.lookup)], page.size))
     return {
-        f"{kind.capitalize()}s": [render_entity(request, row) for row in page_rows],
-        **pagination,
+        f"{kind.capitalize()}s": [render_entity(request, row) for row in found.rows],
+        **pagination_elements(found, lambda item: item["lookup"]),
     }
 
 

@@ -17,6 +17,7 @@ from core.api.query_protocol import QueryFault
 from core.auth.identity_wire import KeyReply
 from core.errors import Refused
 from core.json_types import JsonObject
+from core.sql import paging
 from core.sql.database import Connection
 from proxy.access import policy
 from proxy.access.identity_policy import combine_policies
@@ -51,21 +52,17 @@ class Page(NamedTuple):
 
     def select(self, all_rows: Sequence[T], key: Callable[[T], str]) -> tuple[list[T], JsonObject]:
         """Return this page of an unsorted list, and the pagination response elements."""
-        ordered = sorted(all_rows, key=key)
-        return self.truncate([row for row in ordered if key(row) > self.after], key)
+        following = sorted((row for row in all_rows if key(row) > self.after), key=key)
+        page = paging.slice_page(following, paging.PageRequest(limit=self.size), key)
+        return page.rows, pagination_elements(page, key)
 
-    def truncate(
-        self, following: Sequence[T], key: Callable[[T], str]
-    ) -> tuple[list[T], JsonObject]:
-        """Return the first `size` rows, and the `IsTruncated` and `Marker` response elements.
 
-        `following` holds the rows from the start of this page onward, sorted by `key`.
-        """
-        rows = list(following[: self.size])
-        if len(following) <= self.size:
-            return rows, {"IsTruncated": False}
-        marker = base64.urlsafe_b64encode(key(rows[-1]).encode()).decode()
-        return rows, {"IsTruncated": True, "Marker": marker}
+def pagination_elements(page: paging.Page[T], key: Callable[[T], str]) -> JsonObject:
+    """Return the `IsTruncated` and `Marker` response elements for a page sorted by `key`."""
+    if not page.has_more:
+        return {"IsTruncated": False}
+    marker = base64.urlsafe_b64encode(key(page.rows[-1]).encode()).decode()
+    return {"IsTruncated": True, "Marker": marker}
 
 
 class IamRequest(NamedTuple):

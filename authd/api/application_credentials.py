@@ -21,11 +21,12 @@ from authd.token.tokens import render_access_rule
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, forbidden
 from core.api.fields import Identifier, Name
-from core.api.listing import collection, filter_by_query
+from core.api.listing import collection, select_by_query
 from core.api.route import Route
 from core.api.validation import check, closed, length, matches, wrapped
 from core.auth.random_secret import random_secret
 from core.json_types import JsonObject
+from core.sql import rows
 from core.sql.database import Connection
 from core.timestamps import format_microseconds, parse_time
 
@@ -154,12 +155,11 @@ class ApplicationCredentials:
         call.allow()
         async with self._database.read() as db:
             await self._check_delegation(db, call, change=False)
-            credential_rows = await filter_by_query(
-                db,
-                application_credentials.TABLE,
-                call.query,
-                "name",
-                user_id=call.variables["user_id"],
+            statement = select_by_query(
+                application_credentials.TABLE, call.query, "name", user_id=call.variables["user_id"]
+            )
+            credential_rows = await rows.fetch_all(
+                db, statement.order_by(application_credentials.TABLE.c.id)
             )
             rendered = {row["id"]: await self._render(db, call, row) for row in credential_rows}
         return collection(
@@ -331,14 +331,16 @@ class AccessRules:
         """List a user's access rules."""
         async with self._database.read() as db:
             user_id = await self._user_id(db, call)
-            rule_rows = await filter_by_query(
-                db,
+            statement = select_by_query(
                 application_credentials.RULES,
                 call.query,
                 "service",
                 "path",
                 "method",
                 user_id=user_id,
+            )
+            rule_rows = await rows.fetch_all(
+                db, statement.order_by(application_credentials.RULES.c.id)
             )
             rule_rows.sort(key=application_credentials.RULE_SORT_KEY)
         return collection(call, "access_rules", rule_rows, render_rule, "service", "path", "method")

@@ -12,10 +12,11 @@ from authd.service import Service
 from authd.tables.project import ProjectRow
 from core.api.call import ApiRequest
 from core.api.fields import NOT_EMPTY, Identifier, ShortName
-from core.api.listing import collection, filter_by_query
+from core.api.listing import collection, select_by_query
 from core.api.route import Route
 from core.api.validation import wrapped
 from core.json_types import JsonObject
+from core.sql import rows
 from core.sql.table import Partial
 
 RESERVED = frozenset(
@@ -82,9 +83,8 @@ class Domains:
         if scope_domain_id:
             filters["id"] = scope_domain_id
         async with self._database.read() as db:
-            domain_rows = await filter_by_query(
-                db, domains.TABLE, call.query, "name", "enabled", **filters
-            )
+            statement = select_by_query(domains.TABLE, call.query, "name", "enabled", **filters)
+            domain_rows = await rows.fetch_all(db, statement.order_by(domains.TABLE.c.id))
             tagged = await tags.with_tags(db, domain_rows)
         return collection(
             call,

@@ -19,7 +19,7 @@ from authd.tables.endpoint_filter import (
 from core.api.call import ApiRequest
 from core.api.fault import not_found
 from core.api.fields import NOT_EMPTY, Name
-from core.api.listing import collection, filter_by_query
+from core.api.listing import collection, select_by_query, stored_collection
 from core.api.route import Route
 from core.api.validation import wrapped
 from core.json_types import JsonObject
@@ -115,9 +115,10 @@ class EndpointGroups:
     async def list(self, call: ApiRequest) -> JsonObject:
         """List endpoint groups."""
         call.allow()
-        async with self._database.read() as db:
-            group_rows = await filter_by_query(db, GROUPS, call.query, "name")
-        return collection(call, "endpoint_groups", group_rows, render, "name")
+        statement = select_by_query(GROUPS, call.query, "name")
+        return await stored_collection(
+            self._database, call, "endpoint_groups", statement, render, "name"
+        )
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create an endpoint group."""

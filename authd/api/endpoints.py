@@ -10,7 +10,7 @@ from authd.service import Service
 from authd.tables.catalog import EndpointRow, RegionRow
 from core.api.call import ApiRequest
 from core.api.fields import NOT_EMPTY, ShortText, Url
-from core.api.listing import collection, filter_by_query
+from core.api.listing import select_by_query, stored_collection
 from core.api.route import Route
 from core.api.validation import wrapped
 from core.json_types import JsonObject
@@ -81,11 +81,10 @@ class Endpoints:
     async def list(self, call: ApiRequest) -> JsonObject:
         """List endpoints."""
         call.allow()
-        async with self._database.read() as db:
-            endpoint_rows = await filter_by_query(
-                db, endpoints.TABLE, call.query, "interface", "service_id", "region_id"
-            )
-        return collection(call, "endpoints", endpoint_rows, render, "url")
+        statement = select_by_query(
+            endpoints.TABLE, call.query, "interface", "service_id", "region_id"
+        )
+        return await stored_collection(self._database, call, "endpoints", statement, render, "url")
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create an endpoint."""

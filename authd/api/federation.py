@@ -18,7 +18,7 @@ from authd.service import Service
 from authd.tables.federation import IdentityProviderRow, MappingRow, ProtocolRow, ServiceProviderRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, conflict, not_found, unauthorized
-from core.api.listing import collection, filter_by_query
+from core.api.listing import collection, select_by_query, stored_collection
 from core.api.route import OWN, PUBLIC, Route
 from core.api.validation import validate
 from core.auth.revocation import PROVIDER
@@ -126,9 +126,10 @@ class IdentityProviders(_ClientNamedResource):
     async def list(self, call: ApiRequest) -> JsonObject:
         """List identity providers."""
         call.allow()
-        async with self._database.read() as db:
-            provider_rows = await filter_by_query(db, users.PROVIDERS, call.query, "id", "enabled")
-        return collection(call, "identity_providers", provider_rows, render_idp)
+        statement = select_by_query(users.PROVIDERS, call.query, "id", "enabled")
+        return await stored_collection(
+            self._database, call, "identity_providers", statement, render_idp
+        )
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create an identity provider, and a domain for it if none is given."""
@@ -354,11 +355,10 @@ class ServiceProviders(_ClientNamedResource):
     async def list(self, call: ApiRequest) -> JsonObject:
         """List service providers."""
         call.allow()
-        async with self._database.read() as db:
-            provider_rows = await filter_by_query(
-                db, users.SERVICE_PROVIDERS, call.query, "id", "enabled"
-            )
-        return collection(call, "service_providers", provider_rows, render_service_provider)
+        statement = select_by_query(users.SERVICE_PROVIDERS, call.query, "id", "enabled")
+        return await stored_collection(
+            self._database, call, "service_providers", statement, render_service_provider
+        )
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a service provider."""

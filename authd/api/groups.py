@@ -18,7 +18,7 @@ from authd.tables.group import GroupRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, not_found
 from core.api.fields import NOT_EMPTY, Identifier, Name, ShortName
-from core.api.listing import collection, filter_by_query
+from core.api.listing import collection, select_by_query, stored_collection
 from core.api.route import Route
 from core.api.validation import wrapped
 from core.json_types import JsonObject
@@ -101,11 +101,8 @@ class Groups:
         scope_domain_id = call.identity.domain_id
         call.allow(group={"domain_id": scope_domain_id or None})
         scope: Partial[GroupRow] = {"domain_id": scope_domain_id} if scope_domain_id else {}
-        async with self._database.read() as db:
-            group_rows = await filter_by_query(
-                db, groups.TABLE, call.query, "name", "domain_id", **scope
-            )
-        return collection(call, "groups", group_rows, render, "name")
+        statement = select_by_query(groups.TABLE, call.query, "name", "domain_id", **scope)
+        return await stored_collection(self._database, call, "groups", statement, render, "name")
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a group."""

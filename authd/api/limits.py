@@ -11,7 +11,7 @@ from authd.tables.limit import LimitRow, RegisteredLimitRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
 from core.api.fields import NOT_EMPTY, Identifier, ShortText
-from core.api.listing import collection, filter_by_query
+from core.api.listing import collection, select_by_query, stored_collection
 from core.api.route import Route
 from core.api.validation import between, closed, length, wrapped
 from core.auth.identity import Identity
@@ -125,11 +125,12 @@ class RegisteredLimits:
     async def list(self, call: ApiRequest) -> JsonObject:
         """List registered limits."""
         call.allow()
-        async with self._database.read() as db:
-            limit_rows = await filter_by_query(
-                db, limits.REGISTERED, call.query, "service_id", "region_id", "resource_name"
-            )
-        return collection(call, "registered_limits", limit_rows, render_registered, "resource_name")
+        statement = select_by_query(
+            limits.REGISTERED, call.query, "service_id", "region_id", "resource_name"
+        )
+        return await stored_collection(
+            self._database, call, "registered_limits", statement, render_registered, "resource_name"
+        )
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create registered limits atomically."""

@@ -13,7 +13,7 @@ from authd.tables.policy import PolicyRow
 from core.api.call import ApiRequest
 from core.api.fault import not_found
 from core.api.fields import NOT_EMPTY
-from core.api.listing import collection, filter_by_query
+from core.api.listing import collection, select_by_query, stored_collection
 from core.api.route import Route
 from core.api.validation import length, wrapped
 from core.json_types import JsonObject
@@ -76,9 +76,8 @@ class Policies:
     async def list(self, call: ApiRequest) -> JsonObject:
         """List policies."""
         call.allow()
-        async with self._database.read() as db:
-            policy_rows = await filter_by_query(db, policies.TABLE, call.query, "type")
-        return collection(call, "policies", policy_rows, render, "type")
+        statement = select_by_query(policies.TABLE, call.query, "type")
+        return await stored_collection(self._database, call, "policies", statement, render, "type")
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a policy."""

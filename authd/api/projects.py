@@ -16,12 +16,14 @@ from authd.tables.project import ProjectRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
 from core.api.fields import NOT_EMPTY, Identifier, ShortName
-from core.api.listing import collection, filter_by_query
+from core.api.listing import select_by_query, stored_collection
+from core.api.query import TAG_FILTERS
 from core.api.route import Route
 from core.api.validation import wrapped
 from core.auth.identity import Identity
 from core.json_types import JsonObject
 from core.sql.database import Connection
+from core.sql.paging import RowFilter
 from core.sql.table import Partial
 
 RESERVED = frozenset(
@@ -131,21 +133,27 @@ class Projects:
         column_filters: Partial[ProjectRow] = {"is_domain": query.flag("is_domain")}
         if scope_domain_id:
             column_filters["domain_id"] = scope_domain_id
-        async with self._database.read() as db:
-            project_rows = await filter_by_query(
-                db,
-                projects.TABLE,
-                query,
-                "name",
-                "parent_id",
-                "domain_id",
-                "enabled",
-                **column_filters,
-            )
-            tagged = await tags.with_tags(db, project_rows)
-        filters = query.exact(*tags.FILTERS)
-        tagged = [row for row in tagged if tags.matches_filters(row["tags"], filters)]
-        return collection(call, "projects", tagged, render_tagged, "name", "description")
+        statement = select_by_query(
+            projects.TABLE, query, "name", "parent_id", "domain_id", "enabled", **column_filters
+        )
+        filters, tagged = query.exact(*TAG_FILTERS), dict[str, tags.TaggedProject]()
+
+        async def read_tags(db: Connection, batch: Sequence[ProjectRow]) -> None:
+            tagged.update({row["id"]: row for row in await tags.with_tags(db, batch)})
+
+        row_filter = RowFilter(
+            lambda row: tags.matches_filters(tagged[row["id"]]["tags"], filters), read_tags
+        )
+        return await stored_collection(
+            self._database,
+            call,
+            "projects",
+            statement,
+            lambda _, row: render_tagged(call, tagged[row["id"]]),
+            "name",
+            "description",
+            row_filter=row_filter,
+        )
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a project, or a domain if `is_domain` is set."""

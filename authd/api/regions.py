@@ -11,7 +11,7 @@ from authd.tables.catalog import RegionRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.fields import NOT_EMPTY, ShortText
-from core.api.listing import collection, filter_by_query
+from core.api.listing import select_by_query, stored_collection
 from core.api.route import Route
 from core.api.validation import wrapped
 from core.json_types import JsonObject
@@ -62,9 +62,8 @@ class Regions:
     async def list(self, call: ApiRequest) -> JsonObject:
         """List regions."""
         call.allow()
-        async with self._database.read() as db:
-            region_rows = await filter_by_query(db, regions.TABLE, call.query, "parent_region_id")
-        return collection(call, "regions", region_rows, render)
+        statement = select_by_query(regions.TABLE, call.query, "parent_region_id")
+        return await stored_collection(self._database, call, "regions", statement, render)
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a region with a client-chosen or generated ID."""

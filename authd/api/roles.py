@@ -13,7 +13,7 @@ from authd.tables.role import RoleRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.fields import NOT_EMPTY, Identifier, Name
-from core.api.listing import collection, filter_by_query
+from core.api.listing import select_by_query, stored_collection
 from core.api.route import Route
 from core.api.validation import wrapped
 from core.json_types import JsonObject
@@ -82,11 +82,8 @@ class Roles:
         """List the global roles, or a domain's roles if `domain_id` is given."""
         domain_id = call.query.get("domain_id") or ""
         authorize(call, {"domain_id": domain_id})
-        async with self._database.read() as db:
-            role_rows = await filter_by_query(
-                db, roles.TABLE, call.query, "name", domain_id=domain_id
-            )
-        return collection(call, "roles", role_rows, render, "name")
+        statement = select_by_query(roles.TABLE, call.query, "name", domain_id=domain_id)
+        return await stored_collection(self._database, call, "roles", statement, render, "name")
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a role."""

@@ -10,11 +10,12 @@ from authd.service import Service
 from authd.tables.catalog import ServiceRow
 from core.api.call import ApiRequest
 from core.api.fields import NOT_EMPTY, ShortText
-from core.api.listing import collection, filter_by_query
+from core.api.listing import select_by_query, stored_collection
 from core.api.route import Route
 from core.api.validation import wrapped
 from core.json_types import JsonObject
 from core.sql import rows
+from core.sql.paging import RowFilter
 from core.sql.table import Partial
 
 RESERVED = frozenset({"type", "enabled"})
@@ -73,11 +74,11 @@ class Services:
         """List services."""
         call.allow()
         name = call.query.get("name")
-        async with self._database.read() as db:
-            service_rows = await filter_by_query(db, services.TABLE, call.query, "type")
-        if name is not None:
-            service_rows = [row for row in service_rows if row["extra"].get("name", "") == name]
-        return collection(call, "services", service_rows, render, "type")
+        statement = select_by_query(services.TABLE, call.query, "type")
+        named = RowFilter[ServiceRow](lambda row: name in (None, row["extra"].get("name", "")))
+        return await stored_collection(
+            self._database, call, "services", statement, render, "type", row_filter=named
+        )
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a service."""

@@ -17,7 +17,7 @@ from authd.service import Service
 from authd.tables.trust import TrustRow
 from core.api.call import ApiRequest
 from core.api.fault import forbidden, not_found
-from core.api.listing import collection, filter_by_query
+from core.api.listing import collection, select_by_query, stored_collection
 from core.api.route import Route
 from core.api.validation import wrapped
 from core.json_types import JsonObject
@@ -88,11 +88,8 @@ class Trusts:
         else:
             call.allow()
         reject_for_trusts(call.identity)
-        async with self._database.read() as db:
-            trust_rows = await filter_by_query(
-                db, trusts.TABLE, call.query, "trustor_user_id", "trustee_user_id"
-            )
-        return collection(call, "trusts", trust_rows, render)
+        statement = select_by_query(trusts.TABLE, call.query, "trustor_user_id", "trustee_user_id")
+        return await stored_collection(self._database, call, "trusts", statement, render)
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a trust that delegates some of the caller's roles.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Annotated, TypedDict, cast
 
 from authd.accounts.members import invalidate_permissions
@@ -23,13 +23,14 @@ from authd.tables.user import UserOptions, UserRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, unauthorized
 from core.api.fields import NOT_EMPTY, Identifier, Name
-from core.api.listing import collection, filter_by_query
+from core.api.listing import collection, select_by_query, stored_collection
 from core.api.query import Query
 from core.api.route import PUBLIC, Route
 from core.api.validation import closed, length, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.paging import RowFilter
 from core.sql.table import Partial
 from core.timestamps import format_microseconds, parse_time
 
@@ -147,14 +148,24 @@ class Users:
         scope_domain_id = call.identity.domain_id
         call.allow(domain_id=scope_domain_id or None)
         scope: Partial[UserRow] = {"domain_id": scope_domain_id} if scope_domain_id else {}
-        async with self._database.read() as db:
-            matching = await filter_by_query(
-                db, users.TABLE, call.query, "name", "domain_id", "enabled", **scope
-            )
-            user_rows = await users.with_expiry(db, matching)
-        expiry = expiry_filter(call.query)
-        user_rows = [row for row in user_rows if expiry(row["expires_us"])]
-        return collection(call, "users", user_rows, render, "name")
+        statement = select_by_query(
+            users.TABLE, call.query, "name", "domain_id", "enabled", **scope
+        )
+        expiry, by_id = expiry_filter(call.query), dict[str, users.UserWithExpiry]()
+
+        async def read_expiry(db: Connection, batch: Sequence[UserRow]) -> None:
+            by_id.update({row["id"]: row for row in await users.with_expiry(db, [*batch])})
+
+        row_filter = RowFilter(lambda row: expiry(by_id[row["id"]]["expires_us"]), read_expiry)
+        return await stored_collection(
+            self._database,
+            call,
+            "users",
+            statement,
+            lambda _, row: render(call, by_id[row["id"]]),
+            "name",
+            row_filter=row_filter,
+        )
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a user."""

@@ -9,13 +9,14 @@ import sqlalchemy as sa
 from authd.tables import project
 from authd.tables.project import ProjectRow
 from core.api.fault import bad_request, not_found
+from core.api.query import matches_tags
 from core.sql import rows
 from core.sql.database import Connection
 
 TABLE = project.project_tag
+ID_LIST_MAX = 2000  # For more projects, the tags of all projects are read.
 COUNT_MAX = 80
 # List filters: all of the tags, any of them, not all of them, none of them.
-FILTERS = ("tags", "tags-any", "not-tags", "not-tags-any")
 
 
 class TaggedProject(ProjectRow):
@@ -34,8 +35,8 @@ async def with_tags(db: Connection, project_rows: Sequence[ProjectRow]) -> list[
     """Return the project rows with their `tags` added."""
     by_project: dict[str, list[str]] = {}
     statement = sa.select(TABLE)
-    if len(project_rows) == 1:
-        statement = statement.where(TABLE.c.project_id == project_rows[0]["id"])
+    if len(project_rows) <= ID_LIST_MAX:
+        statement = statement.where(TABLE.c.project_id.in_([row["id"] for row in project_rows]))
     for row in await rows.fetch_all(db, statement):
         by_project.setdefault(row["project_id"], []).append(row["name"])
     return [{**row, "tags": sorted(by_project.get(row["id"], []))} for row in project_rows]
@@ -61,10 +62,4 @@ def matches_filters(tags: Collection[str], filters: Mapping[str, str]) -> bool:
 
     Each filter value is a comma-separated list of tags.
     """
-    present = set(tags)
-    for name, value in filters.items():
-        requested = set(value.split(","))
-        passes = present & requested if name.endswith("-any") else present >= requested
-        if bool(passes) == name.startswith("not-"):
-            return False
-    return True
+    return matches_tags(tags, {name: set(value.split(",")) for name, value in filters.items()})

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Literal, Required, TypedDict
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
-from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
+from blockd.api.listing import Listing, fetch_project_page, list_response
 from blockd.api.paths import with_project_variants
 from blockd.db import attachments, volumes
 from blockd.operations import export_placement
@@ -16,6 +16,7 @@ from core.api.action import Action, Actions
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.fields import NOT_EMPTY, Uuid
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import closed, since, wrapped
 from core.json_types import JsonObject
@@ -49,13 +50,12 @@ class AttachmentChanges(TypedDict):
 UPDATE_BODY = wrapped("attachment", AttachmentChanges)
 
 
-FILTERS = {
-    "volume_id": "volume_id",
-    "status": "status",
-    "instance_id": "instance_id",
-    "attach_status": "status",
-}
-LISTING = Listing(TABLE, FILTERS, {"id": "id", "created_at": "created_us", "status": "status"})
+FILTERS = by_name(
+    TABLE.c.volume_id, TABLE.c.status, TABLE.c.instance_id, attach_status=TABLE.c.status
+)
+LISTING = Listing(
+    TABLE, FILTERS, by_name(TABLE.c.id, TABLE.c.status, created_at=TABLE.c.created_us)
+)
 
 
 def render_summary(row: AttachmentRow) -> JsonObject:
@@ -136,24 +136,18 @@ class Attachments:
         name = call.variables["attachment_id"]
         return await get_authorized_row(db, call, TABLE, name, "Volume attachment")
 
-    async def _page(self, db: Connection, call: ApiRequest) -> Page[AttachmentRow]:
-        call.allow(of={"project_id": call.identity.project_id})
-        return await fetch_page(db, call, LISTING, *ownership_conditions(call, TABLE))
-
     async def list(self, call: ApiRequest) -> JsonObject:
         """List attachment summaries."""
         async with self._database.read() as db:
-            result_page = await self._page(db, call)
-        return list_response(
-            call, "attachments", result_page, map(render_summary, result_page.rows), counts=False
-        )
+            page = await fetch_project_page(db, call, LISTING)
+        return list_response(call, "attachments", page, map(render_summary, page.rows))
 
     async def detail(self, call: ApiRequest) -> JsonObject:
         """List attachments with details."""
         async with self._database.read() as db:
-            result_page = await self._page(db, call)
-        views = [render(redact_connection(call, row)) for row in result_page.rows]
-        return list_response(call, "attachments", result_page, views, counts=False)
+            page = await fetch_project_page(db, call, LISTING)
+        views = [render(redact_connection(call, row)) for row in page.rows]
+        return list_response(call, "attachments", page, views)
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show an attachment."""

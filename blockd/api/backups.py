@@ -8,7 +8,7 @@ from typing import Annotated, Required, TypedDict
 import msgspec
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
-from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
+from blockd.api.listing import Listing, fetch_project_page, list_response
 from blockd.api.paths import links, with_project_variants
 from blockd.backup.manifest import VolumeAttributes
 from blockd.db import backups, disabled_services, job_queue, quotas, snapshots, volumes
@@ -32,6 +32,7 @@ from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.fields import Flag, ShortText, Uuid
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import closed, length, matches, validate, wrapped
 from core.json_types import JsonObject
@@ -99,16 +100,17 @@ closed(ImportBody)
 
 LISTING = Listing(
     TABLE,
-    {"name": "name", "status": "status", "volume_id": "volume_id"},
-    {
-        "id": "id",
-        "name": "name",
-        "status": "status",
-        "size": "size",
-        "volume_id": "volume_id",
-        "created_at": "created_us",
-        "updated_at": "updated_us",
-    },
+    by_name(TABLE.c.name, TABLE.c.status, TABLE.c.volume_id),
+    by_name(
+        TABLE.c.id,
+        TABLE.c.name,
+        TABLE.c.status,
+        TABLE.c.size,
+        TABLE.c.volume_id,
+        created_at=TABLE.c.created_us,
+        updated_at=TABLE.c.updated_us,
+    ),
+    counts=True,
 )
 # Clients expect a Python driver path.
 SERVICE = "cinder.backup.drivers.ringstack.RingstackBackupDriver"
@@ -224,28 +226,21 @@ class Backups:
     async def _row(self, db: Connection, call: ApiRequest) -> BackupRow:
         return await get_authorized_row(db, call, TABLE, call.variables["backup_id"], "Backup")
 
-    async def _page(self, db: Connection, call: ApiRequest) -> Page[BackupRow]:
-        call.allow(of={"project_id": call.identity.project_id})
-        return await fetch_page(db, call, LISTING, *ownership_conditions(call, TABLE))
-
     async def list(self, call: ApiRequest) -> JsonObject:
         """List backups with their names and links."""
         async with self._database.read() as db:
-            result_page = await self._page(db, call)
+            page = await fetch_project_page(db, call, LISTING)
         return list_response(
-            call, "backups", result_page, [format_summary(call, row) for row in result_page.rows]
+            call, "backups", page, [format_summary(call, row) for row in page.rows]
         )
 
     async def detail(self, call: ApiRequest) -> JsonObject:
         """List backups in detail."""
         async with self._database.read() as db:
-            result_page = await self._page(db, call)
-            parents = await backups.with_dependents(db, *(row["id"] for row in result_page.rows))
+            page = await fetch_project_page(db, call, LISTING)
+            parents = await backups.with_dependents(db, *(row["id"] for row in page.rows))
         return list_response(
-            call,
-            "backups",
-            result_page,
-            [format_backup(call, row, parents) for row in result_page.rows],
+            call, "backups", page, [format_backup(call, row, parents) for row in page.rows]
         )
 
     async def show(self, call: ApiRequest) -> JsonObject:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, TypedDict
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
-from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
+from blockd.api.listing import Listing, fetch_project_page, list_response
 from blockd.api.paths import with_project_variants
 from blockd.db import groups, job_queue, snapshots, volumes
 from blockd.schemas import CommonFields, Naming, ResetStatus, naming_changes, stripped
@@ -16,6 +16,7 @@ from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.fields import NOT_EMPTY, Uuid
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import closed, wrapped
 from core.json_types import JsonObject
@@ -47,14 +48,10 @@ class UpdateBody(TypedDict):
 STATUSES = frozenset({"creating", "available", "deleting", "error", "error_deleting", "updating"})
 LISTING = Listing(
     TABLE,
-    {"name": "name", "status": "status", "group_id": "group_id"},
-    {
-        "id": "id",
-        "name": "name",
-        "status": "status",
-        "group_id": "group_id",
-        "created_at": "created_us",
-    },
+    by_name(TABLE.c.name, TABLE.c.status, TABLE.c.group_id),
+    by_name(
+        TABLE.c.id, TABLE.c.name, TABLE.c.status, TABLE.c.group_id, created_at=TABLE.c.created_us
+    ),
 )
 
 
@@ -115,28 +112,18 @@ class GroupSnapshots:
         name = call.variables["group_snapshot_id"]
         return await get_authorized_row(db, call, TABLE, name, "Group snapshot")
 
-    async def _page(self, db: Connection, call: ApiRequest) -> Page[GroupSnapshotRow]:
-        call.allow(of={"project_id": call.identity.project_id})
-        return await fetch_page(db, call, LISTING, *ownership_conditions(call, TABLE))
-
     async def list(self, call: ApiRequest) -> JsonObject:
         """List group snapshots with their IDs and names."""
         async with self._database.read() as db:
-            result_page = await self._page(db, call)
-        return list_response(
-            call,
-            "group_snapshots",
-            result_page,
-            map(format_summary, result_page.rows),
-            counts=False,
-        )
+            page = await fetch_project_page(db, call, LISTING)
+        return list_response(call, "group_snapshots", page, map(format_summary, page.rows))
 
     async def detail(self, call: ApiRequest) -> JsonObject:
         """List group snapshots in detail."""
         async with self._database.read() as db:
-            result_page = await self._page(db, call)
-        bodies = [format_group_snapshot(call, row) for row in result_page.rows]
-        return list_response(call, "group_snapshots", result_page, bodies, counts=False)
+            page = await fetch_project_page(db, call, LISTING)
+        bodies = [format_group_snapshot(call, row) for row in page.rows]
+        return list_response(call, "group_snapshots", page, bodies)
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show a group snapshot."""

@@ -16,6 +16,7 @@ from blockd.tables.group import GroupTypeRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.fields import Flag, Name, ShortText
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import closed, wrapped
 from core.json_types import JsonObject
@@ -59,7 +60,9 @@ class SpecsBody(TypedDict):
     group_specs: Specs
 
 
-LISTING = Listing(TABLE, {"name": "name"}, {"id": "id", "name": "name", "created_at": "created_us"})
+LISTING = Listing(
+    TABLE, by_name(TABLE.c.name), by_name(TABLE.c.id, TABLE.c.name, created_at=TABLE.c.created_us)
+)
 RULE, SPEC_RULE = "group:group_types", "group:group_types_specs"
 READ = "group:get_all"  # Permission to list groups also grants read access to group types.
 
@@ -135,9 +138,9 @@ class GroupTypes:
                 else (TABLE.c.is_public.is_(parse_query_boolean(public_filter, "is_public")),)
             )
         async with self._database.read() as db:
-            result_page = await fetch_page(db, call, LISTING, *where)
-        bodies = [format_group_type(call, row) for row in result_page.rows]
-        return list_response(call, "group_types", result_page, bodies, counts=False)
+            page = await fetch_page(db, call, LISTING, *where)
+        bodies = [format_group_type(call, row) for row in page.rows]
+        return list_response(call, "group_types", page, bodies)
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a group type."""

@@ -9,14 +9,7 @@ from collections.abc import Sequence
 from typing import Annotated, NotRequired, TypedDict
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
-from blockd.api.listing import (
-    Listing,
-    Page,
-    fetch_page,
-    list_response,
-    ownership_conditions,
-    parse_query_boolean,
-)
+from blockd.api.listing import Listing, fetch_project_page, list_response, parse_query_boolean
 from blockd.api.paths import with_project_variants
 from blockd.db import groups, job_queue, quotas, volumes
 from blockd.operations import create_volume, delete_volume
@@ -29,6 +22,7 @@ from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.fields import NOT_EMPTY, UNIQUE, Flag, ShortText, Uuid
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import closed, length, wrapped
 from core.json_types import JsonObject
@@ -79,14 +73,14 @@ STATUSES = frozenset(
 )
 LISTING = Listing(
     TABLE,
-    {"name": "name", "status": "status", "group_type": "group_type_id"},
-    {
-        "id": "id",
-        "name": "name",
-        "status": "status",
-        "group_type_id": "group_type_id",
-        "created_at": "created_us",
-    },
+    by_name(TABLE.c.name, TABLE.c.status, group_type=TABLE.c.group_type_id),
+    by_name(
+        TABLE.c.id,
+        TABLE.c.name,
+        TABLE.c.status,
+        TABLE.c.group_type_id,
+        created_at=TABLE.c.created_us,
+    ),
 )
 
 
@@ -184,30 +178,24 @@ class Groups:
     async def _row(self, db: Connection, call: ApiRequest) -> GroupRow:
         return await get_authorized_row(db, call, TABLE, call.variables["group_id"], "Group")
 
-    async def _page(self, db: Connection, call: ApiRequest) -> Page[GroupRow]:
-        call.allow(of={"project_id": call.identity.project_id})
-        return await fetch_page(db, call, LISTING, *ownership_conditions(call, TABLE))
-
     async def list(self, call: ApiRequest) -> JsonObject:
         """List groups with their IDs and names."""
         async with self._database.read() as db:
-            result_page = await self._page(db, call)
-        return list_response(
-            call, "groups", result_page, map(format_summary, result_page.rows), counts=False
-        )
+            page = await fetch_project_page(db, call, LISTING)
+        return list_response(call, "groups", page, map(format_summary, page.rows))
 
     async def detail(self, call: ApiRequest) -> JsonObject:
         """List groups in detail."""
         with_volumes = parse_query_boolean(call.query.get("list_volume") or "false", "list_volume")
         async with self._database.read() as db:
-            result_page = await self._page(db, call)
+            page = await fetch_project_page(db, call, LISTING)
             bodies = [
                 format_group(
                     call, row, await groups.get_volumes(db, row["id"]) if with_volumes else None
                 )
-                for row in result_page.rows
+                for row in page.rows
             ]
-        return list_response(call, "groups", result_page, bodies, counts=False)
+        return list_response(call, "groups", page, bodies)
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show a group."""

@@ -10,7 +10,6 @@ from operator import itemgetter
 from typing import Any, TypedDict
 
 from blockd.access import caller_project_id
-from blockd.api.listing import parse_query_integer
 from blockd.api.paths import with_project_variants
 from blockd.api.snapshots import format_snapshot
 from blockd.api.volume_view import format_detail, load_context
@@ -19,12 +18,18 @@ from blockd.schemas import stripped
 from blockd.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
+from core.api.paging import Dialect
 from core.api.route import Route
 from core.api.validation import closed
 from core.json_types import JsonObject
+from core.sql.paging import slice_page
 
 SUMMARY_FIELDS = ("reference", "size", "safe_to_manage", "source_reference")
-PAGE_MAX = 1000
+DIALECT = Dialect(
+    number_max=10**6,
+    has_offset=True,
+    unknown_marker=lambda marker: bad_request(f"marker [{marker}] not found"),
+)
 SORTS: dict[str, Callable[[JsonObject], Any]] = {
     "size": itemgetter("size"),
     "reference": lambda row: str(row["reference"]["source-name"]),
@@ -110,20 +115,13 @@ class Management:
         if host is None:
             raise bad_request("Invalid host: a host must be specified.")
         manage_existing.check_host(self._service, host)
-        limit, start = (
-            parse_query_integer(call, "limit", 10**6),
-            parse_query_integer(call, "offset", 10**6) or 0,
-        )
+        request = DIALECT.page(call.query)
         entries = sort_entries(entries, call.query.get("sort") or "reference:asc")
-        marker = call.query.get("marker")
-        # The marker is the displayed reference of the previous page's last entry.
-        if marker is not None:
-            names = [entry["reference"]["source-name"] for entry in entries]
-            last = next((name for name in names if name in marker), None)
-            if last is None:
-                raise bad_request(f"marker [{marker[:80]}] not found")
-            start += names.index(last) + 1
-        return entries[start : start + (PAGE_MAX if limit is None else min(limit, PAGE_MAX))]
+        if (marker := request.marker) is not None:
+            # The marker is the displayed reference of the previous page's last entry.
+            names = (entry["reference"]["source-name"] for entry in entries)
+            request = request._replace(marker=next((n for n in names if n in marker), marker))
+        return slice_page(entries, request, lambda entry: entry["reference"]["source-name"]).rows
 
     async def volumes(self, call: ApiRequest) -> JsonObject:
         """List summaries of the manageable volumes."""

@@ -14,7 +14,7 @@ from blockd.access import get_authorized_row, target_project_id
 from blockd.api import attachments as attachments_api
 from blockd.api import snapshots as snapshots_api
 from blockd.api import volumes as volumes_api
-from blockd.api.listing import Listing, fetch_page, list_response, ownership_conditions
+from blockd.api.listing import Listing, fetch_project_page, list_response
 from blockd.api.paths import links, with_project_variants
 from blockd.db import messages, volume_types, volumes
 from blockd.fault import resource_not_found
@@ -24,6 +24,7 @@ from blockd.tables.message import MessageRow
 from blockd.tables.volume_type import Encryption
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault
+from core.api.paging import by_name
 from core.api.route import OWN, Route
 from core.api.validation import closed, wrapped
 from core.json_types import JsonObject
@@ -33,23 +34,23 @@ from core.timestamps import format_naive
 
 MESSAGES = Listing(
     messages.TABLE,
-    {
-        "resource_uuid": "resource_id",
-        "resource_type": "resource_type",
-        "event_id": "event_id",
-        "request_id": "request_id",
-        "message_level": "level",
-    },
-    {
-        "id": "id",
-        "created_at": "created_us",
-        "guaranteed_until": "expires_us",
-        "event_id": "event_id",
-        "resource_type": "resource_type",
-        "resource_uuid": "resource_id",
-        "message_level": "level",
-        "request_id": "request_id",
-    },
+    by_name(
+        messages.TABLE.c.resource_type,
+        messages.TABLE.c.event_id,
+        messages.TABLE.c.request_id,
+        resource_uuid=messages.TABLE.c.resource_id,
+        message_level=messages.TABLE.c.level,
+    ),
+    by_name(
+        messages.TABLE.c.id,
+        messages.TABLE.c.event_id,
+        messages.TABLE.c.resource_type,
+        messages.TABLE.c.request_id,
+        created_at=messages.TABLE.c.created_us,
+        guaranteed_until=messages.TABLE.c.expires_us,
+        resource_uuid=messages.TABLE.c.resource_id,
+        message_level=messages.TABLE.c.level,
+    ),
 )
 RULE = "volume_extension:default"
 
@@ -97,13 +98,10 @@ class Messages:
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the messages of a project."""
-        call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
-            result_page = await fetch_page(
-                db, call, MESSAGES, *ownership_conditions(call, messages.TABLE)
-            )
-        bodies = [self._format_message(call, row) for row in result_page.rows]
-        return list_response(call, "messages", result_page, bodies, counts=False)
+            page = await fetch_project_page(db, call, MESSAGES)
+        bodies = [self._format_message(call, row) for row in page.rows]
+        return list_response(call, "messages", page, bodies)
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show a message."""

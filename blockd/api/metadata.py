@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Generic, NamedTuple, TypedDict, TypeVar
 
-from blockd.access import OwnedRow, get_authorized_row
+from blockd.access import get_authorized_row
 from blockd.api.paths import with_project_variants
 from blockd.db import snapshots, volumes
 from blockd.schemas import Metadata, MetadataBody
@@ -18,6 +18,7 @@ from core.api.call import ApiRequest
 from core.api.metadata import Edit, Items, MetadataHandlers, MetadataRules
 from core.api.route import Route
 from core.api.validation import closed, validate
+from core.api.visibility import OwnedRow
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Table

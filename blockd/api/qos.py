@@ -17,6 +17,7 @@ from blockd.tables.volume_type import QosRow, VolumeTypeRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
 from core.api.fields import Name
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import closed, length, validate, wrapped
 from core.json_types import JsonObject
@@ -55,8 +56,8 @@ class DeleteKeysBody(TypedDict):
 
 LISTING = Listing(
     TABLE,
-    {"name": "name", "id": "id", "consumer": "consumer"},
-    {"id": "id", "name": "name", "created_at": "created_us"},
+    by_name(TABLE.c.name, TABLE.c.id, TABLE.c.consumer),
+    by_name(TABLE.c.id, TABLE.c.name, created_at=TABLE.c.created_us),
 )
 
 
@@ -128,10 +129,8 @@ class QosSpecs:
         """List all QoS specs."""
         call.allow()
         async with self._database.read() as db:
-            result_page = await fetch_page(db, call, LISTING)
-        return list_response(
-            call, "qos_specs", result_page, map(format_qos_specs, result_page.rows), counts=False
-        )
+            page = await fetch_page(db, call, LISTING)
+        return list_response(call, "qos_specs", page, map(format_qos_specs, page.rows))
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create QoS specs."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, NotRequired, TypedDict
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
-from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
+from blockd.api.listing import Listing, fetch_project_page, list_response
 from blockd.api.paths import with_project_variants
 from blockd.db import job_queue, references, snapshots, volumes
 from blockd.schemas import CommonFields, LegacyNaming, RequiredText, legacy_naming_changes
@@ -16,11 +16,13 @@ from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.fields import NOT_EMPTY, Flag, ShortText
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import closed, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection, changed, record_event
+from core.sql.paging import Page
 from core.sql.table import Partial
 from core.timestamps import format_naive
 
@@ -50,24 +52,24 @@ class StatusReport(TypedDict):
     progress: NotRequired[object]
 
 
-FILTERS = {
-    "name": "name",
-    "display_name": "name",
-    "status": "status",
-    "volume_id": "volume_id",
-    "size": "size",
-}
-SORTS = {
-    "id": "id",
-    "name": "name",
-    "display_name": "name",
-    "status": "status",
-    "volume_id": "volume_id",
-    "size": "size",
-    "created_at": "created_us",
-    "updated_at": "updated_us",
-}
-LISTING = Listing(snapshots.TABLE, FILTERS, SORTS)
+FILTERS = by_name(
+    snapshots.TABLE.c.name,
+    snapshots.TABLE.c.status,
+    snapshots.TABLE.c.volume_id,
+    snapshots.TABLE.c.size,
+    display_name=snapshots.TABLE.c.name,
+)
+SORTS = by_name(
+    snapshots.TABLE.c.id,
+    snapshots.TABLE.c.name,
+    snapshots.TABLE.c.status,
+    snapshots.TABLE.c.volume_id,
+    snapshots.TABLE.c.size,
+    display_name=snapshots.TABLE.c.name,
+    created_at=snapshots.TABLE.c.created_us,
+    updated_at=snapshots.TABLE.c.updated_us,
+)
+LISTING = Listing(snapshots.TABLE, FILTERS, SORTS, counts=True)
 # Statuses that an external snapshot driver may report, keyed by the current status.
 REPORTABLE_STATUSES = {
     "creating": ("creating", "available", "error"),
@@ -150,27 +152,23 @@ class Snapshots:
         )
 
     async def _page(self, db: Connection, call: ApiRequest) -> Page[SnapshotRow]:
-        call.allow(of={"project_id": call.identity.project_id})
-        listing = LISTING
-        if call.microversion >= (3, 65):
-            extra_filters = {"consumes_quota": "consumes_quota"}
-            listing = listing._replace(filters={**FILTERS, **extra_filters})
-        return await fetch_page(db, call, listing, *ownership_conditions(call, snapshots.TABLE))
+        added = by_name(snapshots.TABLE.c.consumes_quota) if call.microversion >= (3, 65) else {}
+        return await fetch_project_page(db, call, LISTING._replace(filters=FILTERS | added))
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List snapshots without the extended attributes."""
         async with self._database.read() as db:
-            result_page = await self._page(db, call)
+            page = await self._page(db, call)
         return list_response(
-            call, "snapshots", result_page, [format_snapshot(call, row) for row in result_page.rows]
+            call, "snapshots", page, [format_snapshot(call, row) for row in page.rows]
         )
 
     async def detail(self, call: ApiRequest) -> JsonObject:
         """List snapshots in detail."""
         async with self._database.read() as db:
-            result_page = await self._page(db, call)
+            page = await self._page(db, call)
         return list_response(
-            call, "snapshots", result_page, [format_extended(call, row) for row in result_page.rows]
+            call, "snapshots", page, [format_extended(call, row) for row in page.rows]
         )
 
     async def create(self, call: ApiRequest) -> JsonObject:

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Required, TypedDict
 
 from blockd.access import caller_project_id, get_authorized_row
-from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
+from blockd.api.listing import Listing, fetch_project_page, list_response
 from blockd.api.paths import links, with_project_variants
 from blockd.db import quotas, references, snapshots, volumes
 from blockd.fault import resource_not_found
@@ -27,11 +27,13 @@ from blockd.tables.volume import VolumeRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.fields import Flag, ShortText, Uuid
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import closed, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.paging import Page
 from core.sql.table import Partial
 from core.timestamps import format_naive
 
@@ -64,8 +66,9 @@ ACCEPT_BODY = wrapped("accept", Acceptance)
 
 LISTING = Listing(
     TABLE,
-    {"volume_id": "volume_id", "name": "name"},
-    {"id": "id", "created_at": "created_us", "name": "name"},
+    by_name(TABLE.c.volume_id, TABLE.c.name),
+    by_name(TABLE.c.id, TABLE.c.name, created_at=TABLE.c.created_us),
+    counts=True,
 )
 
 
@@ -157,30 +160,22 @@ class Transfers:
         )
 
     async def _page(self, db: Connection, call: ApiRequest) -> Page[TransferRow]:
-        call.allow(of={"project_id": call.identity.project_id})
-        where = ownership_conditions(call, TABLE, TABLE.c.accepted.is_(False))
-        return await fetch_page(db, call, LISTING, *where)
+        return await fetch_project_page(db, call, LISTING, TABLE.c.accepted.is_(False))
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the pending transfers of a project."""
         async with self._database.read() as db:
-            result_page = await self._page(db, call)
+            page = await self._page(db, call)
         return list_response(
-            call,
-            "transfers",
-            result_page,
-            [format_summary(call, row, self._path) for row in result_page.rows],
+            call, "transfers", page, [format_summary(call, row, self._path) for row in page.rows]
         )
 
     async def detail(self, call: ApiRequest) -> JsonObject:
         """List the pending transfers in detail."""
         async with self._database.read() as db:
-            result_page = await self._page(db, call)
+            page = await self._page(db, call)
         return list_response(
-            call,
-            "transfers",
-            result_page,
-            [format_transfer(call, row, self._path) for row in result_page.rows],
+            call, "transfers", page, [format_transfer(call, row, self._path) for row in page.rows]
         )
 
     async def show(self, call: ApiRequest) -> JsonObject:

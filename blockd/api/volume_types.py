@@ -8,7 +8,7 @@ from typing import Annotated, Required, TypedDict
 
 import sqlalchemy as sa
 
-from blockd.api.listing import Listing, Page, fetch_page, list_response, parse_query_boolean
+from blockd.api.listing import Listing, fetch_page, list_response, parse_query_boolean
 from blockd.api.paths import with_project_variants
 from blockd.db import volume_types
 from blockd.fault import resource_not_found
@@ -19,6 +19,7 @@ from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
 from core.api.fields import Flag, Identifier, Name, ShortText
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import closed, length, wrapped
 from core.json_types import JsonObject
@@ -70,8 +71,8 @@ class ProjectAccess(TypedDict):
 
 LISTING = Listing(
     TABLE,
-    {"name": "name"},
-    {"id": "id", "name": "name", "created_at": "created_us", "updated_at": "updated_us"},
+    by_name(TABLE.c.name),
+    by_name(TABLE.c.id, TABLE.c.name, created_at=TABLE.c.created_us, updated_at=TABLE.c.updated_us),
 )
 
 
@@ -166,20 +167,9 @@ class VolumeTypes:
         self._authorize(call)
         where = self._visibility_conditions(call)
         async with self._database.read() as db:
-            result_page = await fetch_page(db, call, LISTING, *where)
-        required_specs = spec_filter(call)
-        matches = [
-            row
-            for row in result_page.rows
-            if all(row["extra_specs"].get(key) == value for key, value in required_specs.items())
-        ]
-        return list_response(
-            call,
-            "volume_types",
-            Page(matches, result_page.total, result_page.more),
-            [format_volume_type(call, row) for row in matches],
-            counts=False,
-        )
+            page = await fetch_page(db, call, LISTING, *where, extra_specs=spec_filter(call))
+        bodies = [format_volume_type(call, row) for row in page.rows]
+        return list_response(call, "volume_types", page, bodies)
 
     def _visibility_conditions(self, call: ApiRequest) -> Sequence[sa.ColumnElement[bool]]:
         public = call.query.get("is_public")

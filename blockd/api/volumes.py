@@ -10,12 +10,11 @@ import sqlalchemy as sa
 from blockd.access import caller_project_id, get_authorized_row, policy_target
 from blockd.api.listing import (
     Listing,
-    Page,
-    fetch_page,
+    fetch_project_page,
     filter_conditions,
     list_response,
-    ownership_conditions,
     parse_query_boolean,
+    project_condition,
 )
 from blockd.api.paths import with_project_variants
 from blockd.api.volume_view import format_detail, format_extended, format_summary, load_context
@@ -27,6 +26,7 @@ from blockd.tables.volume import VolumeRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.fields import Uuid
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import closed, validate
 from core.json_types import JsonObject
@@ -50,42 +50,42 @@ class UpdateBody(TypedDict):
 
 BACKUPS_SINCE = (3, 47)
 STRICT_SINCE = (3, 53)
-FILTERS = {
-    "name": "name",
-    "display_name": "name",
-    "status": "status",
-    "bootable": "bootable",
-    "migration_status": "migration_status",
-    "availability_zone": "availability_zone",
-    "size": "size",
-    "multiattach": "multiattach",
-}
-SORTS = {
-    "id": "id",
-    "name": "name",
-    "display_name": "name",
-    "status": "status",
-    "size": "size",
-    "availability_zone": "availability_zone",
-    "bootable": "bootable",
-    "created_at": "created_us",
-    "updated_at": "updated_us",
-}
-LISTING = Listing(volumes.TABLE, FILTERS, SORTS)
+FILTERS = by_name(
+    volumes.TABLE.c.name,
+    volumes.TABLE.c.status,
+    volumes.TABLE.c.bootable,
+    volumes.TABLE.c.migration_status,
+    volumes.TABLE.c.availability_zone,
+    volumes.TABLE.c.size,
+    volumes.TABLE.c.multiattach,
+    display_name=volumes.TABLE.c.name,
+)
+SORTS = by_name(
+    volumes.TABLE.c.id,
+    volumes.TABLE.c.name,
+    volumes.TABLE.c.status,
+    volumes.TABLE.c.size,
+    volumes.TABLE.c.availability_zone,
+    volumes.TABLE.c.bootable,
+    display_name=volumes.TABLE.c.name,
+    created_at=volumes.TABLE.c.created_us,
+    updated_at=volumes.TABLE.c.updated_us,
+)
+LISTING = Listing(volumes.TABLE, FILTERS, SORTS, counts=True)
 OPERATORS = {"gt": op.gt, "gte": op.ge, "lt": op.lt, "lte": op.le, "eq": op.eq, "neq": op.ne}
-TIME_COLUMNS = {"created_at": "created_us", "updated_at": "updated_us"}
+TIME_COLUMNS = by_name(created_at=volumes.TABLE.c.created_us, updated_at=volumes.TABLE.c.updated_us)
 
 
 def listing_for(call: ApiRequest) -> Listing[VolumeRow]:
     """Return the listing with the filters allowed for this microversion and caller."""
-    extra_filters = {}
+    filters, table = dict(FILTERS), volumes.TABLE
     if call.microversion >= (3, 10):
-        extra_filters["group_id"] = "group_id"
+        filters |= by_name(table.c.group_id)
     if call.microversion >= (3, 65):
-        extra_filters["consumes_quota"] = "consumes_quota"
+        filters |= by_name(table.c.consumes_quota)
     if call.is_allowed("context_is_admin"):
-        extra_filters.update({"id": "id", "user_id": "user_id", "snapshot_id": "snapshot_id"})
-    return LISTING._replace(filters={**FILTERS, **extra_filters})
+        filters |= by_name(table.c.id, table.c.user_id, table.c.snapshot_id)
+    return LISTING._replace(filters=filters)
 
 
 def time_conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
@@ -97,11 +97,10 @@ def time_conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
         Fault: 400 if an operator or time is invalid.
     """
     clauses: list[sa.ColumnElement[bool]] = []
-    for field, name in TIME_COLUMNS.items():
+    for field, column in TIME_COLUMNS.items():
         raw = call.query.get(field)
         if raw is None or call.microversion < (3, 60):
             continue
-        column = volumes.TABLE.c[name]
         for part in raw.split(","):
             operator, _, timestamp = part.partition(":")
             us = parse_query_time(timestamp)
@@ -138,36 +137,28 @@ class Volumes:
             ]
         )
 
-    async def _page(self, db: Connection, call: ApiRequest) -> Page[VolumeRow]:
-        call.allow(of={"project_id": call.identity.project_id})
-        where = ownership_conditions(call, volumes.TABLE, *time_conditions(call))
-        return await fetch_page(db, call, listing_for(call), *where)
-
     async def list(self, call: ApiRequest) -> JsonObject:
         """List volumes with their names and links."""
         async with self._database.read() as db:
-            result_page = await self._page(db, call)
+            page = await fetch_project_page(db, call, listing_for(call), *time_conditions(call))
         return list_response(
-            call, "volumes", result_page, [format_summary(call, row) for row in result_page.rows]
+            call, "volumes", page, [format_summary(call, row) for row in page.rows]
         )
 
     async def detail(self, call: ApiRequest) -> JsonObject:
         """List volumes in detail."""
         async with self._database.read() as db:
-            result_page = await self._page(db, call)
-            context = await load_context(db, self._service, result_page.rows)
+            page = await fetch_project_page(db, call, listing_for(call), *time_conditions(call))
+            context = await load_context(db, self._service, page.rows)
         return list_response(
-            call,
-            "volumes",
-            result_page,
-            [format_extended(call, row, context) for row in result_page.rows],
+            call, "volumes", page, [format_extended(call, row, context) for row in page.rows]
         )
 
     async def summary(self, call: ApiRequest) -> JsonObject:
         """Return the count and total size of the matching volumes."""
         call.allow(of={"project_id": call.identity.project_id})
         table = volumes.TABLE
-        where = ownership_conditions(call, table, *filter_conditions(call, listing_for(call)))
+        where = project_condition(call, table), *filter_conditions(call, listing_for(call))
         async with self._database.read() as db:
             volume_rows = await rows.fetch_tuples(
                 db, sa.select(table.c.size, table.c.metadata).where(*where)

@@ -6,7 +6,7 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 
 import sqlalchemy as sa
 
-from computed.access import authorize_for_project, caller_project, is_admin
+from computed.access import authorize_for_project, caller_project
 from computed.api import listing
 from computed.api.paths import with_project_variants
 from computed.api.services import get_host_or_404
@@ -23,9 +23,11 @@ from core.api.fault import Fault, bad_request, conflict
 from core.api.fields import NOT_EMPTY, ShortText
 from core.api.route import Route
 from core.api.validation import closed, length, matches, validate, wrapped
+from core.api.visibility import is_admin, visible_rows
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.paging import SortKey, fetch_page
 from core.sql.table import Partial
 from core.timestamps import format_naive
 
@@ -332,17 +334,14 @@ class ServerGroups:
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the project's server groups, or all groups if an admin sets `all_projects`."""
         authorize_for_project(call)
-        where = [GROUPS.c.project_id == call.identity.project_id]
-        if "all_projects" in call.query and call.is_allowed(
-            f"{API}os-server-groups:index:all_projects"
-        ):
-            where = []
-        statement = sa.select(GROUPS).where(*where).order_by(GROUPS.c.created_us)
-        start = listing.integer_param(call, "offset") or 0
+        rule = f"{API}os-server-groups:index:all_projects"
+        all_projects = "all_projects" in call.query and call.is_allowed(rule)
+        visible = visible_rows(
+            call.identity.project_id, GROUPS.c.project_id, all_projects=all_projects
+        )
+        request = listing.offset_request(call, SortKey(GROUPS.c.created_us), SortKey(GROUPS.c.id))
         async with self._database.read() as db:
-            group_rows = (await rows.fetch_all(db, statement))[
-                start : start + listing.limit_of(call)
-            ]
+            group_rows = (await fetch_page(db, sa.select(GROUPS).where(visible), request)).rows
             return {"server_groups": [await self._render(db, call, row) for row in group_rows]}
 
     async def show(self, call: ApiRequest) -> JsonObject:

@@ -31,6 +31,7 @@ from core.errors import NotFound, Refused
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.paging import slice_page
 from networkd.port_api import Port
 
 API = "os_compute_api:"
@@ -136,8 +137,7 @@ class VolumeAttachments:
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
             disk_rows = await self._disks(db, row)
-        start = listing.integer_param(call, "offset") or 0
-        disk_rows = disk_rows[start : start + listing.limit_of(call)]
+        disk_rows = slice_page(disk_rows, listing.offset_request(call), str).rows
         return {"volumeAttachments": [render_volume_attachment(call, disk) for disk in disk_rows]}
 
     async def show(self, call: ApiRequest) -> JsonObject:

@@ -8,7 +8,6 @@ from typing import Annotated, Required, TypedDict
 
 import sqlalchemy as sa
 
-from computed.access import is_admin
 from computed.api import listing
 from computed.api.paths import links, with_project_variants
 from computed.db import flavors
@@ -25,11 +24,14 @@ from core.api.action import Action, Actions
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
 from core.api.fields import Flag, ShortText
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import check, closed, coerce, length, matches, since, validate, wrapped
+from core.api.visibility import is_admin
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.paging import Page, SortKey, fetch_page
 from core.sql.table import Partial
 
 API = "os_compute_api:"
@@ -106,23 +108,23 @@ class AccessArguments(TypedDict):
     tenant: NonEmptyText
 
 
-SORT_COLUMNS = {
-    "flavorid": "id",
-    "id": "id",
-    "name": "name",
-    "memory_mb": "ram_mb",
-    "vcpus": "vcpus",
-    "root_gb": "disk_gb",
-    "ephemeral_gb": "ephemeral_gb",
-    "swap": "swap_mb",
-    "rxtx_factor": "rxtx_factor",
-    "is_public": "public",
-    "disabled": "disabled",
-    "created_at": "created_us",
-    "updated_at": "created_us",
-    "description": "description",
-    "vcpu_weight": "vcpus",
-}
+SORT_COLUMNS = by_name(
+    TABLE.c.id,
+    TABLE.c.name,
+    TABLE.c.vcpus,
+    TABLE.c.ephemeral_gb,
+    TABLE.c.rxtx_factor,
+    TABLE.c.disabled,
+    TABLE.c.description,
+    flavorid=TABLE.c.id,
+    memory_mb=TABLE.c.ram_mb,
+    root_gb=TABLE.c.disk_gb,
+    swap=TABLE.c.swap_mb,
+    is_public=TABLE.c.public,
+    created_at=TABLE.c.created_us,
+    updated_at=TABLE.c.created_us,
+    vcpu_weight=TABLE.c.vcpus,
+)
 
 
 def render_flavor(call: ApiRequest, row: FlavorRow) -> JsonObject:
@@ -211,12 +213,12 @@ class Flavors:
 
     def _conditions(self, call: ApiRequest) -> list[sa.ColumnElement[bool]]:
         conditions: list[sa.ColumnElement[bool]] = []
-        for name, column in (("minRam", "ram_mb"), ("minDisk", "disk_gb")):
+        for name, column in (("minRam", TABLE.c.ram_mb), ("minDisk", TABLE.c.disk_gb)):
             raw = call.query.get(name)
             if raw is not None:
                 if not re.fullmatch(r"-?[0-9]{1,12}", raw):
                     raise bad_request(f"Invalid {name} filter [{raw[:80]}]")
-                conditions.append(TABLE.c[column] >= int(raw))
+                conditions.append(column >= int(raw))
         is_public = call.query.get("is_public")
         if not is_admin(call):
             conditions.append(flavors.visible_to(call.identity.project_id))
@@ -226,17 +228,15 @@ class Flavors:
             conditions.append(TABLE.c.public == listing.parse_boolean(is_public, "is_public"))
         return conditions
 
-    async def _page(self, call: ApiRequest) -> listing.Page[FlavorRow]:
+    async def _page(self, call: ApiRequest) -> Page[FlavorRow]:
         call.allow(of={"project_id": call.identity.project_id})
         key = call.query.get("sort_key") or "flavorid"
         direction = call.query.get("sort_dir") or "asc"
         if key not in SORT_COLUMNS or direction not in {"asc", "desc"}:
             raise bad_request(f"Invalid sort: {key[:80]} {direction[:80]}")
-        column = TABLE.c[SORT_COLUMNS[key]]
-        order = [column.asc() if direction == "asc" else column.desc(), TABLE.c.id.asc()]
-        statement = sa.select(TABLE).where(*self._conditions(call)).order_by(*order)
-        async with self._database.read() as db:
-            return listing.paginate(call, await rows.fetch_all(db, statement))
+        order = SortKey(SORT_COLUMNS[key], direction == "desc"), SortKey(TABLE.c.id)
+        statement = sa.select(TABLE).where(*self._conditions(call))
+        return await fetch_page(self._database, statement, listing.page_request(call, *order))
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List flavors with their names and links."""

@@ -18,6 +18,7 @@ from core.api.fields import parse_boolean
 from core.api.route import Route
 from core.json_types import JsonObject
 from core.sql.database import Connection
+from core.sql.paging import Page, slice_page
 
 API = "os_compute_api:"
 TOTALS = (
@@ -122,17 +123,19 @@ class Hypervisors:
             "vcpus_used": amount(filters.VCPU, "used"),
         }
 
-    async def _page(self, db: Connection, call: ApiRequest) -> listing.Page[HostRow]:
+    async def _page(self, db: Connection, call: ApiRequest) -> Page[HostRow]:
         host_rows = await hosts.list_all(db)
         pattern = call.query.get("hypervisor_hostname_pattern")
         if pattern is not None and call.microversion >= (2, 53):
             host_rows = [row for row in host_rows if pattern in row["name"]]
             if not host_rows:
                 raise Fault(404, f"No hypervisor matching '{pattern[:80]}' could be found.")
-        if call.microversion >= (2, 33):
-            key = "id" if call.microversion >= (2, 53) else "number"
-            return listing.paginate(call, host_rows, key)
-        return listing.Page(host_rows, more=False)
+        request = listing.page_request(call, since=(2, 33))
+        return slice_page(
+            host_rows,
+            request,
+            lambda row: row["id"] if call.microversion >= (2, 53) else str(row["number"]),
+        )
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List hypervisors without details."""
@@ -145,9 +148,7 @@ class Hypervisors:
             ]
         return {"hypervisors": rendered} | self._next_link(call, page)
 
-    def _next_link(self, call: ApiRequest, page: listing.Page[HostRow]) -> JsonObject:
-        if call.microversion < (2, 33):
-            return {}
+    def _next_link(self, call: ApiRequest, page: Page[HostRow]) -> JsonObject:
         key = "id" if call.microversion >= (2, 53) else "number"
         return listing.next_link(call, "hypervisors_links", page, key)
 

@@ -16,6 +16,7 @@ from core.api.call import ApiRequest
 from core.api.metadata import Edit, Items, MetadataHandlers, MetadataRules
 from core.api.route import Route
 from core.json_types import JsonObject
+from core.sql.paging import Page
 
 IMAGE_STATUSES = {
     "active": "ACTIVE",
@@ -78,7 +79,7 @@ class ImageProxy(MetadataHandlers):
                 fields.append(("instance_uuid", value.rpartition("/")[2]))
             elif name in {"minRam", "minDisk"}:
                 fields.append(({"minRam": "min_ram", "minDisk": "min_disk"}[name], value))
-        listing.integer_param(call, "limit")
+        listing.DIALECT.integer(call.query, "limit")
         response_body = await self._authorized_client(call).image(
             "GET", f"/images?{urlencode(fields)}"
         )
@@ -130,8 +131,8 @@ class ImageProxy(MetadataHandlers):
         return {"images": rendered} | self._next_link(call, rendered)
 
     def _next_link(self, call: ApiRequest, rendered: Any) -> JsonObject:
-        limit = listing.integer_param(call, "limit")
-        page = listing.Page(rendered, bool(limit) and len(rendered) == limit)
+        limit = listing.DIALECT.integer(call.query, "limit")
+        page = Page(rendered, bool(limit) and len(rendered) == limit)
         return listing.next_link(call, "images_links", page)
 
     async def show(self, call: ApiRequest) -> JsonObject:

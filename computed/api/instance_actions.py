@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Literal, TypedDict
 
 import sqlalchemy as sa
 
-from computed.access import get_authorized_server, get_visible_server, is_visible, policy_target
+from computed.access import get_authorized_server, get_visible_server, policy_target
 from computed.api import listing
 from computed.api.paths import with_project_variants
 from computed.api.server_view import host_id
@@ -18,13 +19,16 @@ from computed.tables.server import ActionRow, ServerRow
 from computed.tables.server_json import ActionEvent
 from core.api.call import ApiRequest
 from core.api.fault import Fault
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import closed, wrapped
+from core.api.visibility import get_visible
 from core.cooperative_yield import iterate_cooperatively
 from core.errors import RingstackError
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.paging import SortKey, fetch_page
 from core.timestamps import format_naive
 
 API = "os_compute_api:"
@@ -63,10 +67,8 @@ class InstanceActions:
         """Return the server in the path, including a deleted one from microversion 2.21."""
         if call.microversion < (2, 21):
             return await get_authorized_server(db, call)
-        call.not_found_is_public = True
-        row = await rows.by_id(db, servers.TABLE, call.variables["server_id"])
-        if row is None or not is_visible(call, row):
-            raise resource_not_found("Instance", call.variables["server_id"])
+        not_found = partial(resource_not_found, "Instance")
+        row = await get_visible(db, call, servers.TABLE, call.variables["server_id"], not_found)
         call.allow(of=policy_target(row))
         return row
 
@@ -95,19 +97,16 @@ class InstanceActions:
                 if paged
                 else []
             )
-            statement = sa.select(ACTIONS).where(*where).order_by(ACTIONS.c.start_us.desc())
-            action_rows = await rows.fetch_all(db, statement)
-        page = (
-            listing.paginate(call, action_rows, "request_id")
-            if paged
-            else listing.Page(action_rows, more=False)
-        )
+            order = SortKey(ACTIONS.c.start_us, descending=True), SortKey(ACTIONS.c.id)
+            request = listing.page_request(call, *order, since=(2, 58))
+            is_marker = ACTIONS.c.request_id == request.marker
+            statement = sa.select(ACTIONS).where(*where)
+            page = await fetch_page(db, statement, request, is_marker=is_marker)
         rendered = [
             self._render(call, action)
             async for action in iterate_cooperatively(page.rows, RENDER_BATCH_SIZE)
         ]
-        body: JsonObject = {"instanceActions": rendered}
-        return body | (listing.next_link(call, "links", page, "request_id") if paged else {})
+        return {"instanceActions": rendered} | listing.next_link(call, "links", page, "request_id")
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show one action with its events."""
@@ -188,33 +187,25 @@ class Migrations:
             if version >= (2, 59)
             else []
         )
-        names = {
-            "status": "status",
-            "instance_uuid": "server_id",
-            "migration_type": "kind",
-            "source_compute": "source",
-            "user_id": "user_id",
-            "project_id": "project_id",
-        }
-        for name, column in names.items():
-            if name in call.query:
-                where.append(table.c[column] == call.query.get(name))
+        columns = by_name(
+            table.c.status,
+            table.c.user_id,
+            table.c.project_id,
+            instance_uuid=table.c.server_id,
+            migration_type=table.c.kind,
+            source_compute=table.c.source,
+        )
+        where += [columns[name] == value for name, value in call.query.exact(*columns).items()]
         host = call.query.get("host")
         if host is not None:
             where.append((table.c.source == host) | (table.c.target == host))
-        async with self._database.read() as db:
-            statement = sa.select(table).where(*where).order_by(table.c.number.desc())
-            migration_rows = await rows.fetch_all(db, statement)
-        paged = version >= (2, 59)
-        page = (
-            listing.paginate(call, migration_rows)
-            if paged
-            else listing.Page(migration_rows, more=False)
-        )
+        order = SortKey(table.c.number, descending=True), SortKey(table.c.id)
+        request = listing.page_request(call, *order, since=(2, 59))
+        page = await fetch_page(self._database, sa.select(table).where(*where), request)
         body: JsonObject = {
             "migrations": [self._render(call, migration) for migration in page.rows]
         }
-        return body | (listing.next_link(call, "migrations_links", page) if paged else {})
+        return body | listing.next_link(call, "migrations_links", page)
 
     def _render(self, call: ApiRequest, row: MigrationRow) -> JsonObject:
         version = call.microversion

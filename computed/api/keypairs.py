@@ -27,6 +27,7 @@ from core.api.validation import closed, matches, since, validate, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.paging import SortKey, fetch_page
 from core.timestamps import format_naive
 
 TABLE = tables.keypair
@@ -101,17 +102,11 @@ class Keypairs:
     async def list(self, call: ApiRequest) -> JsonObject:
         """List a user's key pairs."""
         user_id = self._authorized_user_id(call, call.query.get("user_id"))
-        statement = sa.select(TABLE).where(TABLE.c.user_id == user_id).order_by(TABLE.c.name)
-        async with self._database.read() as db:
-            keypair_rows = await rows.fetch_all(db, statement)
-        page = listing.Page(keypair_rows, more=False)
-        if call.microversion >= (2, 35):
-            page = listing.paginate(call, keypair_rows, "name")
+        statement = sa.select(TABLE).where(TABLE.c.user_id == user_id)
+        request = listing.page_request(call, SortKey(TABLE.c.name), since=(2, 35))
+        page = await fetch_page(self._database, statement, request)
         rendered = [{"keypair": render_summary(call, row)} for row in page.rows]
-        body: JsonObject = {"keypairs": rendered}
-        if call.microversion >= (2, 35):
-            body |= listing.next_link(call, "keypairs_links", page, "name")
-        return body
+        return {"keypairs": rendered} | listing.next_link(call, "keypairs_links", page, "name")
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Import a public key, or generate a key pair."""

@@ -5,84 +5,87 @@ Handles `limit`, `marker`, `sort_key`, `sort_dir` and the link to the next page.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Generic, Literal, NamedTuple, TypedDict
-from urllib.parse import urlencode
+from collections.abc import Mapping
+from typing import Any, Literal, TypedDict
 
 import sqlalchemy as sa
 
 from computed import states
-from computed.access import is_admin
 from computed.api.regex_filter import Pattern
 from computed.db import servers
-from computed.tables.server_json import NicAddress
 from core.api import fields as core_fields
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
-from core.cooperative_yield import iterate_cooperatively
+from core.api.microversion import Version
+from core.api.paging import Dialect, by_name, page_url
+from core.api.query import TAG_FILTERS, matches_tags
+from core.api.route import ANY_VERSION
+from core.api.visibility import is_admin
 from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.database import Database
+from core.sql.database import Connection, Database
+from core.sql.paging import Page, PageRequest, RowFilter, SortKey, fetch_page
 from core.sql.table import R
 from core.timestamps import SECOND_US, parse_query_time
 
-LIMIT_MAX = 1000
-NUMBER_MAX = 2**31 - 1
-FILTER_BATCH_SIZE = (
-    # Rows tested before yielding to other tasks. The slowest pattern takes 0.1 ms per row.
-    50
+DIALECT = Dialect(
+    has_sort=False,
+    unknown_marker=lambda marker: bad_request(f"marker [{marker}] not found"),
+    invalid_number="Invalid input for query parameters {name}. Value: {value}.",
+    invalid_sort_key="Invalid input for query parameters sort_key. Value: {key}.",
+    invalid_direction="Invalid input for query parameters sort_dir. Value: {direction}.",
 )
 TABLE = servers.TABLE
-SORT_COLUMNS = {
-    "access_ip_v4": "access_ipv4",
-    "access_ip_v6": "access_ipv6",
-    "auto_disk_config": "disk_config",
-    "availability_zone": "availability_zone",
-    "config_drive": "config_drive",
-    "created_at": "created_us",
-    "display_description": "description",
-    "display_name": "name",
-    "host": "host",
-    "hostname": "hostname",
-    "image_ref": "image_id",
-    "instance_type_id": "flavor_id",
-    "key_name": "key_name",
-    "launch_index": "launch_index",
-    "launched_at": "launched_us",
-    "locked": "locked",
-    "locked_by": "locked_by",
-    "node": "host",
-    "power_state": "observed_power",
-    "progress": "progress",
-    "project_id": "project_id",
-    "root_device_name": "root_device",
-    "task_state": "task_state",
-    "terminated_at": "terminated_us",
-    "updated_at": "updated_us",
-    "user_id": "user_id",
-    "uuid": "id",
-    "vm_state": "vm_state",
-}
+SORT_COLUMNS = by_name(
+    TABLE.c.availability_zone,
+    TABLE.c.config_drive,
+    TABLE.c.host,
+    TABLE.c.hostname,
+    TABLE.c.key_name,
+    TABLE.c.launch_index,
+    TABLE.c.locked,
+    TABLE.c.locked_by,
+    TABLE.c.progress,
+    TABLE.c.project_id,
+    TABLE.c.task_state,
+    TABLE.c.user_id,
+    TABLE.c.vm_state,
+    access_ip_v4=TABLE.c.access_ipv4,
+    access_ip_v6=TABLE.c.access_ipv6,
+    auto_disk_config=TABLE.c.disk_config,
+    created_at=TABLE.c.created_us,
+    display_description=TABLE.c.description,
+    display_name=TABLE.c.name,
+    image_ref=TABLE.c.image_id,
+    instance_type_id=TABLE.c.flavor_id,
+    launched_at=TABLE.c.launched_us,
+    node=TABLE.c.host,
+    power_state=TABLE.c.observed_power,
+    root_device_name=TABLE.c.root_device,
+    terminated_at=TABLE.c.terminated_us,
+    updated_at=TABLE.c.updated_us,
+    uuid=TABLE.c.id,
+)
 ADMIN_SORT_KEYS = frozenset({"host", "node"})
-EXACT_FILTERS = {
-    "reservation_id": "reservation_id",
-    "uuid": "id",
-    "image": "image_id",
-    "image_ref": "image_id",
-    "flavor": "flavor_id",
-    "host": "host",
-    "node": "host",
-    "availability_zone": "availability_zone",
-    "key_name": "key_name",
-    "vm_state": "vm_state",
-    "task_state": "task_state",
-    "user_id": "user_id",
-    "project_id": "project_id",
-    "tenant_id": "project_id",
-    "launch_index": "launch_index",
-    "hostname": "hostname",
-    "progress": "progress",
-}
+EXACT_FILTERS = by_name(
+    TABLE.c.reservation_id,
+    TABLE.c.host,
+    TABLE.c.availability_zone,
+    TABLE.c.key_name,
+    TABLE.c.vm_state,
+    TABLE.c.task_state,
+    TABLE.c.user_id,
+    TABLE.c.project_id,
+    TABLE.c.launch_index,
+    TABLE.c.hostname,
+    TABLE.c.progress,
+    uuid=TABLE.c.id,
+    image=TABLE.c.image_id,
+    image_ref=TABLE.c.image_id,
+    flavor=TABLE.c.flavor_id,
+    node=TABLE.c.host,
+    tenant_id=TABLE.c.project_id,
+)
 NON_ADMIN_FILTERS = {"reservation_id", "name", "status", "image", "flavor", "ip", "changes-since"}
 FILTERS_SINCE_2_83 = {
     "availability_zone",
@@ -114,55 +117,15 @@ class FilteredServer(TypedDict):
     tags: list[str]
 
 
-class InterfaceAddresses(TypedDict):
-    """The interface columns that the address filters read."""
-
-    server_id: str
-    addresses: list[NicAddress]
+def page_request(call: ApiRequest, *order: SortKey, since: Version = ANY_VERSION) -> PageRequest:
+    """Parse `limit` and `marker`. Before the microversion `since`, all rows are listed."""
+    return DIALECT.page(call.query, *order) if call.microversion >= since else PageRequest(order)
 
 
-class Page(NamedTuple, Generic[R]):
-    """A page of rows and a flag for whether more may follow."""
-
-    rows: list[R]
-    more: bool
-
-
-def integer_param(call: ApiRequest, name: str) -> int | None:
-    """Return a non-negative integer query parameter, or None if it is absent.
-
-    Raises:
-        Fault: 400 if the value is not a valid integer.
-    """
-    raw = call.query.get(name)
-    if raw is None:
-        return None
-    if not raw.isascii() or not raw.isdigit() or len(raw) > 12 or int(raw) > NUMBER_MAX:
-        raise bad_request(f"Invalid input for query parameters {name}. Value: {raw[:80]}.")
-    return int(raw)
-
-
-def limit_of(call: ApiRequest) -> int:
-    """Return the requested page size, capped at `LIMIT_MAX`."""
-    limit = integer_param(call, "limit")
-    return LIMIT_MAX if limit is None else min(limit, LIMIT_MAX)
-
-
-def paginate(call: ApiRequest, all_rows: Sequence[R], key: str = "id") -> Page[R]:
-    """Return the requested page from rows that are already in memory.
-
-    Raises:
-        Fault: 400 if the marker matches no row.
-    """
-    marker, start = call.query.get("marker"), 0
-    if marker is not None:
-        names = [str(row[key]) for row in all_rows]
-        if marker not in names:
-            raise bad_request(f"marker [{marker[:80]}] not found")
-        start = names.index(marker) + 1
-    limit = limit_of(call)
-    selected = list(all_rows[start : start + limit])
-    return Page(selected, len(selected) == limit and limit > 0)
+def offset_request(call: ApiRequest, *order: SortKey) -> PageRequest:
+    """Parse `limit` and `offset`, for the older lists that have no marker."""
+    offset = DIALECT.integer(call.query, "offset") or 0
+    return DIALECT.page(call.query, *order)._replace(marker=None, offset=offset)
 
 
 def next_link(call: ApiRequest, name: str, page: Page[R], key: str = "id") -> JsonObject:
@@ -170,12 +133,10 @@ def next_link(call: ApiRequest, name: str, page: Page[R], key: str = "id") -> Js
 
     A page is full when it reaches the requested limit or the maximum page size.
     """
-    if not page.more or not page.rows:
+    if not page.is_full:
         return {}
-    fields = [field for field in call.query.fields if field[0] != "marker"]
-    fields.append(("marker", str(page.rows[-1][key])))
     path = call.request.path.partition("/v2.1")[2]
-    href = f"{call.base}/v2.1{path}?{urlencode(fields)}"
+    href = page_url(f"{call.base}/v2.1{path}", call.query, page.rows[-1][key])
     return {name: [{"rel": "next", "href": href}]}
 
 
@@ -224,10 +185,8 @@ def filter_conditions(
     for name, column in EXACT_FILTERS.items():
         if name in fields and name not in {"project_id", "tenant_id"}:
             values = [value.rpartition("/")[2] for value in fields[name]]
-            if column in {"launch_index", "progress"}:
-                clauses.append(sa.cast(TABLE.c[column], sa.Text).in_(values))
-            else:
-                clauses.append(TABLE.c[column].in_(values))
+            is_number = name in {"launch_index", "progress"}
+            clauses.append((sa.cast(column, sa.Text) if is_number else column).in_(values))
     if "locked" in fields:
         clauses.append(TABLE.c.locked == parse_boolean(fields["locked"][-1], "locked"))
     if "config_drive" in fields:
@@ -241,7 +200,9 @@ def filter_conditions(
             if str(code) in fields["power_state"]
         ]
         clauses.append(TABLE.c.observed_power.in_(power_states))
-    return clauses + status_condition(call, fields) + time_conditions(fields)
+    last_values = {name: values[-1] for name, values in fields.items()}
+    clauses += status_condition(call, fields)
+    return clauses + change_time_conditions(TABLE.c.updated_us, last_values)
 
 
 def status_condition(
@@ -277,17 +238,6 @@ def status_condition(
             else:
                 choices.append((TABLE.c.vm_state == state) & TABLE.c.task_state.in_(tasks))
     return [sa.or_(*choices)] if choices else [sa.false()]
-
-
-def time_conditions(fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
-    """Return SQL conditions for `changes-since` and `changes-before` on servers.
-
-    Raises:
-        Fault: 400 if a timestamp is invalid.
-    """
-    return change_time_conditions(
-        TABLE.c.updated_us, {name: values[-1] for name, values in fields.items()}
-    )
 
 
 def change_time_conditions(
@@ -342,73 +292,30 @@ def deletion_conditions(
     return [TABLE.c.deleted_us == 0]
 
 
-def filter_predicates(fields: dict[str, list[str]]) -> list[Callable[[FilteredServer], bool]]:
-    """Convert the pattern and tag filters, which SQL cannot apply, to row predicates."""
+def server_filter(fields: dict[str, list[str]]) -> RowFilter[FilteredServer] | None:
+    """Return the pattern, tag and address filters, which SQL cannot apply, or None if unused."""
+    texts = {name: Pattern(fields[name][-1]) for name in REGEX_FILTERS if name in fields}
+    ips = {name: Pattern(fields[name][-1]) for name in ADDRESS_FILTERS if name in fields}
+    tags = {name: set(fields[name][-1].split(",")) for name in TAG_FILTERS if name in fields}
+    addresses: dict[str, list[str]] = {}
 
-    def by_pattern(name: str) -> Callable[[FilteredServer], bool]:
-        pattern, column = Pattern(fields[name][-1]), REGEX_FILTERS[name]
-        return lambda row: pattern.search(row[column] or "")
+    async def read_addresses(db: Connection, batch: list[FilteredServer]) -> None:
+        addresses.clear()
+        for nic in await rows.filter_in(db, servers.NICS, "server_id", (s["id"] for s in batch)):
+            addresses.setdefault(nic["server_id"], []).extend(a["addr"] for a in nic["addresses"])
 
-    def by_tags(name: str) -> Callable[[FilteredServer], bool]:
-        requested = set(fields[name][-1].split(","))
-        return lambda row: TAG_FILTERS[name](set(row["tags"]), requested)
+    def matches_address(address: str) -> bool:
+        pattern = ips.get("ip6" if ":" in address else "ip")
+        return pattern is not None and pattern.search(address)
 
-    predicates = [by_pattern(name) for name in REGEX_FILTERS if name in fields]
-    return predicates + [by_tags(name) for name in TAG_FILTERS if name in fields]
+    def accepts(row: FilteredServer) -> bool:
+        return (
+            all(pattern.search(row[REGEX_FILTERS[name]] or "") for name, pattern in texts.items())
+            and matches_tags(row["tags"], tags)
+            and (not ips or any(map(matches_address, addresses.get(row["id"], ()))))
+        )
 
-
-TAG_FILTERS: dict[str, Callable[[set[str], set[str]], bool]] = {
-    "tags": lambda actual, requested: requested <= actual,
-    "tags-any": lambda actual, requested: bool(requested & actual),
-    "not-tags": lambda actual, requested: not requested <= actual,
-    "not-tags-any": lambda actual, requested: not requested & actual,
-}
-
-
-def order_of(call: ApiRequest) -> list[sa.ColumnElement[Any]]:
-    """Return the requested sort order, which defaults to newest first.
-
-    Raises:
-        Fault: 400 for an invalid key or direction, or 403 for an admin-only key.
-    """
-    keys = [value for name, value in call.query.fields if name == "sort_key"]
-    directions = [value for name, value in call.query.fields if name == "sort_dir"] or ["desc"]
-    order: list[sa.ColumnElement[Any]] = []
-    for index, key in enumerate(keys or ["created_at"]):
-        if key in keys[:index]:
-            continue  # A repeated sort key has no effect.
-        if key not in SORT_COLUMNS:
-            raise bad_request(f"Invalid input for query parameters sort_key. Value: {key[:80]}.")
-        if key in ADMIN_SORT_KEYS and not is_admin(call):
-            raise Fault(403, f"Only administrators may use sort key {key}.")
-        direction = directions[min(index, len(directions) - 1)]
-        if direction not in {"asc", "desc"}:
-            raise bad_request(
-                f"Invalid input for query parameters sort_dir. Value: {direction[:80]}."
-            )
-        column = TABLE.c[SORT_COLUMNS[key]]
-        order.append(column.asc() if direction == "asc" else column.desc())
-    ascending = directions[-1] == "asc"
-    tie_breakers = (TABLE.c.number, TABLE.c.id)
-    order += [column.asc() if ascending else column.desc() for column in tie_breakers]
-    return order
-
-
-async def find_servers_by_address(
-    nics: Sequence[InterfaceAddresses], fields: dict[str, list[str]]
-) -> set[str]:
-    """Return the IDs of servers with an address matching the `ip` or `ip6` filter."""
-    patterns = [(Pattern(fields[name][-1]), name) for name in ADDRESS_FILTERS if name in fields]
-    server_ids: set[str] = set()
-    async for row in iterate_cooperatively(nics, FILTER_BATCH_SIZE):
-        for address in row["addresses"]:
-            is_ipv6 = ":" in address["addr"]
-            if any(
-                (name == "ip6") == is_ipv6 and pattern.search(address["addr"])
-                for pattern, name in patterns
-            ):
-                server_ids.add(row["server_id"])
-    return server_ids
+    return RowFilter(accepts, read_addresses if ips else None) if texts or ips or tags else None
 
 
 async def list_servers(
@@ -416,48 +323,22 @@ async def list_servers(
 ) -> Page[R]:
     """Return the requested page of servers, with the columns that are the keys of `row_type`.
 
-    Pattern filters run on rows already fetched, so a slow search does not hold a database
-    connection.
+    Raises:
+        Fault: 400 for an invalid parameter, or 403 for a sort key that is only for administrators.
     """
     fields = allowed_filters(call)
-    predicates = filter_predicates(fields)
-    clauses = (*where, *deletion_conditions(call, fields), *filter_conditions(call, fields))
-    order = order_of(call)
-    by_address = any(name in fields for name in ADDRESS_FILTERS)
-    limit, marker = limit_of(call), call.query.get("marker")
-    simple = not predicates and not by_address and marker is None
-    nics: list[InterfaceAddresses] = []
-    candidates: list[FilteredServer] = []
-    ids: list[str] = []
-    async with database.read() as db:
-        if predicates:
-            statement = servers.select_columns(FilteredServer).where(*clauses).order_by(*order)
-            candidates = await rows.fetch_as(db, FilteredServer, statement)
-        else:
-            id_query = sa.select(TABLE.c.id).where(*clauses).order_by(*order)
-            ids = await rows.fetch_values(db, id_query.limit(limit) if simple else id_query)
-        if by_address:
-            server_condition = servers.NICS.c.server_id.in_(sa.select(TABLE.c.id).where(*clauses))
-            nic_columns = (servers.NICS.c.server_id, servers.NICS.c.addresses)
-            nics = await rows.fetch_as(
-                db, InterfaceAddresses, sa.select(*nic_columns).where(server_condition)
-            )
-    ids += [
-        row["id"]
-        async for row in iterate_cooperatively(candidates, FILTER_BATCH_SIZE)
-        if all(predicate(row) for predicate in predicates)
-    ]
-    if by_address:
-        matching_ids = await find_servers_by_address(nics, fields)
-        ids = [server_id for server_id in ids if server_id in matching_ids]
-    if marker is not None:
-        if marker not in ids:
-            raise bad_request(f"marker [{marker[:80]}] not found")
-        ids = ids[ids.index(marker) + 1 :]
-    selected = ids[:limit]
-    async with database.read() as db:
-        server_rows = await rows.fetch_as(
-            db, row_type, servers.select_columns(row_type).where(TABLE.c.id.in_(selected))
-        )
-    by_id = {row["id"]: row for row in server_rows}
-    return Page([by_id[name] for name in selected if name in by_id], 0 < limit == len(selected))
+    row_filter = server_filter(fields)
+    where += (*deletion_conditions(call, fields), *filter_conditions(call, fields))
+    request = DIALECT.sorted_page(call.query, SORT_COLUMNS, TABLE.c.number, TABLE.c.id)
+    for key in map(str.strip, call.query.values("sort_key")):
+        if key in ADMIN_SORT_KEYS and not is_admin(call):
+            raise Fault(403, f"Only administrators may use sort key {key}.")
+    statement = rows.select_as(TABLE, row_type)
+    if row_filter is None:
+        return await fetch_page(database, statement.where(*where), request)
+    # A search may test every server, so it reads only the few columns that the filter needs.
+    candidates = rows.select_as(TABLE, FilteredServer).where(*where)
+    matches = await fetch_page(database, candidates, request, row_filter)
+    selected = statement.where(TABLE.c.id.in_([row["id"] for row in matches.rows]))
+    page = await fetch_page(database, selected, PageRequest(request.order))
+    return page._replace(is_full=matches.is_full and bool(page.rows))

@@ -20,6 +20,7 @@ from core.api.route import Route
 from core.api.validation import closed, validate
 from core.json_types import JsonObject
 from core.sql import rows
+from core.sql.paging import Page, SortKey, fetch_page
 from core.timestamps import format_naive, parse_query_time
 
 API = "os_compute_api:"
@@ -288,8 +289,9 @@ class Usage:
         return bounds[0], bounds[1]
 
     async def _servers(
-        self, start_us: int, end_us: int, project_id: str = ""
-    ) -> Sequence[ServerUsage]:
+        self, call: ApiRequest, start_us: int, end_us: int, project_id: str = ""
+    ) -> Page[ServerUsage]:
+        """Return the requested page. Pages count servers and not projects."""
         table = servers.TABLE
         where = [
             table.c.created_us < end_us,
@@ -297,9 +299,10 @@ class Usage:
         ]
         if project_id:
             where.append(table.c.project_id == project_id)
-        async with self._database.read() as db:
-            query = servers.select_columns(ServerUsage).where(*where).order_by(table.c.number)
-            return await rows.fetch_as(db, ServerUsage, query)
+        order = SortKey(table.c.number), SortKey(table.c.id)
+        statement = rows.select_as(table, ServerUsage).where(*where)
+        request = listing.page_request(call, *order, since=(2, 40))
+        return await fetch_page(self._database, statement, request)
 
     def _server_usage(self, row: ServerUsage, start_us: int, end_us: int) -> JsonObject:
         flavor = row["flavor"]
@@ -337,25 +340,13 @@ class Usage:
             "total_vcpus_usage": sum(usage["hours"] * usage["vcpus"] for usage in usages),
         }
 
-    def _page(
-        self, call: ApiRequest, server_rows: Sequence[ServerUsage], key: str
-    ) -> tuple[Sequence[ServerUsage], JsonObject]:
-        """Return the requested page of `server_rows` and the link to the next page.
-
-        Pages count servers and not projects. Before microversion 2.40, all rows are returned.
-        """
-        if call.microversion < (2, 40):
-            return server_rows, {}
-        page = listing.paginate(call, server_rows)
-        return page.rows, listing.next_link(call, key, page)
-
     async def list(self, call: ApiRequest) -> JsonObject:
         """Report the usage of all projects."""
         call.allow()
         period = self._period(call)
-        server_rows, links = self._page(call, await self._servers(*period), "tenant_usages_links")
+        page = await self._servers(call, *period)
         by_project: dict[str, list[JsonObject]] = {}
-        for row in server_rows:
+        for row in page.rows:
             by_project.setdefault(row["project_id"], []).append(self._server_usage(row, *period))
         detailed = call.query.get("detailed") == "1"
         tenant_usages = []
@@ -364,25 +355,25 @@ class Usage:
             if detailed:
                 body["server_usages"] = usages
             tenant_usages.append(body)
-        return {"tenant_usages": tenant_usages} | links
+        return {"tenant_usages": tenant_usages} | listing.next_link(
+            call, "tenant_usages_links", page
+        )
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Report the usage of one project."""
         project_id = call.variables["target_id"]
         call.allow(of={"project_id": project_id})
         period = self._period(call)
-        server_rows, links = self._page(
-            call, await self._servers(*period, project_id), "tenant_usage_links"
-        )
-        if not server_rows:
+        page = await self._servers(call, *period, project_id)
+        if not page.rows:
             return {"tenant_usage": {}}
-        usages = [self._server_usage(row, *period) for row in server_rows]
+        usages = [self._server_usage(row, *period) for row in page.rows]
         return {
             "tenant_usage": {
                 **self._project_usage(project_id, usages, period),
                 "server_usages": usages,
             }
-        } | links
+        } | listing.next_link(call, "tenant_usage_links", page)
 
     async def audit(self, call: ApiRequest) -> JsonObject:
         """Return an empty audit log.

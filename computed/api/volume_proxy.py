@@ -18,6 +18,7 @@ from core.api.fields import ShortText
 from core.api.route import Route
 from core.api.validation import closed, wrapped
 from core.json_types import JsonObject
+from core.sql.paging import slice_page
 
 API = "os_compute_api:os-volumes"
 LAST_PROXY_VERSION = (2, 35)
@@ -148,12 +149,12 @@ class VolumeProxy:
         )
 
     def _page(self, call: ApiRequest, items: Sequence[Any]) -> list[Any]:
-        start = listing.integer_param(call, "offset") or 0
-        return list(items[start : start + listing.limit_of(call)])
+        return slice_page(items, listing.offset_request(call), str).rows
 
     async def list_volumes(self, call: ApiRequest) -> JsonObject:
         """List volumes."""
-        limit, offset = listing.limit_of(call), listing.integer_param(call, "offset") or 0
+        request = listing.offset_request(call)
+        limit, offset = request.limit, request.offset
         query = urlencode({"limit": limit, "offset": offset})
         response_body = await self._forward(call, "GET", f"/volumes/detail?{query}")
         return {"volumes": [render_volume(volume) for volume in response_body["volumes"]]}

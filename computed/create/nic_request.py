@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import NamedTuple, Unpack
 
-from computed.access import is_admin
 from computed.server_schemas import RequestedNetwork, RequestedNetworks
 from computed.service import Service
 from computed.tables.server import NicRow
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
 from core.api.fields import UUID
+from core.api.visibility import is_admin
 from core.errors import Conflict, NotFound
 from core.sql.database import Connection
 from core.sql.table import Partial

@@ -22,7 +22,7 @@ from core.errors import NotFound, Refused
 from core.jobs.queue import Job, JobQueue, JobRow, Requester
 from core.sql import rows
 from core.sql.database import Connection, after_commit, changed, record_event
-from core.sql.table import Partial, R
+from core.sql.table import Partial
 
 TABLE = tables.server
 DISKS = tables.disk
@@ -320,8 +320,3 @@ async def list_on_host(db: Connection, host: str) -> list[ServerRow]:
     """Return the undeleted servers on a host."""
     server_rows = await rows.filter_by(db, TABLE, host=host, deleted_us=0)
     return sorted(server_rows, key=lambda row: row["number"])
-
-
-def select_columns(row_type: type[R]) -> sa.Select[*tuple[Any, ...]]:
-    """Return a query for the server columns that are the keys of `row_type`."""
-    return sa.select(*(TABLE.c[name] for name in row_type.__annotations__))

@@ -1,28 +1,30 @@
-"""Paginated list responses, with links and a truncation flag."""
+"""List responses in the Identity API's format: sorted by ID, with links and a truncation flag.
+
+The marker's row need not exist any more. In each function, `inexact` lists the attributes that
+support filters such as `name__contains`.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from urllib.parse import urlencode
 
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
-from core.api.query import Query, R, page_of
+from core.api.paging import page_url
+from core.api.query import LIMIT_MAX, Query
 from core.json_types import JsonObject
-from core.sql.database import Connection
-from core.sql.rows import filter_by
-from core.sql.table import Table
-
-PAGE_ROWS_MAX = 10_000
+from core.sql.database import Database
+from core.sql.paging import Page, PageRequest, RowFilter, SortKey, fetch_page, slice_page
+from core.sql.table import R, Table, WholeRow
 
 Render = Callable[[ApiRequest, R], JsonObject]
 
 
-async def filter_by_query(
-    db: Connection, table: Table[R], query: Query, *column: str, **filters: object
-) -> list[R]:
-    """Return the rows that match the query's exact filters on each `column`, ordered by ID.
+def select_by_query(
+    table: Table[R], query: Query, *column: str, **filters: object
+) -> sa.Select[WholeRow[R]]:
+    """Select the rows that match the query's exact filters on each `column`.
 
     `filters` holds further column values, which override those in the query.
     """
@@ -30,26 +32,53 @@ async def filter_by_query(
         name: query.flag(name) if isinstance(table.c[name].type, sa.Boolean) else value
         for name, value in query.exact(*column).items()
     }
-    values: dict[str, object] = {**requested, **filters}
-    return await filter_by(db, table, **values)
+    return sa.select(table).filter_by(**{**requested, **filters})
+
+
+async def stored_collection(
+    database: Database,
+    call: ApiRequest,
+    name: str,
+    statement: sa.Select[WholeRow[R]],
+    render: Render[R],
+    *inexact: str,
+    row_filter: RowFilter[R] | None = None,
+) -> JsonObject:
+    """Return one page of the rows that `statement` selects, under the key `name`."""
+    row_id, tests = statement.selected_columns.id, call.query.inexact(*inexact)
+    if marker := call.query.get("marker"):
+        statement = statement.where(row_id > marker)
+    if tests:
+        other = row_filter or RowFilter(lambda _: True)
+        row_filter = other._replace(
+            accepts=lambda row: all(test.matches(row) for test in tests) and other.accepts(row)
+        )
+    request = PageRequest([SortKey(row_id)], call.query.limit() or LIMIT_MAX)
+    return _response(call, name, await fetch_page(database, statement, request, row_filter), render)
 
 
 def collection(
-    call: ApiRequest, name: str, rows: Iterable[R], render: Render[R], *filters: str
+    call: ApiRequest, name: str, rows: Iterable[R], render: Render[R], *inexact: str
 ) -> JsonObject:
-    """Return one page of `rows` under the key `name`, with Identity API links.
+    """Return one page of computed `rows`, which must be sorted by ID, under the key `name`."""
+    return _response(call, name, page_of(rows, call.query, *inexact), render)
 
-    `rows` must be sorted by ID, and `render` converts each row.
 
-    `filters` lists the attributes that support inexact filters such as `name__contains`.
-    """
-    page = page_of(rows, call.query, *filters, limit_max=PAGE_ROWS_MAX)
-    self_url = call.base + call.route.path.format(**call.variables)
-    query = f"?{call.request.query}" if call.request.query else ""
-    links: JsonObject = {"next": None, "self": self_url + query, "previous": None}
+def page_of(rows: Iterable[R], query: Query, *inexact: str, limit_max: int = LIMIT_MAX) -> Page[R]:
+    """Filter and paginate rows that are sorted by ID."""
+    tests, marker = query.inexact(*inexact), query.get("marker") or ""
+    following = [
+        row for row in rows if str(row["id"]) > marker and all(test.matches(row) for test in tests)
+    ]
+    return slice_page(following, PageRequest(limit=query.limit() or limit_max), str)
+
+
+def _response(call: ApiRequest, name: str, page: Page[R], render: Render[R]) -> JsonObject:
+    url = call.base + call.route.path.format(**call.variables)
+    links = {
+        "next": page_url(url, call.query, page.rows[-1]["id"]) if page.has_more else None,
+        "self": url + (f"?{call.request.query}" if call.request.query else ""),
+        "previous": None,
+    }
     body: JsonObject = {name: [render(call, row) for row in page.rows], "links": links}
-    if page.truncated:
-        fields = [field for field in call.query.fields if field[0] != "marker"]
-        links["next"] = self_url + "?" + urlencode([*fields, ("marker", str(page.rows[-1]["id"]))])
-        body["truncated"] = True
-    return body
+    return body | ({"truncated": True} if page.has_more else {})

@@ -1,4 +1,4 @@
-"""Query strings of list operations: filters, comparators, sorting and paging. Pure.
+"""Query strings of list operations: filters and comparators. Pure.
 
 `name=x` is an exact filter, and `name__contains=x` an inexact one. The other comparators are
 `startswith` and `endswith`, and a leading `i` makes each case-insensitive. See "Filtering" in the
@@ -8,7 +8,7 @@ Identity API reference. Attributes that an operation does not declare as filters
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 from urllib.parse import parse_qsl
 
 from core.api.fault import bad_request
@@ -16,7 +16,6 @@ from core.api.fault import bad_request
 LIMIT_MAX = 10_000
 FIELD_COUNT_MAX = 100
 
-R = TypeVar("R", bound=Mapping[str, object])  # A row type with the key `id`.
 
 COMPARATORS: Mapping[str, Callable[[str, str], bool]] = {
     "contains": lambda value, operand: operand in value,
@@ -27,6 +26,17 @@ COMPARATORS: Mapping[str, Callable[[str, str], bool]] = {
     "iendswith": lambda value, operand: value.casefold().endswith(operand.casefold()),
     "iequals": lambda value, operand: value.casefold() == operand.casefold(),
 }
+TAG_FILTERS: Mapping[str, Callable[[set[str], set[str]], bool]] = {
+    "tags": lambda actual, requested: requested <= actual,
+    "tags-any": lambda actual, requested: bool(requested & actual),
+    "not-tags": lambda actual, requested: not requested <= actual,
+    "not-tags-any": lambda actual, requested: not requested & actual,
+}
+
+
+def matches_tags(tags: Iterable[str], filters: Mapping[str, set[str]]) -> bool:
+    """Return True if `tags` pass all filters, whose names are keys of `TAG_FILTERS`."""
+    return all(TAG_FILTERS[name](set(tags), requested) for name, requested in filters.items())
 
 
 class InexactFilter(NamedTuple):
@@ -62,6 +72,10 @@ class Query:
     def get(self, name: str) -> str | None:
         """Return the last value of a field, or None."""
         return self._last.get(name)
+
+    def values(self, name: str) -> list[str]:
+        """Return all values of a field, in order."""
+        return [value for field, value in self.fields if field == name]
 
     def __contains__(self, name: str) -> bool:
         return name in self._last
@@ -104,35 +118,3 @@ class Query:
         if not raw.isascii() or not raw.isdigit() or len(raw) > 9:
             raise bad_request(f"Invalid input for field 'limit': '{raw[:80]}' is not a number")
         return min(int(raw), LIMIT_MAX)
-
-    def marker(self) -> str | None:
-        """Return the marker, which is the ID of the last row of the previous page."""
-        return self._last.get("marker")
-
-
-class Page(NamedTuple, Generic[R]):
-    """A page of rows and a flag for whether more follow."""
-
-    rows: list[R]
-    truncated: bool
-
-
-def page_of(rows: Iterable[R], query: Query, *filters: str, limit_max: int) -> Page[R]:
-    """Filter and paginate rows that are sorted by ID.
-
-    `filters` lists the attributes that support inexact filters. The marker's row need not exist any
-    more.
-    """
-    inexact_filters = query.inexact(*filters)
-    limit = query.limit() or limit_max
-    marker = query.marker()
-    page: list[R] = []
-    for row in rows:
-        if marker is not None and str(row["id"]) <= marker:
-            continue
-        if not all(row_filter.matches(row) for row_filter in inexact_filters):
-            continue
-        if len(page) == limit:
-            return Page(page, truncated=True)
-        page.append(row)
-    return Page(page, truncated=False)

@@ -22,6 +22,11 @@ BATCH_ROWS = 200
 Condition = sa.ColumnElement[bool]
 
 
+def select_as(table: sa.Table, row_type: type[R]) -> sa.Select[WholeRow[R]]:
+    """Return a SELECT of only the columns that are the keys of `row_type`."""
+    return sa.select(*(table.c[name] for name in row_type.__annotations__))
+
+
 async def fetch_one(
     db: Connection, statement: sa.Select[WholeRow[R]], values: Parameters | None = None
 ) -> R | None:

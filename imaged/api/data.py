@@ -9,6 +9,7 @@ from typing import NamedTuple
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
+from core.api.visibility import is_admin
 from imaged import access, limits, quota, states
 from imaged.api.body import media_type
 from imaged.content import ImageStore
@@ -119,7 +120,7 @@ class Data:
             image = await access.find_visible_image(call, db)
         row = image.row
         deactivated = row["status"] == states.DEACTIVATED
-        if deactivated and not access.is_admin(call):
+        if deactivated and not is_admin(call):
             raise forbidden(
                 "The requested image has been deactivated. Image data download is forbidden."
             )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from typing import Any
-from urllib.parse import urlencode
 
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, forbidden
@@ -59,11 +58,7 @@ class Images:
             for row in page.rows
             if access.is_allowed(call, VisibleImage(row, row["id"] in shared), "get_image")
         ]
-        fields = [field for field in call.query.fields if field[0] != "marker"]
-        body = {"images": visible_images, "schema": "/v2/schemas/images", "first": _link(fields)}
-        if page.next is not None:
-            body["next"] = _link([*fields, ("marker", page.next)])
-        return body
+        return {"images": visible_images} | listing.page_links(call.query, "images", page)
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create an image record. The data is uploaded separately."""
@@ -138,7 +133,3 @@ class Images:
                     "is not allowed"
                 )
             await images.transition(db, image.row, new_status, self._service.now_us())
-
-
-def _link(fields: list[tuple[str, str]]) -> str:
-    return "/v2/images" + (f"?{urlencode(fields)}" if fields else "")

@@ -5,30 +5,39 @@ A private namespace is visible only to its project and to administrators.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
-from urllib.parse import urlencode
+
+import sqlalchemy as sa
 
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, forbidden
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import T, validate
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.paging import (
+    RowFilter,
+    fetch_page,
+)
 from core.timestamps import format_seconds
 from imaged import listing
 from imaged.api.body import json_object
 from imaged.metadefs import db as metadefs_db
 from imaged.metadefs.bodies import AssociationBody, NamespaceBody
-from imaged.metadefs.db import COLUMNS, OBJECT, PROPERTY, TAG
+from imaged.metadefs.db import COLUMNS, NAMESPACES, OBJECT, PROPERTY, TAG
 from imaged.service import Service
 from imaged.tables.metadef import AssociationRow, DefinitionRow, NamespaceRow
 
 READ_ONLY = ("self", "schema", "created_at", "updated_at")
-SORT_KEYS = {name: name for name in ("namespace", "id")} | {
-    "created_at": "created_us",
-    "updated_at": "updated_us",
-}
+SORT_KEYS = by_name(
+    NAMESPACES.c.namespace,
+    NAMESPACES.c.id,
+    created_at=NAMESPACES.c.created_us,
+    updated_at=NAMESPACES.c.updated_us,
+)
 
 
 def validated_body(call: ApiRequest, body_type: type[T]) -> T:
@@ -131,35 +140,29 @@ class Namespaces:
         if visibility not in {None, "", "public", "private"}:
             raise bad_request(f"Invalid visibility value: {str(visibility)[:80]}")
         requested_types = [name for name in (query.get("resource_types") or "").split(",") if name]
-        async with self._database.read() as db:
-            visible_rows = [
-                row
-                for row in await metadefs_db.list_namespaces(db)
-                if call.is_allowed("get_metadef_namespace", policy_target(row))
+        request = listing.page_request(query, SORT_KEYS)._replace(
+            unknown_marker=metadefs_db.namespace_not_found
+        )
+        associations_by_id: dict[str, Sequence[AssociationRow]] = {}
+
+        async def read_associations(db: Connection, batch: Sequence[NamespaceRow]) -> None:
+            for row in batch:
+                associations_by_id[row["id"]] = await metadefs_db.list_associations(db, row["id"])
+
+        def accepts(row: NamespaceRow) -> bool:
+            types = {association["name"] for association in associations_by_id[row["id"]]}
+            return (
+                call.is_allowed("get_metadef_namespace", policy_target(row))
                 and visibility in {None, "", row["visibility"]}
-            ]
-            associations_by_id = {
-                row["id"]: await metadefs_db.list_associations(db, row["id"])
-                for row in visible_rows
-            }
-        if requested_types:
-            visible_rows = [
-                row
-                for row in visible_rows
-                if any(
-                    association["name"] in requested_types
-                    for association in associations_by_id[row["id"]]
-                )
-            ]
-        marker = query.marker()
-        ids_by_name = {row["namespace"]: row["id"] for row in visible_rows}
-        if marker is not None and marker not in ids_by_name:
-            raise metadefs_db.namespace_not_found(marker)
-        page = listing.paginate(
-            visible_rows,
-            listing.order_of(query, SORT_KEYS),
-            limit=listing.limit_of(query),
-            marker=None if marker is None else ids_by_name[marker],
+                and (not requested_types or not types.isdisjoint(requested_types))
+            )
+
+        row_filter, is_marker = (
+            RowFilter(accepts, read_associations),
+            NAMESPACES.c.namespace == request.marker,
+        )
+        page = await fetch_page(
+            self._database, sa.select(NAMESPACES), request, row_filter, is_marker=is_marker
         )
         items = []
         for row in page.rows:
@@ -168,7 +171,9 @@ class Namespaces:
             ]
             extra = {"resource_type_associations": types} if types else {}
             items.append({**render_namespace(row), **extra})
-        return _render_page(call, items, page.next)
+        return {"namespaces": items} | listing.page_links(
+            query, "metadefs/namespaces", page, "namespace"
+        )
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create a namespace together with its definitions."""
@@ -296,18 +301,3 @@ def _prefixed(definition: dict[str, Any], prefix: str) -> dict[str, Any]:
         "properties": {prefix + name: value for name, value in definition["properties"].items()},
         "required": [prefix + name for name in definition["required"]],
     }
-
-
-def _render_page(
-    call: ApiRequest, items: list[dict[str, Any]], next_marker: str | None
-) -> dict[str, Any]:
-    base_path = "/v2/metadefs/namespaces"
-    fields = [field for field in call.query.fields if field[0] != "marker"]
-    body: dict[str, Any] = {
-        "namespaces": items,
-        "first": base_path + (f"?{urlencode(fields)}" if fields else ""),
-        "schema": "/v2/schemas/metadefs/namespaces",
-    }
-    if next_marker is not None:
-        body["next"] = f"{base_path}?{urlencode([*fields, ('marker', items[-1]['namespace'])])}"
-    return body

@@ -7,17 +7,23 @@ from __future__ import annotations
 
 import re
 from typing import Any
-from urllib.parse import urlencode
+
+import sqlalchemy as sa
 
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import validate
+from core.api.visibility import is_admin, is_visible, visible_rows
 from core.errors import Refused
 from core.http.ssrf import check_literal, parse_url
 from core.json_types import JsonObject
 from core.sql import rows
-from imaged import access, job_queue, limits, listing, quota
+from core.sql.paging import (
+    fetch_page,
+)
+from imaged import job_queue, limits, listing, quota
 from imaged.api import view
 from imaged.api.body import json_object
 from imaged.attributes import DISK_FORMATS, UUID, split_attributes
@@ -26,11 +32,14 @@ from imaged.service import Service
 from imaged.tables.task import TaskInput
 
 STATUSES = ("pending", "processing", "success", "failure")
-SORT_KEYS = {name: name for name in ("id", "type", "status")} | {
-    "created_at": "created_us",
-    "updated_at": "updated_us",
-    "expires_at": "expires_us",
-}
+SORT_KEYS = by_name(
+    tasks.TABLE.c.id,
+    tasks.TABLE.c.type,
+    tasks.TABLE.c.status,
+    created_at=tasks.TABLE.c.created_us,
+    updated_at=tasks.TABLE.c.updated_us,
+    expires_at=tasks.TABLE.c.expires_us,
+)
 REQUIRED_INPUT = ("import_from", "import_from_format", "image_properties")
 
 
@@ -56,25 +65,15 @@ class Tasks:
         filters = call.query.exact("status", "type")
         if filters.get("status", "pending") not in STATUSES:
             raise bad_request(f"Invalid status value: {filters['status'][:80]}")
-        marker = call.query.marker()
+        marker = call.query.get("marker")
         if marker is not None and re.fullmatch(UUID, marker) is None:
             raise bad_request("Invalid marker format")
-        order, limit = listing.order_of(call.query, SORT_KEYS), listing.limit_of(call.query)
-        async with self._database.read() as db:
-            task_rows = await tasks.list_visible(
-                db, call.identity.project_id, admin=access.is_admin(call)
-            )
-        matching = [row for row in task_rows if filters.items() <= row.items()]
-        page = listing.paginate(matching, order, limit=limit, marker=marker)
-        fields = [field for field in call.query.fields if field[0] != "marker"]
-        body: dict[str, Any] = {
-            "tasks": [view.render_task_summary(row) for row in page.rows],
-            "first": "/v2/tasks" + (f"?{urlencode(fields)}" if fields else ""),
-            "schema": "/v2/schemas/tasks",
-        }
-        if page.next is not None:
-            body["next"] = "/v2/tasks?" + urlencode([*fields, ("marker", page.next)])
-        return body
+        table, request = tasks.TABLE, listing.page_request(call.query, SORT_KEYS)
+        visible = visible_rows(call.identity.project_id, table.c.owner, all_projects=is_admin(call))
+        statement = sa.select(table).where(visible).filter_by(**filters)
+        page = await fetch_page(self._database, statement, request)
+        summaries = [view.render_task_summary(row) for row in page.rows]
+        return {"tasks": summaries} | listing.page_links(call.query, "tasks", page)
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create a task that imports a new image from a URL."""
@@ -126,8 +125,7 @@ class Tasks:
         call.allow()
         async with self._database.read() as db:
             row = await rows.by_id(db, tasks.TABLE, call.variables["task_id"])
-        is_owner = row is not None and row["owner"] == call.identity.project_id
-        if row is None or not (is_owner or access.is_admin(call)):
+        if row is None or not is_visible(call, row["owner"]):
             raise Fault(404, f"No task found with ID {call.variables['task_id']}")
         return view.render_task(row)
 

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
 from typing import NamedTuple, Unpack
 
 import sqlalchemy as sa
 
 from core.api.fault import Fault, conflict
+from core.api.visibility import visible_rows
 from core.auth.identity import Identity
-from core.cooperative_yield import yield_to_others
 from core.sql import rows
 from core.sql.database import Connection, Database, changed, record_event
+from core.sql.paging import (
+    Page,
+    fetch_page,
+)
 from core.sql.table import Partial, WholeRow
-from imaged import listing, states
+from imaged import states
 from imaged.db import visibility
-from imaged.listing import ListQuery, Page
+from imaged.listing import ListQuery
 from imaged.quota import ImageSize
 from imaged.tables import deleted_id, image, member
 from imaged.tables.image import ImageRow
@@ -25,7 +28,6 @@ TABLE = image.image
 DELETED_IDS = deleted_id.deleted_id
 USAGE_COLUMNS = frozenset({"owner", "size", "status"})  # Columns that affect usage accounting.
 MEMBERS = member.member
-READ_BATCH_SIZE = 200  # Rows that a listing processes before yielding to other tasks.
 
 
 class VisibleImage(NamedTuple):
@@ -90,23 +92,43 @@ async def find(
     return VisibleImage(row, shared)
 
 
+def _memberships(project_id: str, member_status: str) -> sa.Select[str]:
+    """Select the IDs of the images that are shared with a project."""
+    statement = sa.select(MEMBERS.c.image_id).where(
+        MEMBERS.c.member_id == project_id if project_id else sa.false()
+    )
+    return (
+        statement if member_status == "all" else statement.where(MEMBERS.c.status == member_status)
+    )
+
+
+def _select_listed(
+    project_id: str, requested: str | None, member_status: str, *, all_projects: bool
+) -> sa.Select[WholeRow[ImageRow]]:
+    """Select the images that a project lists with the `visibility` filter `requested`.
+
+    Without that filter, other projects' community images are left out.
+    """
+    owner = sa.func.nullif(TABLE.c.owner, "")  # A token without a project owns no image.
+    is_member = TABLE.c.id.in_(_memberships(project_id, member_status))
+    shared = (
+        TABLE.c.visibility.in_(("public", "community")),
+        (TABLE.c.visibility == "shared") & is_member,
+    )
+    visible = visible_rows(project_id, owner, *shared, all_projects=all_projects)
+    statement = sa.select(TABLE).where(TABLE.c.status != states.DELETED, visible)
+    if requested is None:
+        return statement.where((owner == project_id) | (TABLE.c.visibility != "community"))
+    return statement if requested == "all" else statement.where(TABLE.c.visibility == requested)
+
+
 async def find_by_name(
     db: Connection, identity: Identity, name: str, *, all_projects: bool
 ) -> list[VisibleImage]:
     """Return up to two images with this name from the caller's default listing."""
     project_id = identity.project_id
-    shared = sa.select(MEMBERS.c.image_id).where(
-        MEMBERS.c.member_id == project_id, MEMBERS.c.status == "accepted"
-    )
-    is_owner = (TABLE.c.owner == project_id) if project_id else sa.false()
-    owned_or_shared = is_owner | ((TABLE.c.visibility == "shared") & TABLE.c.id.in_(shared))
-    others = TABLE.c.visibility != "community" if all_projects else TABLE.c.visibility == "public"
-    statement = sa.select(TABLE).where(
-        TABLE.c.name == name,
-        TABLE.c.status != states.DELETED,
-        TABLE.c.os_hidden.is_(False),
-        owned_or_shared | others,
-    )
+    statement = _select_listed(project_id, None, "accepted", all_projects=all_projects)
+    statement = statement.where(TABLE.c.name == name, TABLE.c.os_hidden.is_(False))
     image_rows = await rows.fetch_all(db, statement.order_by(TABLE.c.id).limit(2))
     return [
         VisibleImage(row, await membership(db, row["id"], project_id) is not None)
@@ -127,65 +149,15 @@ async def membership(db: Connection, image_id: str, project_id: str) -> MemberRo
 async def list_visible(
     database: Database, identity: Identity, query: ListQuery, *, all_projects: bool
 ) -> tuple[Page[ImageRow], set[str]]:
-    """Return a page of visible images and the IDs of those shared with the project.
-
-    Each batch is read in a separate transaction, so a long listing does not block other database
-    users.
-    """
-    project_id = identity.project_id
-    memberships = sa.select(MEMBERS.c.image_id, MEMBERS.c.status).where(
-        MEMBERS.c.member_id == project_id
-    )
-    if query.member_status != "all":
-        memberships = memberships.where(MEMBERS.c.status == query.member_status)
-    shared: dict[str, str] = {}
-    if project_id:
-        async with database.read() as db:
-            shared = dict(await rows.fetch_tuples(db, memberships))
-    statement = sa.select(TABLE).where(TABLE.c.status != states.DELETED)
-    if query.owner:
-        statement = statement.where(TABLE.c.owner == query.owner)
-    if query.visibility not in {None, "all"}:
-        statement = statement.where(TABLE.c.visibility == query.visibility)
-    if not all_projects:
-        # Do not even read other tenants' images or sharing offers unless the query requests them.
-        others = ("public",) if query.visibility is None else ("public", "community")
-        statement = statement.where(
-            TABLE.c.visibility.in_(others)
-            | (TABLE.c.owner == project_id)
-            | TABLE.c.id.in_(memberships.with_only_columns(MEMBERS.c.image_id))
-        )
-    sort_keys = [
-        {name: row.get(name) for name in listing.SORT_KEYS.values()}
-        async for row in _iterate_in_batches(database, statement)
-        if listing.is_listed(
-            row, query, project_id=project_id, admin=all_projects, status=shared.get(row["id"])
-        )
-    ]
-    page = listing.paginate(sort_keys, query.order, limit=query.limit, marker=query.marker)
-    image_ids = [str(keys["id"]) for keys in page.rows]
+    """Return a page of visible images and the IDs of those shared with the project."""
+    project_id, status = identity.project_id, query.member_status
+    listed = _select_listed(project_id, query.visibility, status, all_projects=all_projects)
+    page = await fetch_page(database, listed.where(*query.conditions), query.page, query.row_filter)
+    on_page = MEMBERS.c.image_id.in_([row["id"] for row in page.rows])
     async with database.read() as db:
-        image_rows = await rows.fetch_all(db, sa.select(TABLE).where(TABLE.c.id.in_(image_ids)))
-    rows_by_id = {row["id"]: row for row in image_rows}
-    page_rows = [rows_by_id[name] for name in image_ids if name in rows_by_id]
-    return Page(page_rows, page.next), set(shared)
-
-
-async def _iterate_in_batches(
-    database: Database, statement: sa.Select[WholeRow[ImageRow]]
-) -> AsyncIterator[ImageRow]:
-    """Yield the selected images in batches, because their properties can be large."""
-    last = ""
-    while True:
-        batch_query = statement.where(TABLE.c.id > last).order_by(TABLE.c.id).limit(READ_BATCH_SIZE)
-        async with database.read() as db:
-            batch = await rows.fetch_all(db, batch_query)
-        for row in batch:
-            yield row
-        if len(batch) < READ_BATCH_SIZE:
-            return
-        last = batch[-1]["id"]
-        await yield_to_others()
+        return page, set(
+            await rows.fetch_values(db, _memberships(project_id, status).where(on_page))
+        )
 
 
 async def list_sizes(db: Connection, project_id: str) -> list[ImageSize]:

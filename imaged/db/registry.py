@@ -10,6 +10,7 @@ from typing import Any, cast
 
 from core.api.context import RequestContext
 from core.api.fault import Fault, conflict, forbidden
+from core.api.visibility import is_admin
 from core.errors import Unavailable
 from core.sql.callbacks import Event
 from core.sql.database import Connection
@@ -89,7 +90,7 @@ def _apply_change(service: Service, context: RequestContext, row: ImageRow, chan
     name, value, properties = change.name, change.value, row["properties"]
     if name == "locations":
         raise forbidden("It's not allowed to set or remove locations of an image this way.")
-    if name == "owner" and not access.is_admin(context):
+    if name == "owner" and not is_admin(context):
         raise forbidden("Owner can't be updated by non admin.")
     if name in BASE or name == "tags":
         if change.operation == "remove":

@@ -51,14 +51,6 @@ async def list_for_image(db: Connection, image_id: str) -> list[TaskRow]:
     return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us.desc()))
 
 
-async def list_visible(db: Connection, project_id: str, *, admin: bool) -> list[TaskRow]:
-    """Return the project's tasks, or all tasks for an administrator."""
-    statement = sa.select(TABLE)
-    if not admin:
-        statement = statement.where(TABLE.c.owner == project_id)
-    return await rows.fetch_all(db, statement)
-
-
 async def list_pending_location_tasks(db: Connection, image_id: str) -> list[TaskRow]:
     """Return an image's unfinished location tasks, which are waiting for its hash."""
     statement = sa.select(TABLE).where(TABLE.c.image_id == image_id, TABLE.c.type == LOCATION)

@@ -44,11 +44,6 @@ def namespace_not_found(name: str) -> Fault:
     return Fault(404, f"Namespace {name} not found")
 
 
-async def list_namespaces(db: Connection) -> list[NamespaceRow]:
-    """Return all namespaces."""
-    return await rows.fetch_all(db, sa.select(NAMESPACES))
-
-
 async def create(
     db: Connection, service: Service, body: NamespaceBody, *, owner: str
 ) -> NamespaceRow:

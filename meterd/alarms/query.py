@@ -6,7 +6,7 @@ It covers `q.field=…` list filters and Aodh's JSON query language.
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Annotated, Any, NamedTuple
 
@@ -16,6 +16,7 @@ from core.api.body import decode_json
 from core.api.fault import bad_request
 from core.api.query import Query
 from core.api.validation import length
+from core.sql.paging import Column, SortKey
 from core.timestamps import parse_time
 from meterd.alarms.attribute import Boolean, parse_value
 from meterd.alarms.definition import SEVERITIES
@@ -38,6 +39,7 @@ LEAVES_MAX = 100
 DEPTH_MAX = 20  # SQLite cannot parse much deeper nesting.
 VALUES_MAX = 500
 FIELD_ALIASES = {"user": "user_id", "project": "project_id"}
+ROWS_MAX = 10_000  # Per response.
 
 
 class Field(NamedTuple):
@@ -243,3 +245,12 @@ def parse_sorts(query: Query, fields: Mapping[str, Field]) -> Iterator[tuple[str
             )
         if field == "sort":
             yield name, direction == "desc"
+
+
+def sort_order(
+    sorts: Iterable[tuple[str, bool]], fields: Mapping[str, Field], unique: Column
+) -> list[SortKey]:
+    """Return the order for (field, descending) pairs. The default is newest first."""
+    pairs = dict(sorts) or {"timestamp": True}
+    order = [SortKey(fields[name].column, descending) for name, descending in pairs.items()]
+    return [*order, SortKey(unique, order[-1].descending)]

@@ -11,6 +11,7 @@ from core.api.route import Route
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.paging import fetch_page
 from meterd import tables
 from meterd.metrics import creator, measures, metrics, paging, quota, reading, resources
 from meterd.metrics.fault import MetricFault
@@ -130,17 +131,9 @@ class Metrics:
                 raise paging.invalid(f"Sort key supplied is invalid: {name[:80]}")
             return METRICS.c[name]
 
-        keys = paging.parse_sort_keys(page.sorts, ("id",), column_of)
-        if page.marker is not None:
-            values = sa.select(*(key.column.label(f"k{at}") for at, key in enumerate(keys)))
-            match = values.where(METRICS.c.id == page.marker, *conditions)
-            marker = (await db.execute(match)).first()
-            if marker is None:
-                raise paging.invalid(f"Invalid marker: `{page.marker[:80]}'")
-            conditions = [*conditions, paging.after_marker(keys, marker)]
-        order = [part for key in keys for part in key.order()]
-        statement = sa.select(METRICS).where(*conditions).order_by(*order)
-        return await rows.fetch_all(db, statement.limit(page.limit))
+        request = paging.page_request(page, ("id",), column_of)
+        statement, is_marker = sa.select(METRICS).where(*conditions), METRICS.c.id == page.marker
+        return (await fetch_page(db, statement, request, is_marker=is_marker)).rows
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create a metric, optionally attached to a resource."""

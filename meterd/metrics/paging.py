@@ -3,53 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from urllib.parse import urlencode
 
-import sqlalchemy as sa
-
 from core.api.call import ApiRequest
+from core.sql.paging import (
+    Column,
+    PageRequest,
+    SortKey,
+)
 from core.sql.table import R
 from meterd.metrics.fault import MetricFault
 
 LIMIT_MAX = 1000
 KEYS_MAX = 10
-DIRECTIONS = {
+DIRECTIONS = {  # Whether the order is descending, and whether NULL is the highest value.
     "asc": (False, True),
     "asc-nullsfirst": (False, False),
     "asc-nullslast": (False, True),
-    "desc": (True, False),
-    "desc-nullsfirst": (True, False),
-    "desc-nullslast": (True, True),
+    "desc": (True, True),
+    "desc-nullsfirst": (True, True),
+    "desc-nullslast": (True, False),
 }
-Column = sa.ColumnElement[Any]
-
-
-class Key(NamedTuple):
-    """Sort key with its direction and its position for NULLs."""
-
-    column: Column
-    descending: bool
-    nulls_last: bool
-
-    def order(self) -> list[Column]:
-        """Return ORDER BY clauses that sort NULLs identically on every database."""
-        missing = sa.case((self.column.is_(None), 1), else_=0)
-        return [
-            missing.asc() if self.nulls_last else missing.desc(),
-            self.column.desc() if self.descending else self.column.asc(),
-        ]
-
-    def after(self, value: Any) -> Column:
-        """Return the condition for rows that sort after this value."""
-        if value is None:
-            return sa.false() if self.nulls_last else self.column.is_not(None)
-        beyond = self.column < value if self.descending else self.column > value
-        return sa.or_(beyond, self.column.is_(None)) if self.nulls_last else beyond
-
-    def equals(self, value: Any) -> Column:
-        """Return the condition for rows that have this value."""
-        return self.column.is_(None) if value is None else self.column == value
 
 
 class Page(NamedTuple):
@@ -74,38 +49,29 @@ def parse_page(call: ApiRequest, *default: str) -> Page:
             reason = "expected a number of at least 1 for dictionary value @ data['limit']"
             raise MetricFault(400, {"cause": "Argument value error", "reason": reason})
         limit = min(int(raw), LIMIT_MAX)
-    sorts = [value for name, value in call.query.fields if name == "sort"]
+    sorts = call.query.values("sort")
     return Page(limit, call.query.get("marker"), sorts or list(default))
 
 
-def parse_sort_keys(
-    sorts: Sequence[str], unique: Sequence[str], column_of: Callable[[str], Column]
-) -> list[Key]:
-    """Parse sort keys, appending `unique` columns as tie-breakers; or raise Fault 400."""
-    if len(sorts) > KEYS_MAX:
+def page_request(
+    page: Page, unique: Sequence[str], column_of: Callable[[str], Column]
+) -> PageRequest:
+    """Resolve the sort keys, appending `unique` columns as tie-breakers; or raise Fault 400."""
+    if len(page.sorts) > KEYS_MAX:
         raise invalid(f"More than {KEYS_MAX} sort keys")
-    keys_by_name: dict[str, Key] = {}
-    for sort in [*sorts, *unique]:
+    keys_by_name: dict[str, SortKey] = {}
+    for sort in [*page.sorts, *unique]:
         name, _, direction = sort.partition(":")
         name = name.strip()
         if name in keys_by_name:
             continue
         if (direction or "asc") not in DIRECTIONS:
             raise invalid(f"Unknown sort direction: {direction[:80]}")
-        keys_by_name[name] = Key(column_of(name), *DIRECTIONS[direction or "asc"])
-    return list(keys_by_name.values())
-
-
-def after_marker(keys: Sequence[Key], marker: Sequence[Any]) -> Column:
-    """Return the condition for rows that sort after the marker's values."""
-    alternatives = [
-        sa.and_(
-            *(k.equals(v) for k, v in zip(keys[:at], marker, strict=False)),
-            keys[at].after(marker[at]),
-        )
-        for at in range(len(keys))
-    ]
-    return sa.or_(*alternatives)
+        keys_by_name[name] = SortKey(column_of(name), *DIRECTIONS[direction or "asc"])
+    order = list(keys_by_name.values())
+    return PageRequest(
+        order, page.limit, page.marker, lambda marker: invalid(f"Invalid marker: `{marker}'")
+    )
 
 
 def next_link(

@@ -11,6 +11,7 @@ from core.api.call import ApiRequest
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.paging import fetch_page
 from core.timestamps import format_with_offset
 from meterd import tables
 from meterd.metrics import attributes, creator, metrics, paging
@@ -171,29 +172,15 @@ async def list_page(
             raise paging.invalid(f"Sort key supplied is invalid: {name[:80]}") from None
         return column
 
-    keys = paging.parse_sort_keys(page.sorts, ("id", "revision") if history else ("id",), column_of)
-    conditions = [condition] if history else [condition, CURRENT]
-    if page.marker is not None:
-        name, _, revision = page.marker.partition("@")
-        match = [
-            condition,
-            RESOURCES.c.id == name,
-        ]  # Apply the condition here too, or the marker could reveal hidden resources.
-        if history and revision != "-1":
-            if not revision.isascii() or not revision.isdigit() or len(revision) > 15:
-                raise paging.invalid(f"Invalid marker: `{page.marker[:80]}'")
-            match.append(RESOURCES.c.revision == int(revision))
-        else:
-            match.append(CURRENT)
-        values = sa.select(*(key.column.label(f"k{at}") for at, key in enumerate(keys)))
-        marker = (await db.execute(values.where(*match))).first()
-        if marker is None:
-            raise paging.invalid(f"Invalid marker: `{page.marker[:80]}'")
-        conditions.append(paging.after_marker(keys, marker))
-    order = [part for key in keys for part in key.order()]
-    return await rows.fetch_all(
-        db, sa.select(RESOURCES).where(*conditions).order_by(*order).limit(page.limit)
-    )
+    request = paging.page_request(page, ("id", "revision") if history else ("id",), column_of)
+    name, _, revision = (page.marker or "").partition("@")
+    is_revision: sa.ColumnElement[bool] = CURRENT
+    if history and revision != "-1":
+        is_valid = revision.isascii() and revision.isdigit() and len(revision) <= 15
+        is_revision = RESOURCES.c.revision == int(revision) if is_valid else sa.false()
+    statement = sa.select(RESOURCES).where(condition, sa.true() if history else CURRENT)
+    is_marker = (RESOURCES.c.id == name) & is_revision
+    return (await fetch_page(db, statement, request, is_marker=is_marker)).rows
 
 
 def render_resource(

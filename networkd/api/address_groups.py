@@ -7,6 +7,7 @@ from typing import Annotated
 
 from core.api.call import ApiRequest
 from core.api.context import RequestContext
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import coerce
 from core.json_types import JsonObject
@@ -21,13 +22,7 @@ from networkd.api.attributes import (
     parse_value,
 )
 from networkd.api.listing import View
-from networkd.api.resource import (
-    Resource,
-    check_revision,
-    standard_view,
-    target_of,
-    touch,
-)
+from networkd.api.resource import Resource, check_revision, standard_view, target_of, touch
 from networkd.db import security_groups
 from networkd.fault import NetworkFault, bad_request, in_use, malformed
 from networkd.fields import AddressOrCidr, Cidr, UniqueArray
@@ -56,7 +51,7 @@ class AddressGroups(Resource[AddressGroupRow, AddressGroupValues]):
     path = "/v2.0/address-groups"
     display_name = "Address group"
     table = security_group.address_group
-    sql_filters = ("name",)
+    sql_columns = by_name(table.c.name)
     attributes = Attributes(AddressGroupValues, *STANDARD_READ_ONLY, "shared")
 
     def routes(self) -> list[Route]:

@@ -17,9 +17,8 @@ from core.sql.database import Connection
 from core.sql.table import Partial
 from core.timestamps import format_with_space
 from networkd.api.attributes import parse_value
-from networkd.api.listing import View, page, parse_list_query
+from networkd.api.listing import View, list_response, page, parse_list_query
 from networkd.api.networks import Networks
-from networkd.api.resource import list_response
 from networkd.api.routers import Routers
 from networkd.db import networks, ports, routers
 from networkd.fault import NetworkFault, bad_request, in_use, malformed, resource_not_found
@@ -160,13 +159,13 @@ class Agents:
     async def list(self, call: ApiRequest) -> JsonObject:
         """List agents. The list is empty if the caller may not see agents."""
         call.allowed = True
-        query = parse_list_query(call.query.fields, ATTRIBUTES)
+        query = parse_list_query(call.query, ATTRIBUTES)
         async with self._service.database.read() as db:
             agent_rows = (
                 await hosts.agents(db, self._service) if call.is_allowed("get_agent") else []
             )
         views = [view_of(row) for row in agent_rows]
-        return list_response(call, "agents", page(views, query))
+        return list_response(call, "agents", query, page(views, query))
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Return one agent."""

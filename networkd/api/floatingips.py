@@ -9,7 +9,9 @@ import sqlalchemy as sa
 
 from core.api.context import RequestContext
 from core.api.fields import Integer, Uuid
+from core.api.paging import by_name
 from core.api.validation import between, coerce
+from core.api.visibility import is_visible
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.callbacks import Event
@@ -24,12 +26,7 @@ from networkd.api.attributes import (
     Values,
 )
 from networkd.api.listing import View
-from networkd.api.resource import (
-    Conditions,
-    Resource,
-    standard_view,
-    touch,
-)
+from networkd.api.resource import Conditions, Resource, standard_view, touch
 from networkd.api.subnets import visible_network
 from networkd.contract import Forwarding
 from networkd.db import floating_ips, networks, ports
@@ -73,7 +70,9 @@ class FloatingIps(Resource[FloatingipRow, FloatingIpValues]):
     path = "/v2.0/floatingips"
     display_name = "Floating IP"
     table = router.floatingip
-    sql_filters = ("floating_network_id", "floating_ip_address", "port_id", "router_id")
+    sql_columns = by_name(
+        table.c.floating_network_id, table.c.floating_ip_address, table.c.port_id, table.c.router_id
+    )
     quota = "floatingip"
     attributes = Attributes(
         FloatingIpValues,
@@ -195,8 +194,8 @@ class FloatingIps(Resource[FloatingipRow, FloatingIpValues]):
                 raise bad_request("fixed_ip_address cannot be specified without a port_id")
             return InternalTarget()
         internal_port = await ports.get(db, port_id)
-        is_owned = internal_port["project_id"] in {row["project_id"], context.identity.project_id}
-        if not is_owned and not context.is_allowed("context_is_admin"):
+        owner_id = internal_port["project_id"]
+        if owner_id != row["project_id"] and not is_visible(context, owner_id):
             port_network = await networks.get(db, internal_port["network_id"])
             if not context.is_allowed(
                 "get_port", of={**internal_port, "network:project_id": port_network["project_id"]}
@@ -409,11 +408,8 @@ class Forwardings(Resource[ForwardingRow, ForwardingValues]):
                 409 if the address has a floating IP.
         """
         internal_port = await ports.get(db, row["internal_port_id"])
-        is_owned = internal_port["project_id"] in {
-            parent["project_id"],
-            context.identity.project_id,
-        }
-        if not is_owned and not context.is_allowed("context_is_admin"):
+        owner_id = internal_port["project_id"]
+        if owner_id != parent["project_id"] and not is_visible(context, owner_id):
             raise resource_not_found("Port", internal_port["id"])
         port_addresses = (await ports.get_addresses(db, [internal_port["id"]])).get(
             internal_port["id"], []

@@ -7,39 +7,45 @@ rejected (`filter-validation`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
+from core.api.call import ApiRequest
 from core.api.fields import parse_boolean
+from core.api.paging import Dialect, page_url
+from core.api.query import TAG_FILTERS, Query, matches_tags
 from core.json_types import JsonObject
+from core.sql.paging import Page, PageRequest, slice_page
 from networkd.fault import NetworkFault, malformed
 
 View = JsonObject
-Fields = Sequence[tuple[str, str]]
 
 PAGING = frozenset({"limit", "marker", "page_reverse", "fields", "sort_key", "sort_dir"})
-TAG_FILTERS = ("tags", "tags-any", "not-tags", "not-tags-any")
-LIMIT_MAX = 10_000
+DIALECT = Dialect(
+    limit_default=None,
+    limit_max=10_000,
+    number_max=10**12 - 1,
+    unset=[("limit", ""), ("limit", "0"), ("marker", "")],
+    has_sort=False,
+    default_sort_keys=(),
+    default_direction="asc",
+    fault=malformed,
+    unknown_marker=lambda marker: NetworkFault(
+        404, "MarkerNotFound", f"The marker {marker} could not be found."
+    ),
+    invalid_number="Invalid input for operation: limit must be an integer >= 0, not '{value}'",
+    invalid_sort_key="['{key}'] is invalid attribute for sort_keys",
+    invalid_direction="['{direction}'] is invalid value for sort_dirs",
+)
 
 
 class ListQuery(NamedTuple):
     """The parsed query parameters of a list request."""
 
     filters: Mapping[str, list[str]]
-    tags: Mapping[str, frozenset[str]]
-    fields: frozenset[str]
-    sorts: tuple[tuple[str, bool], ...]  # Pairs of attribute name and descending flag.
-    limit: int | None
-    marker: str | None
-    reverse: bool
-
-
-class Page(NamedTuple):
-    """One page of listed resources, with flags for whether more may follow or precede it."""
-
-    views: list[View]
-    more_after: bool
-    more_before: bool
+    tags: Mapping[str, set[str]]
+    sorts: Mapping[str, bool]  # True for an attribute that is sorted in descending order.
+    page: PageRequest
 
 
 def parse_query_boolean(text: str, name: str) -> bool:
@@ -51,7 +57,7 @@ def parse_query_boolean(text: str, name: str) -> bool:
     )
 
 
-def parse_list_query(fields: Fields, attribute_names: Iterable[str]) -> ListQuery:
+def parse_list_query(query: Query, attribute_names: Iterable[str]) -> ListQuery:
     """Parse the query of a list request for a resource with the given attributes.
 
     Raises:
@@ -59,54 +65,21 @@ def parse_list_query(fields: Fields, attribute_names: Iterable[str]) -> ListQuer
     """
     names = frozenset(attribute_names)
     filters: dict[str, list[str]] = {}
-    tags: dict[str, frozenset[str]] = {}
-    for name, value in fields:
+    tags: dict[str, set[str]] = {}
+    for name, value in query.fields:
         if name in PAGING:
             continue
         if name in TAG_FILTERS and "tags" in names:
-            tags[name] = tags.get(name, frozenset()) | frozenset(value.split(","))
+            tags.setdefault(name, set()).update(value.split(","))
         elif name in names:
             filters.setdefault(name, []).append(value)
         else:
             raise malformed(f"['{name[:80]}'] is invalid attribute for filtering")
-    last = dict(fields)
-    return ListQuery(
-        filters,
-        tags,
-        frozenset(value for name, value in fields if name == "fields" and value),
-        _sorts(fields, names),
-        _limit(last.get("limit")),
-        last.get("marker") or None,
-        parse_query_boolean(last.get("page_reverse") or "false", "page_reverse"),
-    )
-
-
-def _limit(raw: str | None) -> int | None:
-    if raw is None or raw == "":
-        return None
-    if not raw.isascii() or not raw.isdigit() or len(raw) > 12:
-        raise malformed(
-            f"Invalid input for operation: limit must be an integer >= 0, not '{raw[:80]}'"
-        )
-    return min(int(raw), LIMIT_MAX) or None
-
-
-def _sorts(fields: Fields, names: frozenset[str]) -> tuple[tuple[str, bool], ...]:
-    keys = [value for name, value in fields if name == "sort_key"]
-    directions = [value for name, value in fields if name == "sort_dir"]
-    if directions and len(keys) != len(directions):
+    if len(query.values("sort_dir")) not in {0, len(query.values("sort_key"))}:
         raise malformed("The number of sort_keys and sort_dirs must be same")
-    for key in keys:
-        if key not in names:
-            raise malformed(f"['{key[:80]}'] is invalid attribute for sort_keys")
-    for direction in directions:
-        if direction not in {"asc", "desc"}:
-            raise malformed(f"['{direction[:80]}'] is invalid value for sort_dirs")
-    directions = directions or ["asc"] * len(keys)
-    descending_by_key: dict[str, bool] = {}  # A repeated sort key has no further effect.
-    for key, direction in zip(keys, directions, strict=True):
-        descending_by_key.setdefault(key, direction == "desc")
-    return tuple(descending_by_key.items())
+    sorts, request = DIALECT.sorts(query, list(names)), DIALECT.page(query)
+    reverse = parse_query_boolean(query.get("page_reverse") or "false", "page_reverse")
+    return ListQuery(filters, tags, sorts, request._replace(reverse=reverse))
 
 
 def matches_filters(view: View, query: ListQuery) -> bool:
@@ -114,7 +87,7 @@ def matches_filters(view: View, query: ListQuery) -> bool:
     return all(
         _equal(view.get(name, view.get(f"_{name}")), values, name)
         for name, values in query.filters.items()
-    ) and _matches_tags(frozenset(view.get("tags", ())), query.tags)
+    ) and matches_tags(view.get("tags", ()), query.tags)
 
 
 def _equal(value: Any, accepted: list[str], name: str) -> bool:
@@ -150,15 +123,6 @@ def _matches_fixed_ips(value: list[dict[str, str]], filters: list[str]) -> bool:
     return True
 
 
-def _matches_tags(tags: frozenset[str], tag_filters: Mapping[str, frozenset[str]]) -> bool:
-    return (
-        tag_filters.get("tags", frozenset()) <= tags
-        and ("tags-any" not in tag_filters or bool(tag_filters["tags-any"] & tags))
-        and ("not-tags" not in tag_filters or not tag_filters["not-tags"] <= tags)
-        and not tag_filters.get("not-tags-any", frozenset()) & tags
-    )
-
-
 def _order(value: Any) -> tuple[int, Any]:
     """Return a sort key that orders None first, then numbers, then strings."""
     if value is None:
@@ -168,8 +132,8 @@ def _order(value: Any) -> tuple[int, Any]:
     return 2, str(value)
 
 
-def page(views: Iterable[View], query: ListQuery) -> Page:
-    """Filter and sort views, and return the requested page.
+def page(views: Iterable[View], query: ListQuery) -> Page[View]:
+    """Filter and sort views in memory, and return the requested page.
 
     Views without an ID (zones, availabilities) cannot be named by a marker, so they are returned on
     a single page.
@@ -179,28 +143,30 @@ def page(views: Iterable[View], query: ListQuery) -> Page:
     """
     matches = [view for view in views if matches_filters(view, query)]
     matches.sort(key=lambda view: str(view.get("id", "")))
-    for name, descending in reversed(query.sorts):
+    for name, descending in reversed(list(query.sorts.items())):
         matches.sort(key=lambda view: _order(view.get(name)), reverse=descending)
-    if query.reverse:
-        matches.reverse()
-    if query.marker is not None:
-        at = next((n for n, view in enumerate(matches) if view.get("id") == query.marker), None)
-        if at is None:
-            raise NetworkFault(
-                404, "MarkerNotFound", f"The marker {query.marker[:80]} could not be found."
-            )
-        matches = matches[at + 1 :]
-    if matches and "id" not in matches[0]:
-        return Page(matches, more_after=False, more_before=False)
-    is_partial = query.limit is not None and len(matches) < query.limit
-    matches = matches[: query.limit]
-    if query.reverse:
-        matches.reverse()
-    return Page(
-        matches,
-        more_after=query.reverse or not is_partial,
-        more_before=not query.reverse or not is_partial,
-    )
+    request = query.page._replace(limit=None) if matches and "id" not in matches[0] else query.page
+    return slice_page(matches, request, lambda view: view.get("id", ""))
+
+
+def list_response(
+    call: ApiRequest, plural: str, query: ListQuery, result: Page[View]
+) -> JsonObject:
+    """Return the body of a list response, with pagination links if `limit` is set."""
+    fields, views = frozenset(call.query.values("fields")) - {""}, result.rows
+    body: JsonObject = {plural: [select_fields(view, fields) for view in views]}
+    if not call.query.get("limit") or (views and "id" not in views[0]):
+        return body
+    url = call.base + call.route.path.format(**call.variables)
+    first, last = (views[0]["id"], views[-1]["id"]) if views else (None, None)
+    may_continue, links = result.is_full or query.page.limit is None, []
+    if may_continue or query.page.reverse:
+        links.append({"rel": "next", "href": page_url(url, call.query, last, page_reverse=None)})
+    if may_continue or not query.page.reverse:
+        links.append(
+            {"rel": "previous", "href": page_url(url, call.query, first, page_reverse="True")}
+        )
+    return body | {f"{plural}_links": links}
 
 
 def select_fields(view: View, fields: frozenset[str]) -> View:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Annotated, ClassVar, Final, Literal, NotRequired, TypedDict
+from typing import Annotated, Final, Literal, NotRequired, TypedDict
 
 import sqlalchemy as sa
 
 from core.api.context import RequestContext
 from core.api.fields import Flag, Integer
+from core.api.paging import by_name
 from core.api.validation import between, matches
 from core.sql import rows
 from core.sql.database import Connection
@@ -83,17 +84,16 @@ class Networks(Resource[NetworkRow, NetworkValues]):
     path = "/v2.0/networks"
     display_name = "Network"
     table = network.network
-    sql_filters = ("name",)
-    flags: ClassVar = {"router:external": "external", "shared": "shared"}
+    sql_columns = by_name(table.c.name, table.c.shared) | {"router:external": table.c.external}
     quota = "network"
     attributes = Attributes(
         NetworkValues, *STANDARD_READ_ONLY, "availability_zones", "status", "subnets"
     )
 
-    def visibility_conditions(self, context: RequestContext) -> Conditions:
-        """Return the visibility conditions: the caller's, shared and external networks."""
-        table = self.table
-        return [*super().visibility_conditions(context), table.c.shared, table.c.external]
+    def sharing_conditions(self, context: RequestContext) -> Conditions:
+        """Return the conditions for shared and external networks."""
+        del context
+        return [self.table.c.shared, self.table.c.external]
 
     async def render_views(self, db: Connection, network_rows: list[NetworkRow]) -> list[View]:
         """Render networks with their subnet IDs and the status that hosts report."""

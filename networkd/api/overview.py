@@ -6,16 +6,17 @@ The paths are `/availability_zones`, `/service-providers` and `/network-ip-avail
 from __future__ import annotations
 
 import ipaddress
+from urllib.parse import urlencode
 
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
+from core.api.query import Query
 from core.api.route import Route
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from networkd.api.listing import View, page, parse_list_query
-from networkd.api.resource import list_response
+from networkd.api.listing import View, list_response, page, parse_list_query
 from networkd.db import networks, ports
 from networkd.ipam.addresses import number
 from networkd.service import ZONE, Service
@@ -49,31 +50,33 @@ class Overview:
     async def zones(self, call: ApiRequest) -> JsonObject:
         """List the single availability zone, once for networks and once for routers."""
         call.allow()
-        query = parse_list_query(call.query.fields, ("name", "resource", "state"))
+        query = parse_list_query(call.query, ("name", "resource", "state"))
         views = [
             {"name": ZONE, "resource": resource, "state": "available"}
             for resource in ("network", "router")
         ]
-        return list_response(call, "availability_zones", page(views, query))
+        return list_response(call, "availability_zones", query, page(views, query))
 
     async def providers(self, call: ApiRequest) -> JsonObject:
         """List the single service provider, which implements routers."""
         call.allow()
-        query = parse_list_query(call.query.fields, ("service_type", "name", "default"))
+        query = parse_list_query(call.query, ("service_type", "name", "default"))
         views = [{"service_type": "L3_ROUTER_NAT", "name": "single_node", "default": True}]
-        return list_response(call, "service_providers", page([dict(view) for view in views], query))
+        return list_response(
+            call, "service_providers", query, page([dict(view) for view in views], query)
+        )
 
     async def availabilities(self, call: ApiRequest) -> JsonObject:
         """List the IP availability of all networks, or nothing if the caller lacks access."""
         call.allowed = True
         fields = [pair for pair in call.query.fields if pair[0] != "ip_version"]
         versions = {value for name, value in call.query.fields if name == "ip_version"}
-        query = parse_list_query(fields, FILTERS)
+        query = parse_list_query(Query(urlencode(fields)), FILTERS)
         async with self._service.database.read() as db:
             allowed = call.is_allowed("get_network_ip_availability")
             network_rows = await rows.filter_by(db, networks.TABLE) if allowed else []
             views = [await self._view(db, row, versions) for row in network_rows]
-        return list_response(call, "network_ip_availabilities", page(views, query))
+        return list_response(call, "network_ip_availabilities", query, page(views, query))
 
     async def availability(self, call: ApiRequest) -> JsonObject:
         """Return the IP availability of one network."""

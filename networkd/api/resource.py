@@ -12,23 +12,25 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any, ClassVar, Generic, TypeVar
-from urllib.parse import urlencode
 
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
 from core.api.context import RequestContext
+from core.api.paging import ColumnMap, by_name
 from core.api.route import Route
-from core.cooperative_yield import iterate_cooperatively
+from core.api.visibility import is_admin, visible_rows
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.paging import Page, PageRequest, RowFilter, SortKey, fetch_page
 from core.sql.table import Partial, Table
 from core.timestamps import format_seconds
 from networkd.api.attributes import Attributes, NamedValues, V, Values
 from networkd.api.listing import (
-    Page,
     View,
+    list_response,
+    matches_filters,
     page,
     parse_list_query,
     parse_query_boolean,
@@ -45,7 +47,6 @@ Conditions = Sequence[sa.ColumnElement[bool]]
 
 NOT_SENT_TO_HOSTS = frozenset({"name", "description"})  # Attributes that are never sent to hosts.
 BULK_MAX = 500
-LIST_BATCH_SIZE = 200  # Rows that a list processes before yielding to the event loop.
 S = TypeVar("S", bound=StandardRow)
 IF_MATCH = re.compile(r"revision_number=(\d{1,18})")
 PROJECT = re.compile(r"[A-Za-z0-9_-]{0,64}")
@@ -89,11 +90,8 @@ class Resource(Generic[S, V]):
     display_name: ClassVar[str]  # Human-readable name, for error messages.
     table: Table[S]
     attributes: Attributes[V]
-    sql_filters: ClassVar[
-        tuple[str, ...]
-    ] = ()  # Attributes with their own column, which are filtered in SQL.
-    # Boolean attributes that are filtered in SQL, with their columns.
-    flags: ClassVar[Mapping[str, str]] = {}
+    # Attributes with their own column, which are filtered and sorted in SQL.
+    sql_columns: ClassVar[ColumnMap] = {}
     quota: ClassVar[str] = ""
     rule: ClassVar[str] = ""  # Name in policy rules, if it differs from `singular`.
     updatable: ClassVar[bool] = True
@@ -125,12 +123,13 @@ class Resource(Generic[S, V]):
 
     # Hooks for subclasses.
 
-    def visibility_conditions(self, context: RequestContext) -> Conditions:
-        """Return SQL conditions, to be ORed, for rows that a non-administrator may see.
+    def sharing_conditions(self, context: RequestContext) -> Conditions:
+        """Return SQL conditions, to be ORed, for other projects' rows that the caller may see.
 
         Policy makes the final decision.
         """
-        return [self.table.c.project_id == context.identity.project_id]
+        del context
+        return []
 
     def scope_conditions(self, context: RequestContext) -> Conditions:
         """Return SQL conditions that restrict every query for this request."""
@@ -297,30 +296,49 @@ class Resource(Generic[S, V]):
     async def list(self, call: ApiRequest) -> JsonObject:
         """Return one page of the resources that the caller may see."""
         call.allowed = True
-        attribute_names = self.filterable_attributes()
-        query = parse_list_query(call.query.fields, attribute_names)
+        query = parse_list_query(call.query, self.filterable_attributes())
         await self.prepare(call)
-        conditions = list(self.scope_conditions(call))
-        if not call.is_allowed("context_is_admin"):
-            conditions.append(sa.or_(*self.visibility_conditions(call)))
+        table, shared = self.table, self.sharing_conditions(call)
+        visible = visible_rows(
+            call.identity.project_id, table.c.project_id, *shared, all_projects=is_admin(call)
+        )
+        statement = sa.select(table).where(visible, *self.scope_conditions(call))
+        columns = by_name(
+            table.c.id, table.c.project_id, tenant_id=table.c.project_id, **self.sql_columns
+        )
         for name, values in query.filters.items():
-            column = "project_id" if name == "tenant_id" else name
-            if column in {"id", "project_id", *self.sql_filters}:
-                conditions.append(self.table.c[column].in_(values))
-            elif name in self.flags:
-                booleans = [parse_query_boolean(value, name) for value in values]
-                conditions.append(self.table.c[self.flags[name]].in_(booleans))
+            if name in columns:
+                is_flag = isinstance(columns[name].type, sa.Boolean)
+                parsed = [parse_query_boolean(text, name) if is_flag else text for text in values]
+                statement = statement.where(columns[name].in_(parsed))
+        columns |= by_name(created_at=table.c.created_us, updated_at=table.c.updated_us)
+        # The order of a hidden attribute's column would reveal its values.
+        sorts_in_sql = query.sorts.keys() <= columns.keys() - dict(self._hidden).keys()
+        order = [SortKey(columns[name], down) for name, down in query.sorts.items() if sorts_in_sql]
+        request = (query.page if sorts_in_sql else PageRequest())._replace(
+            order=[*order, SortKey(table.c.id)]
+        )
         decisions: dict[Any, bool] = {}
-        async with self.service.database.read() as db:
-            all_views = await self.render_views(
-                db, await rows.fetch_all(db, sa.select(self.table).where(*conditions))
-            )
-        views = [
-            view
-            async for full_view in iterate_cooperatively(all_views, LIST_BATCH_SIZE)
-            if (view := self._visible(call, full_view, decisions)) is not None
-        ]
-        return list_response(call, self.plural, page(views, query))
+        rendered: dict[str, View] = {}
+        accepted: dict[str, View] = {}
+
+        async def render(db: Connection, batch: Sequence[S]) -> None:
+            rendered.clear()
+            rendered.update({view["id"]: view for view in await self.render_views(db, [*batch])})
+
+        def accepts(row: S) -> bool:
+            view = self._visible(call, rendered[row["id"]], decisions)
+            if view is None or not matches_filters(view, query):
+                return False
+            accepted[row["id"]] = view
+            return True
+
+        found = await fetch_page(
+            self.service.database, statement, request, RowFilter(accepts, render)
+        )
+        views = [accepted[row["id"]] for row in found.rows]
+        result = Page(views, found.is_full) if sorts_in_sql else page(views, query)
+        return list_response(call, self.plural, query, result)
 
     def filterable_attributes(self) -> set[str]:
         """Return the attribute names that lists can filter and sort by."""
@@ -332,7 +350,7 @@ class Resource(Generic[S, V]):
         async with self.service.database.read() as db:
             _, view = await self.get_with_view(db, call, call.variables["id"])
         call.allowed = True
-        fields = frozenset(value for name, value in call.query.fields if name == "fields")
+        fields = frozenset(call.query.values("fields"))
         return {self.singular: select_fields(self._visible(call, view, {}) or view, fields)}
 
     async def post(self, call: ApiRequest) -> JsonObject:
@@ -482,24 +500,3 @@ def check_revision(call: ApiRequest, row: StandardRow) -> None:
             "RevisionNumberConstraintFailed",
             f"Constrained to {match[1]}, but current revision is {row['revision_number']}",
         )
-
-
-def list_response(call: ApiRequest, plural: str, result_page: Page) -> JsonObject:
-    """Return the body of a list response, with pagination links if `limit` is set."""
-    fields = frozenset(value for name, value in call.query.fields if name == "fields" and value)
-    body: JsonObject = {plural: [select_fields(view, fields) for view in result_page.views]}
-    if not call.query.get("limit"):
-        return body
-    url = call.base + call.route.path.format(**call.variables)
-    rest = [pair for pair in call.query.fields if pair[0] not in {"marker", "page_reverse"}]
-    links = []
-    if result_page.more_after:
-        marker = [("marker", result_page.views[-1]["id"])] if result_page.views else []
-        links.append({"rel": "next", "href": f"{url}?{urlencode([*rest, *marker])}"})
-    if result_page.more_before:
-        marker = [("marker", result_page.views[0]["id"])] if result_page.views else []
-        query = urlencode([*rest, *marker, ("page_reverse", "True")])
-        links.append({"rel": "previous", "href": f"{url}?{query}"})
-    if links:
-        body[f"{plural}_links"] = links
-    return body

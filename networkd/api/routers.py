@@ -8,8 +8,10 @@ from typing import Annotated, NotRequired
 from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.fields import Flag, Uuid
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import length
+from core.api.visibility import is_visible
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -25,13 +27,7 @@ from networkd.api.attributes import (
 )
 from networkd.api.listing import View
 from networkd.api.networks import ZoneHints
-from networkd.api.resource import (
-    Resource,
-    check_revision,
-    standard_view,
-    target_of,
-    touch,
-)
+from networkd.api.resource import Resource, check_revision, standard_view, target_of, touch
 from networkd.api.subnets import visible_network
 from networkd.db import networks, ports, routers, subnets
 from networkd.db.ports import INTERFACE
@@ -70,7 +66,7 @@ class Routers(Resource[RouterRow, RouterValues]):
     path = "/v2.0/routers"
     display_name = "Router"
     table = router.router
-    sql_filters = ("name",)
+    sql_columns = by_name(table.c.name)
     quota = "router"
     attributes = Attributes(RouterValues, *STANDARD_READ_ONLY, "availability_zones", "status")
 
@@ -215,9 +211,7 @@ class Routers(Resource[RouterRow, RouterValues]):
         by port.
         """
         network_row = await networks.get(db, network_id)
-        if network_row["project_id"] != context.identity.project_id and not context.is_allowed(
-            "context_is_admin"
-        ):
+        if not is_visible(context, network_row["project_id"]):
             raise bad_request(
                 f"Cannot add interface to router because {description} is not owned by "
                 "project making the request"

@@ -9,6 +9,7 @@ from typing import Annotated, Final, Literal, cast
 from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.fields import Flag, Uuid
+from core.api.paging import by_name
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -16,11 +17,7 @@ from core.sql.table import Partial
 from networkd import security
 from networkd.api.attributes import STANDARD_READ_ONLY, Attributes, Default, NamedValues, Values
 from networkd.api.listing import View
-from networkd.api.resource import (
-    Resource,
-    standard_view,
-    touch,
-)
+from networkd.api.resource import Resource, standard_view, touch
 from networkd.db import quotas, security_groups
 from networkd.db.security_groups import DEFAULT
 from networkd.fault import in_use, resource_not_found
@@ -65,7 +62,7 @@ class SecurityGroups(Resource[SecurityGroupRow, SecurityGroupValues]):
     path = "/v2.0/security-groups"
     display_name = "Security group"
     table = security_group.security_group
-    sql_filters = ("name",)
+    sql_columns = by_name(table.c.name)
     quota = "security_group"
     attributes = Attributes(
         SecurityGroupValues, *STANDARD_READ_ONLY, "shared", "security_group_rules"
@@ -188,7 +185,7 @@ class SecurityGroupRules(Resource[SecurityGroupRuleRow, RuleValues]):
     path = "/v2.0/security-group-rules"
     display_name = "Security group rule"
     table = security_group.security_group_rule
-    sql_filters = ("security_group_id",)
+    sql_columns = by_name(table.c.security_group_id)
     updatable = False
     attributes = Attributes(
         RuleValues, *STANDARD_READ_ONLY, "normalized_cidr", "belongs_to_default_sg"

@@ -8,6 +8,7 @@ from typing import Annotated, Final, NotRequired
 from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.fields import Flag, Integer
+from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import between, length
 from core.json_types import JsonObject
@@ -65,7 +66,7 @@ class SubnetPools(Resource[SubnetpoolRow, SubnetPoolValues]):
     path = "/v2.0/subnetpools"
     display_name = "Subnet pool"
     table = network.subnetpool
-    sql_filters = ("name",)
+    sql_columns = by_name(table.c.name)
     quota = "subnetpool"
     attributes = Attributes(SubnetPoolValues, *STANDARD_READ_ONLY, "ip_version")
 
@@ -85,9 +86,10 @@ class SubnetPools(Resource[SubnetpoolRow, SubnetPoolValues]):
             ),
         ]
 
-    def visibility_conditions(self, context: RequestContext) -> Conditions:
-        """Return the visibility conditions: the caller's pools and shared pools."""
-        return [*super().visibility_conditions(context), self.table.c.shared]
+    def sharing_conditions(self, context: RequestContext) -> Conditions:
+        """Return the condition for shared pools."""
+        del context
+        return [self.table.c.shared]
 
     async def render_views(self, db: Connection, pool_rows: list[SubnetpoolRow]) -> list[View]:
         del db

@@ -10,7 +10,9 @@ import sqlalchemy as sa
 
 from core.api.context import RequestContext
 from core.api.fields import Flag, Integer, Uuid
+from core.api.paging import by_name
 from core.api.validation import between
+from core.api.visibility import is_visible
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -23,12 +25,7 @@ from networkd.api.attributes import (
     NamedValues,
 )
 from networkd.api.listing import View
-from networkd.api.resource import (
-    Conditions,
-    Resource,
-    standard_view,
-    touch,
-)
+from networkd.api.resource import Conditions, Resource, standard_view, touch
 from networkd.db import networks, ports, routers, subnets
 from networkd.fault import bad_request, invalid, resource_not_found
 from networkd.fields import Address, Cidr, OnlyNull, ShortLine, UniqueArray
@@ -68,7 +65,7 @@ class Subnets(Resource[SubnetRow, SubnetValues]):
     path = "/v2.0/subnets"
     display_name = "Subnet"
     table = network.subnet
-    sql_filters = ("name", "network_id", "cidr", "subnetpool_id")
+    sql_columns = by_name(table.c.name, table.c.network_id, table.c.cidr, table.c.subnetpool_id)
     quota = "subnet"
     attributes = Attributes(SubnetValues, *STANDARD_READ_ONLY, "router:external", "shared")
 
@@ -79,20 +76,14 @@ class Subnets(Resource[SubnetRow, SubnetValues]):
         """
         return super().filterable_attributes() - {"prefixlen", "use_default_subnetpool"}
 
-    def visibility_conditions(self, context: RequestContext) -> Conditions:
-        """Return the visibility conditions for subnets.
-
-        A caller sees its own subnets and all subnets on its own, shared or external networks.
-        """
+    def sharing_conditions(self, context: RequestContext) -> Conditions:
+        """Return the condition for subnets on the caller's, shared or external networks."""
         table = network.network
         is_owned = table.c.project_id == context.identity.project_id
         visible_networks = sa.select(table.c.id).where(
             sa.or_(is_owned, table.c.shared, table.c.external)
         )
-        return [
-            *super().visibility_conditions(context),
-            self.table.c.network_id.in_(visible_networks),
-        ]
+        return [self.table.c.network_id.in_(visible_networks)]
 
     async def render_views(self, db: Connection, subnet_rows: list[SubnetRow]) -> list[View]:
         """Render subnets with the policy attributes of their networks."""
@@ -153,11 +144,7 @@ class Subnets(Resource[SubnetRow, SubnetValues]):
         if values["ip_version"] == 5:
             raise invalid("ip_version must be 4 or 6")
         pool = await subnets.get_pool(db, values, values["ip_version"])
-        if pool is not None and not (
-            pool["shared"]
-            or pool["project_id"] == context.identity.project_id
-            or context.is_allowed("context_is_admin")
-        ):
+        if pool is not None and not (pool["shared"] or is_visible(context, pool["project_id"])):
             raise resource_not_found("Subnet pool", pool["id"])
         text = (
             values["cidr"] if pool is None else await subnets.allocate_from_pool(db, pool, values)

@@ -6,6 +6,7 @@ import sqlalchemy as sa
 
 from core.api.call import ApiRequest
 from core.api.fault import forbidden
+from core.api.visibility import visible_rows
 from core.sql import rows
 from core.sql.database import Connection
 from stackd.containers import Caller
@@ -36,8 +37,9 @@ async def find_stack(db: Connection, call: ApiRequest) -> StackRow:
     name, stack_id = call.variables["stack_name"], call.variables.get("stack_id")
     table = stacks.TABLE
     in_project = table.c.project_id == project_id
+    visible = visible_rows(project_id, table.c.project_id, all_projects=sees_all)
     if stack_id is None:
-        by_id = (table.c.id == name) & (sa.true() if sees_all else in_project)
+        by_id = (table.c.id == name) & visible
         by_name = in_project & (table.c.name == name) & (table.c.deleted_us == 0)
         if call.request.method != "GET":  # A deleted stack can still be read by its ID.
             by_id &= table.c.deleted_us == 0
@@ -46,7 +48,6 @@ async def find_stack(db: Connection, call: ApiRequest) -> StackRow:
         order = table.c.id != name, table.c.owner_id.is_not(None)
         row = await rows.fetch_one(db, statement.order_by(*order))
     else:
-        visible = sa.true() if sees_all else in_project
         row = await rows.fetch_one(db, sa.select(table).where(visible, table.c.id == stack_id))
         row = None if row is not None and name not in {row["name"], row["id"]} else row
     if row is None:

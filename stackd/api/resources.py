@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, TypedDict
 
 import sqlalchemy as sa
@@ -11,16 +12,24 @@ import sqlalchemy as sa
 from core.api.body import decode_json
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
+from core.api.paging import by_name
 from core.api.route import PUBLIC, Route
 from core.fair_lock import REQUESTER
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.paging import (
+    Column,
+    SortKey,
+    after_row,
+    fetch_page,
+)
 from core.sql.table import Partial
 from stackd.admin_rights import admins_of, contributing_admins
 from stackd.api import hidden_parameters, view
 from stackd.api.lookup import find_stack
 from stackd.api.stack_access import check_not_in_progress
+from stackd.api.stack_listing import DIALECT
 from stackd.api.stack_routing import STACK_PATH, reject_deep_nesting
 from stackd.db import snapshots, stacks
 from stackd.engine import retirement, rollback
@@ -35,15 +44,19 @@ from stackd.tables.stack import StackRef, StackRow
 
 STACK_ACTIONS = {"suspend": stacks.SUSPEND, "resume": stacks.RESUME, "check": stacks.CHECK}
 ACTIONS = (*STACK_ACTIONS, "cancel_update", "cancel_without_rollback")
-EVENTS_LISTED_MAX = 5000  # Per response. Clients use a marker to fetch more.
+EVENT_DIALECT = replace(
+    DIALECT, limit_default=5000, limit_max=5000, unset=[("limit", ""), ("nested_depth", "")]
+)
 RESOURCE_FILTERS = {  # List filter name -> column name.
     **{name: name for name in ("name", "type", "status", "action", "id")},
     "physical_resource_id": "physical_id",
 }
-EVENT_FILTERS = {
-    **{name: name for name in ("resource_name", "resource_type")},
-    **{f"resource_{name}": name for name in ("action", "status")},
-}
+EVENT_FILTERS = by_name(
+    stacks.EVENTS.c.resource_name,
+    stacks.EVENTS.c.resource_type,
+    resource_action=stacks.EVENTS.c.action,
+    resource_status=stacks.EVENTS.c.status,
+)
 
 
 class MarkBody(TypedDict, total=False):
@@ -88,7 +101,7 @@ class Resources:
 
     async def index(self, call: ApiRequest) -> dict[str, Any]:
         """List a stack's resources, including nested stacks up to `nested_depth`."""
-        depth = _integer_param(call, "nested_depth", 0, stacks.DEPTH_MAX)
+        depth = _nested_depth(call)
         async with self._database.read() as db:
             row = await find_stack(db, call)
             stack_resources = await self._with_nested(db, row, depth)
@@ -334,36 +347,27 @@ class Resources:
 
         With `nested_depth`, events of nested stacks are included, even of deleted ones.
         """
-        depth, event_columns = (
-            _integer_param(call, "nested_depth", 0, stacks.DEPTH_MAX),
-            stacks.EVENTS.c,
-        )
-        limit = _integer_param(call, "limit", EVENTS_LISTED_MAX, EVENTS_LISTED_MAX)
-        order, descending = _order(call, is_nested=bool(depth))
+        depth, event_columns = _nested_depth(call), stacks.EVENTS.c
+        request = EVENT_DIALECT.page(call.query, *_order(call, is_nested=bool(depth)))
         conditions: list[sa.ColumnElement[bool]] = [
-            event_columns[name].in_(values)
-            for name, values in _filters(call, EVENT_FILTERS).items()
+            column.in_(call.query.values(name))
+            for name, column in EVENT_FILTERS.items()
+            if name in call.query
         ]
         if "resource_name" in call.variables:
             conditions.append(event_columns.resource_name == call.variables["resource_name"])
         async with self._database.read() as db:
             root = await find_stack(db, call)
             tree = stacks.tree(root["id"], depth)
-            in_tree = event_columns.stack_id.in_(tree)
-            if marker := call.query.get("marker"):
-                marked = sa.select(*order).where(in_tree, event_columns.id == marker)
-                if (last := (await db.execute(marked)).first()) is not None:
-                    sort_key, marker_key = sa.tuple_(*order), tuple(last)
-                    conditions.append(
-                        sort_key < marker_key if descending else sort_key > marker_key
-                    )
-                elif descending:  # The marker event was purged, and so were all older events.
+            in_tree = sa.select(stacks.EVENTS).where(event_columns.stack_id.in_(tree))
+            if request.marker:  # The marker event need not match the filters.
+                marked = in_tree.where(event_columns.id == request.marker)
+                if (after := await after_row(db, marked, request.order)) is not None:
+                    conditions.append(after)
+                elif request.order[0].descending:  # It was purged, and so were all older events.
                     return {"events": []}
-            statement = sa.select(stacks.EVENTS).where(in_tree, *conditions).limit(limit)
-            ordered = statement.order_by(
-                *(column.desc() if descending else column for column in order)
-            )
-            event_rows = await rows.fetch_all(db, ordered)
+            statement = in_tree.where(*conditions)
+            event_rows = (await fetch_page(db, statement, request._replace(marker=None))).rows
             names = sa.select(*stacks.TABLE.c["id", "name", "project_id"])
             stack_rows = await rows.fetch_as(db, StackRef, names.where(stacks.TABLE.c.id.in_(tree)))
         by_id = {stack["id"]: stack for stack in stack_rows}
@@ -540,27 +544,24 @@ def _without_values(row: ResourceRow) -> ResourceRow:
     return {**row, "attributes": hidden_parameters.mask_values(row["attributes"])}
 
 
-def _integer_param(call: ApiRequest, name: str, default: int, maximum: int) -> int:
-    """Parse an integer query parameter, capped at `maximum`. Raises Fault 400."""
-    raw_value = call.query.get(name) or str(default)
-    if not raw_value.isascii() or not raw_value.isdigit() or len(raw_value) > 20:
-        raise bad_request(f"Only integer is allowed for {name}, not {raw_value[:20]}.")
-    return min(int(raw_value), maximum)
+def _nested_depth(call: ApiRequest) -> int:
+    return min(EVENT_DIALECT.integer(call.query, "nested_depth") or 0, stacks.DEPTH_MAX)
 
 
-def _order(call: ApiRequest, *, is_nested: bool) -> tuple[list[sa.Column[Any]], bool]:
-    """Return the event sort columns and whether the order is descending.
+def _order(call: ApiRequest, *, is_nested: bool) -> list[SortKey]:
+    """Return the sort order of events.
 
     Heat's client sorts by any other keys itself. Raises Fault 400 for an invalid direction.
     """
     direction = call.query.get("sort_dir") or "asc"
     if direction not in {"asc", "desc"}:
         raise bad_request(f"Unknown sort direction {direction[:20]}, must be asc or desc.")
-    time_columns = ["created_us", "stack_id", "number"] if is_nested else ["number"]
-    keys = [value for name, value in call.query.fields if name == "sort_keys"]
-    first = next((key for key in keys if key in {"event_time", "resource_type"}), None)
-    names = [first, *time_columns] if first == "resource_type" else time_columns
-    return [stacks.EVENTS.c[name] for name in names], direction == "desc"
+    event = stacks.EVENTS.c
+    columns: list[Column] = [event.created_us, event.stack_id] if is_nested else []
+    keys = [key for key in call.query.values("sort_keys") if key in {"event_time", "resource_type"}]
+    if keys[:1] == ["resource_type"]:
+        columns.insert(0, event.resource_type)
+    return [SortKey(column, direction == "desc") for column in (*columns, event.number)]
 
 
 def _filters(call: ApiRequest, columns: Mapping[str, str]) -> dict[str, list[str]]:

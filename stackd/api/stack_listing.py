@@ -2,82 +2,76 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
-from core.api.fault import bad_request
+from core.api.paging import ColumnMap, Dialect, by_name
+from core.api.query import TAG_FILTERS, matches_tags
+from core.api.visibility import visible_rows
+from core.sql import rows
+from core.sql.database import Database
+from core.sql.paging import (
+    Page,
+    RowFilter,
+    SortKey,
+    fetch_page,
+)
 from stackd.db import stacks
+from stackd.tables.stack import StackListing
 
-LIST_MAX = 1000
-SORT_COLUMNS = {
-    **dict.fromkeys(("updated_at", "updated_time"), "updated_us"),
-    **dict.fromkeys(("stack_name", "name"), "name"),
-    **dict.fromkeys(("stack_status", "status"), "status"),
+TABLE = stacks.TABLE
+DIALECT = Dialect(
+    number_max=10**20,
+    unset=[("marker", "")],
+    invalid_number="Only integer is allowed for {name}, not {value:.20}.",
+)
+SORT_COLUMNS: ColumnMap = {
+    **dict.fromkeys(("updated_at", "updated_time"), TABLE.c.updated_us),
+    **dict.fromkeys(("stack_name", "name"), TABLE.c.name),
+    **dict.fromkeys(("stack_status", "status"), TABLE.c.status),
 }
-
-
-EXACT_FILTERS = {
-    "id": "id",
-    "name": "name",
-    "stack_name": "name",
-    "action": "action",
-    "owner_id": "owner_id",
-}
-EXACT_FILTERS |= {"tenant": "project_id", "username": "user_name"}
+EXACT_FILTERS = by_name(
+    TABLE.c.id,
+    TABLE.c.name,
+    TABLE.c.action,
+    TABLE.c.owner_id,
+    stack_name=TABLE.c.name,
+    tenant=TABLE.c.project_id,
+    username=TABLE.c.user_name,
+)
 
 
 def list_conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
     """Return the SQL conditions for a stack list request, excluding tag filters."""
     table, query = stacks.TABLE, call.query
-    conditions = (
-        [] if query.flag("global_tenant") else [table.c.project_id == call.identity.project_id]
-    )
+    all_projects = query.flag("global_tenant")
+    conditions = [
+        visible_rows(call.identity.project_id, table.c.project_id, all_projects=all_projects)
+    ]
     if not query.flag("show_deleted"):
         conditions.append(table.c.deleted_us == 0)
     if not query.flag("show_nested") and "owner_id" not in query:
         conditions.append(table.c.owner_id.is_(None))
     for field, column in EXACT_FILTERS.items():
-        if values := [value for name, value in query.fields if name == field]:
-            conditions.append(table.c[column].in_(values))
+        if values := query.values(field):
+            conditions.append(column.in_(values))
     if values := [value for name, value in query.fields if name in {"status", "stack_status"}]:
         full_status = table.c.action + "_" + table.c.status
         conditions.append(table.c.status.in_(values) | full_status.in_(values))
     return conditions
 
 
-def list_order(call: ApiRequest) -> tuple[sa.ColumnElement[Any], ...]:
-    """Return the SQL sort order for a stack list request."""
-    table = stacks.TABLE
-    sort_column = table.c[SORT_COLUMNS.get(call.query.get("sort_keys") or "", "created_us")]
-    return sort_column if call.query.get("sort_dir") == "asc" else sort_column.desc(), table.c.id
-
-
-def has_tags(call: ApiRequest, tags: list[str]) -> bool:
-    """Return True if a stack's tags match the request's tag filters."""
-    stack_tags, query = set(tags), call.query
-
-    def filter_tags(name: str) -> set[str]:
-        return set((query.get(name) or "").split(",")) - {""}
-
-    return (
-        filter_tags("tags") <= stack_tags
-        and (not filter_tags("tags_any") or bool(filter_tags("tags_any") & stack_tags))
-        and (not filter_tags("not_tags") or not filter_tags("not_tags") <= stack_tags)
-        and not filter_tags("not_tags_any") & stack_tags
-    )
-
-
-def list_page(call: ApiRequest, stack_ids: list[str]) -> list[str]:
-    """Return one page of stack IDs. Raises Fault 400 for an invalid marker or limit."""
-    marker, limit = call.query.get("marker"), call.query.get("limit")
-    if marker:
-        if marker not in stack_ids:
-            raise bad_request(f"The marker {marker[:80]} could not be found.")
-        stack_ids = stack_ids[stack_ids.index(marker) + 1 :]
-    if limit is None:
-        return stack_ids[:LIST_MAX]
-    if not limit.isascii() or not limit.isdigit():
-        raise bad_request(f"Only integer is allowed for limit, not {limit[:20]}.")
-    return stack_ids[: min(int(limit), LIST_MAX)]
+async def list_stacks(database: Database, call: ApiRequest) -> Page[StackListing]:
+    """Return a page of stacks, or raise Fault 400. The caller must authorize `global_tenant`."""
+    query = call.query
+    column = SORT_COLUMNS.get(query.get("sort_keys") or "", TABLE.c.created_us)
+    order = SortKey(column, descending=query.get("sort_dir") != "asc"), SortKey(TABLE.c.id)
+    request = DIALECT.page(query, *order)._replace(with_total=query.flag("with_count"))
+    tags = {
+        name: requested
+        for name in TAG_FILTERS
+        if (requested := set((query.get(name.replace("-", "_")) or "").split(",")) - {""})
+    }
+    row_filter = RowFilter[StackListing](lambda row: matches_tags(row["tags"], tags))
+    statement = rows.select_as(TABLE, StackListing).where(*list_conditions(call))
+    return await fetch_page(database, statement, request, row_filter if tags else None)

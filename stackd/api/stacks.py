@@ -12,14 +12,12 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import msgspec
-import sqlalchemy as sa
 
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.route import Route
 from core.errors import Refused
 from core.json_types import JsonObject
-from core.sql import rows
 from core.sql.table import Partial
 from stackd import abandon_adopt, custom_constraints, quota, restore
 from stackd.admin_rights import contributing_admins, hides_values_from
@@ -36,7 +34,7 @@ from stackd.api.stack_access import (
     visible_export,
 )
 from stackd.api.stack_definition import definition_to_store, requested_definition
-from stackd.api.stack_listing import has_tags, list_conditions, list_order, list_page
+from stackd.api.stack_listing import list_stacks
 from stackd.api.stack_routing import (
     BODY_BYTES_MAX,
     REDIRECTED_SUBPATHS,
@@ -57,7 +55,7 @@ from stackd.resources.base import ResourceContext
 from stackd.service import Service
 from stackd.tables.documents import StoredDefinition
 from stackd.tables.resource import ResourceRow, blank_resource
-from stackd.tables.stack import StackListing, StackRow
+from stackd.tables.stack import StackRow
 from stackd.template.definition import (
     ResolvedTemplate,
     secrets_of,
@@ -156,21 +154,11 @@ class Stacks:
     async def index(self, call: ApiRequest) -> dict[str, Any]:
         """List the project's stacks, newest first, or all projects' with `global_tenant`."""
         require_own_project(call)
-        table, query = stacks.TABLE, call.query
-        if query.flag("global_tenant"):
+        if call.query.flag("global_tenant"):
             call.allow("stacks:global_index")
-        async with self._database.read() as db:
-            statement = sa.select(table.c.id, table.c.tags).where(*list_conditions(call))
-            candidates = await rows.fetch_tuples(db, statement.order_by(*list_order(call)))
-            stack_ids = [stack_id for stack_id, tags in candidates if has_tags(call, tags)]
-            page = list_page(call, stack_ids)
-            page_statement = view.SELECT_SUMMARY.where(table.c.id.in_(page))
-            page_rows = await rows.fetch_as(db, StackListing, page_statement)
-        rows_by_id = {row["id"]: row for row in page_rows}
-        response: dict[str, Any] = {
-            "stacks": [view.render_summary(call, rows_by_id[stack_id]) for stack_id in page]
-        }
-        return response | ({"count": len(stack_ids)} if query.flag("with_count") else {})
+        page = await list_stacks(self._database, call)
+        count = {} if page.total is None else {"count": page.total}
+        return {"stacks": [view.render_summary(call, row) for row in page.rows], **count}
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Validate and store a new stack, then start creating or adopting it."""

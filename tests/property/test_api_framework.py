@@ -11,7 +11,8 @@ from authd.login.scope import parse_scope
 from core.api.app import decode_body
 from core.api.fault import Fault
 from core.api.fields import UNIQUE, Name, Url
-from core.api.query import Query, page_of
+from core.api.listing import page_of
+from core.api.query import Query
 from core.api.route import PUBLIC, Route, RouteTable
 from core.api.validation import between, closed, length, validate
 from core.http.server import Request
@@ -95,7 +96,7 @@ def test_pages_concatenate_to_full_list(limit, count):
         raw = f"limit={limit}" + (f"&marker={marker}" if marker else "")
         page = page_of(rows, Query(raw), limit_max=100)
         listed_ids += [row["id"] for row in page.rows]
-        if not page.truncated:
+        if not page.has_more:
             break
         marker = page.rows[-1]["id"]
     assert listed_ids == [row["id"] for row in rows]

@@ -181,7 +181,7 @@ def test_any_image_query_parses_or_returns_400(raw: str) -> None:
         parsed_query = result_or_none(
             lambda query=query: listing.parse_list_query(Query(query)), 400
         )
-        assert parsed_query is None or 0 <= parsed_query.limit <= listing.LIMIT_MAX
+        assert parsed_query is None or 0 <= parsed_query.page.limit <= listing.DIALECT.limit_max
 
 
 @given(JSON)

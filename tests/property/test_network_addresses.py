@@ -6,6 +6,7 @@ import ipaddress
 import random
 from collections.abc import Callable
 from typing import Annotated, Any, TypedDict
+from urllib.parse import urlencode
 
 import pytest
 from hypothesis import given, settings
@@ -13,6 +14,7 @@ from hypothesis import strategies as st
 
 from core.api.fault import Fault
 from core.api.fields import Flag, Integer, ShortText, Uuid
+from core.api.query import Query
 from core.api.validation import between, closed
 from networkd import fields as value_types
 from networkd import protocols, security
@@ -301,19 +303,21 @@ def test_pages_concatenate_to_sorted_list(
     full_page = listing.page(
         views,
         listing.parse_list_query(
-            fields[1:][: 2 if key else 0], views[0] if views else ["name", "size"]
+            Query(urlencode(fields[1:][: 2 if key else 0])), views[0] if views else ["name", "size"]
         ),
     )
     collected: list[Any] = []
     marker: list[tuple[str, str]] = []
     for _ in range(len(views) + 1):
-        query = listing.parse_list_query([*fields, *marker], ["id", "name", "size"])
-        part = listing.page(views, query).views
+        query = listing.parse_list_query(
+            Query(urlencode([*fields, *marker])), ["id", "name", "size"]
+        )
+        part = listing.page(views, query).rows
         if not part:
             break
         collected = part + collected if back else collected + part
         marker = [("marker", part[0]["id"] if back else part[-1]["id"])]
-    assert collected == full_page.views
+    assert collected == full_page.rows
 
 
 @given(st.lists(st.tuples(st.text(max_size=8), st.text(max_size=8)), max_size=5))
@@ -321,7 +325,7 @@ def test_any_list_query_is_accepted_or_rejected(fields: list[tuple[str, str]]) -
     """The only errors are 400 and 404."""
     view = {"id": "a", "name": "b", "tags": ["c"], "fixed_ips": []}
     accepted, result = try_action(
-        lambda: listing.page([view], listing.parse_list_query(fields, view))
+        lambda: listing.page([view], listing.parse_list_query(Query(urlencode(fields)), view))
     )
     assert accepted or result in {400, 404}
 

@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from collections.abc import Mapping
+from typing import Literal
+
+import sqlalchemy as sa
 
 from core.api.body import decode_json
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
+from core.api.paging import Dialect
 from core.api.route import Route
+from core.api.visibility import get_visible
 from core.json_types import JsonObject
-from core.sql import rows
 from core.sql.database import Connection
+from core.sql.paging import Column, PageRequest, fetch_page
 from meterd.alarms import action, alarms
 from meterd.alarms.api.view import (
+    ALL_PROJECTS_RULE,
     caller_actor,
     redact_secrets,
     reject_restricted_token,
@@ -20,16 +26,18 @@ from meterd.alarms.api.view import (
 )
 from meterd.alarms.definition import STATES, AlarmDefinition, parse_alarm
 from meterd.alarms.fault import invalid, not_authorized
-from meterd.alarms.page import page
 from meterd.alarms.query import (
     ALARM_FIELDS,
     CHANGE_FIELDS,
     COMPARISONS,
     FIELD_ALIASES,
+    ROWS_MAX,
     Condition,
+    Field,
     QueryFilter,
     parse_filters,
     parse_sorts,
+    sort_order,
 )
 from meterd.alarms.statistics import check_rule
 from meterd.service import Service
@@ -43,6 +51,13 @@ ALARM_BYTES_MAX = 32 << 10
 FILTERS = frozenset(ALARM_FIELDS) - {"alarm_id", "state_timestamp"}
 CHANGE_FILTERS = frozenset({"project_id", "severity", "timestamp", "type", "user_id"})
 RANGE_OPERATORS = {"lt": "<", "le": "<=", "gt": ">", "ge": ">="}
+DIALECT = Dialect(
+    limit_default=ROWS_MAX,
+    limit_max=ROWS_MAX,
+    unset=[("marker", "")],
+    unknown_marker=lambda marker: bad_request(f"Marker {marker} not found."),
+    invalid_number="Invalid input for field '{name}': '{value}' is not a number",
+)
 
 
 class Alarms:
@@ -72,11 +87,14 @@ class Alarms:
 
     async def _load_addressed(self, db: Connection, call: ApiRequest) -> AlarmRow:
         """Return the alarm in the path; raise Fault 404 if missing or another project's."""
-        name, project_scope = call.variables["alarm_id"], restricted_project(call)
-        row = await rows.by_id(db, alarms.TABLE, name)
-        if row is None or project_scope not in {None, row["project_id"]}:
-            call.not_found_is_public = True
-            raise Fault(404, f"Alarm {name[:80]} not found")
+        row = await get_visible(
+            db,
+            call,
+            alarms.TABLE,
+            call.variables["alarm_id"],
+            lambda name: Fault(404, f"Alarm {name[:80]} not found"),
+            admin_rule=ALL_PROJECTS_RULE,
+        )
         call.allow(of={"project_id": row["project_id"], "user_id": row["user_id"]})
         return row
 
@@ -87,13 +105,10 @@ class Alarms:
         conditions, project_id = self._conditions(call, parse_filters(call.query))
         if project_id is not None:
             conditions.append(alarms.TABLE.c.project_id == project_id)
-        order = parse_sorts(call.query, ALARM_FIELDS)
-        async with self._database.read() as db:
-            alarm_rows = await page(
-                db, alarms.TABLE, conditions, order, ALARM_FIELDS, **_paging(call)
-            )
+        request = _page_request(call, ALARM_FIELDS, alarms.TABLE.c.id)
+        page = await fetch_page(self._database, sa.select(alarms.TABLE).where(*conditions), request)
         return [
-            redact_secrets(call, row["project_id"], alarms.render_alarm(row)) for row in alarm_rows
+            redact_secrets(call, row["project_id"], alarms.render_alarm(row)) for row in page.rows
         ]
 
     def _conditions(
@@ -204,18 +219,16 @@ class Alarms:
 
     async def history(self, call: ApiRequest) -> list[JsonObject]:
         """List an alarm's history, newest first by default."""
-        order = parse_sorts(call.query, CHANGE_FIELDS)
         async with self._database.read() as db:
             row = await self._load_addressed(db, call)
             conditions = [
                 alarms.CHANGES.c.alarm_id == row["id"],
                 *_history_conditions(parse_filters(call.query)),
             ]
-            change_rows = await page(
-                db, alarms.CHANGES, conditions, order, CHANGE_FIELDS, **_paging(call)
-            )
+            request = _page_request(call, CHANGE_FIELDS, alarms.CHANGES.c.id)
+            page = await fetch_page(db, sa.select(alarms.CHANGES).where(*conditions), request)
         body: list[JsonObject] = redact_secrets(
-            call, row["project_id"], [alarms.render_change(change) for change in change_rows]
+            call, row["project_id"], [alarms.render_change(change) for change in page.rows]
         )
         return body
 
@@ -224,11 +237,11 @@ def _owner_columns(actor: alarms.Actor) -> list[tuple[Literal["user_id", "projec
     return [("user_id", actor.user_id), ("project_id", actor.project_id)]
 
 
-def _paging(call: ApiRequest) -> dict[str, Any]:
-    limit = call.query.limit()
-    if limit == 0:
-        raise invalid("limit", limit, "it should be a positive integer.")
-    return {"limit": limit, "marker": call.query.marker()}
+def _page_request(call: ApiRequest, fields: Mapping[str, Field], unique: Column) -> PageRequest:
+    request = DIALECT.page(call.query, *sort_order(parse_sorts(call.query, fields), fields, unique))
+    if request.limit == 0:
+        raise invalid("limit", 0, "it should be a positive integer.")
+    return request
 
 
 def _history_conditions(filters: list[QueryFilter]) -> list[Condition]:

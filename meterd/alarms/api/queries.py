@@ -11,18 +11,20 @@ from core.api.call import ApiRequest
 from core.api.route import Route
 from core.api.validation import between, length
 from core.json_types import JsonObject
+from core.sql.paging import PageRequest, fetch_page
 from core.sql.table import R, Table
 from meterd.alarms import alarms
 from meterd.alarms.api.view import redact_secrets, restricted_project
 from meterd.alarms.attribute import WholeNumber, parse_attributes
-from meterd.alarms.page import ROWS_MAX, page
 from meterd.alarms.query import (
     ALARM_QUERY_FIELDS,
     CHANGE_FIELDS,
+    ROWS_MAX,
     Field,
     filter_condition,
     parse_order_by,
     read_json,
+    sort_order,
 )
 from meterd.service import Service
 
@@ -66,8 +68,10 @@ class Queries:
             tree = read_json("Filter", params["filter"])
             conditions.append(filter_condition(tree, fields, project_column.name, project_id))
         sort_keys = parse_order_by(read_json("Order-by", params.get("orderby") or "[]"), fields)
-        async with self._database.read() as db:
-            return await page(db, table, conditions, sort_keys, fields, limit=params.get("limit"))
+        request = PageRequest(
+            sort_order(sort_keys, fields, table.c.id), params.get("limit", ROWS_MAX)
+        )
+        return (await fetch_page(self._database, sa.select(table).where(*conditions), request)).rows
 
     async def alarms(self, call: ApiRequest) -> list[Any]:
         """List the alarms that match the query."""
