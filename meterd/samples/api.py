@@ -230,7 +230,7 @@ class Samples:
 
 
 def _active_in_range(selected: Selection) -> list[Condition]:
-    """Return the selection's conditions, limited to resources alive in its range."""
+    """Return the selection's SQL conditions, limited to resources that existed in its period."""
     still_alive = sa.func.coalesce(RESOURCES.c.ended_us, END_US) >= selected.start_us
     return [*selected.conditions, still_alive, RESOURCES.c.started_us < selected.stop_us]
 
