@@ -14,6 +14,7 @@ from xdist.scheduler import LoadScopeScheduling
 GROUPED_BY_FILE = (
     "tests/api/",
     "tests/contract/",
+    "tests/dashboard/test_flows.py",  # Each flow depends on the earlier ones.
     "tests/system/",
     "tests/security/",
     "tests/tidy/",
