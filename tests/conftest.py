@@ -13,6 +13,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.support.postgres import PostgresServer
+from tests.support.row_checks import checked_writes
 from tests.support.xdist_scheduling import ByFile
 
 settings.register_profile(
@@ -26,6 +27,12 @@ settings.load_profile("ci" if os.environ.get("CI") else "dev")
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByFile:
     """Distribute the tests among xdist workers by file."""
     return ByFile(config, log)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _row_types_are_true() -> Iterator[None]:
+    with checked_writes():
+        yield
 
 
 @pytest.fixture(scope="session")

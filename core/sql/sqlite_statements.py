@@ -1,4 +1,4 @@
-"""Translation of SQLAlchemy statements to SQLite text and parameters, with a cache. Pure.
+"""Translation of SQLAlchemy statements to SQLite text and parameters, with a cache.
 
 SQLAlchemy's engine spends several times as long on a statement as SQLite does, so this module uses
 only its compiler. It relies on two private attributes, `_generate_cache_key` and

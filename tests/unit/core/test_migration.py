@@ -149,3 +149,9 @@ def test_older_release_rejects_a_newer_database(tmp_path: Path) -> None:
         await database.close()
 
     asyncio.run(work())
+
+
+@SCHEMAS
+def test_every_table_has_a_row_type_with_exactly_its_columns(schema: Schema) -> None:
+    for table in schema.metadata.tables.values():
+        assert list(ROW_TYPES[table.name].__annotations__) == table.c.keys()

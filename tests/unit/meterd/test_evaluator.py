@@ -128,10 +128,10 @@ def test_invalid_resource_query_is_rejected_on_creation(
 def test_inactive_and_event_alarms_are_not_evaluated(
     site: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
-    never = {"name": "never", "start": "0 0 31 2 *", "duration": 60}
+    leap_day = {"name": "leap day", "start": "0 0 29 2 *", "duration": 60}
     for definition in (
         metric_alarm(enabled=False),
-        metric_alarm(time_constraints=[never]),
+        metric_alarm(time_constraints=[leap_day]),
         event_alarm(),
     ):
         site.create_alarm(definition)

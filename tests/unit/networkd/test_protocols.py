@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from core.api.validation import validate
 from networkd import security
 from networkd.contract import Rule
 from networkd.plan import groups
@@ -15,7 +16,7 @@ from tests.support.network_harness import NetworkHarness
 def test_every_accepted_protocol_is_rendered(version: int) -> None:
     family = f"meta nfproto ipv{version} "
     for text in (*NUMBERS, *map(str, range(256)), "IP", "00", "006"):
-        protocol = security.protocol(text, "protocol")
+        protocol = validate(text, security.Protocol)
         assert protocol is not None
         rule = Rule(direction="ingress", ethertype=f"IPv{version}", protocol=protocol)
         number = int(text) if text.isdecimal() else NUMBERS[text.lower()]
