@@ -1,4 +1,4 @@
-"""Request attributes that several resources of the Identity API share. Pure."""
+"""Request attributes that several resources of the Identity API share."""
 
 from __future__ import annotations
 

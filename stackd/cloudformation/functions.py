@@ -220,9 +220,7 @@ def cidr(resolver: Resolver, raw: Any, location: str) -> Any:
 def if_condition(resolver: Resolver, raw: Any, location: str) -> Any:
     """Choose one of two values by a named condition."""
     if not isinstance(raw, list) or len(raw) != 3:
-        raise TemplateFault(
-            "expected a list of a condition name, a value if true and a value if false", location
-        )
+        raise TemplateFault("expected a list of a condition and two values", location)
     return resolver.value(raw[1 if resolver.evaluate_condition(raw[0], location) else 2], location)
 
 

@@ -19,6 +19,7 @@ from core.errors import Refused
 from core.sql.database import Database, Schema
 from core.sql.migration import config_of, draft, migrate_fully
 from core.sql.schema_upgrade import migrate
+from core.sql.table import ROW_TYPES
 
 SCHEMA_BY_SERVICE = {entry.name: schema for entry in SERVICES if (schema := entry.load().schema)}
 SCHEMAS = pytest.mark.parametrize("schema", SCHEMA_BY_SERVICE.values(), ids=SCHEMA_BY_SERVICE)
