@@ -115,7 +115,14 @@ def is_full(error: Exception) -> bool:
     return number == sqlite3.SQLITE_FULL or getattr(cause, "sqlstate", None) == POSTGRESQL_FULL
 
 
-SHARED_TRANSACTION: ContextVar[Connection | None] = ContextVar("together", default=None)
+class _Writer(NamedTuple):
+    """A write transaction in progress."""
+
+    task: asyncio.Task[Any] | None
+    connection: Connection
+
+
+SHARED_TRANSACTION: ContextVar[_Writer | None] = ContextVar("shared_transaction", default=None)
 
 
 class Database:
@@ -125,7 +132,7 @@ class Database:
         self.url = url
         self.sqlite = url.startswith("sqlite")
         self._writing = FairLock()
-        self._writer: tuple[asyncio.Task[Any] | None, Connection] | None = None
+        self._writer: _Writer | None = None
         self._clock = Clock()
         self.outages = OutageTracker()
         # Accounting hooks. Each runs inside a write transaction, just before commit, and receives
@@ -185,7 +192,7 @@ class Database:
         wait for anything except the database.
         """
         async with self.write() as connection:
-            token = SHARED_TRANSACTION.set(connection)
+            token = SHARED_TRANSACTION.set(self._writer)
             try:
                 yield connection
             finally:
@@ -193,10 +200,11 @@ class Database:
 
     def _shared(self) -> Connection | None:
         """Return the connection of this task's `shared_transaction` block, or None outside one."""
-        connection = SHARED_TRANSACTION.get()
+        writer = SHARED_TRANSACTION.get()
         # Child tasks inherit the variable and may outlive the block.
-        is_current = self._writer == (asyncio.current_task(), connection)
-        return connection if is_current else None
+        if writer is None or writer is not self._writer:
+            return None
+        return writer.connection if writer.task is asyncio.current_task() else None
 
     @contextlib.asynccontextmanager
     async def read(self) -> AsyncIterator[Connection]:
@@ -227,7 +235,7 @@ class Database:
                 del resource_events[before:]
                 raise
             return
-        assert self._writer is None or self._writer[0] is not asyncio.current_task(), (
+        assert self._writer is None or self._writer.task is not asyncio.current_task(), (
             "a nested write transaction would deadlock"
         )
         async with (
@@ -238,7 +246,7 @@ class Database:
             connection.info[AFTER] = after = dict[str, Callable[[], None]]()
             connection.info[CHANGED] = changes = dict[str, set[str]]()
             connection.info[EVENTS] = resource_events = list[ResourceEvent]()
-            self._writer = asyncio.current_task(), connection
+            self._writer = _Writer(asyncio.current_task(), connection)
             try:
                 if (guard := GUARD.get()) is not None:
                     await guard(connection)

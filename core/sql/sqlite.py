@@ -185,7 +185,8 @@ class SqliteConnection(Connection):
             if error.sqlite_errorcode != sqlite3.SQLITE_INTERRUPT:
                 raise
         finally:
-            cursor.close()  # An unfinished SELECT would keep its snapshot after the rollback.
+            if self.usable:  # An unfinished SELECT would keep its snapshot after the rollback.
+                cursor.close()
         return await self._select_in_thread(prepared)
 
     def _read_inline(self, read: Callable[..., T], *arguments: object) -> T:
