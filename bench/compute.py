@@ -31,13 +31,16 @@ from computed.db import flavors, hosts, servers
 from computed.migrations import SCHEMA
 from computed.rules import RULES
 from computed.scheduler import select_host
+from computed.server_request import ServerRequest
 from computed.service import Service
 from computed.tables import provider as providers
 from computed.tables.flavor import FlavorRow
 from computed.tables.server import ServerRow
+from core.api.context import RequestContext
 from core.auth.identity import Identity
 from core.auth.policy import Policy
 from core.auth.token import audit_text
+from core.env import Env
 from core.http.server import Request, Response
 from core.real import RealEnv
 from core.runtime.daemon import tune_gc
@@ -53,7 +56,7 @@ CLAIM = {"VCPU": 1, "MEMORY_MB": 512, "DISK_GB": 1}
 PROJECT = "d" * 32
 
 
-def admin_identity(env: RealEnv) -> Identity:
+def admin_identity(env: Env) -> Identity:
     """Return an administrator identity in the benchmark's project."""
     now_us = env.wall_us()
     return Identity(
@@ -72,22 +75,11 @@ def flavor_row(service: Service) -> FlavorRow:
 
 def server_row(service: Service, number: int, host: str, flavor: FlavorRow) -> ServerRow:
     """Return the row of a running server."""
-    spec = transaction.CreateRequest(
-        {"name": f"server-{number}", "flavorRef": flavor["id"]},
-        flavor,
-        None,
-        {},
-        [create_request.disk_row(service, "image", "i" * 32, device="vda")],
-        nic_request.Nics([]),
-        ["default"],
-        "",
-        "",
-        {},
-        1,
-        1,
-    )
-    caller = _Caller(admin_identity(service.env))  # type: ignore[arg-type]
-    row = transaction.server_row(service, caller, spec, name=f"server-{number}", keypair=None)  # type: ignore[arg-type]
+    request = ServerRequest(f"server-{number}", flavor["id"])
+    disks = [create_request.disk_row(service, "image", "i" * 32, device="vda")]
+    resolved = transaction.ResolvedRequest(request, flavor, "", {}, disks, [], ["default"])
+    context = RequestContext(service.policy, admin_identity(service.env))
+    row = transaction.server_row(service, context, resolved, name=request.name, keypair=None)
     return row | {
         "number": number,
         "launch_index": 0,
@@ -100,15 +92,6 @@ def server_row(service: Service, number: int, host: str, flavor: FlavorRow) -> S
         "host": host,
         "image_id": "i" * 32,
     }
-
-
-class _Caller:
-    """The subset of an API request that building a server row needs."""
-
-    microversion = (2, 96)
-
-    def __init__(self, caller_identity: Identity) -> None:
-        self.identity = caller_identity
 
 
 async def fill(service: Service, host_count: int, server_count: int) -> None:
@@ -206,7 +189,7 @@ async def measure_scheduling(service: Service) -> list[float]:
 
 async def measure_listing(service: Service) -> list[float]:
     """List 1,000 servers repeatedly and return each duration in milliseconds."""
-    caller = admin_identity(service.env)  # type: ignore[arg-type]
+    caller = admin_identity(service.env)
 
     async def authenticate(request: Request) -> Identity:
         del request

@@ -5,7 +5,7 @@ from __future__ import annotations
 from authd.identity_api import IdentityAPI
 from blockd.volume_api import VolumeAPI
 from computed.api.discovery import Discovery
-from computed.api.resources import RESOURCES
+from computed.api.resources import RESOURCES, with_faults
 from computed.console_proxy import ConsoleProxy
 from computed.db import consoles, hosts, servers
 from computed.hostsync.agent_client import AgentClient
@@ -13,6 +13,7 @@ from computed.migrations import SCHEMA
 from computed.placement import app as placement
 from computed.remote import HostAgents
 from computed.rules import POLICY
+from computed.server_api import ServerAPI
 from computed.service import Service
 from computed.subscriptions import subscribe
 from computed.version import MICROVERSIONS
@@ -41,7 +42,7 @@ NOT_IMPLEMENTED = (
 def routes_of(service: Service) -> list[Route]:
     """Return all routes of the Compute API."""
     resource_routes = [route for resource in RESOURCES for route in resource(service).routes()]
-    return resource_routes + Discovery().routes()
+    return [with_faults(route) for route in resource_routes] + Discovery().routes()
 
 
 class ComputeApp(App):
@@ -74,7 +75,7 @@ class ComputeApp(App):
 
 
 async def open_service(context: ServiceContext) -> Service:
-    """Create the compute service, subscribe it to ports and volumes, and mount guest consoles."""
+    """Create the compute service with its `ServerAPI`, subscriptions and guest consoles."""
     identity = context.require(IdentityAPI)
     service = context.create(
         Service,
@@ -86,6 +87,7 @@ async def open_service(context: ServiceContext) -> Service:
         context.apps,
         identity.vault,
     )
+    context.provide(ServerAPI, ServerAPI(service))
     subscribe(service, context.callbacks)
     context.handlers[consoles.PATH] = ConsoleProxy(service, identity.revoked.revoked).handle
     return service

@@ -7,11 +7,6 @@ from typing import Any
 from core.api.fault import Fault
 
 
-def resource_not_found(resource_type: str, name: str) -> Fault:
-    """Return a 404 fault with Nova's wording."""
-    return Fault(404, f"{resource_type} {name[:80]} could not be found.")
-
-
 def not_implemented(feature: str) -> Fault:
     """Return a 501 fault for a documented feature that is not implemented."""
     return Fault(501, f"{feature} is not supported.")

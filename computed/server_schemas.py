@@ -19,6 +19,7 @@ from computed.schemas import (
     Tag,
     TrimmedName,
 )
+from computed.server_request import BlockDevice, NetworkRequest, ServerRequest
 from computed.tables.server_json import SchedulerHints
 from core.api.fault import bad_request
 from core.api.fields import BASE64, UNIQUE, Flag, IpAddress, ShortText, Uuid
@@ -272,3 +273,98 @@ def parse_hints(body: CreateServerBody, fields: CreateFields) -> SchedulerHints:
         if key in RequestedHints.__annotations__ or key.startswith(HINTS_RESERVED)
     }
     return cast("SchedulerHints", validate(known, RequestedHints, "os:scheduler_hints"))
+
+
+def block_device_of(mapping: BlockDeviceMapping) -> BlockDevice:
+    """Convert a validated mapping in the v2 format."""
+    source, boot_index = mapping.get("source_type", "volume"), mapping.get("boot_index")
+    default_destination = "local" if source in {"image", "blank"} else "volume"
+    return BlockDevice(
+        source,
+        mapping.get("uuid", ""),
+        local=mapping.get("destination_type", default_destination) == "local",
+        boot_index=-1 if boot_index is None else boot_index,
+        size=mapping.get("volume_size") or 0,
+        delete_on_termination=mapping.get("delete_on_termination", False),
+        device_name=mapping.get("device_name"),
+        device_type=mapping.get("device_type") or "disk",
+        bus=mapping.get("disk_bus", ""),
+        guest_format=mapping.get("guest_format", ""),
+        volume_type=mapping.get("volume_type"),
+        tag=mapping.get("tag"),
+    )
+
+
+def _block_devices_of(fields: CreateFields) -> list[BlockDevice]:
+    legacy, v2 = fields.get("block_device_mapping", []), fields.get("block_device_mapping_v2", [])
+    if legacy and v2:
+        raise bad_request(
+            "Using different block_device_mapping syntaxes is not allowed in the same request."
+        )
+    return [block_device_of(mapping) for mapping in v2 if not mapping.get("no_device")] + [
+        BlockDevice(
+            "snapshot" if entry.get("snapshot_id") else "volume",
+            entry.get("snapshot_id") or entry.get("volume_id", ""),
+            boot_index=-1 if index or fields.get("imageRef") else 0,
+            size=entry.get("volume_size") or 0,
+            delete_on_termination=entry.get("delete_on_termination", False),
+            device_name=entry.get("device_name"),
+        )
+        for index, entry in enumerate(legacy)
+    ]
+
+
+def _networks_of(fields: CreateFields, version: Version) -> list[NetworkRequest] | None:
+    networks = fields.get("networks")
+    if isinstance(networks, str):
+        return [] if networks == "none" else None
+    if not networks:
+        return [] if version >= (2, 37) else None
+    return [
+        NetworkRequest(
+            nic.get("uuid") or "", nic.get("port") or "", nic.get("fixed_ip", ""), nic.get("tag")
+        )
+        for nic in networks
+    ]
+
+
+def files_of(fields: GuestFields) -> dict[str, str]:
+    """Return the Base64 contents of the injected files by path."""
+    return {file["path"]: file.get("contents", "") for file in fields.get("personality", ())}
+
+
+def server_request_of(
+    fields: CreateFields, hints: SchedulerHints, version: Version
+) -> ServerRequest:
+    """Convert the validated attributes of a new server, or raise Fault 400."""
+    devices, networks = _block_devices_of(fields), _networks_of(fields, version)
+    has_tags = any(disk.tag for disk in devices) or any(nic.tag for nic in networks or ())
+    if has_tags and version < (2, 42) and version != (2, 32):
+        raise bad_request("Additional properties are not allowed ('tag' was unexpected)")
+    return ServerRequest(
+        fields["name"],
+        str(fields["flavorRef"]),
+        fields.get("imageRef", ""),
+        devices,
+        networks,
+        [group.get("name", "default") for group in fields.get("security_groups", ())],
+        key_name=fields.get("key_name"),
+        user_data=fields.get("user_data"),
+        metadata=fields.get("metadata", {}),
+        tags=fields.get("tags", ()),
+        min_count=fields.get("min_count", 1),
+        max_count=fields.get("max_count"),
+        availability_zone=fields.get("availability_zone", ""),
+        host=fields.get("host") or fields.get("hypervisor_hostname", ""),
+        hints=hints,
+        hostname=fields.get("hostname", ""),
+        description=fields.get("description"),
+        name_as_description=version < (2, 19),
+        config_drive=fields.get("config_drive", False),
+        files=files_of(fields),
+        admin_password=fields.get("adminPass", ""),
+        access_ipv4=fields.get("accessIPv4"),
+        access_ipv6=fields.get("accessIPv6"),
+        disk_config=fields.get("OS-DCF:diskConfig", "MANUAL"),
+        allow_multiattach=version >= (2, 60),
+    )

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from computed import contract
-from core.api.fault import Fault, conflict
+from computed.errors import conflict
 
 ACTIVE, BUILDING, PAUSED, SUSPENDED, STOPPED = (
     "active",
@@ -150,23 +150,14 @@ def states_of(status: str) -> list[str]:
     return [state for state, statuses in STATUSES.items() if normalized in statuses.values()]
 
 
-def action_conflict(
-    action: str, vm_state: str, task_state: str | None, server_id: str
-) -> Fault | None:
-    """Return a 409 fault if the current state forbids an action, otherwise None."""
+def check_action(action: str, vm_state: str, task_state: str | None, server_id: str) -> None:
+    """Raise Conflict if a server's state forbids an action."""
     entry = ACTIONS[action]
-    action_name = {"reboot_hard": "reboot", "detach_interface": "detach_interface"}.get(
-        action, action
-    )
+    prefix = f"Cannot '{action.removesuffix('_hard')}' instance {server_id} while it is in"
     if vm_state not in entry.states:
-        return conflict(
-            f"Cannot '{action_name}' instance {server_id} while it is in vm_state {vm_state}"
-        )
+        raise conflict(f"{prefix} vm_state {vm_state}")
     if task_state and task_state not in entry.allowed_during and action != "delete":
-        return conflict(
-            f"Cannot '{action_name}' instance {server_id} while it is in task_state {task_state}"
-        )
-    return None
+        raise conflict(f"{prefix} task_state {task_state}")
 
 
 def render_diagram() -> str:

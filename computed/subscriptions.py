@@ -17,7 +17,7 @@ from computed.service import Service
 from core.api.fault import conflict
 from core.sql import rows
 from core.sql.callbacks import Callbacks, Event
-from core.sql.database import Connection, after_commit
+from core.sql.database import Connection
 
 
 def subscribe(service: Service, callbacks: Callbacks) -> None:
@@ -68,7 +68,6 @@ async def on_volumes_extended(service: Service, db: Connection, volume_ids: Sequ
         action = ActionStart("extend_volume", "disk.grow", row["task_state"])
         number = columns["command_number"]
         await servers.start_action(db, service, owner, row, action, columns, number=number)
-        after_commit(db, "compute", service.wake)
 
 
 async def reject_delete_in_use(db: Connection, attachment_ids: Sequence[str]) -> None:

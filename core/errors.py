@@ -49,6 +49,10 @@ class Conflict(Refused):
     """The resource's state forbids the change: it exists, is not empty or is in use."""
 
 
+class Forbidden(Refused):
+    """The caller is not permitted to perform the operation."""
+
+
 class OverQuota(Refused):
     """A request would raise the usage of a resource above its limit.
 

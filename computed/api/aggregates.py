@@ -6,15 +6,16 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 
 import sqlalchemy as sa
 
-from computed.access import authorize_for_project, caller_project
+from computed.access import authorize, caller_project
 from computed.api import listing
+from computed.api.base import Resource
 from computed.api.paths import with_project_variants
 from computed.api.services import get_host_or_404
 from computed.db import hosts, servers
 from computed.db.quotas import QUOTA
 from computed.fault import not_implemented
+from computed.rules import API
 from computed.schemas import MetadataKey, NonEmptyText, PositiveInteger, TrimmedName
-from computed.service import Service
 from computed.tables import host as tables
 from computed.tables.host import AggregateRow, ServerGroupRow
 from core.api.action import Action, Actions
@@ -31,7 +32,6 @@ from core.sql.paging import SortKey, fetch_page
 from core.sql.table import Partial
 from core.timestamps import format_naive
 
-API = "os_compute_api:"
 AGGREGATES, GROUPS = tables.aggregate, tables.server_group
 Zone = Annotated[NonEmptyText, matches(r"[^:]*\S[^:]*")]
 GroupPolicy = Literal["anti-affinity", "affinity", "soft-anti-affinity", "soft-affinity"]
@@ -71,12 +71,8 @@ class MetadataArguments(TypedDict):
     metadata: dict[MetadataKey, ShortText | None]
 
 
-class Aggregates:
+class Aggregates(Resource):
     """Handlers for host aggregates."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, item_path, rule = (
@@ -280,12 +276,8 @@ class CreateGroupBody(TypedDict):
     server_group: JsonObject
 
 
-class ServerGroups:
+class ServerGroups(Resource):
     """Handlers for server groups, which define affinity and anti-affinity."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, item_path, rule = (
@@ -333,7 +325,7 @@ class ServerGroups:
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the project's server groups, or all groups if an admin sets `all_projects`."""
-        authorize_for_project(call)
+        authorize(call)
         rule = f"{API}os-server-groups:index:all_projects"
         all_projects = "all_projects" in call.query and call.is_allowed(rule)
         visible = visible_rows(
@@ -349,7 +341,7 @@ class ServerGroups:
             return {"server_group": await self._render(db, call, await self._row(db, call))}
 
     async def create(self, call: ApiRequest) -> JsonObject:
-        authorize_for_project(call)
+        authorize(call)
         value, version = call.body_as(CreateGroupBody)["server_group"], call.microversion
         if version >= (2, 64):
             fields = validate(value, GroupFields, "server_group")

@@ -5,24 +5,23 @@ The paths are `/servers/{id}/os-volume_attachments` and `/servers/{id}/os-interf
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Annotated, Any, Required, TypedDict
 
 from computed import states
-from computed.access import get_authorized_server
+from computed.access import get_authorized_server, get_unlocked_server
 from computed.api import listing
+from computed.api.base import Resource
 from computed.api.paths import with_project_variants
 from computed.create import block_device_mappings, nic_request
-from computed.create import request as create_request
 from computed.db import servers
 from computed.db.servers import ActionStart
-from computed.fault import resource_not_found
+from computed.errors import resource_not_found
 from computed.jobs import devices, hotplug
+from computed.rules import API
 from computed.schemas import NonEmptyText, Tag
-from computed.server_schemas import RequestedNetwork
-from computed.service import Service
+from computed.server_request import NetworkRequest
 from computed.tables.server import DiskRow, NicRow, ServerRow
-from core.api.call import ApiRequest, ApiResponse
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
 from core.api.fields import Flag, IpAddress, Uuid
 from core.api.route import Route
@@ -33,8 +32,6 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.paging import slice_page
 from networkd.port_api import Port
-
-API = "os_compute_api:"
 
 
 @closed
@@ -102,12 +99,8 @@ def render_volume_attachment(call: ApiRequest, row: DiskRow) -> JsonObject:
     return body
 
 
-class VolumeAttachments:
+class VolumeAttachments(Resource):
     """Handlers for a server's volume attachments."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path = "/servers/{server_id}/os-volume_attachments"
@@ -122,113 +115,51 @@ class VolumeAttachments:
             ]
         )
 
-    async def _disks(self, db: Connection, row: ServerRow) -> list[DiskRow]:
-        disk_rows = await servers.get_disks(db, row["id"])
-        return [disk for disk in disk_rows if not disk["hidden"] and disk["volume_id"]]
-
-    async def _disk(self, db: Connection, call: ApiRequest, row: ServerRow) -> DiskRow:
-        volume_id = call.variables["volume_id"]
-        for disk in await self._disks(db, row):
-            if disk["volume_id"] == volume_id:
-                return disk
-        raise Fault(404, f"Instance {row['id']} is not attached to volume {volume_id[:80]}.")
+    async def _disk(self, db: Connection, call: ApiRequest) -> DiskRow:
+        row = await get_authorized_server(db, call)
+        return await servers.get_attached_disk(db, row["id"], call.variables["volume_id"])
 
     async def list(self, call: ApiRequest) -> JsonObject:
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
-            disk_rows = await self._disks(db, row)
-        disk_rows = slice_page(disk_rows, listing.offset_request(call), str).rows
+            disks = await servers.get_disks(db, row["id"])
+        attached = [disk for disk in disks if servers.is_attached_volume(disk)]
+        disk_rows = slice_page(attached, listing.offset_request(call), str).rows
         return {"volumeAttachments": [render_volume_attachment(call, disk) for disk in disk_rows]}
 
     async def show(self, call: ApiRequest) -> JsonObject:
         async with self._database.read() as db:
-            row = await get_authorized_server(db, call)
-            return {
-                "volumeAttachment": render_volume_attachment(call, await self._disk(db, call, row))
-            }
+            return {"volumeAttachment": render_volume_attachment(call, await self._disk(db, call))}
 
-    async def attach(self, call: ApiRequest) -> ApiResponse:
-        """Reserve the volume and start the job that attaches it on the host."""
+    async def attach(self, call: ApiRequest) -> JsonObject:
         fields = call.body_as(NewVolumeAttachment)
+        server_id, volume_id = call.variables["server_id"], fields["volumeId"]
         async with self._database.write() as db:
-            disk = await self._attach(db, call, fields)
-        self._service.wake()
-        return ApiResponse({"volumeAttachment": render_volume_attachment(call, disk)})
-
-    async def _attach(
-        self, db: Connection, call: ApiRequest, fields: NewVolumeAttachment
-    ) -> DiskRow:
-        """Create the disk row, the volume attachment and the job atomically."""
-        row = await get_authorized_server(db, call)
-        servers.check_unlocked(call, row)
-        servers.check_state(row, "attach_volume")
-        shelved = row["vm_state"] in {states.SHELVED, states.OFFLOADED}
-        if shelved and call.microversion < (2, 20):
-            raise conflict(
-                f"Cannot 'attach_volume' instance {row['id']} while it is in vm_state "
-                f"{row['vm_state']}"
+            state = (await get_unlocked_server(db, call))["vm_state"]
+            if state in {states.SHELVED, states.OFFLOADED} and call.microversion < (2, 20):
+                raise conflict(
+                    f"Cannot 'attach_volume' instance {server_id} while it is in vm_state {state}"
+                )
+            await self._server_api.attach_volume(
+                db,
+                call,
+                server_id,
+                volume_id,
+                tag=fields.get("tag"),
+                delete_on_termination=fields.get("delete_on_termination", False),
+                allow_multiattach=call.microversion >= (2, 60),
             )
-        disk_rows = await servers.get_disks(db, row["id"])
-        if any(disk["volume_id"] == fields["volumeId"] for disk in disk_rows):
-            raise bad_request(
-                f"Invalid volume: volume {fields['volumeId']} is already attached to instance "
-                f"{row['id']}"
-            )
-        disk = await self._new_disk(db, call, row, disk_rows, fields)
-        await rows.insert(db, servers.DISKS, disk)
-        try:
-            disk = await devices.claim_disk(db, self._service, row, disk)
-        except Refused as error:
-            raise bad_request(error.message) from None
-        action = ActionStart("attach_volume", "disk.attach", row["task_state"])
-        await servers.start_action(db, self._service, call, row, action, part_id=disk["id"])
-        return disk
-
-    async def _new_disk(
-        self,
-        db: Connection,
-        call: ApiRequest,
-        row: ServerRow,
-        disk_rows: Sequence[DiskRow],
-        fields: NewVolumeAttachment,
-    ) -> DiskRow:
-        volume_id = fields["volumeId"]
-        try:
-            volume = await self._service.volumes.volume(db, call, volume_id)
-        except NotFound:
-            raise Fault(404, f"Volume {volume_id} could not be found.") from None
-        if volume.multiattach and call.microversion < (2, 60) and volume.status == "in-use":
-            raise bad_request(
-                "Multiattach volumes are only supported starting with compute API version 2.60"
-            )
-        if volume.status != "available" and not (volume.multiattach and volume.status == "in-use"):
-            raise bad_request(
-                f"Invalid input received: Invalid volume: Volume {volume_id} status must be "
-                f"available, but it is {volume.status}."
-            )
-        used_devices = {disk["device"] for disk in disk_rows}
-        # Validate the requested device name but ignore it, as other virtio drivers do, because
-        # guests name their own disks.
-        block_device_mappings.parse_device_name(fields.get("device"))
-        disk = create_request.disk_row(
-            self._service,
-            "volume",
-            volume_id,
-            volume_id=volume_id,
-            size_gb=volume.size_gb,
-            device=create_request.next_device_name(used_devices),
-            tag=fields.get("tag"),
-            delete_with_server=fields.get("delete_on_termination", False),
-            position=len(disk_rows),
-        )
-        return disk | {"server_id": row["id"]}
+            # Validate the requested device name but ignore it, as other virtio drivers do, because
+            # guests name their own disks.
+            block_device_mappings.parse_device_name(fields.get("device"))
+            disk = await servers.get_attached_disk(db, server_id, volume_id)
+        return {"volumeAttachment": render_volume_attachment(call, disk)}
 
     async def update(self, call: ApiRequest) -> None:
         """Set `delete_on_termination` (2.85). Swapping volumes is not implemented."""
         fields = call.body_as(VolumeAttachmentChanges)
         async with self._database.write() as db:
-            row = await get_authorized_server(db, call)
-            disk = await self._disk(db, call, row)
+            disk = await self._disk(db, call)
             if fields["volumeId"] != disk["volume_id"]:
                 call.allow(f"{API}os-volumes-attachments:swap")
                 raise Fault(501, "Swapping a volume is not supported.")
@@ -240,17 +171,9 @@ class VolumeAttachments:
             )
 
     async def detach(self, call: ApiRequest) -> None:
+        server_id, volume_id = call.variables["server_id"], call.variables["volume_id"]
         async with self._database.write() as db:
-            row = await get_authorized_server(db, call)
-            servers.check_unlocked(call, row)
-            servers.check_state(row, "detach_volume")
-            disk = await self._disk(db, call, row)
-            if disk["boot_index"] == 0:
-                raise Fault(403, f"Can't detach root device volume {disk['volume_id']}")
-            await hotplug.cancel_pending_attach(db, self._service, row["id"], disk["id"])
-            action = ActionStart("detach_volume", "disk.detach", row["task_state"])
-            await servers.start_action(db, self._service, call, row, action, part_id=disk["id"])
-        self._service.wake()
+            await self._server_api.detach_volume(db, call, server_id, volume_id)
 
 
 def render_interface(call: ApiRequest, row: NicRow, port: Port | None) -> JsonObject:
@@ -268,12 +191,8 @@ def render_interface(call: ApiRequest, row: NicRow, port: Port | None) -> JsonOb
     return body
 
 
-class Interfaces:
+class Interfaces(Resource):
     """Handlers for a server's network interfaces."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path = "/servers/{server_id}/os-interface"
@@ -322,8 +241,7 @@ class Interfaces:
         if fields.get("fixed_ips") and not fields.get("net_id"):
             raise bad_request("Must input network_id when request IP address")
         async with self._database.write() as db:
-            row = await get_authorized_server(db, call)
-            servers.check_unlocked(call, row)
+            row = await get_unlocked_server(db, call)
             servers.check_state(row, "attach_interface")
             servers.check_on_host(row)
             nic_rows = await servers.get_nics(db, row["id"])
@@ -337,45 +255,28 @@ class Interfaces:
             nic |= {"port_id": port.id, "mac": port.mac, "network_id": port.network_id}
             action = ActionStart("attach_interface", "nic.attach", row["task_state"], 120)
             await servers.start_action(db, self._service, call, row, action, part_id=nic["id"])
-        self._service.wake()
         return {"interfaceAttachment": render_interface(call, nic, port)}
 
     async def _requested_nic(
         self, db: Connection, call: ApiRequest, row: ServerRow, fields: NewInterface
     ) -> NicRow:
-        if fields.get("port_id"):
-            try:
-                return await nic_request.port_row(
-                    db, self._service, call, fields["port_id"], row["project_id"]
-                )
-            except Fault as fault:
-                raise Fault(
-                    404 if "could not be found" in fault.message else fault.status, fault.message
-                ) from None
-        requested_networks: list[RequestedNetwork] | None = (
-            [{"uuid": fields["net_id"]}] if "net_id" in fields else None
+        service, project_id = self._service, row["project_id"]
+        if "port_id" in fields:
+            return await nic_request.port_row(db, service, call, fields["port_id"], project_id)
+        address = fields["fixed_ips"][0]["ip_address"] if "fixed_ips" in fields else ""
+        requested = [NetworkRequest(fields["net_id"], "", address)] if "net_id" in fields else None
+        nics = await nic_request.resolve_nics(
+            db, service, call, requested, ["default"], project_id=project_id
         )
-        if requested_networks and fields.get("fixed_ips"):
-            requested_networks[0]["fixed_ip"] = fields["fixed_ips"][0]["ip_address"]
-        resolved = await nic_request.resolve_nics(
-            db,
-            self._service,
-            call,
-            requested_networks,
-            ["default"],
-            project_id=row["project_id"],
-        )
-        if not resolved.rows:
+        if not nics:
             raise bad_request("No suitable network is available to attach.")
-        return resolved.rows[0]
+        return nics[0]
 
     async def detach(self, call: ApiRequest) -> None:
         async with self._database.write() as db:
-            row = await get_authorized_server(db, call)
-            servers.check_unlocked(call, row)
+            row = await get_unlocked_server(db, call)
             servers.check_state(row, "detach_interface")
             nic = await self._nic(db, call, row)
             await hotplug.cancel_pending_attach(db, self._service, row["id"], nic["id"])
             action = ActionStart("detach_interface", "nic.detach", row["task_state"], 120)
             await servers.start_action(db, self._service, call, row, action, part_id=nic["id"])
-        self._service.wake()

@@ -9,8 +9,10 @@ from typing import Annotated, Required, TypedDict
 import sqlalchemy as sa
 
 from computed.api import listing
+from computed.api.base import Resource
 from computed.api.paths import links, with_project_variants
 from computed.db import flavors
+from computed.rules import API
 from computed.schemas import (
     NonEmptyText,
     NonNegativeInteger,
@@ -18,7 +20,6 @@ from computed.schemas import (
     PositiveNumber,
     TrimmedName,
 )
-from computed.service import Service
 from computed.tables.flavor import FlavorRow
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest
@@ -34,7 +35,6 @@ from core.sql.database import Connection
 from core.sql.paging import Page, SortKey, fetch_page
 from core.sql.table import Partial
 
-API = "os_compute_api:"
 TABLE, ACCESS = flavors.TABLE, flavors.ACCESS
 SPEC_KEY = re.compile(r"[a-zA-Z0-9_:. -]{1,255}")
 
@@ -151,12 +151,8 @@ def render_flavor(call: ApiRequest, row: FlavorRow) -> JsonObject:
     return body
 
 
-class Flavors:
+class Flavors(Resource):
     """Handlers for flavors."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, item_path = "/flavors", "/flavors/{flavor_id}"

@@ -7,10 +7,11 @@ from collections.abc import Sequence
 from typing import Literal
 
 from computed.api import listing
+from computed.api.base import Resource
 from computed.api.paths import with_project_variants
 from computed.db import hosts, servers
+from computed.rules import API
 from computed.scheduler import filters
-from computed.service import Service
 from computed.tables.host import HostRow
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
@@ -20,7 +21,6 @@ from core.json_types import JsonObject
 from core.sql.database import Connection
 from core.sql.paging import Page, slice_page
 
-API = "os_compute_api:"
 TOTALS = (
     "current_workload",
     "disk_available_least",
@@ -36,12 +36,8 @@ TOTALS = (
 )
 
 
-class Hypervisors:
+class Hypervisors(Resource):
     """Handlers for the hypervisors of compute hosts."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, rule = "/os-hypervisors", f"{API}os-hypervisors"

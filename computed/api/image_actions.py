@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from typing import NotRequired, TypedDict
 
-from computed.access import get_authorized_server, policy_target
+from computed.access import authorize, get_authorized_server, get_unlocked_server
+from computed.api.base import Resource
 from computed.create import request as create_request
 from computed.db import servers
 from computed.db.quotas import QUOTA
 from computed.db.servers import ActionStart
 from computed.jobs import images, quiesce
+from computed.rules import API
 from computed.schemas import MetadataItems, NonEmptyText, NonNegativeInteger, PrintableName
-from computed.service import Service
 from computed.tables.server import BackupRow, ServerRow
 from core.api.action import Action
 from core.api.call import ApiRequest, ApiResponse
@@ -22,7 +23,6 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 
-API = "os_compute_api:"
 IMAGE_DEADLINE_S = 3600
 
 
@@ -44,12 +44,8 @@ class BackupArguments(TypedDict):
     metadata: NotRequired[MetadataItems]
 
 
-class ImageActions:
+class ImageActions(Resource):
     """Handlers for the actions that create snapshot and backup images."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def actions(self) -> list[Action]:
         return [
@@ -74,7 +70,7 @@ class ImageActions:
             job_kind = "server.image"
             job_params: JsonObject = {"quiesce": quiesce.applies_to(row)}
             if not row["image_id"]:
-                call.allow(f"{API}servers:create_image:allow_volume_backed", of=policy_target(row))
+                authorize(call, "servers:create_image:allow_volume_backed", row)
                 job_kind = "server.volumes_image"
                 image_metadata, job_params["snapshot_ids"] = await self._snapshot_volumes(
                     db, call, row, fields["name"]
@@ -87,7 +83,6 @@ class ImageActions:
             await servers.start_action(
                 db, self._service, call, row, action, image_id=image_id, **job_params
             )
-        self._service.wake()
         location_header = ("Location", call.url("images", image_id))
         if call.microversion >= (2, 45):
             return ApiResponse({"image_id": image_id}, 202)
@@ -111,8 +106,7 @@ class ImageActions:
         fields = call.body_as(BackupArguments)
         properties = {**(fields.get("metadata") or {}), "backup_type": fields["backup_type"]}
         async with self._database.write() as db:
-            row = await get_authorized_server(db, call)
-            servers.check_unlocked(call, row)
+            row = await get_unlocked_server(db, call)
             await QUOTA.check_amount(db, row["project_id"], "metadata_items", len(properties))
             servers.check_state(row, "createImage")
             if not row["image_id"]:
@@ -135,7 +129,6 @@ class ImageActions:
                 image_id=image_id, backup=retention, quiesce=quiesce.applies_to(row)
             )
             await servers.start_action(db, self._service, call, row, action, **parameters)
-        self._service.wake()
         if call.microversion >= (2, 45):
             return ApiResponse({"image_id": image_id}, 202)
         return ApiResponse(None, 202, (("Location", call.url("images", image_id)),))

@@ -8,10 +8,11 @@ from urllib.parse import quote, urlencode
 
 from computed.access import caller_project
 from computed.api import listing
+from computed.api.base import Resource
 from computed.api.paths import links, with_project_variants
-from computed.api.proxies import API, LAST_PROXY_VERSION, ProxyClient, body_or_fault
+from computed.api.proxies import LAST_PROXY_VERSION, ProxyClient, body_or_fault
+from computed.rules import API
 from computed.schemas import MetaBody, MetadataBody
-from computed.service import Service
 from core.api.call import ApiRequest
 from core.api.metadata import Edit, Items, MetadataHandlers, MetadataRules
 from core.api.route import Route
@@ -30,13 +31,10 @@ GLANCE_STATUSES = {"ACTIVE": "active", "SAVING": "saving", "DELETED": "deleted"}
 JSON_PATCH_TYPE = "application/openstack-images-v2.1-json-patch"
 
 
-class ImageProxy(MetadataHandlers):
+class ImageProxy(Resource, MetadataHandlers):
     """Handlers for the `/images` proxy API, whose metadata is the image's properties."""
 
     all_body, item_body = MetadataBody, MetaBody
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
 
     def routes(self) -> list[Route]:
         """Return the routes; the metadata routes are available up to microversion 2.38."""

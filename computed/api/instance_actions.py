@@ -9,10 +9,12 @@ import sqlalchemy as sa
 
 from computed.access import get_authorized_server, get_visible_server, policy_target
 from computed.api import listing
+from computed.api.base import Resource
 from computed.api.paths import with_project_variants
 from computed.api.server_view import host_id
 from computed.db import consoles, migration_records, servers
-from computed.fault import resource_not_found
+from computed.errors import resource_not_found
+from computed.rules import API
 from computed.service import Service
 from computed.tables.host import MigrationRow
 from computed.tables.server import ActionRow, ServerRow
@@ -31,7 +33,6 @@ from core.sql.database import Connection
 from core.sql.paging import SortKey, fetch_page
 from core.timestamps import format_naive
 
-API = "os_compute_api:"
 ACTIONS = servers.ACTIONS
 RENDER_BATCH_SIZE = 200  # Records rendered before yielding to other tasks.
 
@@ -47,12 +48,8 @@ class ConsoleFields(TypedDict):
 CONSOLE_BODY = wrapped("remote_console", ConsoleFields)
 
 
-class InstanceActions:
+class InstanceActions(Resource):
     """Handlers for the history of actions on a server and their results."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, rule = "/servers/{server_id}/os-instance-actions", f"{API}os-instance-actions"
@@ -149,12 +146,8 @@ class InstanceActions:
         return body
 
 
-class Migrations:
+class Migrations(Resource):
     """Handlers for server migrations."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         rule = f"{API}servers:migrations"
@@ -259,12 +252,17 @@ def _legacy_flavor_id(flavor_id: str | None) -> int:
     return int(flavor_id) if flavor_id and flavor_id.isdecimal() and len(flavor_id) < 10 else 0
 
 
-class Consoles:
-    """Handlers for remote consoles (2.6) and token lookups by the console proxy."""
+async def open_console(service: Service, call: ApiRequest, protocol: str, console_type: str) -> str:
+    """Create a token and return a console URL for the server in the path."""
+    kind = consoles.kind_of(protocol, console_type)
+    async with service.database.write() as db:
+        row = await get_authorized_server(db, call)
+        token = await consoles.create_token(db, service, call.identity, row, kind)
+    return consoles.url_of(call.base, kind, token)
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
+
+class Consoles(Resource):
+    """Handlers for remote consoles (2.6) and token lookups by the console proxy."""
 
     def routes(self) -> list[Route]:
         rule = f"{API}os-remote-consoles"
@@ -282,7 +280,7 @@ class Consoles:
     async def open(self, call: ApiRequest) -> JsonObject:
         """Create a console and return its URL."""
         fields = call.body_as(ConsoleFields)
-        url = await consoles.open_console(self._service, call, fields["protocol"], fields["type"])
+        url = await open_console(self._service, call, fields["protocol"], fields["type"])
         return {"remote_console": {**fields, "url": url}}
 
     async def show_token(self, call: ApiRequest) -> JsonObject:
@@ -326,12 +324,8 @@ def fill_diagnostics(reported: JsonObject) -> JsonObject:
     }
 
 
-class Diagnostics:
+class Diagnostics(Resource):
     """Handlers for server diagnostics and topology."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path = "/servers/{server_id}"

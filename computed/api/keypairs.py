@@ -12,12 +12,12 @@ from typing import Annotated, Literal, Required, TypedDict
 import sqlalchemy as sa
 
 from computed.api import listing
+from computed.api.base import Resource
 from computed.api.paths import with_project_variants
 from computed.db import hosts
 from computed.db.quotas import QUOTA
 from computed.guest import keypairs
 from computed.schemas import NonEmptyText, TrimmedName
-from computed.service import Service
 from computed.tables import flavor as tables
 from computed.tables.flavor import KeypairRow
 from core.api.call import ApiRequest, ApiResponse
@@ -62,12 +62,8 @@ def render_summary(call: ApiRequest, row: KeypairRow) -> JsonObject:
     return body
 
 
-class Keypairs:
+class Keypairs(Resource):
     """Handlers for key pairs."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, item_path = "/os-keypairs", "/os-keypairs/{keypair_name}"

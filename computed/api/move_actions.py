@@ -5,29 +5,29 @@ from __future__ import annotations
 from typing import Annotated, Any, NotRequired, TypedDict
 
 from computed import states
-from computed.access import get_authorized_server, policy_target
+from computed.access import get_unlocked_server
+from computed.api.base import Resource
 from computed.create import request as create_request
-from computed.db import claims, flavors, hosts, migration_records, servers
-from computed.db.quotas import QUOTA
+from computed.db import claims, hosts, migration_records, servers
 from computed.db.servers import ActionStart
 from computed.fault import not_implemented
+from computed.rules import API
 from computed.scheduler import select_host
 from computed.schemas import NULL_AS_EMPTY, NoArguments, NonEmptyText
+from computed.server_api import MOVE_DEADLINE_S
 from computed.server_schemas import DiskConfig
-from computed.service import Service
 from computed.tables.host import MigrationRow
 from computed.tables.server import ServerRow
-from computed.tables.server_json import EmbeddedFlavor, SchedulerHints
+from computed.tables.server_json import SchedulerHints
 from core.api.action import Action
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, conflict
 from core.api.fields import Flag, ShortText
 from core.api.validation import closed, since, until, validate
+from core.json_types import JsonObject
 from core.sql.database import Connection
 from core.sql.table import Partial
 
-API = "os_compute_api:"
-MOVE_DEADLINE_S = 900
 _DiskConfigField = TypedDict("_DiskConfigField", {"OS-DCF:diskConfig": DiskConfig}, total=False)
 
 
@@ -73,12 +73,8 @@ class LiveMigrateArguments(TypedDict):
 UnshelveArguments = Annotated[UnshelveFields, NULL_AS_EMPTY]
 
 
-class MoveActions:
+class MoveActions(Resource):
     """Handlers for the actions that move a server."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def actions(self) -> list[Action]:
         return [
@@ -102,161 +98,32 @@ class MoveActions:
         ]
 
     async def _server_for_action(self, db: Connection, call: ApiRequest, action: str) -> ServerRow:
-        row = await get_authorized_server(db, call)
-        servers.check_unlocked(call, row)
+        row = await get_unlocked_server(db, call)
         servers.check_state(row, action)
         return row
 
     async def resize(self, call: ApiRequest) -> None:
-        """Resize the server to another flavor."""
-        fields = call.body_as(ResizeArguments)
-        async with self._database.read() as db:
-            row = await self._server_for_action(db, call, "resize")
-            servers.check_on_host(row)
-            flavor_id = str(fields["flavorRef"]).rpartition("/")[2]
-            if flavor_id == row["flavor_id"]:
-                raise bad_request("When resizing, instances must change flavor!")
-            flavor = await create_request.get_flavor(db, call, fields["flavorRef"])
-        if row["image_id"] and flavor["disk_gb"] < row["flavor"]["disk_gb"]:
-            if flavor["disk_gb"] == 0:
-                raise bad_request("Resize to zero disk flavor is not allowed.")
-            raise bad_request("Resizing down: a disk cannot shrink.")
-        if flavor["ephemeral_gb"] < row["flavor"]["ephemeral_gb"]:
-            raise bad_request("Resizing down: an ephemeral disk cannot shrink.")
+        fields, server_id = call.body_as(ResizeArguments), call.variables["server_id"]
         async with self._database.write() as db:
-            row = await self._server_for_action(db, call, "resize")
-            old, new = row["flavor"], flavors.embedded_flavor(flavor)
-            increase = {
-                "cores": new["vcpus"] - old["vcpus"],
-                "ram": new["ram_mb"] - old["ram_mb"],
-            }
-            increase = {name: amount for name, amount in increase.items() if amount > 0}
-            await QUOTA.check(db, row["project_id"], increase, row["user_id"])
-            if fields.get("OS-DCF:diskConfig"):
-                await servers.update(
-                    db, self._service, row["id"], disk_config=fields["OS-DCF:diskConfig"]
-                )
-            await self._start_migration(db, call, row, flavor=new, kind="resize")
-        self._service.wake()
+            await self._server_api.resize(db, call, server_id, str(fields["flavorRef"]))
+            if disk_config := fields.get("OS-DCF:diskConfig"):
+                await servers.update(db, self._service, server_id, disk_config=disk_config)
 
     async def migrate(self, call: ApiRequest) -> None:
-        """Cold-migrate the server to another host, keeping its flavor."""
         host = ""
         # Earlier microversions ignore the arguments.
         if call.microversion >= (2, 56) and call.body["migrate"] is not None:
             host = validate(call.body["migrate"], MigrateArguments, "migrate").get("host") or ""
         async with self._database.write() as db:
-            row = await self._server_for_action(db, call, "migrate")
-            if host:
-                call.allow(f"{API}os-migrate-server:migrate:host", of=policy_target(row))
-            servers.check_on_host(row)
-            if host and await hosts.get_by_name(db, host) is None:
-                raise bad_request(f"Compute host {host[:80]} could not be found.")
-            if host == row["host"]:
-                raise bad_request("The server is already on the requested host.")
-            await self._start_migration(
-                db, call, row, flavor=row["flavor"], kind="migration", host=host
-            )
-        self._service.wake()
-
-    async def _start_migration(
-        self,
-        db: Connection,
-        call: ApiRequest,
-        row: ServerRow,
-        *,
-        flavor: EmbeddedFlavor,
-        kind: str,
-        host: str = "",
-    ) -> None:
-        """Select a target host, claim resources on it and start a resize or cold migration.
-
-        The server's claim on its current host is transferred to the migration, for a later revert.
-
-        Raises:
-            Fault: 400 if no host is suitable.
-        """
-        migration_id = self._service.new_id()
-        owner: claims.Owner = {"project_id": row["project_id"], "user_id": row["user_id"]}
-        await claims.move(
-            db, self._service, row["id"], migration_id, owner={**owner, "kind": "MIGRATION"}
-        )
-        excluded = frozenset({servers.host_of(row)}) if kind == "migration" else frozenset()
-        request_spec = await select_host.build_request_spec(
-            db, {**row, "flavor": flavor}, host=host, excluded=excluded
-        )
-        selection = await select_host.select_and_claim(db, self._service, row, request_spec)
-        if selection.host is None:
-            raise bad_request(selection.summary())
-        target = selection.host.name
-        columns: Partial[MigrationRow] = {
-            "kind": kind,
-            "target": target,
-            "new_flavor_id": flavor["id"],
-        }
-        await migration_records.add(db, self._service, call, row, migration_id, columns)
-        action_start = ActionStart(
-            "resize" if kind == "resize" else "migrate",
-            "server.resize",
-            "resize_prep",
-            MOVE_DEADLINE_S,
-        )
-        await servers.start_action(
-            db,
-            self._service,
-            call,
-            row,
-            action_start,
-            {"progress": 0},
-            flavor=flavor,
-            host=target,
-            migration_id=migration_id,
-        )
-
-    async def _get_unconfirmed_migration(self, db: Connection, row: ServerRow) -> MigrationRow:
-        """Return the migration awaiting confirmation or revert, or raise Fault 400."""
-        migration = await migration_records.get_unconfirmed(db, row["id"])
-        if migration is None:
-            raise bad_request("Instance has not been resized.")
-        return migration
+            await self._server_api.migrate(db, call, call.variables["server_id"], host)
 
     async def confirm(self, call: ApiRequest) -> None:
-        """Confirm the resize and release the claim on the source host."""
         async with self._database.write() as db:
-            row = await self._server_for_action(db, call, "confirmResize")
-            migration = await self._get_unconfirmed_migration(db, row)
-            action_id = await servers.record_action_start(
-                db, self._service, call, row["id"], "confirmResize", event="compute_confirm_resize"
-            )
-            await claims.release(db, self._service, migration["id"])
-            await migration_records.set_status(db, self._service, migration["id"], "confirmed")
-            vm_state = states.ACTIVE if row["power"] == "running" else states.STOPPED
-            await servers.update(
-                db, self._service, row["id"], vm_state=vm_state, old_flavor=None, old_host=None
-            )
-            await servers.record_action_finish(db, self._service, action_id, host=row["host"])
-        self._service.wake()
+            await self._server_api.confirm_resize(db, call, call.variables["server_id"])
 
     async def revert(self, call: ApiRequest) -> None:
-        """Revert the server to its previous flavor and host."""
         async with self._database.write() as db:
-            row = await self._server_for_action(db, call, "revertResize")
-            migration = await self._get_unconfirmed_migration(db, row)
-            await migration_records.set_status(db, self._service, migration["id"], "reverting")
-            action_start = ActionStart(
-                "revertResize", "server.revert", "resize_reverting", MOVE_DEADLINE_S
-            )
-            await servers.start_action(
-                db,
-                self._service,
-                call,
-                row,
-                action_start,
-                host=row["old_host"],
-                migration_id=migration["id"],
-                power_on=row["power"] == "running",
-            )
-        self._service.wake()
+            await self._server_api.revert_resize(db, call, call.variables["server_id"])
 
     async def evacuate(self, call: ApiRequest) -> ApiResponse:
         """Move the server off a host that is down; raise Fault 400 if the host is up."""
@@ -265,14 +132,9 @@ class MoveActions:
             row = await self._server_for_action(db, call, "evacuate")
             servers.check_on_host(row)
             await self._evacuate(db, call, row, fields.get("host") or "")
-        self._service.wake()
         if call.microversion < (2, 14):
-            return ApiResponse(
-                {
-                    "adminPass": fields.get("adminPass")
-                    or create_request.generate_password(self._service)
-                }
-            )
+            password = fields.get("adminPass") or create_request.generate_password(self._service)
+            return ApiResponse({"adminPass": password})
         return ApiResponse(None, 200)
 
     async def _evacuate(self, db: Connection, call: ApiRequest, row: ServerRow, host: str) -> None:
@@ -306,16 +168,9 @@ class MoveActions:
             "present": False,
         }
         power_on = row["vm_state"] != states.STOPPED and call.microversion < (2, 95)
+        params = JsonObject(host=selection.host.name, migration_id=migration_id, power_on=power_on)
         await servers.start_action(
-            db,
-            self._service,
-            call,
-            row,
-            action_start,
-            host_columns,
-            host=selection.host.name,
-            migration_id=migration_id,
-            power_on=power_on,
+            db, self._service, call, row, action_start, host_columns, **params
         )
 
     async def shelve(self, call: ApiRequest) -> None:
@@ -334,7 +189,6 @@ class MoveActions:
             await servers.start_action(
                 db, self._service, call, row, action_start, {"hints": hints}, image_id=image_id
             )
-        self._service.wake()
 
     async def offload(self, call: ApiRequest) -> None:
         """Reject the request, because shelving already offloads the server."""
@@ -353,8 +207,7 @@ class MoveActions:
         if "host" in fields:
             call.allow(f"{API}os-shelve:unshelve_to_host")
         async with self._database.write() as db:
-            row = await get_authorized_server(db, call)
-            servers.check_unlocked(call, row)
+            row = await get_unlocked_server(db, call)
             # A built server without a host must be offloaded, even if an operator has reset its
             # state.
             offloaded = servers.is_built(row) and not row["host"]
@@ -386,14 +239,12 @@ class MoveActions:
             await servers.start_action(
                 db, self._service, call, row, action_start, columns, image_id=image_id
             )
-        self._service.wake()
 
     async def live_migrate(self, call: ApiRequest) -> None:
         """Validate the request and reject it, because live migration is not implemented."""
         async with self._database.read() as db:
             row = await self._server_for_action(db, call, "os-migrateLive")
-            host = call.body_as(LiveMigrateArguments)["host"]
-            if host and await hosts.get_by_name(db, host) is None:
-                raise bad_request(f"Compute host {host[:80]} could not be found.")
+            if host := call.body_as(LiveMigrateArguments)["host"]:
+                await hosts.check_exists(db, host)
         servers.check_on_host(row)
         raise not_implemented("Live migration")

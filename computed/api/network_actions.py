@@ -6,11 +6,12 @@ from typing import NotRequired, TypedDict
 from urllib.parse import quote
 
 from computed.access import get_authorized_server
+from computed.api.base import Resource
 from computed.db import servers
 from computed.fault import error_message
 from computed.jobs.devices import get_ports
+from computed.rules import API
 from computed.schemas import NonEmptyText
-from computed.service import Service
 from computed.tables.server import ServerRow
 from core.api.action import Action
 from core.api.call import ApiRequest
@@ -21,7 +22,6 @@ from core.errors import Conflict, NotFound
 from core.json_types import JsonObject
 from core.sql.database import Connection
 
-API = "os_compute_api:"
 FLOATING_UNTIL = (2, 43)
 
 
@@ -40,12 +40,8 @@ class FloatingIpArguments(TypedDict):
     fixed_address: NotRequired[IpAddress]
 
 
-class NetworkActions:
+class NetworkActions(Resource):
     """Handlers for the security group and floating IP actions."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def actions(self) -> list[Action]:
         return [

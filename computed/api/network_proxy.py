@@ -6,12 +6,13 @@ from collections.abc import Mapping
 from typing import Any, Literal, TypedDict
 from urllib.parse import quote, urlencode
 
-from computed.access import caller_project, get_authorized_server
+from computed.access import authorize, caller_project, get_authorized_server
+from computed.api.base import Resource
 from computed.api.paths import with_project_variants
-from computed.api.proxies import API, LAST_PROXY_VERSION, ProxyClient
+from computed.api.proxies import LAST_PROXY_VERSION, ProxyClient
 from computed.db import servers
 from computed.jobs.devices import get_ports
-from computed.service import Service
+from computed.rules import API
 from core.api.body import decode_json
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
@@ -45,11 +46,8 @@ class RuleFields(TypedDict, total=False):
 RULE_BODY = wrapped("security_group_rule", RuleFields, is_closed=False)
 
 
-class NetworkProxy:
+class NetworkProxy(Resource):
     """Handlers for the network, floating IP and security group proxy APIs."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
 
     def routes(self) -> list[Route]:
         groups, rules = "/os-security-groups", "/os-security-group-rules"
@@ -123,7 +121,7 @@ class NetworkProxy:
         )
 
     def _authorized_client(self, call: ApiRequest) -> ProxyClient:
-        call.allow(of={"project_id": caller_project(call), "user_id": call.identity.user_id})
+        authorize(call)
         return ProxyClient(self._service, call)
 
     async def _networks(self, call: ApiRequest) -> list[JsonObject]:

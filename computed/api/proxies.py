@@ -14,7 +14,6 @@ from computed.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import Fault
 
-API = "os_compute_api:"
 LAST_PROXY_VERSION = (2, 35)
 
 

@@ -7,11 +7,12 @@ from typing import TypedDict
 
 from computed import states
 from computed.api import listing
+from computed.api.base import Resource
 from computed.api.paths import with_project_variants
 from computed.db import quotas, servers
 from computed.db.quotas import QUOTA
+from computed.rules import API
 from computed.schemas import IntegerOrMinusOne
-from computed.service import Service
 from computed.tables.server_json import EmbeddedFlavor
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
@@ -23,7 +24,6 @@ from core.sql import rows
 from core.sql.paging import Page, SortKey, fetch_page
 from core.timestamps import format_naive, parse_query_time
 
-API = "os_compute_api:"
 FILE_QUOTAS = ("injected_files", "injected_file_content_bytes", "injected_file_path_bytes")
 DAY_US = 86_400 * 1_000_000
 HOUR_US = 3_600 * 1_000_000
@@ -71,11 +71,8 @@ def _visible_limits(call: ApiRequest, limits: dict[str, int]) -> dict[str, int]:
     return {name: limits[name] for name in quota_resource_names(call)}
 
 
-class Quotas:
+class Quotas(Resource):
     """Handlers for project and user quotas and for the default quota class."""
-
-    def __init__(self, service: Service) -> None:
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         item_path, rule = "/os-quota-sets/{target_id}", f"{API}os-quota-sets"
@@ -201,12 +198,8 @@ class Quotas:
         return {"quota_class_set": self._class_limits(call, limits)}
 
 
-class Limits:
+class Limits(Resource):
     """Handler for `/limits`, which reports a project's limits and usage."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         return with_project_variants([Route("GET", "/limits", f"{API}limits", self.show)])
@@ -250,12 +243,8 @@ class Limits:
         return {"limits": {"rate": [], "absolute": absolute}}
 
 
-class Usage:
+class Usage(Resource):
     """Handlers for reports of projects' server usage over a period."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, rule = "/os-simple-tenant-usage", f"{API}os-simple-tenant-usage"

@@ -1,8 +1,10 @@
-"""Registry of the resource handlers that the Compute API serves."""
+"""Registry of the resource handlers that the Compute API serves, and their error statuses."""
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
+from functools import wraps
 from typing import Any
 
 from computed.api.agent_rpc import HostAgentApi
@@ -22,6 +24,10 @@ from computed.api.servers import Servers
 from computed.api.services import LegacyHosts, Services, Zones
 from computed.api.volume_proxy import VolumeProxy
 from computed.service import Service
+from core.api.call import ApiRequest
+from core.api.fault import Fault
+from core.api.route import Route
+from core.errors import Refused
 
 RESOURCES: tuple[Callable[[Service], Any], ...] = (
     HostAgentApi,
@@ -52,3 +58,28 @@ RESOURCES: tuple[Callable[[Service], Any], ...] = (
     NetworkProxy,
     VolumeProxy,
 )
+
+STATUS_BY_CODE = {
+    "ComputeForbidden": 403,
+    "ItemNotFound": 404,
+    "ConflictingRequest": 409,
+}
+
+
+def with_faults(route: Route) -> Route:
+    """Return a route that converts the errors of `computed.errors` to faults.
+
+    `App` responds to OverQuota with 403, and to any other Refused with 400. That includes an
+    untranslated NotFound or Conflict from another service.
+    """
+
+    @wraps(inspect.unwrap(route.handler))  # The access matrix finds actions through `__wrapped__`.
+    async def handle(call: ApiRequest) -> Any:
+        try:
+            return await route.handler(call)
+        except Refused as error:
+            if error.code not in STATUS_BY_CODE:
+                raise
+            raise Fault(STATUS_BY_CODE[error.code], error.message) from None
+
+    return route._replace(handler=handle)

@@ -9,25 +9,27 @@ from __future__ import annotations
 from typing import Annotated, Any, Literal, TypedDict
 
 from computed import server_schemas, states
-from computed.access import get_authorized_server, policy_target
+from computed.access import authorize, get_authorized_server, get_unlocked_server
+from computed.api.base import Resource
 from computed.api.image_actions import ImageActions
+from computed.api.instance_actions import open_console
 from computed.api.move_actions import MoveActions
 from computed.api.network_actions import NetworkActions
 from computed.api.paths import with_project_variants
 from computed.api.server_view import render_server
-from computed.api.servers import begin_delete, updated_columns, without_extension_fields
-from computed.contract import PAUSED, RUNNING, STOPPED, SUSPENDED
+from computed.api.servers import updated_columns, without_extended_attributes
 from computed.create import request as create_request
 from computed.create import transaction
 from computed.db import consoles, servers
 from computed.db.servers import ActionStart
 from computed.fault import not_implemented
 from computed.guest import drive_secrets, image_properties
-from computed.jobs import images, move, power, rescue_rebuild
+from computed.jobs import images, move, rescue_rebuild
 from computed.jobs.devices import rename_ports
+from computed.rules import API
 from computed.schemas import NULL_AS_EMPTY, IntegerOrMinusOne, NoArguments, NonEmptyText
+from computed.server_api import POWER_ACTIONS
 from computed.server_schemas import ImageReference, RebuildFields
-from computed.service import Service
 from computed.tables.server import ServerRow
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
@@ -36,30 +38,19 @@ from core.api.fields import ShortText
 from core.api.microversion import Version
 from core.api.route import Handler, Route
 from core.api.validation import closed, since
+from core.api.visibility import is_admin
 from core.errors import Refused, RingstackError
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
 
-API = "os_compute_api:"
 CONSOLE_TYPES: dict[str, str] = {
     "os-getVNCConsole": "vnc",
     "os-getSerialConsole": "serial",
     "os-getSPICEConsole": "spice",
     "os-getRDPConsole": "rdp",
 }
-# Maps each action to (policy rule, state table action, desired power state, command). The task
-# state comes from the state table.
-POWER_ACTIONS: dict[str, tuple[str, str, str, str]] = {
-    "os-start": ("servers:start", "start", RUNNING, "start"),
-    "os-stop": ("servers:stop", "stop", STOPPED, ""),
-    "pause": ("os-pause-server:pause", "pause", PAUSED, ""),
-    "unpause": ("os-pause-server:unpause", "unpause", RUNNING, ""),
-    "suspend": ("os-suspend-server:suspend", "suspend", SUSPENDED, ""),
-    "resume": ("os-suspend-server:resume", "resume", RUNNING, ""),
-}
-POWER_DEADLINE_S = 180
 
 
 @closed
@@ -116,14 +107,12 @@ LockArguments = Annotated[LockFields, NULL_AS_EMPTY]
 OutputArguments = Annotated[OutputFields, NULL_AS_EMPTY]
 
 
-class ServerActions:
+class ServerActions(Resource):
     """Handlers for server actions."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
+        reset_rule = "os-admin-actions:reset_state"
+        inject_rule = "os-admin-actions:inject_network_info"
         definitions: list[tuple[str, str, Handler, int, object]] = [
             ("reboot", "servers:reboot", self.reboot, 202, RebootArguments),
             ("lock", "os-lock-server:lock", self.lock, 202, LockArguments),
@@ -133,36 +122,23 @@ class ServerActions:
             ("rebuild", "servers:rebuild", self.rebuild, 202, JsonObject),
             ("forceDelete", "os-deferred-delete:force", self.force_delete, 202, NoArguments),
             ("restore", "os-deferred-delete:restore", self.restore, 202, NoArguments),
-            (
-                "os-resetState",
-                "os-admin-actions:reset_state",
-                self.reset_state,
-                202,
-                StateArguments,
-            ),
+            ("os-resetState", reset_rule, self.reset_state, 202, StateArguments),
             ("changePassword", "os-admin-password", self.change_password, 202, PasswordArguments),
             ("os-getConsoleOutput", "os-console-output", self.console_output, 200, OutputArguments),
             ("trigger_crash_dump", "servers:trigger_crash_dump", self.crash_dump, 202, NoArguments),
-            ("resetNetwork", "os-admin-actions:reset_state", self.reset_network, 202, NoArguments),
-            (
-                "injectNetworkInfo",
-                "os-admin-actions:inject_network_info",
-                self.reset_network,
-                202,
-                NoArguments,
-            ),
+            ("resetNetwork", reset_rule, self.reset_network, 202, NoArguments),
+            ("injectNetworkInfo", inject_rule, self.reset_network, 202, NoArguments),
+        ]
+        for key in ("os-start", "os-stop", "pause", "unpause", "suspend", "resume"):
+            rule = POWER_ACTIONS[key.removeprefix("os-")].rule
+            definitions.append((key, rule, self.change_power, 202, NoArguments))
+        definitions += [
+            (key, "os-remote-consoles", self.console, 200, ConsoleArguments)
+            for key in CONSOLE_TYPES
         ]
         actions = [
-            Action(key, API + rule, call, status, body)
-            for key, rule, call, status, body in definitions
-        ]
-        actions += [
-            Action(key, API + rule, self.change_power, 202, NoArguments)
-            for key, (rule, *_) in POWER_ACTIONS.items()
-        ]
-        actions += [
-            Action(key, f"{API}os-remote-consoles", self.console, 200, ConsoleArguments)
-            for key in CONSOLE_TYPES
+            Action(key, API + rule, handler, status, body)
+            for key, rule, handler, status, body in definitions
         ]
         actions += ImageActions(self._service).actions()
         actions += NetworkActions(self._service).actions()
@@ -171,87 +147,38 @@ class ServerActions:
             [Actions("POST", "/servers/{server_id}/action", actions).route]
         )
 
-    async def _get_server(
-        self, db: Connection, call: ApiRequest, *, allow_locked: bool = False
-    ) -> ServerRow:
-        row = await get_authorized_server(db, call)
-        if not allow_locked:
-            servers.check_unlocked(call, row)
-        return row
-
     async def change_power(self, call: ApiRequest) -> None:
         """Start, stop, pause, unpause, suspend or resume the server."""
-        _, action, goal, command = POWER_ACTIONS[next(iter(call.body))]
+        action = next(iter(call.body)).removeprefix("os-")
         async with self._database.write() as db:
-            row = await self._get_server(db, call)
-            await self.start_power_change(db, call, row, action, goal=goal, command=command)
-        self._service.wake()
-
-    async def start_power_change(
-        self,
-        db: Connection,
-        call: ApiRequest,
-        row: ServerRow,
-        action: str,
-        *,
-        goal: str,
-        command: str,
-    ) -> None:
-        """Set the desired power state and add the power job in the caller's transaction."""
-        servers.check_state(row, action)
-        servers.check_on_host(row)
-        await power.cancel_pending_power_change(db, self._service, row["id"])
-        columns = servers.power_request_columns(row, goal, command)
-        # The state was reset manually during a rescue, so boot from the server's own disk again.
-        if command and row["rescue"]:
-            columns["rescue"] = None
-            disk_id = row["rescue"]["disk_id"]
-            await servers.add_job(db, self._service, call, "disk.drop", row["id"], disk_id=disk_id)
-        action_name = action.removesuffix("_hard")
-        action_start = ActionStart(
-            action_name, "server.power", states.ACTIONS[action].task_state, POWER_DEADLINE_S
-        )
-        number = columns["command_number"] if command else 0
-        await servers.start_action(
-            db, self._service, call, row, action_start, columns, power=goal, number=number
-        )
+            await self._server_api.change_power(db, call, call.variables["server_id"], action)
 
     async def reboot(self, call: ApiRequest) -> None:
-        """Reboot the server through the guest (soft) or by resetting its power (hard)."""
         hard = call.body_as(RebootArguments)["type"].upper() == "HARD"
         async with self._database.write() as db:
-            row = await self._get_server(db, call)
-            action, command = ("reboot_hard", "reset") if hard else ("reboot", "reboot")
-            await self.start_power_change(db, call, row, action, goal=RUNNING, command=command)
-        self._service.wake()
+            await self._server_api.reboot(db, call, call.variables["server_id"], hard=hard)
 
     async def lock(self, call: ApiRequest) -> None:
         """Lock the server so that only administrators can change it."""
         async with self._database.write() as db:
-            row = await self._get_server(db, call, allow_locked=True)
+            row = await get_authorized_server(db, call)
             is_owner = (
                 row["user_id"] == call.identity.user_id
                 or row["project_id"] == call.identity.project_id
             )
             await servers.record_action_start(db, self._service, call, row["id"], "lock")
+            locked_by = "owner" if is_owner and not is_admin(call) else "admin"
+            reason = call.body_as(LockArguments).get("locked_reason")
             await servers.update(
-                db,
-                self._service,
-                row["id"],
-                locked=True,
-                locked_by="owner"
-                if is_owner and not call.is_allowed("context_is_admin")
-                else "admin",
-                locked_reason=call.body_as(LockArguments).get("locked_reason"),
+                db, self._service, row["id"], locked=True, locked_by=locked_by, locked_reason=reason
             )
 
     async def unlock(self, call: ApiRequest) -> None:
         """Unlock the server. Only an administrator can remove a lock that an administrator set."""
         async with self._database.write() as db:
-            row = await self._get_server(db, call, allow_locked=True)
+            row = await get_authorized_server(db, call)
             if row["locked"] and row["locked_by"] == "admin":
-                override = f"{API}os-lock-server:unlock:unlock_override"
-                call.allow(override, of=policy_target(row))
+                authorize(call, "os-lock-server:unlock:unlock_override", row)
             await servers.record_action_start(db, self._service, call, row["id"], "unlock")
             await servers.update(
                 db, self._service, row["id"], locked=False, locked_by=None, locked_reason=None
@@ -264,11 +191,10 @@ class ServerActions:
             row = await self._rescue(db, call, fields)
             password = fields.get("adminPass") or create_request.generate_password(self._service)
             await drive_secrets.store(db, self._service, row, rescue_pass=password)
-        self._service.wake()
         return {"adminPass": password}
 
     async def _rescue(self, db: Connection, call: ApiRequest, fields: RescueFields) -> ServerRow:
-        row = await self._get_server(db, call)
+        row = await get_unlocked_server(db, call)
         disks = await servers.get_disks(db, row["id"])
         servers.check_state(row, "rescue")
         servers.check_on_host(row)
@@ -278,12 +204,8 @@ class ServerActions:
         if not reference:
             raise bad_request("To rescue a volume-backed server, specify a rescue image.")
         image = await create_request.get_disk_image(db, self._service, call, reference)
-        max_size_gb = max(
-            [
-                row["flavor"]["disk_gb"],
-                *(server_disk["size_gb"] for server_disk in disks if not server_disk["boot_index"]),
-            ]
-        )
+        root_sizes = [disk["size_gb"] for disk in disks if disk["boot_index"] == 0]
+        max_size_gb = max([row["flavor"]["disk_gb"], *root_sizes])
         disk = create_request.root_disk_row(self._service, image, 0, max_size_gb)
         create_request.check_buses(row["image"].get("properties", {}), [*disks, disk])
         used_devices = {server_disk["device"] for server_disk in disks}
@@ -302,29 +224,24 @@ class ServerActions:
     async def unrescue(self, call: ApiRequest) -> None:
         """Boot the server from its own disk again."""
         async with self._database.write() as db:
-            row = await self._get_server(db, call)
+            row = await get_unlocked_server(db, call)
             servers.check_state(row, "unrescue")
             action_start = ActionStart("unrescue", "server.unrescue", "unrescuing")
             await servers.start_action(db, self._service, call, row, action_start)
-        self._service.wake()
 
     async def rebuild(self, call: ApiRequest) -> ApiResponse:
         """Rebuild the server with a new root disk from an image."""
         version = call.microversion
         fields = server_schemas.parse_fields(call.body_as(JsonObject), RebuildFields, version)
         async with self._database.write() as db:
-            row = await self._get_server(db, call)
+            row = await get_unlocked_server(db, call)
             servers.check_state(row, "rebuild")
             servers.check_on_host(row)
             image = await create_request.get_disk_image(db, self._service, call, fields["imageRef"])
-            has_local_root = bool(
-                row["image_id"]
-            )  # Otherwise the server boots from a user's volume.
+            has_local_root = bool(row["image_id"])  # Otherwise it boots from a user's volume.
             create_request.check_size(image, row["flavor"], local=has_local_root)
             reimage = has_local_root or await self._check_root_reimage(db, call, row, image.id)
-            max_size_gb = (
-                0 if has_local_root else image.min_disk
-            )  # A user's volume may have any size.
+            max_size_gb = 0 if has_local_root else image.min_disk  # A volume may have any size.
             new_root = create_request.root_disk_row(
                 self._service, image, row["flavor"]["disk_gb"], max_size_gb
             )
@@ -336,7 +253,8 @@ class ServerActions:
             used_devices = {disk["device"] for disk in others}
             device = create_request.next_device_name(used_devices, new_root["bus"])
             new_root |= {"server_id": row["id"], "boot_index": -1, "device": device}
-            await transaction.check_per_server_quotas(db, row["project_id"], fields)
+            metadata, files = fields.get("metadata", {}), server_schemas.files_of(fields)
+            await transaction.check_per_server_quotas(db, row["project_id"], metadata, files)
             columns = await self._rebuild_columns(db, call, fields)
             columns["progress"], image_metadata = 0, create_request.embedded_image(image)
             # A volume-backed server takes on the image's properties only after the volume is
@@ -365,7 +283,6 @@ class ServerActions:
             await drive_secrets.store(db, self._service, row, admin_pass=password)
             row = await servers.get(db, row["id"])
             body = await render_server(db, self._service, call, row)
-        self._service.wake()
         body = render_rebuild_response(version, row, body)
         body["adminPass"] = password
         return ApiResponse({"server": body}, headers=(("Location", body["links"][0]["href"]),))
@@ -413,23 +330,18 @@ class ServerActions:
             columns["key_name"] = pair["name"] if pair else None
             columns["key_data"] = pair["public_key"] if pair else None
         if "personality" in fields:
-            columns["files"] = {
-                file["path"]: file.get("contents", "") for file in fields["personality"]
-            }
+            columns["files"] = server_schemas.files_of(fields)
         return columns
 
     async def force_delete(self, call: ApiRequest) -> None:
         """Delete the server like a normal delete, since there is no soft delete."""
         async with self._database.write() as db:
-            row = await self._get_server(db, call)
-            await begin_delete(db, self._service, call, row)
-        self._service.wake()
-        self._service.observed_state_changed.wake(row["id"])
+            await self._server_api.delete(db, call, call.variables["server_id"], force=True)
 
     async def restore(self, call: ApiRequest) -> None:
         """Reject the request, because servers are never soft-deleted."""
         async with self._database.read() as db:
-            servers.check_state(await self._get_server(db, call), "restore")
+            servers.check_state(await get_unlocked_server(db, call), "restore")
 
     async def reset_state(self, call: ApiRequest) -> None:
         """Handle `os-resetState`: set the server's VM state and cancel its current operation.
@@ -439,7 +351,7 @@ class ServerActions:
         """
         state = call.body_as(StateArguments)["state"]
         async with self._database.write() as db:
-            row = await self._get_server(db, call, allow_locked=True)
+            row = await get_authorized_server(db, call)
             columns = await rescue_rebuild.image_columns_to_restore(db, row)
             await images.cancel_jobs(db, self._service, row["id"], "server.")
             if not servers.is_built(row) and row["task_state"] != "deleting":
@@ -453,7 +365,7 @@ class ServerActions:
                 columns |= {"fault": None}
             await servers.record_action_start(db, self._service, call, row["id"], "reset-state")
             await servers.update(db, self._service, row["id"], **columns)
-        self._service.wake()
+        self._service.wake()  # Other jobs may have waited for the cancelled ones.
 
     async def _clean_up_cancelled_jobs(
         self, db: Connection, call: ApiRequest, row: ServerRow
@@ -475,7 +387,7 @@ class ServerActions:
     async def reset_network(self, call: ApiRequest) -> None:
         """Do nothing, because guest networks never need a reset."""
         async with self._database.read() as db:
-            await self._get_server(db, call)
+            await get_unlocked_server(db, call)
         if call.microversion >= (2, 93):
             raise Fault(410, "The action was removed in this API microversion.")
 
@@ -485,7 +397,7 @@ class ServerActions:
         The server's image must declare that it has the agent.
         """
         async with self._database.read() as db:
-            row = await self._get_server(db, call)
+            row = await get_unlocked_server(db, call)
         host = servers.check_on_host(row)
         servers.check_state(row, "changePassword")
         if not image_properties.has_agent(row):
@@ -504,14 +416,14 @@ class ServerActions:
         if call.microversion < (2, 17):
             raise bad_request("There is no such action: trigger_crash_dump")
         async with self._database.read() as db:
-            servers.check_state(await self._get_server(db, call), "trigger_crash_dump")
+            servers.check_state(await get_unlocked_server(db, call), "trigger_crash_dump")
         raise not_implemented("trigger_crash_dump")
 
     async def console_output(self, call: ApiRequest) -> JsonObject:
         """Return the last lines of the server's serial console output."""
         line_count = call.body_as(OutputArguments).get("length")
         async with self._database.read() as db:
-            row = await self._get_server(db, call, allow_locked=True)
+            row = await get_authorized_server(db, call)
         console_log = await consoles.get_output(self._service, row)
         lines = console_log.split("\n")
         if line_count is not None and line_count >= 0:
@@ -525,24 +437,14 @@ class ServerActions:
             raise Fault(404, "The action is not available in this API microversion.")
         kind = str(call.body_as(ConsoleArguments).get("type") or "")
         protocol = CONSOLE_TYPES[key]
-        url = await consoles.open_console(self._service, call, protocol, kind)
+        url = await open_console(self._service, call, protocol, kind)
         return {"console": {"type": kind, "url": url}}
 
 
 def render_rebuild_response(version: Version, row: ServerRow, body: JsonObject) -> JsonObject:
     """Reduce a server representation to the fields of a rebuild response. This function is pure."""
     if version < (2, 75):
-        body = {k: v for k, v in body.items() if not k.startswith("OS-") or "DCF" in k}
-        for key in (
-            "security_groups",
-            "config_drive",
-            "host_status",
-            "os-extended-volumes:volumes_attached",
-        ):
-            body.pop(key, None)
-        body["addresses"] = {
-            net: without_extension_fields(entries) for net, entries in body["addresses"].items()
-        }
+        body = without_extended_attributes(body)
         if version < (2, 54):
             body.pop("key_name", None)
     if version >= (2, 57):

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import Annotated, TypedDict
 
-from computed.access import get_authorized_server
+from computed.access import get_authorized_server, get_unlocked_server
+from computed.api.base import Resource
 from computed.api.paths import with_project_variants
 from computed.db import servers
 from computed.db.quotas import QUOTA
+from computed.rules import API
 from computed.schemas import TAG_CHARS, TAG_COUNT_MAX, MetaBody, MetadataBody, Tag
-from computed.service import Service
 from computed.tables.server import ServerRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
@@ -19,8 +20,6 @@ from core.api.validation import closed, length, validate
 from core.json_types import JsonObject
 from core.sql.database import Connection
 
-API = "os_compute_api:"
-
 
 @closed
 class TagsBody(TypedDict):
@@ -29,13 +28,10 @@ class TagsBody(TypedDict):
     tags: Annotated[list[Tag], length(0, TAG_COUNT_MAX)]
 
 
-class Metadata(MetadataHandlers):
+class Metadata(Resource, MetadataHandlers):
     """Handlers for server metadata."""
 
     all_body, item_body = MetadataBody, MetaBody
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
 
     def routes(self) -> list[Route]:
         actions = ("index", "show", "create", "update_all", "update", "delete")
@@ -48,8 +44,7 @@ class Metadata(MetadataHandlers):
 
     async def change(self, call: ApiRequest, edit: Edit) -> Items:
         async with self._service.database.write() as db:
-            row = await get_authorized_server(db, call)
-            servers.check_unlocked(call, row)
+            row = await get_unlocked_server(db, call)
             items = edit(row["metadata"])
             action = "delete" if call.route.method == "DELETE" else "update"
             servers.check_state(row, f"{action}_server_metadata")
@@ -58,12 +53,8 @@ class Metadata(MetadataHandlers):
         return items
 
 
-class Tags:
+class Tags(Resource):
     """Handlers for server tags (2.26)."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, item_path = "/servers/{server_id}/tags", "/servers/{server_id}/tags/{tag}"
@@ -136,12 +127,8 @@ class Tags:
             await self._write(db, call, set(row["tags"]) - {tag_name})
 
 
-class Password:
+class Password(Resource):
     """Handlers for the password that a guest set and encrypted with the user's key."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, rule = "/servers/{server_id}/os-server-password", f"{API}os-server-password"

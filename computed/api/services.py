@@ -6,12 +6,14 @@ from typing import Annotated, Any, Literal, TypedDict
 
 import sqlalchemy as sa
 
+from computed.api.base import Resource
 from computed.api.paths import with_project_variants
 from computed.db import hosts, servers
 from computed.fault import not_implemented
+from computed.rules import API
 from computed.scheduler import filters
 from computed.schemas import NonEmptyText
-from computed.service import DEFAULT_ZONE, Service
+from computed.service import DEFAULT_ZONE
 from computed.tables.host import HostLiveness, HostRow
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
@@ -25,7 +27,6 @@ from core.sql.database import Connection
 from core.sql.table import Partial
 from core.timestamps import format_naive
 
-API = "os_compute_api:"
 BINARY = "nova-compute"
 CONTROL_BINARIES = ("nova-scheduler", "nova-conductor")
 
@@ -63,12 +64,8 @@ async def get_host_or_404(db: Connection, name: str) -> HostRow:
         raise Fault(404, error.message) from None
 
 
-class Services:
+class Services(Resource):
     """Handlers for compute services: one per host, plus the scheduler and the conductor."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, item_path, rule = (
@@ -245,12 +242,8 @@ class Services:
             await hosts.delete_provider(db, row)
 
 
-class LegacyHosts:
+class LegacyHosts(Resource):
     """Handlers for the legacy `/os-hosts` API, available up to microversion 2.42."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, item_path, rule = "/os-hosts", "/os-hosts/{host_name}", f"{API}os-hosts"
@@ -341,12 +334,8 @@ class LegacyHosts:
         raise not_implemented("Host power control")
 
 
-class Zones:
+class Zones(Resource):
     """Handlers for availability zones."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, rule = "/os-availability-zone", f"{API}os-availability-zone"

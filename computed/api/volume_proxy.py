@@ -8,10 +8,11 @@ from urllib.parse import quote, urlencode
 
 from computed.access import caller_project
 from computed.api import listing
+from computed.api.base import Resource
 from computed.api.paths import with_project_variants
+from computed.api.proxies import LAST_PROXY_VERSION
 from computed.fault import error_message
 from computed.schemas import NonEmptyText, PositiveInteger
-from computed.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import Fault
 from core.api.fields import ShortText
@@ -21,7 +22,6 @@ from core.json_types import JsonObject
 from core.sql.paging import slice_page
 
 API = "os_compute_api:os-volumes"
-LAST_PROXY_VERSION = (2, 35)
 
 
 @closed
@@ -90,11 +90,8 @@ def render_snapshot(snapshot: JsonObject) -> JsonObject:
     }
 
 
-class VolumeProxy:
+class VolumeProxy(Resource):
     """Handlers that forward volume and snapshot requests to the Block Storage API."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
 
     def routes(self) -> list[Route]:
         volumes_path, snapshots_path = "/os-volumes", "/os-snapshots"

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from computed.errors import invalid_mapping
 from computed.guest import image_properties
 from computed.tables.server import DiskRow
 from computed.tables.server_json import DiskFilesystem
-from core.api.fault import bad_request
 
 SWAP = "swap"
 FORMATS = ("ext2", "ext3", "ext4", "vfat", "xfs", SWAP)
@@ -24,12 +24,11 @@ def filesystem(guest_format: str, size_mb: int = 0) -> DiskFilesystem:
     type.
 
     Raises:
-        Fault: 400 if the format is not in FORMATS.
+        Refused: The format is not in FORMATS.
     """
     if guest_format and guest_format not in FORMATS:
-        raise bad_request(
-            f"Block Device Mapping is Invalid: guest_format {guest_format[:80]} is not "
-            f"supported. Use one of {', '.join(FORMATS)}."
+        raise invalid_mapping(
+            f"guest_format {guest_format[:80]} is not supported. Use one of {', '.join(FORMATS)}."
         )
     return {"type": guest_format, "label": "", "size_mb": size_mb}
 

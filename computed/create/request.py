@@ -13,17 +13,18 @@ from typing import Unpack
 from computed.create import local_disks
 from computed.create.block_device_mappings import image_mappings, merged_mappings, parse_device_name
 from computed.db import flavors
+from computed.errors import forbidden, invalid, invalid_mapping
 from computed.guest import image_properties
-from computed.server_schemas import BlockDeviceMapping, CreateFields
+from computed.server_request import BlockDevice, ServerRequest
 from computed.service import Service
 from computed.tables.flavor import FlavorRow
 from computed.tables.server import DiskRow, ServerRow
 from computed.tables.server_json import EmbeddedFlavor, EmbeddedImage
-from core.api.call import ApiRequest
-from core.api.fault import Fault, bad_request
+from core.api.context import RequestContext
 from core.api.fields import UUID
 from core.errors import NotFound, Refused
 from core.image_attributes import new_image, properties_of
+from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
 from imaged.image_api import Image
@@ -31,16 +32,6 @@ from imaged.image_api import Image
 GIB = 1 << 30
 DEVICE_LETTERS = "abcdefghijklmnopqrstuvwxy"  # sdz is reserved for the config drive
 DEVICE_PREFIXES = {"virtio": "vd", "ide": "hd"}  # Device name prefix by bus; other buses use "sd".
-SOURCE_DESTINATION_PAIRS = {
-    ("volume", "volume"),
-    ("snapshot", "volume"),
-    ("image", "volume"),
-    ("blank", "volume"),
-    ("image", "local"),
-    ("blank", "local"),
-}
-
-
 # Image properties that describe the image's disks. They are not copied to a server, which has its
 # own disks.
 DISK_MAPPING_PROPERTIES = frozenset({"block_device_mapping", "bdm_v2", "root_device_name"})
@@ -48,44 +39,42 @@ DISK_MAPPING_PROPERTIES = frozenset({"block_device_mapping", "bdm_v2", "root_dev
 VOLUME_SOURCE_PROPERTIES = frozenset({"image_id", "image_name"})
 
 
-async def get_flavor(db: Connection, call: ApiRequest, reference: str | int) -> FlavorRow:
-    """Return the flavor referenced by ID or URL, or raise Fault 400."""
-    flavor_id = str(reference).rstrip("/").rpartition("/")[2]
-    try:
-        row = await flavors.get(db, flavor_id)
-    except Fault:
-        row = None
-    if row is None or not await flavors.may_use(db, row, call.identity.project_id):
-        raise bad_request(f"Flavor {flavor_id[:80]} could not be found.")
+async def get_flavor(db: Connection, context: RequestContext, reference: str) -> FlavorRow:
+    """Return the flavor referenced by ID or URL, or raise Refused."""
+    flavor_id = reference.rstrip("/").rpartition("/")[2]
+    row = await rows.by_id(db, flavors.TABLE, flavor_id)
+    if row is None or not await flavors.may_use(db, row, context.identity.project_id):
+        raise invalid(f"Flavor {flavor_id[:80]} could not be found.")
     return row
 
 
-async def get_image(db: Connection, service: Service, call: ApiRequest, reference: str) -> Image:
-    """Return the active image referenced by ID or URL, or raise Fault 400."""
+async def get_image(
+    db: Connection, service: Service, context: RequestContext, reference: str
+) -> Image:
+    """Return the active image referenced by ID or URL, or raise Refused."""
     image_id = reference.rstrip("/").rpartition("/")[2]
     if not UUID.fullmatch(image_id):
-        raise bad_request("Invalid imageRef provided.")
+        raise invalid("Invalid imageRef provided.")
     try:
-        image = await service.images.image(db, call, image_id)
+        image = await service.images.image(db, context, image_id)
     except NotFound:
-        raise bad_request(f"Image {image_id} could not be found.") from None
+        raise invalid(f"Image {image_id} could not be found.") from None
     if image.status != "active":
-        raise bad_request(f"Image {image_id} is not active.")
+        raise invalid(f"Image {image_id} is not active.")
     return image
 
 
 def check_hardware(properties: Mapping[str, str], label: str) -> None:
-    """Raise Fault 400 if the image properties require unsupported hardware."""
+    """Raise Refused if the image properties require unsupported hardware."""
     if unknown := image_properties.unsupported_hardware(properties):
-        raise bad_request(f"{label} requires unsupported hardware: {unknown[:80]}.")
+        raise invalid(f"{label} requires unsupported hardware: {unknown[:80]}.")
 
 
 def check_buses(properties: Mapping[str, str], disks: Iterable[DiskRow]) -> None:
-    """Raise Fault 400 if the disks exceed the machine type's IDE slots."""
+    """Raise Refused if the disks exceed the machine type's IDE slots."""
     if image_properties.too_many_ide(properties, [row["bus"] for row in disks]):
-        raise bad_request(
-            "Block Device Mapping is Invalid: a server can have at most four IDE disks, and "
-            "none with hw_machine_type=q35."
+        raise invalid_mapping(
+            "a server can have at most four IDE disks, and none with hw_machine_type=q35."
         )
 
 
@@ -93,7 +82,7 @@ def embedded_image(image: Image) -> EmbeddedImage:
     """Return the image attributes that a server stores a copy of.
 
     Raises:
-        Fault: 400 if the image requires unsupported hardware.
+        Refused: The image requires unsupported hardware.
     """
     check_hardware(image.properties, f"Image {image.id}")
     return {
@@ -111,7 +100,11 @@ def embedded_image(image: Image) -> EmbeddedImage:
 
 
 async def boot_image_metadata(
-    db: Connection, service: Service, call: ApiRequest, fields: CreateFields, image: Image | None
+    db: Connection,
+    service: Service,
+    context: RequestContext,
+    request: ServerRequest,
+    image: Image | None,
 ) -> EmbeddedImage:
     """Return the image attributes to store for a new server.
 
@@ -120,20 +113,20 @@ async def boot_image_metadata(
     `build_disk_rows` then rejects the request.
 
     Raises:
-        Fault: 400 if the image is unusable or requires unsupported hardware.
+        Refused: The image is unusable or requires unsupported hardware.
     """
     if image is not None:
         return embedded_image(image)
-    roots = (mapping for mapping in merged_mappings(call, fields) if mapping.get("boot_index") == 0)
-    root = next(roots, BlockDeviceMapping())
-    source, uuid = root.get("source_type") or "volume", root.get("uuid", "")
+    roots = (device for device in request.block_devices if device.boot_index == 0)
+    root = next(roots, BlockDevice("blank"))
+    source, uuid = root.source, root.source_id
     if source == "blank" or not UUID.fullmatch(uuid):
         return {}
     if source == "image":
-        return embedded_image(await get_image(db, service, call, uuid))
+        return embedded_image(await get_image(db, service, context, uuid))
     find = service.volumes.snapshot if source == "snapshot" else service.volumes.volume
     try:
-        boot_source = await find(db, call, uuid)
+        boot_source = await find(db, context, uuid)
     except Refused:
         return {}
     properties = properties_of(boot_source.image_properties)
@@ -147,38 +140,38 @@ async def boot_image_metadata(
 
 
 async def get_disk_image(
-    db: Connection, service: Service, call: ApiRequest, reference: str
+    db: Connection, service: Service, context: RequestContext, reference: str
 ) -> Image:
     """Return an image that can be used to rebuild or rescue an existing server.
 
     Raises:
-        Fault: 400 if the image is unavailable, has no disk or needs unsupported hardware.
+        Refused: The image is unavailable, has no disk or needs unsupported hardware.
     """
-    image = await get_image(db, service, call, reference)
+    image = await get_image(db, service, context, reference)
     if not image.size and image_mappings(image):
-        raise bad_request(f"Image {image.id} only references volume snapshots and has no disk.")
+        raise invalid(f"Image {image.id} only references volume snapshots and has no disk.")
     check_hardware(image.properties, f"Image {image.id}")
     return image
 
 
 def check_size(image: Image, flavor: EmbeddedFlavor, *, local: bool) -> None:
-    """Raise Fault 400 if an image is too large for a flavor.
+    """Raise Refused if an image is too large for a flavor.
 
     The disk size is checked only if `local` is set, meaning that the flavor provides the root disk.
     """
     if image.min_ram > flavor["ram_mb"]:
-        raise bad_request("Flavor's memory is too small for requested image.")
+        raise invalid("Flavor's memory is too small for requested image.")
     disk_gb = flavor["disk_gb"]
     if not local or not disk_gb:
         return
     size = max(image.virtual_size, image.size)
     if size > disk_gb * GIB:
-        raise bad_request(
+        raise invalid(
             f"Flavor's disk is too small for requested image. Flavor disk is {disk_gb * GIB} "
             f"bytes, image is {size} bytes."
         )
     if image.min_disk > disk_gb:
-        raise bad_request(
+        raise invalid(
             "Flavor's disk is smaller than the minimum size specified in image metadata. "
             f"Flavor disk is {disk_gb * GIB} bytes, minimum size is {image.min_disk * GIB} "
             "bytes."
@@ -223,12 +216,12 @@ def root_disk_row(service: Service, image: Image, disk_gb: int, max_size_gb: int
     demand an arbitrarily large `min_disk`.
 
     Raises:
-        Fault: 400 if `min_disk` exceeds all of the flavor's disk size, the image's size and
+        Refused: `min_disk` exceeds all of the flavor's disk size, the image's size and
             `max_size_gb`.
     """
     image_gb = -(-max(image.virtual_size, image.size, 1) // GIB)
     if image.min_disk > max(disk_gb, image_gb, max_size_gb):
-        raise bad_request(
+        raise invalid(
             "Flavor's disk is smaller than the minimum size specified in image metadata, "
             f"{image.min_disk} GiB."
         )
@@ -271,17 +264,17 @@ def default_blank_disks(
     This function is pure.
 
     Raises:
-        Fault: 400 if the request exceeds the flavor's sizes or has several swap disks.
+        Refused: The request exceeds the flavor's sizes or has several swap disks.
     """
     remaining = {row["source_id"]: row for row in flavor_rows}
     for kind in {kind for _, kind in requested}:
         size_mb = sum(_usable_mb(row) for row, other in requested if other == kind)
         if kind not in remaining or size_mb > _usable_mb(remaining.pop(kind)):
-            raise bad_request(
+            raise invalid(
                 f"{kind.capitalize()} disks requested are larger than the instance type allows."
             )
     if sum(kind == "swap" for _, kind in requested) > 1:
-        raise bad_request("Block Device Mapping is Invalid: More than one swap drive requested.")
+        raise invalid_mapping("More than one swap drive requested.")
     return list(remaining.values())
 
 
@@ -293,8 +286,8 @@ def _usable_mb(disk: DiskRow) -> int:
 async def build_disk_rows(
     db: Connection,
     service: Service,
-    call: ApiRequest,
-    fields: CreateFields,
+    context: RequestContext,
+    request: ServerRequest,
     *,
     image: Image | None,
     boot_image: EmbeddedImage,
@@ -305,19 +298,19 @@ async def build_disk_rows(
     `boot_image` is the result of `boot_image_metadata`.
 
     Raises:
-        Fault: 400 for invalid mappings, or 403 for too many disks.
+        Refused: A mapping is invalid, or there are too many disks (Forbidden).
     """
     properties = boot_image.get("properties", {})
     bus = image_properties.disk_bus(properties)
-    mappings = merged_mappings(call, fields, image)
-    disks = [
-        await _mapping_disk_row(
-            db, service, call, mapping, image=image, flavor=flavor, properties=properties
-        )
-        for mapping in mappings
-    ]
+    mappings = merged_mappings(request.block_devices, image)
+    disks = []
+    for device in mappings:
+        row = _requested_disk_row(service, device, image, flavor, properties)
+        if not device.local:
+            await _resolve_source(db, service, context, request, row)
+        disks.append(row)
     blank = [
-        (row, "swap" if mapping.get("guest_format") == "swap" else "ephemeral")
+        (row, "swap" if mapping.guest_format == "swap" else "ephemeral")
         for mapping, row in zip(mappings, disks, strict=True)
         if row["hidden"] and row["source"] == "blank"
     ]
@@ -325,17 +318,15 @@ async def build_disk_rows(
     if image is not None and 0 not in boot_indexes:
         disks.insert(0, root_disk_row(service, image, flavor["disk_gb"]))
         boot_indexes = sorted([0, *boot_indexes])
+    if not disks:
+        raise invalid("Invalid imageRef provided.")
     if not boot_indexes:
-        raise bad_request(
-            (
-                "Block Device Mapping is Invalid: Boot sequence for the instance and "
-                "image/block device mapping combination is not valid."
-            )
-            if disks
-            else "Invalid imageRef provided."
+        raise invalid_mapping(
+            "Boot sequence for the instance and image/block device mapping combination is not "
+            "valid."
         )
     if boot_indexes != list(range(len(boot_indexes))):
-        raise bad_request("Block Device Mapping is Invalid: Boot sequence is not valid.")
+        raise invalid_mapping("Boot sequence is not valid.")
     disks += default_blank_disks(blank, flavor_disks(service, flavor, bus))
     check_buses(properties, disks)
     disks.sort(key=local_disks.device_order)
@@ -350,11 +341,11 @@ def assign_device_names(disks: list[DiskRow]) -> list[DiskRow]:
     are only checked for duplicates and then replaced. The guest may use different names.
 
     Raises:
-        Fault: 400 for duplicate names, or 403 for too many disks.
+        Refused: Two names are equal, or there are too many disks (Forbidden).
     """
     requested_names = [row["device"] for row in disks if row["device"]]
     if len(set(requested_names)) != len(requested_names):
-        raise bad_request("Block Device Mapping is Invalid: two devices have the same name.")
+        raise invalid_mapping("two devices have the same name.")
     used_names = set[str]()
     for position, row in enumerate(disks):
         row |= {"position": position, "device": next_device_name(used_names, row["bus"])}
@@ -363,98 +354,70 @@ def assign_device_names(disks: list[DiskRow]) -> list[DiskRow]:
 
 
 def next_device_name(used_names: set[str], bus: str = "virtio") -> str:
-    """Return the first free device name on a bus, or raise Fault 403 if none is left."""
+    """Return the first free device name on a bus, or raise Forbidden if none is left."""
     if len(used_names) < len(DEVICE_LETTERS):
         prefix = DEVICE_PREFIXES.get(bus, "sd")
         return next(
             name for letter in DEVICE_LETTERS if (name := prefix + letter) not in used_names
         )
-    raise Fault(
-        403,
+    raise forbidden(
         "The maximum allowed number of disk devices to attach to a single instance has been "
         "exceeded.",
     )
 
 
-async def _mapping_disk_row(
-    db: Connection,
+def _requested_disk_row(
     service: Service,
-    call: ApiRequest,
-    mapping: BlockDeviceMapping,
-    *,
+    device: BlockDevice,
     image: Image | None,
     flavor: EmbeddedFlavor,
     properties: Mapping[str, str],
 ) -> DiskRow:
-    """Return the disk for a block device mapping. `properties` are those of the boot image."""
-    source = mapping.get("source_type") or "volume"
-    target = mapping.get("destination_type") or (
-        "local" if source in {"image", "blank"} else "volume"
-    )
-    if (source, target) not in SOURCE_DESTINATION_PAIRS:
-        raise bad_request(
-            "Block Device Mapping is Invalid: this combination of source and destination is "
-            "not supported."
-        )
-    uuid = mapping.get("uuid") or ""
-    if source != "blank" and not UUID.fullmatch(uuid):
-        raise bad_request("Block Device Mapping is Invalid: failed to get volume or image.")
-    index = mapping.get("boot_index")
-    size = mapping.get("volume_size") or 0
+    """Return the disk for a block device. `properties` are those of the boot image."""
+    has_own_size = device.source in {"volume", "snapshot"}
+    if device.local and has_own_size:
+        raise invalid_mapping("this combination of source and destination is not supported.")
+    if device.source != "blank" and not UUID.fullmatch(device.source_id):
+        raise invalid_mapping("failed to get volume or image.")
     columns: Partial[DiskRow] = {
-        "boot_index": -1 if index is None else index,
-        "delete_with_server": mapping.get("delete_on_termination", False),
-        "device": parse_device_name(mapping.get("device_name")),
-        "tag": mapping.get("tag"),
-        "volume_type": mapping.get("volume_type"),
-        "size_gb": size,
+        "boot_index": device.boot_index,
+        "delete_with_server": device.delete_on_termination,
+        "device": parse_device_name(device.device_name),
+        "tag": device.tag,
+        "volume_type": device.volume_type,
+        "size_gb": device.size,
+        "kind": device.device_type,
+        "bus": _bus_of(device, properties),
     }
-    columns |= _kind_and_bus(mapping, properties, local=target == "local")
-    if target == "local":
-        if columns["volume_type"]:  # A local disk is created with the service's permissions.
-            raise bad_request(
-                "Block Device Mapping is Invalid: a local disk cannot have a volume type."
+    if not device.local:
+        if not (has_own_size or device.size):
+            raise invalid_mapping(
+                "Images with destination_type 'volume' need to have a non-zero size specified"
             )
-        if source == "blank":
-            columns |= _blank_disk_columns(mapping.get("guest_format") or "", size, flavor)
-        return _local_disk_row(service, source, uuid, columns, image=image, flavor=flavor)
-    if source in {"image", "blank"} and not size:
-        raise bad_request(
-            "Block Device Mapping is Invalid: Images with destination_type 'volume' need to "
-            "have a non-zero size specified"
-        )
-    if source == "volume":
-        return await _volume_disk_row(db, service, call, uuid, columns, has_image=image is not None)
-    if source == "snapshot":
-        try:
-            snapshot = await service.volumes.snapshot(db, call, uuid)
-        except Refused:
-            raise bad_request(
-                f"Block Device Mapping is Invalid: failed to get snapshot {uuid}."
-            ) from None
-        columns["size_gb"] = max(size, snapshot.size_gb)
-    if source == "image":
-        await get_image(db, service, call, uuid)
-    return disk_row(service, source, uuid, **columns)
+        return disk_row(service, device.source, device.source_id, **columns)
+    if device.volume_type:  # A local disk is created with the service's permissions.
+        raise invalid_mapping("a local disk cannot have a volume type.")
+    if device.source == "image":
+        if image is None or image.id != device.source_id or device.boot_index != 0:
+            raise invalid_mapping("Mapping image to local is not supported.")
+        return root_disk_row(service, image, flavor["disk_gb"]) | {"tag": device.tag}
+    columns |= _blank_disk_columns(device.guest_format, device.size, flavor)
+    columns |= {"delete_with_server": True, "hidden": True, "size_gb": max(1, columns["size_gb"])}
+    return disk_row(service, "blank", "", **columns)
 
 
-def _kind_and_bus(
-    mapping: BlockDeviceMapping, properties: Mapping[str, str], *, local: bool
-) -> Partial[DiskRow]:
-    kind, bus = mapping.get("device_type") or "disk", mapping.get("disk_bus", "")
-    if kind == "cdrom" and not local:
-        supported = bus in image_properties.CDROM_BUSES
-        return {"kind": kind, "bus": bus if supported else image_properties.cdrom_bus(properties)}
-    if kind != "disk":
-        raise bad_request(
-            f"Block Device Mapping is Invalid: device_type {kind[:80]} is not supported. Use "
-            "disk, or cdrom for a volume."
+def _bus_of(device: BlockDevice, properties: Mapping[str, str]) -> str:
+    """Return the requested bus if it supports the device type, otherwise the image's default."""
+    if device.device_type == "cdrom" and not device.local:
+        supported = device.bus in image_properties.CDROM_BUSES
+        return device.bus if supported else image_properties.cdrom_bus(properties)
+    if device.device_type != "disk":
+        raise invalid_mapping(
+            f"device_type {device.device_type[:80]} is not supported. Use disk, or cdrom for a "
+            "volume."
         )
-    return {
-        "bus": bus
-        if bus in image_properties.HARDWARE["hw_disk_bus"]
-        else image_properties.disk_bus(properties)
-    }
+    supported = device.bus in image_properties.HARDWARE["hw_disk_bus"]
+    return device.bus if supported else image_properties.disk_bus(properties)
 
 
 def _blank_disk_columns(guest_format: str, size: int, flavor: EmbeddedFlavor) -> Partial[DiskRow]:
@@ -470,54 +433,29 @@ def _blank_disk_columns(guest_format: str, size: int, flavor: EmbeddedFlavor) ->
     return {"size_gb": -(-size_mb // 1024), "filesystem": swap}
 
 
-def _local_disk_row(
-    service: Service,
-    source: str,
-    uuid: str,
-    columns: Partial[DiskRow],
-    *,
-    image: Image | None,
-    flavor: EmbeddedFlavor,
-) -> DiskRow:
+async def _resolve_source(
+    db: Connection, service: Service, context: RequestContext, request: ServerRequest, row: DiskRow
+) -> None:
+    """Check that the caller may use the source of a volume, and complete the disk row from it."""
+    source, source_id = row["source"], row["source_id"]
     if source == "image":
-        if image is None or image.id != uuid or columns["boot_index"] != 0:
-            raise bad_request(
-                "Block Device Mapping is Invalid: Mapping image to local is not supported."
-            )
-        return root_disk_row(service, image, flavor["disk_gb"]) | {"tag": columns["tag"]}
-    columns |= {"delete_with_server": True, "hidden": True, "size_gb": max(1, columns["size_gb"])}
-    return disk_row(service, "blank", "", **columns)
-
-
-async def _volume_disk_row(
-    db: Connection,
-    service: Service,
-    call: ApiRequest,
-    volume_id: str,
-    columns: Partial[DiskRow],
-    *,
-    has_image: bool,
-) -> DiskRow:
-    """Return the disk row for one of the caller's volumes.
-
-    If `has_image` is set, the request names an image, so the volume need not be bootable.
-    """
+        await get_image(db, service, context, source_id)
+    if source in {"image", "blank"}:
+        return
     try:
-        volume = await service.volumes.volume(db, call, volume_id)
+        if source == "snapshot":
+            snapshot = await service.volumes.snapshot(db, context, source_id)
+            row["size_gb"] = max(row["size_gb"], snapshot.size_gb)
+            return
+        volume = await service.volumes.volume(db, context, source_id)
     except Refused:
-        raise bad_request(
-            f"Block Device Mapping is Invalid: failed to get volume {volume_id}."
-        ) from None
-    shared = volume.multiattach and volume.status == "in-use" and call.microversion >= (2, 60)
+        raise invalid_mapping(f"failed to get {source} {source_id}.") from None
+    shared = volume.multiattach and volume.status == "in-use" and request.allow_multiattach
     if volume.status != "available" and not shared:
-        raise bad_request(
-            f"Block Device Mapping is Invalid: volume {volume_id} is {volume.status}, it must "
-            "be available."
-        )
-    if columns["boot_index"] == 0 and not (volume.bootable or has_image):
-        raise bad_request(f"Block Device {volume_id} is not bootable.")
-    columns |= {"size_gb": volume.size_gb, "volume_id": volume_id}
-    return disk_row(service, "volume", volume_id, **columns)
+        raise invalid_mapping(f"volume {source_id} is {volume.status}, it must be available.")
+    if row["boot_index"] == 0 and not (volume.bootable or request.image_id):
+        raise invalid(f"Block Device {source_id} is not bootable.")
+    row |= {"size_gb": volume.size_gb, "volume_id": source_id}
 
 
 def canonical_address(address: str | None) -> str | None:
@@ -544,7 +482,7 @@ def generate_password(service: Service) -> str:
 async def create_queued_image(
     db: Connection,
     service: Service,
-    call: ApiRequest,
+    context: RequestContext,
     server: ServerRow,
     name: str,
     metadata: dict[str, str],
@@ -557,7 +495,7 @@ async def create_queued_image(
         The ID of the image.
 
     Raises:
-        Fault: 400 or 403 if the image service rejects the request.
+        Refused: The image service rejects the request.
     """
     properties = {
         key: value
@@ -581,12 +519,5 @@ async def create_queued_image(
         "min_disk": max(root_gb, server["image"].get("min_disk", 0)),
         "min_ram": server["image"].get("min_ram", 0),
     }
-    try:
-        image = await service.images.create(
-            db, call, new_image(all_properties, attributes), root_gb
-        )
-    except Fault:
-        raise
-    except Refused as error:
-        raise bad_request(error.message) from None
+    image = await service.images.create(db, context, new_image(all_properties, attributes), root_gb)
     return image.id

@@ -6,130 +6,112 @@ the rest.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import NamedTuple
 
 import sqlalchemy as sa
 
 from computed import states
+from computed.access import authorize
 from computed.contract import ABSENT, STOPPED
 from computed.create import nic_request
 from computed.create import request as create_request
-from computed.create.nic_request import Nics
 from computed.db import claims, flavors, hosts, servers
 from computed.db.quotas import QUOTA
+from computed.errors import conflict, forbidden, invalid
+from computed.guest import drive_secrets
 from computed.jobs import devices
 from computed.jobs.server_job import fault_of
 from computed.scheduler import select_host
-from computed.server_schemas import CreateFields, GuestFields
+from computed.server_request import ServerRequest
 from computed.service import Service
 from computed.tables import flavor as flavor_tables
 from computed.tables import host as host_tables
 from computed.tables.flavor import FlavorRow, KeypairRow
 from computed.tables.host import ServerGroupRow
-from computed.tables.server import DiskRow, ServerRow
+from computed.tables.server import DiskRow, NicRow, ServerRow
 from computed.tables.server_json import EmbeddedImage, SchedulerHints
-from core.api.call import ApiRequest
-from core.api.fault import Fault, bad_request, conflict
+from core.api.context import RequestContext
 from core.errors import Conflict, NotFound, Refused
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
-from imaged.image_api import Image
 
 BUILD_DEADLINE_S = 900  # Allows time to convert the image first.
 SERVER_COUNT_MAX = 1000
-ZERO_DISK_RULE = (
-    # Restricted because no quota covers a disk sized by its image.
-    "os_compute_api:servers:create:zero_disk_flavor"
-)
+# Restricted because no quota covers a disk sized by its image.
+ZERO_DISK_RULE = "os_compute_api:servers:create:zero_disk_flavor"
 
 
-class CreateRequest(NamedTuple):
-    """A validated server-create request with its references resolved."""
+class ResolvedRequest(NamedTuple):
+    """An authorized server-create request with its references resolved."""
 
-    fields: CreateFields
+    request: ServerRequest
     flavor: FlavorRow
-    image: Image | None
+    image_id: str  # The image of the local root disk; empty for a volume-backed server.
     boot_image: EmbeddedImage
     disks: list[DiskRow]
-    nics: Nics
+    nics: list[NicRow]
     groups: list[str]
-    zone: str
-    host: str
-    hints: SchedulerHints
-    min_count: int
-    max_count: int
-
-
-def parse_counts(fields: CreateFields) -> tuple[int, int]:
-    """Return the requested `min_count` and `max_count`, or raise Fault 400."""
-    min_count = fields.get("min_count", 1)
-    max_count = fields.get("max_count", min_count)
-    if min_count > max_count:
-        raise bad_request("min_count must be <= max_count")
-    if max_count > SERVER_COUNT_MAX:
-        raise bad_request(f"max_count must be <= {SERVER_COUNT_MAX}")
-    return min_count, max_count
+    zone: str = ""
+    host: str = ""
+    max_count: int = 1
 
 
 async def resolve_zone_and_host(
-    db: Connection, call: ApiRequest, fields: CreateFields
+    db: Connection, context: RequestContext, request: ServerRequest
 ) -> tuple[str, str]:
     """Return the requested availability zone and host.
 
-    Administrators may force a host with the syntax `zone:host`.
-
     Raises:
-        Fault: 400 for an unknown zone or host, or 403 if the caller may not choose a host.
+        Refused: The zone or host is unknown, or the caller may not choose a host (Forbidden).
     """
-    zone, _, rest = fields.get("availability_zone", "").partition(":")
+    zone, _, rest = request.availability_zone.partition(":")
     host = rest.partition(":")[0] or rest.partition(":")[2]
-    target = {"project_id": call.identity.project_id, "user_id": call.identity.user_id}
     if host:
-        call.allow("os_compute_api:servers:create:forced_host", of=target)
-    requested_host = fields.get("host") or fields.get("hypervisor_hostname")
-    if requested_host:
-        call.allow("os_compute_api:servers:create:requested_destination", of=target)
+        authorize(context, "servers:create:forced_host")
+    if request.host:
+        authorize(context, "servers:create:requested_destination")
         if host:
-            raise bad_request("The host is specified more than once.")
-        host = requested_host
-        if await hosts.get_by_name(db, host) is None:
-            raise bad_request(f"Compute host {host[:80]} could not be found.")
+            raise invalid("The host is specified more than once.")
+        await hosts.check_exists(db, request.host)
     if zone and zone not in await hosts.zones(db):
-        raise bad_request("The requested availability zone is not available")
-    return zone, host
+        raise invalid("The requested availability zone is not available")
+    return zone, host or request.host
 
 
-async def get_keypair(db: Connection, call: ApiRequest, name: str | None) -> KeypairRow | None:
+async def get_keypair(
+    db: Connection, context: RequestContext, name: str | None
+) -> KeypairRow | None:
     """Return the caller's key pair, or None if `name` is None.
 
     Raises:
-        Fault: 400 if there is no such key pair.
+        Refused: There is no such key pair.
     """
     if name is None:
         return None
     table = flavor_tables.keypair
-    conditions = (table.c.user_id == call.identity.user_id, table.c.name == name)
+    conditions = (table.c.user_id == context.identity.user_id, table.c.name == name)
     row = await rows.fetch_one(db, sa.select(table).where(*conditions))
     if row is None:
-        raise bad_request("Invalid key_name provided.")
+        raise invalid("Invalid key_name provided.")
     return row
 
 
 async def get_server_group(
-    db: Connection, call: ApiRequest, hints: SchedulerHints, new_members: int
+    db: Connection, context: RequestContext, hints: SchedulerHints, new_members: int
 ) -> ServerGroupRow | None:
     """Return the server group in the `group` hint, or None if there is no such hint.
 
     Raises:
-        Fault: 400 if the group is unknown, or 403 if `new_members` new members exceed its quota.
+        Refused: The group is unknown, or cannot accept `new_members` more servers (OverQuota).
     """
     group_id = hints.get("group")
     if not group_id:
         return None
     row = await rows.by_id(db, host_tables.server_group, group_id)
-    if row is None or row["project_id"] != call.identity.project_id:
-        raise bad_request(f"Instance group {group_id} could not be found.")
+    if row is None or row["project_id"] != context.identity.project_id:
+        raise invalid(f"Instance group {group_id} could not be found.")
     table = servers.TABLE
     count = await rows.count(db, table, table.c.group_id == group_id, table.c.deleted_us == 0)
     await QUOTA.check_amount(db, row["project_id"], "server_group_members", new_members, count)
@@ -137,145 +119,124 @@ async def get_server_group(
 
 
 async def resolve_request(
-    service: Service, call: ApiRequest, fields: CreateFields, hints: SchedulerHints
-) -> CreateRequest:
-    """Resolve and validate every resource that a create request references.
+    db: Connection, service: Service, context: RequestContext, request: ServerRequest
+) -> ResolvedRequest:
+    """Authorize a create request and resolve every resource that it references, without writing.
 
     Raises:
-        Fault: 400, 403 or 409 if the request is invalid, forbidden or in conflict.
+        Refused: The request is invalid, is Forbidden, or is in Conflict with a resource's state.
     """
-    async with service.database.read() as db:
-        resolved = await _resolve_references(db, service, call, fields, hints)
-    if resolved.nics.allocate:
-        network_id = await nic_request.default_network(service, call)
-        resolved = resolved._replace(nics=Nics([nic_request.nic_row(service, network_id)]))
-    return resolved
-
-
-async def _resolve_references(
-    db: Connection, service: Service, call: ApiRequest, fields: CreateFields, hints: SchedulerHints
-) -> CreateRequest:
+    authorize(context, "servers:create")
+    if request.networks:
+        authorize(context, "servers:create:attach_network")
+    if request.block_devices:
+        authorize(context, "servers:create:attach_volume")
+    max_count = request.min_count if request.max_count is None else request.max_count
+    if request.min_count < 1:
+        raise invalid("min_count must be >= 1")
+    if request.min_count > max_count:
+        raise invalid("min_count must be <= max_count")
+    if max_count > SERVER_COUNT_MAX:
+        raise invalid(f"max_count must be <= {SERVER_COUNT_MAX}")
     image = None
-    min_count, max_count = parse_counts(fields)
-    if fields.get("imageRef"):
-        image = await create_request.get_image(db, service, call, fields["imageRef"])
-    flavor = await create_request.get_flavor(db, call, fields["flavorRef"])
-    zone, host = await resolve_zone_and_host(db, call, fields)
-    groups = list(
-        dict.fromkeys(group.get("name", "default") for group in fields.get("security_groups") or ())
-    )
-    groups = groups or ["default"]
-    boot_image = await create_request.boot_image_metadata(db, service, call, fields, image)
+    if request.image_id:
+        image = await create_request.get_image(db, service, context, request.image_id)
+    flavor = await create_request.get_flavor(db, context, request.flavor_id)
+    zone, host = await resolve_zone_and_host(db, context, request)
+    groups = list(dict.fromkeys(request.security_groups)) or ["default"]
+    boot_image = await create_request.boot_image_metadata(db, service, context, request, image)
     if boot_image.get("min_ram", 0) > flavor["ram_mb"]:
-        raise bad_request("Flavor's memory is too small for requested image.")
+        raise invalid("Flavor's memory is too small for requested image.")
     disks = await create_request.build_disk_rows(
-        db, service, call, fields, image=image, boot_image=boot_image, flavor=flavor
+        db, service, context, request, image=image, boot_image=boot_image, flavor=flavor
     )
     if image is not None:
         create_request.check_size(image, flavor, local=disks[0]["hidden"])
-    if disks[0]["hidden"] and not flavor["disk_gb"] and not call.is_allowed(ZERO_DISK_RULE):
-        raise Fault(403, "Only volume-backed servers are allowed for flavors with zero disk.")
-    project_id = call.identity.project_id
+    if disks[0]["hidden"] and not flavor["disk_gb"] and not context.is_allowed(ZERO_DISK_RULE):
+        raise forbidden("Only volume-backed servers are allowed for flavors with zero disk.")
+    project_id = context.identity.project_id
     nics = await nic_request.resolve_nics(
-        db, service, call, fields.get("networks"), groups, project_id=project_id
+        db, service, context, request.networks, groups, project_id=project_id
     )
     if max_count > 1 and any(row["source"] == "volume" for row in disks):
-        raise bad_request("Cannot attach one or more volumes to multiple instances")
-    if max_count > 1 and any(
-        row["port_id"] or row["requested"].get("address") for row in nics.rows
-    ):
-        raise bad_request("Unable to launch multiple instances with a single configured port ID.")
-    return CreateRequest(
-        fields,
-        flavor,
-        image,
-        boot_image,
-        disks,
-        nics,
-        groups,
-        zone,
-        host,
-        hints,
-        min_count,
-        max_count,
+        raise invalid("Cannot attach one or more volumes to multiple instances")
+    if max_count > 1 and any(row["port_id"] or row["requested"].get("address") for row in nics):
+        raise invalid("Unable to launch multiple instances with a single configured port ID.")
+    image_id = image.id if image and disks[0]["hidden"] else ""
+    return ResolvedRequest(
+        request, flavor, image_id, boot_image, disks, nics, groups, zone, host, max_count
     )
 
 
 async def create(
-    db: Connection, service: Service, call: ApiRequest, resolved: CreateRequest
+    db: Connection, service: Service, context: RequestContext, resolved: ResolvedRequest
 ) -> list[ServerRow]:
     """Insert the requested servers and return their rows.
 
     As in Nova, the count is the largest from `min_count` to `max_count` that the quotas allow.
 
     Raises:
-        Fault: 400 for an invalid request, or 403 for an exceeded quota. Nothing is written then.
+        Refused: The request is invalid, exceeds a quota (OverQuota), or names a port or volume that
+            is now in use (Conflict). The caller must then roll back.
     """
-    fields, identity = resolved.fields, call.identity
+    request, identity = resolved.request, context.identity
     flavor = await flavors.get(db, resolved.flavor["id"])
-    keypair = await get_keypair(db, call, fields.get("key_name"))
+    keypair = await get_keypair(db, context, request.key_name)
     per_server = {"instances": 1, "cores": flavor["vcpus"], "ram": flavor["ram_mb"]}
     count = resolved.max_count
-    if resolved.min_count < count:
+    if request.min_count < count:
         allowed = await QUOTA.count_allowed(
             db, identity.project_id, per_server, count, identity.user_id
         )
-        count = max(allowed, resolved.min_count)
+        count = max(allowed, request.min_count)
         resolved = resolved._replace(max_count=count)
-    group = await get_server_group(db, call, resolved.hints, count)
-    await check_per_server_quotas(db, identity.project_id, fields)
+    group = await get_server_group(db, context, request.hints or {}, count)
+    await check_per_server_quotas(db, identity.project_id, request.metadata, request.files)
     requested = {name: count * amount for name, amount in per_server.items()}
     await QUOTA.check(db, identity.project_id, requested, identity.user_id)
     reservation_id = "r-" + service.env.random_bytes(4).hex()
     number = await hosts.next_number(db, servers.TABLE)
+    password = request.admin_password or create_request.generate_password(service)
     created = []
     for index in range(count):
-        name = fields["name"] if count == 1 else f"{fields['name']}-{index + 1}"
-        row = server_row(service, call, resolved, name=name, keypair=keypair)
+        name = request.name if count == 1 else f"{request.name}-{index + 1}"
+        row = server_row(service, context, resolved, name=name, keypair=keypair)
         row |= {
             "number": number + index,
             "launch_index": index,
             "reservation_id": reservation_id,
             "group_id": group["id"] if group else None,
         }
-        created.append(await _insert_server(db, service, call, row, resolved))
+        created.append(await _insert_server(db, service, context, row, resolved))
+        await drive_secrets.store(db, service, row, admin_pass=password)
     return created
 
 
-async def check_per_server_quotas(db: Connection, project_id: str, fields: GuestFields) -> None:
-    """Raise Fault 403 if the metadata or injected files exceed per-server quotas."""
-    files = fields.get("personality") or []
+async def check_per_server_quotas(
+    db: Connection, project_id: str, metadata: Mapping[str, str], files: Mapping[str, str]
+) -> None:
+    """Raise OverQuota if the metadata or the injected files exceed per-server quotas."""
     counts = {
-        "metadata_items": len(fields.get("metadata") or {}),
+        "metadata_items": len(metadata),
         "injected_files": len(files),
-        "injected_file_path_bytes": max((len(file["path"]) for file in files), default=0),
-        "injected_file_content_bytes": max(
-            (len(file.get("contents", "")) * 3 // 4 for file in files), default=0
-        ),
+        "injected_file_path_bytes": max(map(len, files), default=0),
+        "injected_file_content_bytes": max(map(len, files.values()), default=0) * 3 // 4,
     }
     for name, count in counts.items():
         if count:
             await QUOTA.check_amount(db, project_id, name, count)
 
 
-def root_image_id(resolved: CreateRequest) -> str:
-    """Return the ID of the local root disk's image, or an empty string if there is none.
-
-    A volume-backed server has none, even if its volume came from an image. This function is pure.
-    """
-    return resolved.image.id if resolved.image and resolved.disks[0]["hidden"] else ""
-
-
 def server_row(
     service: Service,
-    call: ApiRequest,
-    resolved: CreateRequest,
+    context: RequestContext,
+    resolved: ResolvedRequest,
     *,
     name: str,
     keypair: KeypairRow | None,
 ) -> ServerRow:
     """Return the initial row of a server that is about to be built."""
-    fields, identity, now_us = resolved.fields, call.identity, service.now_us()
+    request, identity, now_us = resolved.request, context.identity, service.now_us()
     server_id = service.new_id()
     return {
         "id": server_id,
@@ -283,8 +244,8 @@ def server_row(
         "project_id": identity.project_id,
         "user_id": identity.user_id,
         "name": name,
-        "hostname": fields.get("hostname") or create_request.hostname_of(name, server_id),
-        "description": fields.get("description", name if call.microversion < (2, 19) else None),
+        "hostname": request.hostname or create_request.hostname_of(name, server_id),
+        "description": name if request.name_as_description else request.description,
         "vm_state": states.BUILDING,
         "task_state": "scheduling",
         "power": STOPPED,
@@ -296,7 +257,7 @@ def server_row(
         "observed": {"disks": [], "interfaces": []},
         "observed_fault": "",
         "observed_vnc": 0,
-        "image_id": root_image_id(resolved),
+        "image_id": resolved.image_id,
         "image": resolved.boot_image,
         "flavor": flavors.embedded_flavor(resolved.flavor),
         "flavor_id": resolved.flavor["id"],
@@ -304,26 +265,24 @@ def server_row(
         "old_host": None,
         "key_name": keypair["name"] if keypair else None,
         "key_data": keypair["public_key"] if keypair else None,
-        "user_data": fields.get("user_data") or None,
-        "config_drive": fields.get("config_drive", False),
+        "user_data": request.user_data or None,
+        "config_drive": request.config_drive,
         "drive_secrets": None,
-        "files": {
-            file["path"]: file.get("contents", "") for file in fields.get("personality") or ()
-        },
+        "files": dict(request.files),
         "availability_zone": resolved.zone,
         "pinned_zone": resolved.zone or None,
         "host": None,
-        "metadata": fields.get("metadata") or {},
-        "tags": sorted(fields.get("tags") or []),
+        "metadata": dict(request.metadata),
+        "tags": sorted(request.tags),
         "security_groups": resolved.groups,
-        "hints": resolved.hints.copy(),
+        "hints": (request.hints or SchedulerHints()).copy(),
         "rescue": None,
         "locked": False,
         "locked_reason": None,
         "locked_by": None,
-        "access_ipv4": create_request.canonical_address(fields.get("accessIPv4")),
-        "access_ipv6": create_request.canonical_address(fields.get("accessIPv6")),
-        "disk_config": fields.get("OS-DCF:diskConfig") or "MANUAL",
+        "access_ipv4": create_request.canonical_address(request.access_ipv4),
+        "access_ipv6": create_request.canonical_address(request.access_ipv6),
+        "disk_config": request.disk_config,
         "reservation_id": "",
         "launch_index": 0,
         "root_device": resolved.disks[0]["device"],
@@ -340,7 +299,11 @@ def server_row(
 
 
 async def _insert_server(
-    db: Connection, service: Service, call: ApiRequest, row: ServerRow, resolved: CreateRequest
+    db: Connection,
+    service: Service,
+    context: RequestContext,
+    row: ServerRow,
+    resolved: ResolvedRequest,
 ) -> ServerRow:
     """Insert one server with its disks and interfaces, and schedule it.
 
@@ -349,10 +312,10 @@ async def _insert_server(
     await rows.insert(db, servers.TABLE, row)
     disks = [disk | {"id": service.new_id(), "server_id": row["id"]} for disk in resolved.disks]
     await rows.insert_all(db, servers.DISKS, disks)
-    nics = [nic | {"id": service.new_id(), "server_id": row["id"]} for nic in resolved.nics.rows]
+    nics = [nic | {"id": service.new_id(), "server_id": row["id"]} for nic in resolved.nics]
     await rows.insert_all(db, servers.NICS, nics)
     action_id = await servers.record_action_start(
-        db, service, call, row["id"], "create", event="compute__do_build_and_run_instance"
+        db, service, context, row["id"], "create", event="compute__do_build_and_run_instance"
     )
     request_spec = await select_host.build_request_spec(db, row, host=resolved.host)
     selection = await select_host.select_and_claim(db, service, row, request_spec)
@@ -380,7 +343,7 @@ async def _insert_server(
         await servers.add_job(
             db,
             service,
-            call,
+            context,
             "server.build",
             row["id"],
             deadline_s=BUILD_DEADLINE_S,
@@ -399,19 +362,17 @@ async def _claim_devices(db: Connection, service: Service, row: ServerRow) -> st
         An empty string on success, otherwise the reason for the failure.
 
     Raises:
-        Fault: 409 if a requested port or volume is now in use, or 400 if a requested address is in
-            use or a resource no longer exists.
+        Conflict: A requested port or volume is now in use.
+        Refused: A requested address is in use, or a resource no longer exists.
     """
     try:
         async with db.begin_nested():
             await devices.claim(db, service, row)
     except Conflict as error:
-        fault_type = (
-            bad_request if error.code in {"IpAddressInUse", "PortNotUsableDNS"} else conflict
-        )
-        raise fault_type(error.message) from None
+        is_invalid = error.code in {"IpAddressInUse", "PortNotUsableDNS"}
+        raise (invalid if is_invalid else conflict)(error.message) from None
     except NotFound as error:
-        raise bad_request(error.message) from None
+        raise invalid(error.message) from None
     except Refused as error:
         return error.message
     return ""

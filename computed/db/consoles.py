@@ -8,16 +8,16 @@ from urllib.parse import quote
 
 import msgspec
 
-from computed.access import get_authorized_server
 from computed.contract import SERIAL, VNC
 from computed.db import servers
+from computed.errors import conflict, invalid, not_found
 from computed.service import Service
 from computed.tables import server as tables
 from computed.tables.server import ConsoleRow, ServerRow
-from core.api.call import ApiRequest
-from core.api.fault import Fault, bad_request, conflict
+from core.auth.identity import Identity
 from core.errors import NotFound, Unavailable
 from core.sql import rows
+from core.sql.database import Connection
 
 PATH = "/screen"  # Where `computed.console_proxy` is served, next to the APIs.
 PREFIX = "rsc1."  # Lets log redaction recognize tokens (core/observability/redaction.py).
@@ -37,7 +37,8 @@ async def get_output(service: Service, row: ServerRow) -> str:
     """Return a server's serial console output.
 
     Raises:
-        Fault: 404 if the host is unreachable, or 409 if the server is not ready.
+        NotFound: The host is unreachable.
+        Conflict: The server is not ready.
     """
     host = servers.check_on_host(row)
     try:
@@ -45,16 +46,16 @@ async def get_output(service: Service, row: ServerRow) -> str:
     except NotFound:
         return ""
     except Unavailable as error:
-        raise Fault(404, f"Unable to get console log of the server: {error.message}") from None
+        raise not_found(f"Unable to get console log of the server: {error.message}") from None
     return log_bytes.decode("utf-8", "replace")
 
 
 def kind_of(protocol: str, console_type: str) -> str:
-    """Return the internal console kind for a protocol and type, or raise Fault 400."""
+    """Return the internal console kind for a protocol and type, or raise Refused."""
     kind = KINDS.get((protocol, console_type))
     if kind is None:
         label = f"{protocol}/{console_type}"[:80]
-        raise bad_request(
+        raise invalid(
             f"Unavailable console type {label}."
             if (protocol, console_type) in UNSUPPORTED_TYPES
             else f"Invalid console type {label}"
@@ -62,17 +63,12 @@ def kind_of(protocol: str, console_type: str) -> str:
     return kind
 
 
-async def open_console(service: Service, call: ApiRequest, protocol: str, console_type: str) -> str:
-    """Create a token and return a console URL for the server in the path.
-
-    Raises:
-        Fault: 400 for an unsupported type, 404 for an unknown server, or 409 if it is not active.
-    """
-    kind = kind_of(protocol, console_type)
-    async with service.database.read() as db:
-        row = await get_authorized_server(db, call)
-        if row["vm_state"] != "active" or not row["host"]:
-            raise conflict("Instance not yet ready")
+async def create_token(
+    db: Connection, service: Service, identity: Identity, row: ServerRow, kind: str
+) -> str:
+    """Return a new token for a server's console, or raise Conflict if the server is not active."""
+    if row["vm_state"] != "active" or not row["host"]:
+        raise conflict("Instance not yet ready")
     token = PREFIX + base64.urlsafe_b64encode(service.env.random_bytes(TOKEN_BYTES)).decode()
     entry: ConsoleRow = {
         "id": hashlib.sha256(token.encode()).hexdigest(),
@@ -80,12 +76,16 @@ async def open_console(service: Service, call: ApiRequest, protocol: str, consol
         "kind": kind,
         "host": row["host"],
         "port": 0,
-        "identity": msgspec.to_builtins(call.identity),
+        "identity": msgspec.to_builtins(identity),
         "expires_us": service.now_us() + TOKEN_LIFETIME_US,
     }
-    async with service.database.write() as db:
-        await rows.insert(db, tables.console, entry)
-    base_url = call.base.rpartition("/")[0] + PATH
+    await rows.insert(db, tables.console, entry)
+    return token
+
+
+def url_of(api_url: str, kind: str, token: str) -> str:
+    """Return the URL of a console, given the public URL of the Compute API."""
+    base_url = api_url.rpartition("/")[0] + PATH
     if kind == SERIAL:
         return f"ws{base_url.removeprefix('http')}/{SERIAL}?token={token}"
     return f"{base_url}/vnc_lite.html?path={quote(f'{PATH}/{VNC}?token={token}', safe='')}"

@@ -6,11 +6,11 @@ from typing import Unpack
 
 import sqlalchemy as sa
 
+from computed.errors import not_found
 from computed.service import Service
 from computed.tables import flavor as tables
 from computed.tables.flavor import FlavorRow
 from computed.tables.server_json import EmbeddedFlavor
-from core.api.fault import Fault
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
@@ -42,10 +42,10 @@ def new_row(
 
 
 async def get(db: Connection, flavor_id: str) -> FlavorRow:
-    """Return a flavor row, or raise Fault 404."""
+    """Return a flavor row, or raise NotFound."""
     row = await rows.by_id(db, TABLE, flavor_id)
     if row is None:
-        raise Fault(404, f"Flavor {flavor_id[:80]} could not be found.")
+        raise not_found(f"Flavor {flavor_id[:80]} could not be found.")
     return row
 
 

@@ -12,6 +12,7 @@ import msgspec
 import sqlalchemy as sa
 
 from computed.contract import Capacity
+from computed.errors import invalid
 from computed.scheduler import filters
 from computed.scheduler.filters import HostView, Inventory, RequestSpec
 from computed.service import DEFAULT_ZONE, DOWN_AFTER_US, Service
@@ -57,6 +58,12 @@ async def get(db: Connection, name: str) -> HostRow:
     if row is None:
         raise NotFound("NoHost", f"Compute host {name[:80]} could not be found.")
     return row
+
+
+async def check_exists(db: Connection, name: str) -> None:
+    """Raise Refused if a request names an unknown host."""
+    if await get_by_name(db, name) is None:
+        raise invalid(f"Compute host {name[:80]} could not be found.")
 
 
 async def list_all(db: Connection) -> list[HostRow]:

@@ -9,7 +9,7 @@ from computed.service import Service
 from computed.tables import host as tables
 from computed.tables.host import MigrationRow
 from computed.tables.server import ServerRow
-from core.api.call import ApiRequest
+from core.api.context import RequestContext
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
@@ -20,7 +20,7 @@ TABLE = tables.migration
 async def add(
     db: Connection,
     service: Service,
-    call: ApiRequest,
+    context: RequestContext,
     server: ServerRow,
     name: str,
     columns: Partial[MigrationRow],
@@ -31,8 +31,8 @@ async def add(
         "id": name,
         "number": await hosts.next_number(db, TABLE),
         "server_id": server["id"],
-        "project_id": call.identity.project_id,
-        "user_id": call.identity.user_id,
+        "project_id": context.identity.project_id,
+        "user_id": context.identity.user_id,
         "kind": "migration",
         "status": "pre-migrating",
         "source": server["host"],

@@ -7,7 +7,6 @@ import sqlalchemy as sa
 from computed.db import servers
 from computed.tables import host as tables
 from computed.tables.server_json import EmbeddedFlavor
-from core.api.fault import Fault
 from core.errors import OverQuota
 from core.sql import rows
 from core.sql.database import Connection
@@ -63,23 +62,24 @@ async def _count_usage(db: Connection, project_id: str, user_id: str) -> dict[st
     }
 
 
-def _over_quota(error: OverQuota) -> Fault:
-    """Return a 403 fault with Nova's wording."""
-    if error.resource in COUNT_MESSAGES:
-        return Fault(403, COUNT_MESSAGES[error.resource])
-    if error.resource not in {"instances", "cores", "ram"}:
-        return Fault(403, f"Maximum number of {error.resource.replace('_', ' ')} exceeded")
-    exceeded = [(e.resource, e.requested, e.used, e.limit) for e in (error, *error.others)]
-    names, requested, used, limits = (
-        ", ".join(map(str, values)) for values in zip(*exceeded, strict=True)
-    )
-    return Fault(
-        403,
-        f"Quota exceeded for {names}: Requested {requested}, but already used {used} of "
-        f"{limits} {names}",
-    )
+def _with_nova_wording(error: OverQuota) -> OverQuota:
+    """Return the error with Nova's message in place of the generic one."""
+    if error.resource in {"instances", "cores", "ram"}:
+        exceeded = [(e.resource, e.requested, e.used, e.limit) for e in (error, *error.others)]
+        names, requested, used, limits = (
+            ", ".join(map(str, values)) for values in zip(*exceeded, strict=True)
+        )
+        error.message = (
+            f"Quota exceeded for {names}: Requested {requested}, but already used {used} of "
+            f"{limits} {names}"
+        )
+    else:
+        default = f"Maximum number of {error.resource.replace('_', ' ')} exceeded"
+        error.message = COUNT_MESSAGES.get(error.resource, default)
+    error.args = (error.message,)
+    return error
 
 
 QUOTA = Quota(
-    tables.quota, DEFAULTS | LEGACY_DEFAULTS, _count_usage, tables.quota_class, _over_quota
+    tables.quota, DEFAULTS | LEGACY_DEFAULTS, _count_usage, tables.quota_class, _with_nova_wording
 )

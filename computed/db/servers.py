@@ -7,17 +7,15 @@ from typing import Any, NamedTuple, Unpack
 
 import sqlalchemy as sa
 
-from computed.fault import resource_not_found
+from computed.errors import conflict, not_found, resource_not_found
 from computed.guest import image_properties
 from computed.service import Service
-from computed.states import action_conflict
+from computed.states import check_action
 from computed.tables import job as job_tables
 from computed.tables import server as tables
 from computed.tables.server import ActionRow, DiskRow, NicRow, ServerRow
 from computed.tables.server_json import ActionEvent
-from core.api.call import ApiRequest
 from core.api.context import RequestContext
-from core.api.fault import conflict
 from core.errors import NotFound, Refused
 from core.jobs.queue import Job, JobQueue, JobRow, Requester
 from core.sql import rows
@@ -40,7 +38,7 @@ USAGE_COLUMNS = frozenset({"deleted_us", "flavor", "launched_us", "vm_state"})
 
 
 async def get(db: Connection, server_id: str) -> ServerRow:
-    """Return an undeleted server without any access check, or raise Fault 404."""
+    """Return an undeleted server without any access check, or raise NotFound."""
     row = await rows.by_id(db, TABLE, server_id)
     if row is None or row["deleted_us"]:
         raise resource_not_found("Instance", server_id)
@@ -50,6 +48,19 @@ async def get(db: Connection, server_id: str) -> ServerRow:
 async def get_disks(db: Connection, *server_ids: str) -> list[DiskRow]:
     """Return the disks of the given servers in order of position."""
     return await rows.filter_in(db, DISKS, "server_id", server_ids, "position", "created_us")
+
+
+def is_attached_volume(disk: DiskRow) -> bool:
+    """Return True for a tenant's volume, as opposed to a local or rescue disk."""
+    return bool(disk["volume_id"]) and not disk["hidden"]
+
+
+async def get_attached_disk(db: Connection, server_id: str, volume_id: str) -> DiskRow:
+    """Return the disk row of a volume that is attached to a server, or raise NotFound."""
+    for disk in filter(is_attached_volume, await get_disks(db, server_id)):
+        if disk["volume_id"] == volume_id:
+            return disk
+    raise not_found(f"Instance {server_id} is not attached to volume {volume_id[:80]}.")
 
 
 def volume_id_of(disk: DiskRow) -> str:
@@ -134,18 +145,8 @@ def power_request_columns(
 
 
 def check_state(row: ServerRow, action: str) -> None:
-    """Raise Fault 409 if the server's state does not allow the action."""
-    fault = action_conflict(action, row["vm_state"], row["task_state"], row["id"])
-    if fault is not None:
-        raise fault
-
-
-def check_unlocked(call: ApiRequest, row: ServerRow) -> None:
-    """Raise Fault 409 if the server is locked and the caller may not override it."""
-    if row["locked"] and not call.is_allowed(
-        "os_compute_api:os-lock-server:unlock:unlock_override"
-    ):
-        raise conflict(f"Instance {row['id']} is locked")
+    """Raise Conflict if the server's state does not allow the action."""
+    check_action(action, row["vm_state"], row["task_state"], row["id"])
 
 
 def is_built(row: ServerRow) -> bool:
@@ -157,7 +158,7 @@ def is_built(row: ServerRow) -> bool:
 
 
 def check_on_host(row: ServerRow) -> str:
-    """Return the server's host, or raise Fault 409 if it has none or was never built."""
+    """Return the server's host, or raise Conflict if it has none or was never built."""
     if not (row["host"] and is_built(row)):
         raise conflict(f"Instance {row['id']} is not ready")
     return row["host"]
@@ -166,7 +167,7 @@ def check_on_host(row: ServerRow) -> str:
 async def record_action_start(
     db: Connection,
     service: Service,
-    call: RequestContext,
+    context: RequestContext,
     server_id: str,
     action: str,
     *,
@@ -175,7 +176,7 @@ async def record_action_start(
     """Record the start of an instance action and return its ID.
 
     If `event` is set, the action begins with an unfinished event of that name. The API looks up
-    actions by request ID, so a request ID is generated if `call` has none.
+    actions by request ID, so a request ID is generated if `context` has none.
     """
     now_us = service.now_us()
     action_id = service.new_id()
@@ -183,10 +184,10 @@ async def record_action_start(
     row: ActionRow = {
         "id": action_id,
         "server_id": server_id,
-        "request_id": call.request_id or f"req-{service.new_id()}",
+        "request_id": context.request_id or f"req-{service.new_id()}",
         "action": action,
-        "project_id": call.identity.project_id,
-        "user_id": call.identity.user_id,
+        "project_id": context.identity.project_id,
+        "user_id": context.identity.user_id,
         "message": None,
         "events": events,
         "start_us": now_us,
@@ -241,29 +242,19 @@ async def record_action_finish(
 async def add_job(
     db: Connection,
     service: Service,
-    call: RequestContext,
+    context: RequestContext,
     kind: str,
     server_id: str,
     *,
     deadline_s: int = 300,
     **parameters: Any,
 ) -> None:
-    """Add the job that completes the operation started in this transaction."""
-    request_id = call.request_id
-    requester = Requester(call.identity.project_id, call.identity.user_id, request_id)
-    await JOBS.add(
-        db,
-        Job(
-            service.new_id(),
-            kind,
-            server_id,
-            requester,
-            service.now_us(),
-            deadline_s,
-            0,
-            parameters,
-        ),
-    )
+    """Add the job that completes an operation, and wake the worker after the commit."""
+    identity, now_us = context.identity, service.now_us()
+    requester = Requester(identity.project_id, identity.user_id, context.request_id)
+    job = Job(service.new_id(), kind, server_id, requester, now_us, deadline_s, 0, parameters)
+    await JOBS.add(db, job)
+    after_commit(db, "compute", service.wake)
 
 
 async def add_followup_job(
@@ -290,7 +281,7 @@ class ActionStart(NamedTuple):
 async def start_action(
     db: Connection,
     service: Service,
-    call: RequestContext,
+    context: RequestContext,
     row: ServerRow,
     action: ActionStart,
     columns: Partial[ServerRow] | None = None,
@@ -304,7 +295,9 @@ async def start_action(
     the extra time is added to the deadline.
     """
     event = f"compute_{action.action.replace('-', '_')}"
-    action_id = await record_action_start(db, service, call, row["id"], action.action, event=event)
+    action_id = await record_action_start(
+        db, service, context, row["id"], action.action, event=event
+    )
     changes: Partial[ServerRow] = {"task_state": action.task_state}
     await update(db, service, row["id"], **(changes | (columns or {})))
     parameters |= {"action_id": action_id, "task": action.task_state, "was": row["vm_state"]}
@@ -312,7 +305,7 @@ async def start_action(
         0, image_properties.shutdown_timeout_s(row) - image_properties.SHUTDOWN_TIMEOUT_S
     )
     await add_job(
-        db, service, call, action.job_kind, row["id"], deadline_s=deadline_s, **parameters
+        db, service, context, action.job_kind, row["id"], deadline_s=deadline_s, **parameters
     )
 
 

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import pkcs12
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from core.api.fault import bad_request
+from computed.errors import invalid
 
 RSA_BITS = 2048
 CERTIFICATE_LIFETIME = timedelta(days=3650)
@@ -40,13 +40,13 @@ def fingerprint_of(public: str) -> str:
     """Return the MD5 fingerprint of an SSH public key as colon-separated hex.
 
     Raises:
-        Fault: 400 if the key is invalid.
+        Refused: The key is invalid.
     """
     try:
         blob = base64.b64decode(public.split()[1], validate=True)
         serialization.load_ssh_public_key(" ".join(public.split()[:2]).encode())
     except (IndexError, binascii.Error, ValueError, UnsupportedAlgorithm):
-        raise bad_request("Keypair data is invalid: failed to generate fingerprint") from None
+        raise invalid("Keypair data is invalid: failed to generate fingerprint") from None
     digest = hashlib.md5(blob, usedforsecurity=False).hexdigest()
     return ":".join(digest[offset : offset + 2] for offset in range(0, len(digest), 2))
 
@@ -55,12 +55,12 @@ def fingerprint_of_certificate(public: str) -> str:
     """Return the SHA-1 fingerprint of a PEM certificate as colon-separated hex.
 
     Raises:
-        Fault: 400 if the certificate is invalid.
+        Refused: The certificate is invalid.
     """
     try:
         certificate = x509.load_pem_x509_certificate(public.encode())
     except ValueError:
-        raise bad_request("Keypair data is invalid: failed to generate X509 fingerprint") from None
+        raise invalid("Keypair data is invalid: failed to generate X509 fingerprint") from None
     return certificate.fingerprint(hashes.SHA1()).hex(":")  # noqa: S303 (the API's)
 
 

@@ -8,12 +8,12 @@ from __future__ import annotations
 from computed import states
 from computed.contract import RUNNING, STOPPED
 from computed.db import claims, hosts, servers
+from computed.db.migration_records import set_status
 from computed.jobs import devices
 from computed.jobs.images import delete_unfinished_image, fill_image
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action
 from computed.service import Service
 from computed.tables import host as tables
-from computed.tables.host import MigrationRow
 from computed.tables.server import ServerRow
 from computed.tables.server_json import EmbeddedFlavor, SchedulerHints
 from core.jobs.queue import JobRow
@@ -70,7 +70,7 @@ async def resize(service: Service, job_row: JobRow) -> Finish:
     await bring_up_on_host(job, params["host"], power_on=params["was"] == states.ACTIVE)
 
     async def finish(db: Connection) -> None:
-        await _set_migration_status(db, service, params["migration_id"], "finished")
+        await set_status(db, service, params["migration_id"], "finished")
         await finish_action(
             job, db, states.RESIZED, launched_us=service.now_us(), fault=None, progress=100
         )
@@ -91,15 +91,8 @@ async def _apply_flavor(
             "availability_zone": hosts.zone_of(await hosts.aggregates(db), host),
             "observed_power": row["observed_power"] if host == row["host"] else "absent",
         }
-        await _set_migration_status(db, job.service, migration_id, "post-migrating")
+        await set_status(db, job.service, migration_id, "post-migrating")
         await servers.update(db, job.service, job.server_id, **columns)
-
-
-async def _set_migration_status(
-    db: Connection, service: Service, migration_id: str, status: str
-) -> None:
-    changes: Partial[MigrationRow] = {"status": status, "updated_us": service.now_us()}
-    await rows.update(db, MIGRATIONS, migration_id, changes)
 
 
 async def on_resize_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
@@ -138,7 +131,7 @@ async def _fail_migration(
         await claims.release(db, service, row["id"])
         await claims.move(db, service, migration_id, row["id"], owner=owner)
     await claims.release(db, service, migration_id)
-    await _set_migration_status(db, service, migration_id, "error")
+    await set_status(db, service, migration_id, "error")
 
 
 async def fail_open_migrations(db: Connection, service: Service, row: ServerRow) -> None:
@@ -180,7 +173,7 @@ async def revert(service: Service, job_row: JobRow) -> Finish:
     vm_state = states.ACTIVE if params["power_on"] else states.STOPPED
 
     async def finish(db: Connection) -> None:
-        await _set_migration_status(db, service, params["migration_id"], "reverted")
+        await set_status(db, service, params["migration_id"], "reverted")
         await finish_action(job, db, vm_state, launched_us=service.now_us())
 
     return finish
@@ -205,7 +198,7 @@ async def on_failure(service: Service, db: Connection, job_row: JobRow, reason: 
     failure = (row["observed_fault"] if row else "") or reason
     await finish_action(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
     if job.parameters.get("migration_id"):
-        await _set_migration_status(db, service, job.parameters["migration_id"], "error")
+        await set_status(db, service, job.parameters["migration_id"], "error")
 
 
 async def evacuate(service: Service, job_row: JobRow) -> Finish:
@@ -220,7 +213,7 @@ async def evacuate(service: Service, job_row: JobRow) -> Finish:
     vm_state = states.ACTIVE if params["power_on"] else states.STOPPED
 
     async def finish(db: Connection) -> None:
-        await _set_migration_status(db, service, params["migration_id"], "done")
+        await set_status(db, service, params["migration_id"], "done")
         await finish_action(job, db, vm_state, launched_us=service.now_us(), fault=None)
 
     return finish

@@ -10,10 +10,10 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from computed import states
+from computed.errors import invalid
 from computed.guest import image_properties
 from computed.jobs.server_job import ServerJob
 from computed.tables.server import ServerRow
-from core.api.fault import bad_request
 from core.errors import Refused, RingstackError
 
 log = logging.getLogger("ringstack.compute")
@@ -25,14 +25,14 @@ def applies_to(server: ServerRow) -> bool:
 
 
 def check_possible(server: ServerRow) -> None:
-    """Raise Fault 400 if a running server requires quiescing but has no guest agent channel."""
+    """Raise Refused if a running server requires quiescing but has no guest agent channel."""
     running = server["vm_state"] == states.ACTIVE
     if (
         running
         and image_properties.requires_quiesce(server)
         and not image_properties.has_agent(server)
     ):
-        raise bad_request(
+        raise invalid(
             f"Cannot quiesce instance {server['id']}: its image sets os_require_quiesce, but "
             "the QEMU guest agent is not enabled (hw_qemu_guest_agent). Stop the server first."
         )

@@ -9,9 +9,8 @@ from functools import partial
 
 from computed import states
 from computed.db import servers
-from computed.jobs import devices
-from computed.jobs.move import bring_up_on_host
-from computed.jobs.rescue_rebuild import lacks_disk, on_power_failure
+from computed.jobs import devices, move
+from computed.jobs.rescue_rebuild import lacks_disk
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, finish_action
 from computed.service import Service
 from computed.tables.server import DiskRow
@@ -40,7 +39,7 @@ async def rebuild(service: Service, job_row: JobRow) -> Finish:
                 task_state="rebuild_spawning",
                 progress=REIMAGED_PROGRESS,
             )
-    await bring_up_on_host(
+    await move.bring_up_on_host(
         job, servers.host_of(row), power_on=job.parameters["was"] != states.STOPPED
     )
     vm_state = states.STOPPED if job.parameters["was"] == states.STOPPED else states.ACTIVE
@@ -83,7 +82,7 @@ async def _reimage_root_volume(job: ServerJob, image_id: str) -> None:
 async def on_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
     """Put the server in ERROR. If its volume was already reimaged, record the new image."""
     await devices.sync_with_root_volume(db, service, job_row["subject_id"], job_row["parameters"])
-    await on_power_failure(service, db, job_row, reason)
+    await move.on_failure(service, db, job_row, reason)
 
 
 HANDLERS = {"server.reimage": JobHandler(rebuild, on_failure)}

@@ -8,7 +8,7 @@ from computed import states
 from computed.contract import STOPPED
 from computed.db import servers
 from computed.jobs import devices
-from computed.jobs.move import bring_up_on_host, define_on_host
+from computed.jobs.move import bring_up_on_host, define_on_host, on_failure
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action
 from computed.service import Service
 from computed.tables.server import DiskRow, ServerRow
@@ -67,14 +67,6 @@ async def unrescue(service: Service, job_row: JobRow) -> Finish:
         await finish_action(job, db, states.ACTIVE)
 
     return finish
-
-
-async def on_power_failure(service: Service, db: Connection, job_row: JobRow, reason: str) -> None:
-    """Put the server in ERROR, from which a hard reboot may recover it."""
-    job = ServerJob(service, job_row)
-    row = await rows.by_id(db, servers.TABLE, job.server_id)
-    failure = (row["observed_fault"] if row else "") or reason
-    await finish_action(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
 
 
 async def rebuild(service: Service, job_row: JobRow) -> Finish:
@@ -201,7 +193,7 @@ async def drop_disk(service: Service, job_row: JobRow) -> Finish:
 
 HANDLERS = {
     "server.rescue": JobHandler(rescue, on_rescue_failure),
-    "server.unrescue": JobHandler(unrescue, on_power_failure),
+    "server.unrescue": JobHandler(unrescue, on_failure),
     "server.rebuild": JobHandler(rebuild, on_rebuild_failure),
     "disk.drop": JobHandler(drop_disk),
 }

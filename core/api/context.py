@@ -46,7 +46,7 @@ class RequestContext:
         self.not_found_is_public = False  # If set, a caller without access may still get a 404.
         self.row_cache: dict[tuple[str, str], object] = {}  # Rows, by kind and ID.
         self._decisions: dict[str, bool] = {}
-        self._policy = policy
+        self.policy = policy
         self._identity = identity
 
     def with_policy(self, policy: Policy, rule: str = OWN) -> RequestContext:
@@ -81,7 +81,7 @@ class RequestContext:
         is_allowed = self._decisions.get(cache_key)
         if is_allowed is None:
             facts = {**self.variables, "target": dict(target), **of}
-            is_allowed = self._policy.allows(rule, self.identity, facts)
+            is_allowed = self.policy.allows(rule, self.identity, facts)
             if len(self._decisions) < DECISION_CACHE_MAX:
                 self._decisions[cache_key] = is_allowed
         return is_allowed
