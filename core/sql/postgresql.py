@@ -65,7 +65,8 @@ async def _result(result: sa.CursorResult[Any]) -> Result[*tuple[Any, ...]]:
         all_rows += map(tuple, batch)
         if len(batch) == BATCH_ROWS:
             await asyncio.sleep(0)
-    return Result(tuple(result.keys()), all_rows, result.rowcount)
+    # SQLAlchemy's names are a subclass of str, which msgspec rejects as a key.
+    return Result(tuple(map(str, result.keys())), all_rows, result.rowcount)
 
 
 class PostgresBackend:
