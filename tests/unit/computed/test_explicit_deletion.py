@@ -107,6 +107,7 @@ def test_returning_host_receives_pending_deletions(small: ComputeHarness) -> Non
             return await sent_state.load_for_host(db, host)
 
     assert list(small.run(remembered())) == [name]
+    small.report(host)  # Otherwise the host counts as down, and no build job is added.
     small.begin()  # Start other work, so that `run_until_idle` has a job to wait for.
     small.run_until_idle()
     assert name not in machines
