@@ -13,7 +13,7 @@ from typing import TypedDict, TypeVar
 import sqlalchemy as sa
 
 from core.api.context import RequestContext
-from core.api.fault import Fault
+from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.paging import Column
@@ -62,7 +62,7 @@ async def get_visible(
     context: RequestContext,
     table: Table[Owned],
     row_id: str,
-    not_found: Callable[[str], Fault],
+    not_found: Callable[[str], Refused],
     *,
     admin_rule: str = ADMIN_RULE,
 ) -> Owned:
