@@ -35,7 +35,15 @@ ALLOWED_VALUES = {
     "core.http.server.Response",
     "core.http.server.header_text",  # Only decodes a header.
     "core.http.server.is_header_name",  # Only inspects a string.
+    "core.sql.paging.Column",
+    "core.sql.paging.Page",
+    "core.sql.paging.PageRequest",
+    "core.sql.paging.RowFilter",
+    "core.sql.paging.SortKey",
+    "core.sql.paging.slice_page",  # Only slices a list.
+    "core.sql.rows.Condition",
     "core.sql.table.R",
+    "imaged.tables.image.image",  # A table definition, for building conditions.
     "meterd.metrics.reading.MeasuresQuery",
     "objectd.index.interface.BAD_ROW",
     "objectd.index.interface.Index",
