@@ -69,7 +69,7 @@ async def get_visible(
     """Return a row that the caller may see.
 
     Raises:
-        Fault: `not_found(row_id)`, if the row is missing or hidden. It is never turned into a 403.
+        Refused: `not_found(row_id)`, if the row is missing or hidden. It never becomes a 403.
     """
     context.not_found_is_public = True
     row = await rows.by_id(db, table, row_id)
