@@ -93,7 +93,7 @@ def _over_quota(error: OverQuota) -> Fault:
     return Fault(413, message, headers=(("Retry-After", "0"),))
 
 
-QUOTA = Quota(quota.quota, _builtin_limits, _count_usage, quota.quota_class, _over_quota)
+QUOTA = Quota(quota.project_limits, _builtin_limits, _count_usage, quota.class_limits, _over_quota)
 
 
 async def check(

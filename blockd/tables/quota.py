@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Annotated, TypedDict
 
 from blockd.tables.metadata import metadata
+from core.sql.quota import LimitTable
 from core.sql.table import Id, Name, column, define_table
 
 
@@ -31,3 +32,8 @@ class QuotaClassRow(TypedDict):
 
 
 quota_class = define_table("block_quota_class", metadata, QuotaClassRow)
+
+project_limits = LimitTable(quota.c.project_id, quota.c.resource, quota.c.hard_limit)
+class_limits = LimitTable(
+    quota_class.c.class_name, quota_class.c.resource, quota_class.c.hard_limit
+)

@@ -81,5 +81,9 @@ def _with_nova_wording(error: OverQuota) -> OverQuota:
 
 
 QUOTA = Quota(
-    tables.quota, DEFAULTS | LEGACY_DEFAULTS, _count_usage, tables.quota_class, _with_nova_wording
+    tables.project_limits,
+    DEFAULTS | LEGACY_DEFAULTS,
+    _count_usage,
+    tables.class_limits,
+    _with_nova_wording,
 )

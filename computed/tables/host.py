@@ -7,6 +7,7 @@ from typing import Annotated, NotRequired, TypedDict
 import sqlalchemy as sa
 
 from computed.tables.metadata import metadata
+from core.sql.quota import LimitTable
 from core.sql.table import Id, Indexed, Name, column, define_table
 
 
@@ -152,3 +153,7 @@ class QuotaClassRow(TypedDict):
 
 
 quota_class = define_table("compute_quota_class", metadata, QuotaClassRow)
+project_limits = LimitTable(
+    quota.c.project_id, quota.c.resource, quota.c.hard_limit, quota.c.user_id
+)
+class_limits = LimitTable(quota_class.c.name, quota_class.c.resource, quota_class.c.hard_limit)

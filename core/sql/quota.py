@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
-from typing import Any, TypedDict
+from typing import Any, NamedTuple, TypedDict
 
 import sqlalchemy as sa
 
@@ -32,9 +32,30 @@ class QuotaRow(TypedDict):
     hard_limit: int
 
 
-def quota_table(name: str, metadata: sa.MetaData) -> Table[QuotaRow]:
+class LimitTable(NamedTuple):
+    """The columns of a table of limits.
+
+    Attributes:
+        owner: The project ID, or the name of a quota class.
+        resource: None if the service has only one resource.
+        user: The column for per-user limits, which is empty for the whole project.
+    """
+
+    owner: sa.Column[str]
+    resource: sa.Column[str] | None
+    limit: sa.Column[int]
+    user: sa.Column[str] | None = None
+
+    def key(self, owner: str, user_id: str = "") -> dict[str, str]:
+        """Return the column values that select the limits of an owner or of one of its users."""
+        assert self.user is not None or not user_id, "the table has no per-user limits"
+        return {self.owner.name: owner} | ({} if self.user is None else {self.user.name: user_id})
+
+
+def quota_table(name: str, metadata: sa.MetaData) -> LimitTable:
     """Define the table for the limits of a service's projects."""
-    return define_table(name, metadata, QuotaRow)
+    table = define_table(name, metadata, QuotaRow)
+    return LimitTable(table.c.project_id, table.c.resource, table.c.hard_limit)
 
 
 def check_limits(
@@ -64,29 +85,25 @@ class Quota:
     the user.
 
     Attributes:
-        table: The overrides, with the columns of `QuotaRow`. A `user_id` column, which is empty
-            for the whole project, enables per-user limits. A service with only one resource may
-            omit the `resource` column.
+        table: The overrides of projects and users.
         defaults: The built-in limits, or a function that queries them.
         usage: For each resource, the table whose rows count by `project_id`. Alternatively, a
             function of the connection, project ID and user ID that returns the usage.
-        classes: The limits of quota classes, whose name is the table's first column.
+        classes: The limits of quota classes.
         translate: Converts `OverQuota` to the error of an upstream API.
-        limit_column: The name of the column that stores a limit.
     """
 
-    table: Table[Any]
+    table: LimitTable
     defaults: Amounts | Callable[[Connection], Awaitable[Amounts]]
     usage: Mapping[str, sa.Table] | Callable[[Connection, str, str], Awaitable[Amounts]]
-    classes: Table[Any] | None = None
+    classes: LimitTable | None = None
     translate: Translate | None = None
-    limit_column: str = "hard_limit"
 
     async def get_defaults(self, db: Connection, class_name: str = DEFAULT_CLASS) -> dict[str, int]:
         """Return the limits of a quota class, by default those of projects without overrides."""
         limits = dict(await self.defaults(db) if callable(self.defaults) else self.defaults)
         if self.classes is not None:
-            limits |= await self._read(db, self.classes, {self.classes.c[0].name: class_name})
+            limits |= await self._read(db, self.classes, class_name)
         return limits
 
     async def get_limits(
@@ -95,25 +112,25 @@ class Quota:
         """Return the effective limits of a project, or of a user within it."""
         limits = await self.get_defaults(db)
         for scope in dict.fromkeys(("", user_id)):
-            limits |= await self._read(db, self.table, self._key(project_id, scope))
+            limits |= await self._read(db, self.table, project_id, scope)
         return limits
 
     async def set_limits(
         self, db: Connection, project_id: str, limits: Amounts, user_id: str = ""
     ) -> None:
         """Override some limits of a project, or of a user within it."""
-        await self._write(db, self.table, self._key(project_id, user_id), limits)
+        await _write(db, self.table, self.table.key(project_id, user_id), limits)
 
     async def set_class_limits(self, db: Connection, class_name: str, limits: Amounts) -> None:
         """Override some limits of a quota class."""
         assert self.classes is not None, "the service has no quota classes"
-        await self._write(db, self.classes, {self.classes.c[0].name: class_name}, limits)
+        await _write(db, self.classes, self.classes.key(class_name), limits)
 
     async def reset(self, db: Connection, project_id: str, user_id: str = "") -> bool:
         """Delete the overrides of a user, or of a project and its users; True if any existed."""
-        of_user = [self.table.c.user_id == user_id] if user_id else []
-        of_project = self.table.c.project_id == project_id
-        return await rows.delete(db, self.table, of_project, *of_user) > 0
+        owner = self.table.owner
+        key = self.table.key(project_id, user_id) if user_id else {owner.name: project_id}
+        return await rows.delete(db, owner.table, *_matching(owner.table, key)) > 0
 
     async def get_usage(
         self, db: Connection, project_id: str, user_id: str = "", names: Collection[str] = ()
@@ -121,7 +138,7 @@ class Quota:
         """Return the usage of a project or user, for at least `names`, by default all resources."""
         if callable(self.usage):
             return await self.usage(db, project_id, user_id)
-        key = self._key(project_id, user_id) if user_id else {"project_id": project_id}
+        key = {"project_id": project_id} | ({"user_id": user_id} if user_id else {})
         return {
             name: await rows.count(db, table, *_matching(table, key))
             for name, table in self.usage.items()
@@ -164,28 +181,27 @@ class Quota:
     ) -> list[tuple[str, Amounts]]:
         """Return `("", project limits)`, and `(user_id, user limits)` if the user has overrides."""
         limits = await self.get_limits(db, project_id)
-        if user_id and (own := await self._read(db, self.table, self._key(project_id, user_id))):
+        if user_id and (own := await self._read(db, self.table, project_id, user_id)):
             return [("", limits), (user_id, limits | own)]
         return [("", limits)]
 
-    def _key(self, project_id: str, user_id: str) -> dict[str, str]:
-        has_users = user_id or "user_id" in self.table.c
-        return {"project_id": project_id} | ({"user_id": user_id} if has_users else {})
-
-    async def _read(self, db: Connection, table: Table[Any], key: dict[str, str]) -> dict[str, int]:
-        limit_rows = await rows.filter_by(db, table, **key)
-        if "resource" in table.c:
-            return {row["resource"]: row[self.limit_column] for row in limit_rows}
+    async def _read(
+        self, db: Connection, table: LimitTable, owner: str, user_id: str = ""
+    ) -> dict[str, int]:
+        sql_table: Table[Any] = table.owner.table
+        limit_rows = await rows.filter_by(db, sql_table, **table.key(owner, user_id))
+        if table.resource is not None:
+            return {row[table.resource.name]: row[table.limit.name] for row in limit_rows}
         names = await self.get_defaults(db)
-        return {name: row[self.limit_column] for name in names for row in limit_rows}
+        return {name: row[table.limit.name] for name in names for row in limit_rows}
 
-    async def _write(
-        self, db: Connection, table: Table[Any], key: dict[str, str], limits: Amounts
-    ) -> None:
-        for resource, limit in limits.items():
-            row_key = key | {"resource": resource} if "resource" in table.c else key
-            await rows.delete(db, table, *_matching(table, row_key))
-            await rows.insert(db, table, {**row_key, self.limit_column: limit})
+
+async def _write(db: Connection, table: LimitTable, key: dict[str, str], limits: Amounts) -> None:
+    sql_table = table.owner.table
+    for resource, limit in limits.items():
+        row_key = key if table.resource is None else key | {table.resource.name: resource}
+        await rows.delete(db, sql_table, *_matching(sql_table, row_key))
+        await db.execute(sa.insert(sql_table), {**row_key, table.limit.name: limit})
 
 
 def _matching(table: sa.Table, key: Mapping[str, str]) -> list[rows.Condition]:

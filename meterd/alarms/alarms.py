@@ -34,7 +34,7 @@ EVALUATION_INTERVAL_US = 60_000_000  # Interval between evaluations of an alarm.
 HISTORY_MAX = 1000  # History entries per alarm; the oldest are deleted.
 # Total size of an alarm's history details, enforced on each rule change.
 HISTORY_CHARS_MAX = 256 << 10
-QUOTA = Quota(tables.quota, {"alarms": 1000}, {"alarms": TABLE}, limit_column="alarms_max")
+QUOTA = Quota(tables.project_limits, {"alarms": 1000}, {"alarms": TABLE})
 CREATION, RULE_CHANGE, TRANSITION = "creation", "rule change", "state transition"
 ACTION_FAILED = "action failed"
 NOT_EVALUATED, SET_MANUALLY = "Not evaluated yet", "Manually set via API"

@@ -7,6 +7,7 @@ from typing import Annotated, TypedDict
 import sqlalchemy as sa
 
 from core.jobs.queue import job_table
+from core.sql.quota import LimitTable
 from core.sql.table import Id, Indexed, Name, Text, column, define_table, reference
 from meterd.tables.metadata import metadata
 
@@ -113,5 +114,6 @@ class QuotaRow(TypedDict):
 
 
 quota = define_table("meter_alarm_quota", metadata, QuotaRow)
+project_limits = LimitTable(quota.c.project_id, None, quota.c.alarms_max)
 
 alarm_job = job_table("meter_alarm_job", metadata)

@@ -58,9 +58,9 @@ class Quotas:
         """List the quotas of projects that have custom limits."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._service.database.read() as db:
-            statement = sa.select(quota.c.project_id).distinct()
+            statement = sa.select(quota.owner).distinct()
             if not call.is_allowed("context_is_admin"):
-                statement = statement.where(quota.c.project_id == call.identity.project_id)
+                statement = statement.where(quota.owner == call.identity.project_id)
             names = sorted(str(name) for name in (await db.execute(statement)).scalars())
             views = [
                 {"project_id": name, "tenant_id": name, **await QUOTA.get_limits(db, name)}

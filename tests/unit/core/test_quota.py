@@ -21,7 +21,7 @@ from core.real import RealEnv
 from core.service.quota_routes import QuotaRoutes
 from core.sql import rows
 from core.sql.database import Connection, Database
-from core.sql.quota import Quota, QuotaRow, check_limits, quota_table
+from core.sql.quota import LimitTable, Quota, QuotaRow, check_limits, quota_table
 from core.sql.table import Id, define_table, new_metadata
 from tests.support.databases import open_database
 
@@ -45,11 +45,13 @@ class ClassRow(TypedDict):
 METADATA = new_metadata()
 NOTES = define_table("quota_test_note", METADATA, NoteRow)
 QUOTA = Quota(quota_table("quota_test_limit", METADATA), {"notes": 1}, {"notes": NOTES})
+USERS = define_table("quota_test_user_limit", METADATA, UserQuotaRow).c
+CLASSES = define_table("quota_test_class", METADATA, ClassRow).c
 LAYERED = Quota(
-    define_table("quota_test_user_limit", METADATA, UserQuotaRow),
+    LimitTable(USERS.project_id, USERS.resource, USERS.hard_limit, USERS.user_id),
     {"notes": 1},
     {"notes": NOTES},
-    define_table("quota_test_class", METADATA, ClassRow),
+    LimitTable(CLASSES.name, CLASSES.resource, CLASSES.hard_limit),
 )
 
 
