@@ -104,7 +104,7 @@ def map_claims(rules: Sequence[MappingRule], claims: Mapping[str, list[str]]) ->
     Raises:
         Fault: No rule matches, or the matching rules name no user (401).
     """
-    # After substitution, a string in these parts may be a list; see `_single` and `_as_list`.
+    # After substitution, a string in these parts may be a list; see `single_value` and `_as_list`.
     parts: list[LocalRule] = []
     for rule in rules:
         values = match_requirements(rule["remote"], claims)
@@ -114,7 +114,7 @@ def map_claims(rules: Sequence[MappingRule], claims: Mapping[str, list[str]]) ->
     if not users:
         raise unauthorized("No mapping rule matches this federated user.")
     user = users[0]
-    name, user_id = _single(user.get("name", "")), _single(user.get("id", ""))
+    name, user_id = single_value(user.get("name", "")), single_value(user.get("id", ""))
     if not name and not user_id:
         raise unauthorized("No mapping rule matches this federated user.")
     return MappingResult(
@@ -122,13 +122,16 @@ def map_claims(rules: Sequence[MappingRule], claims: Mapping[str, list[str]]) ->
             user.get("type", "ephemeral"),
             user_id,
             name or user_id,
-            _single(user.get("email", "")),
+            single_value(user.get("email", "")),
             user.get("domain", {}),
         ),
         tuple(dict.fromkeys(_group_ids(parts))),
         tuple(_groups(parts)),
         tuple(
-            (_single(project["name"]), tuple(_single(role["name"]) for role in project["roles"]))
+            (
+                single_value(project["name"]),
+                tuple(single_value(role["name"]) for role in project["roles"]),
+            )
             for part in parts
             for project in part.get("projects", ())
         ),
@@ -193,7 +196,7 @@ def _substitute(local: Any, values: Values) -> Any:
     return PLACEHOLDER.sub(lambda match: ";".join(values[int(match[1])]), local)
 
 
-def _single(value: str | list[str]) -> str:
+def single_value(value: str | list[str]) -> str:
     """Return a mapped value as one string, unwrapping a one-item list.
 
     An empty list gives "". A longer list raises a 401 Fault.

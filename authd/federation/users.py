@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from authd.assignment import grants, roles
-from authd.federation.mapping import MappedUser, MappingResult, claims_of, map_claims
+from authd.federation.mapping import MappedUser, MappingResult, claims_of, map_claims, single_value
 from authd.identity import users
 from authd.login.auth_result import AuthResult
 from authd.resource import domains, projects
@@ -72,10 +72,11 @@ async def authenticate(
 
 
 async def _domain_id(db: Connection, domain_ref: DomainReference, default_domain_id: str) -> str:
-    if domain_ref.get("id"):
-        return str(domain_ref["id"])
-    if domain_ref.get("name"):
-        row = await domains.get_by_name(db, domain_ref["name"])
+    """Return a mapped domain's ID, or raise a 401 Fault if a claim gave several IDs or names."""
+    if domain_id := single_value(domain_ref.get("id", "")):
+        return domain_id
+    if name := single_value(domain_ref.get("name", "")):
+        row = await domains.get_by_name(db, name)
         return row["id"] if row else ""
     return default_domain_id
 

@@ -182,6 +182,27 @@ def test_federated_login_is_rejected_in_a_disabled_domain(site: IdentityHarness)
     assert [user["name"] for user in listed] == ["existing"]
 
 
+@pytest.mark.parametrize("mapped", ["user", "group"])
+@pytest.mark.parametrize(("key", "value"), [("name", "Default"), ("id", "default")])
+def test_mapped_domain_with_several_values_returns_401(
+    site: IdentityHarness, mapped: str, key: str, value: str
+) -> None:
+    """The same mapping is usable if the claim has one value."""
+    name = f"several-{mapped}-{key}"
+    user = {"name": "demo", "type": "local", "domain": {"id": "default"}}
+    local: dict[str, dict[str, object]] = {"user": user, "group": {"name": "staff"}}
+    local[mapped]["domain"] = {key: "{0}"}
+    put(site, f"identity_providers/{name}", "identity_provider", enabled=True)
+    rules = [{"local": [local], "remote": [{"type": "org"}]}]
+    put(site, f"mappings/{name}", "mapping", rules=rules)
+    put(site, f"identity_providers/{name}/protocols/openid", "protocol", mapping_id=name)
+    result = site.run(authenticate(site.authority, name, "openid", {"org": [value]}))
+    assert result.user["name"] == "demo"
+    with pytest.raises(Fault, match="several values") as raised:
+        site.run(authenticate(site.authority, name, "openid", {"org": [value, "other"]}))
+    assert raised.value.status == 401
+
+
 def test_identity_provider_is_not_deleted_if_revocation_fails(
     site: IdentityHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
