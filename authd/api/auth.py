@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, Any, NotRequired, TypedDict
 
 import msgspec
 
 from authd import revocations
-from authd.api import domains as domains_api
-from authd.api import projects as projects_api
+from authd.api.scopes import list_scopes
 from authd.assignment import grants
-from authd.assignment.available_scopes import list_available
 from authd.catalog import render as catalog_render
 from authd.credential.delegation import reject_other_tokens
 from authd.credential.trustees import consume_trust
@@ -23,7 +22,6 @@ from authd.token import tokens
 from authd.views import TokenBodyCache
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, not_found, unauthorized
-from core.api.listing import collection
 from core.api.route import OWN, PUBLIC, Route
 from core.api.validation import length, wrapped
 from core.auth.authenticator import Authenticator
@@ -74,8 +72,8 @@ class Auth:
             Route("HEAD", "/v3/auth/tokens", "identity:check_token", self.validate),
             Route("DELETE", "/v3/auth/tokens", "identity:revoke_token", self.revoke, 204),
             Route("GET", "/v3/auth/catalog", OWN, self.catalog),
-            Route("GET", "/v3/auth/projects", OWN, self.projects),
-            Route("GET", "/v3/auth/domains", OWN, self.domains),
+            Route("GET", "/v3/auth/projects", OWN, partial(list_scopes, self._database, "project")),
+            Route("GET", "/v3/auth/domains", OWN, partial(list_scopes, self._database, "domain")),
             Route("GET", "/v3/auth/system", OWN, self.system),
         ]
 
@@ -232,24 +230,6 @@ class Auth:
             entries = await catalog_render.catalog_for(db, call.identity)
         return {"catalog": entries, "links": {"self": call.url("v3", "auth", "catalog")}}
 
-    async def projects(self, call: ApiRequest) -> JsonObject:
-        """List the enabled projects on which the caller has a role."""
-        async with self._database.read() as db:
-            project_rows = await list_available(
-                db, call.identity.user_id, "project", federated_group_ids(call.identity)
-            )
-        enabled = [row for row in project_rows if row["enabled"]]
-        return collection(call, "projects", enabled, projects_api.render)
-
-    async def domains(self, call: ApiRequest) -> JsonObject:
-        """List the enabled domains on which the caller has a role."""
-        async with self._database.read() as db:
-            domain_rows = await list_available(
-                db, call.identity.user_id, "domain", federated_group_ids(call.identity)
-            )
-        enabled = [row for row in domain_rows if row["enabled"]]
-        return collection(call, "domains", enabled, domains_api.render)
-
     async def system(self, call: ApiRequest) -> JsonObject:
         """Report whether the caller has a system role."""
         async with self._database.read() as db:
@@ -258,11 +238,6 @@ class Auth:
             )
         system = [{"all": True}] if system_roles else []
         return {"system": system, "links": {"self": call.url("v3", "auth", "system")}}
-
-
-def federated_group_ids(identity: Identity) -> tuple[str, ...]:
-    """Return the federated group IDs in the caller's token."""
-    return identity.federation[2] if identity.federation else ()
 
 
 async def issue_token_response(

@@ -44,7 +44,7 @@ CREATE_BODY = wrapped("domain", _NewDomain)
 UPDATE_BODY = wrapped("domain", _DomainChanges, NOT_EMPTY)
 
 
-def render(call: ApiRequest, row: ProjectRow, tag_names: Sequence[str] = ()) -> JsonObject:
+def render(call: ApiRequest, row: ProjectRow, tag_names: Sequence[str]) -> JsonObject:
     """Render a domain for a response."""
     return {
         **row["extra"],
@@ -56,6 +56,11 @@ def render(call: ApiRequest, row: ProjectRow, tag_names: Sequence[str] = ()) -> 
         "options": row["options"],
         "links": {"self": call.url("v3", "domains", row["id"])},
     }
+
+
+def render_tagged(call: ApiRequest, row: tags.TaggedProject) -> JsonObject:
+    """Render a domain whose tags have been loaded."""
+    return render(call, row, row["tags"])
 
 
 class Domains:
@@ -86,14 +91,7 @@ class Domains:
             statement = select_by_query(domains.TABLE, call.query, "name", "enabled", **filters)
             domain_rows = await rows.fetch_all(db, statement.order_by(domains.TABLE.c.id))
             tagged = await tags.with_tags(db, domain_rows)
-        return collection(
-            call,
-            "domains",
-            tagged,
-            lambda _, row: render(call, row, row["tags"]),
-            "name",
-            "description",
-        )
+        return collection(call, "domains", tagged, render_tagged, "name", "description")
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a domain."""

@@ -169,7 +169,7 @@ class EndpointGroups:
             project_rows = await endpoint_filters.get_projects(
                 db, GROUP_LINKS, GROUP_LINKS.c.endpoint_group_id == row["id"]
             )
-        return collection(call, "projects", project_rows, project_api.render, "name")
+        return collection(call, "projects", project_rows, project_api.render_tagged, "name")
 
     async def endpoints(self, call: ApiRequest) -> JsonObject:
         """List the endpoints in an endpoint group."""
@@ -277,4 +277,4 @@ class ProjectEndpoints:
             project_rows = await endpoint_filters.get_projects(
                 db, ENDPOINT_LINKS, ENDPOINT_LINKS.c.endpoint_id == row["id"]
             )
-        return collection(call, "projects", project_rows, project_api.render, "name")
+        return collection(call, "projects", project_rows, project_api.render_tagged, "name")

@@ -5,12 +5,12 @@ It covers identity providers, protocols, mappings, service providers and federat
 
 from __future__ import annotations
 
+from functools import partial
+
 from authd import revocations
 from authd.api import federation_bodies as bodies
-from authd.api.auth import federated_group_ids, issue_token_response
-from authd.api.domains import render as render_domain
-from authd.api.projects import render as render_project
-from authd.assignment.available_scopes import list_available
+from authd.api.auth import issue_token_response
+from authd.api.scopes import list_scopes
 from authd.federation import mapping, users
 from authd.login.scope import Scope
 from authd.resource import domains
@@ -410,14 +410,15 @@ class FederatedLogin:
 
     def __init__(self, service: Service) -> None:
         self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         login = f"{BASE}/identity_providers/{{idp_id}}/protocols/{{protocol_id}}/auth"
         return [
             Route("GET", login, PUBLIC, self.login, 201),
             Route("POST", login, PUBLIC, self.login, 201),
-            Route("GET", f"{BASE}/projects", OWN, self.projects),
-            Route("GET", f"{BASE}/domains", OWN, self.domains),
+            Route("GET", f"{BASE}/projects", OWN, partial(list_scopes, self._database, "project")),
+            Route("GET", f"{BASE}/domains", OWN, partial(list_scopes, self._database, "domain")),
         ]
 
     async def login(self, call: ApiRequest) -> ApiResponse:
@@ -429,22 +430,6 @@ class FederatedLogin:
         claims = await self._service.oidc.claims(idp_id, token.strip())
         auth_result = await users.authenticate(self._service, idp_id, protocol_id, claims)
         return await issue_token_response(self._service, call, auth_result, Scope("unscoped"))
-
-    async def projects(self, call: ApiRequest) -> JsonObject:
-        """List the projects that the caller may scope to."""
-        return await self._list_scopes(call, "project")
-
-    async def domains(self, call: ApiRequest) -> JsonObject:
-        """List the domains that the caller may scope to."""
-        return await self._list_scopes(call, "domain")
-
-    async def _list_scopes(self, call: ApiRequest, kind: str) -> JsonObject:
-        async with self._service.database.read() as db:
-            scope_rows = await list_available(
-                db, call.identity.user_id, kind, federated_group_ids(call.identity)
-            )
-        renderer = render_project if kind == "project" else render_domain
-        return collection(call, f"{kind}s", [row for row in scope_rows if row["enabled"]], renderer)
 
 
 async def check_mapping(db: Connection, mapping_id: str) -> None:

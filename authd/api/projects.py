@@ -63,7 +63,7 @@ CREATE_BODY = wrapped("project", _NewProject)
 UPDATE_BODY = wrapped("project", _ProjectChanges, NOT_EMPTY)
 
 
-def render(call: ApiRequest, row: ProjectRow, tag_names: Sequence[str] = ()) -> JsonObject:
+def render(call: ApiRequest, row: ProjectRow, tag_names: Sequence[str]) -> JsonObject:
     """Render a project for a response."""
     return {
         **row["extra"],

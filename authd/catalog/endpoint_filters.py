@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
+from authd.resource import tags
 from authd.tables import catalog, endpoint_filter, project
 from authd.tables.catalog import EndpointRow
 from authd.tables.endpoint_filter import (
@@ -15,7 +16,6 @@ from authd.tables.endpoint_filter import (
     ProjectEndpointGroupRow,
     ProjectEndpointRow,
 )
-from authd.tables.project import ProjectRow
 from core.api.fault import conflict, not_found
 from core.sql import rows
 from core.sql.database import Connection
@@ -96,7 +96,7 @@ async def get_projects(
     db: Connection,
     table: Table[ProjectEndpointRow] | Table[ProjectEndpointGroupRow],
     condition: rows.Condition,
-) -> list[ProjectRow]:
+) -> list[tags.TaggedProject]:
     """Return the projects of the associations in `table` that match `condition`."""
     projects = project.project
     statement = (
@@ -105,7 +105,7 @@ async def get_projects(
         .where(condition)
         .order_by(projects.c.id)
     )
-    return await rows.fetch_all(db, statement)
+    return await tags.with_tags(db, await rows.fetch_all(db, statement))
 
 
 async def get_visible_endpoints(db: Connection, project_id: str) -> list[EndpointRow]:

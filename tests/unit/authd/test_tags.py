@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from authd.resource import tags
+from tests.support.databases import recorded_statements
 from tests.support.identity_harness import IdentityHarness
 
 
@@ -62,3 +63,39 @@ def test_immutable_project_tags_cannot_change(site: IdentityHarness) -> None:
     assert site.admin("PUT", path, {"tags": []}).status == 403
     assert site.admin("DELETE", path).status == 403
     assert site.admin("GET", path).body["tags"] == ["a"]
+
+
+def test_scope_and_endpoint_filter_lists_show_tags(site: IdentityHarness) -> None:
+    """Each list reads the tags of all its entries with one query."""
+    user = site.make("user", name="tag-reader", password="p" * 8)
+    role = site.make("role", name="tag-reader")
+    service = site.make("service", type="tagged")
+    endpoint = site.make("endpoint", service_id=service["id"], interface="public", url="http://x")
+    filters = "/v3/OS-EP-FILTER"
+    body = {"endpoint_group": {"name": "tagged", "filters": {"service_id": service["id"]}}}
+    group = site.admin("POST", f"{filters}/endpoint_groups", body).body["endpoint_group"]
+    group_path = f"{filters}/endpoint_groups/{group['id']}/projects"
+    expected = {"listed-1": ["l1", "l2"], "listed-2": ["l3"], "listed-3": []}
+    for name, tag_names in expected.items():
+        project_id = site.make("project", name=name, tags=tag_names)["id"]
+        domain_id = site.make("domain", name=name, tags=tag_names)["id"]
+        for path in (
+            f"/v3/projects/{project_id}/users/{user['id']}/roles/{role['id']}",
+            f"/v3/domains/{domain_id}/users/{user['id']}/roles/{role['id']}",
+            f"{filters}/projects/{project_id}/endpoints/{endpoint['id']}",
+            f"{group_path}/{project_id}",
+        ):
+            assert site.admin("PUT", path).status == 204
+    user_token = site.login("tag-reader", "p" * 8).headers["x-subject-token"]
+    for path, token in (
+        ("/v3/auth/projects", user_token),
+        ("/v3/auth/domains", user_token),
+        ("/v3/OS-FEDERATION/projects", user_token),
+        ("/v3/OS-FEDERATION/domains", user_token),
+        (f"{filters}/endpoints/{endpoint['id']}/projects", site.token("admin")),
+        (group_path, site.token("admin")),
+    ):
+        with recorded_statements() as statements:
+            listed = site.call("GET", path, token=token).body[path.rpartition("/")[2]]
+        assert {entry["name"]: entry["tags"] for entry in listed} == expected, path
+        assert sum(tags.TABLE.name in sql for sql, _ in statements) == 1, path
