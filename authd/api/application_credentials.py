@@ -9,12 +9,12 @@ from collections.abc import Sequence
 from typing import Annotated, Literal, Required, TypedDict
 
 from authd.api.attributes import RequiredText, RoleList, RoleReference
+from authd.api.resource import Resource
 from authd.assignment import grants, roles
 from authd.credential import application_credentials
 from authd.credential.delegation import reject_for_application_credentials
 from authd.identity import users
 from authd.login.known_addresses import login_source_of
-from authd.service import Service
 from authd.tables.application_credential import AccessRuleRow, ApplicationCredentialRow
 from authd.tables.role import RoleRow
 from authd.token.tokens import render_access_rule
@@ -93,12 +93,8 @@ def parse_expiry(text: str | None, now_us: int) -> int | None:
     return us
 
 
-class ApplicationCredentials:
+class ApplicationCredentials(Resource):
     """Operations on application credentials."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         collection_path = "/v3/users/{user_id}/application_credentials"
@@ -306,11 +302,8 @@ def format_expiry(us: int | None) -> str | None:
     return None if us is None else format_microseconds(us).removesuffix("Z")
 
 
-class AccessRules:
+class AccessRules(Resource):
     """Operations on the access rules of a user."""
-
-    def __init__(self, service: Service) -> None:
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         collection_path = "/v3/users/{user_id}/access_rules"

@@ -7,11 +7,11 @@ from typing import TypedDict
 
 import sqlalchemy as sa
 
+from authd.api.resource import Resource
 from authd.assignment import assignments, grants, roles
 from authd.assignment.assignments import Assignment, AssignmentGraph
 from authd.identity import groups, users
 from authd.resource import projects
-from authd.service import Service
 from authd.tables.group import GroupRow
 from authd.tables.project import ProjectRow
 from authd.tables.role import RoleRow
@@ -36,11 +36,8 @@ EXCLUSIVE = (
 )
 
 
-class RoleAssignments:
+class RoleAssignments(Resource):
     """The list operation for role assignments."""
-
-    def __init__(self, service: Service) -> None:
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         return [Route("GET", "/v3/role_assignments", "identity:list_role_assignments", self.list)]

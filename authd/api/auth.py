@@ -8,6 +8,7 @@ from typing import Annotated, Any, NotRequired, TypedDict
 import msgspec
 
 from authd import revocations
+from authd.api.resource import Resource
 from authd.api.scopes import list_scopes
 from authd.assignment import grants
 from authd.catalog import render as catalog_render
@@ -56,12 +57,11 @@ class _Auth(TypedDict):
 LOGIN_BODY = wrapped("auth", _Auth, is_closed=False)
 
 
-class Auth:
+class Auth(Resource):
     """Operations on tokens."""
 
     def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
+        super().__init__(service)
         self._verifier = Authenticator(service.env, service.keyring, service.revoked)
         self._body_cache = TokenBodyCache(service)
 

@@ -7,12 +7,12 @@ from typing import Annotated, TypedDict
 import msgspec
 
 from authd.api.attributes import RequiredText, extra_attributes
+from authd.api.resource import Resource, crud_routes
 from authd.credential import credentials
 from authd.credential.credentials import DecryptedCredential
 from authd.credential.delegation import reject_delegated
 from authd.identity import users
 from authd.resource import projects
-from authd.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
 from core.api.fields import NOT_EMPTY, Identifier
@@ -98,25 +98,11 @@ def check_project(call: ApiRequest, project_id: str | None) -> None:
         raise forbidden("An EC2 credential must be for the project that the token is scoped to.")
 
 
-class Credentials:
+class Credentials(Resource):
     """Operations on credentials."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-        self._vault = service.vault
-
     def routes(self) -> list[Route]:
-        collection_path, item_path = "/v3/credentials", "/v3/credentials/{credential_id}"
-        return [
-            Route("GET", collection_path, "identity:list_credentials", self.list),
-            Route(
-                "POST", collection_path, "identity:create_credential", self.create, 201, CREATE_BODY
-            ),
-            Route("GET", item_path, "identity:get_credential", self.show),
-            Route("PATCH", item_path, "identity:update_credential", self.update, 200, UPDATE_BODY),
-            Route("DELETE", item_path, "identity:delete_credential", self.delete, 204),
-        ]
+        return crud_routes(self, "/v3/credentials", "credential", CREATE_BODY, UPDATE_BODY)
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the credentials that the caller may see."""
@@ -139,7 +125,7 @@ class Credentials:
                 db, visible_user_ids, filters.get("type")
             )
         visible = [
-            credentials.decrypt_row(self._vault, row)
+            credentials.decrypt_row(self._service.vault, row)
             async for row in iterate_cooperatively(credential_rows, DECRYPT_BATCH_SIZE)
         ]
         return collection(call, "credentials", visible, render)
@@ -169,13 +155,13 @@ class Credentials:
                 )
         async with self._database.write() as db:
             await users.get(db, row["user_id"])
-            await credentials.create(db, self._vault, row)
+            await credentials.create(db, self._service.vault, row)
         return {"credential": render(call, row)}
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show a credential."""
         async with self._database.read() as db:
-            row = await credentials.get(db, self._vault, call.variables["credential_id"])
+            row = await credentials.get(db, self._service.vault, call.variables["credential_id"])
         call.allow(credential={"user_id": row["user_id"]})
         reject_delegated(call.identity)
         return {"credential": render(call, row)}
@@ -184,7 +170,7 @@ class Credentials:
         """Update a credential. The caller must also be authorized for any new owner."""
         attributes = call.body_as(_CredentialChanges)
         async with self._database.write() as db:
-            row = await credentials.get(db, self._vault, call.variables["credential_id"])
+            row = await credentials.get(db, self._service.vault, call.variables["credential_id"])
             call.allow(credential={"user_id": row["user_id"]})
             reject_delegated(call.identity)
             if "user_id" in attributes:
@@ -201,7 +187,7 @@ class Credentials:
             self._check_ec2_changes(row, updated)
             if row["type"].lower() == EC2 and "project_id" in attributes:
                 check_project(call, attributes["project_id"])
-            await credentials.update(db, self._vault, row, updated, self._service.now_us())
+            await credentials.update(db, self._service.vault, row, updated, self._service.now_us())
         return {"credential": render(call, updated)}
 
     def _check_ec2_changes(self, row: DecryptedCredential, updated: DecryptedCredential) -> None:
@@ -226,33 +212,21 @@ class Credentials:
     async def delete(self, call: ApiRequest) -> None:
         """Delete a credential."""
         async with self._database.write() as db:
-            row = await credentials.get(db, self._vault, call.variables["credential_id"])
+            row = await credentials.get(db, self._service.vault, call.variables["credential_id"])
             call.allow(credential={"user_id": row["user_id"]})
             reject_delegated(call.identity)
             await credentials.delete(db, row, self._service.now_us())
 
 
-class Ec2Credentials:
+class Ec2Credentials(Resource):
     """Operations on a user's EC2 credentials."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-        self._vault = service.vault
-
     def routes(self) -> list[Route]:
-        collection_path = "/v3/users/{user_id}/credentials/OS-EC2"
-        item_path = collection_path + "/{credential_id}"
+        path = "/v3/users/{user_id}/credentials/OS-EC2"
+        item_path = path + "/{credential_id}"
         return [
-            Route("GET", collection_path, "identity:ec2_list_credentials", self.list),
-            Route(
-                "POST",
-                collection_path,
-                "identity:ec2_create_credential",
-                self.create,
-                201,
-                _Ec2CreateBody,
-            ),
+            Route("GET", path, "identity:ec2_list_credentials", self.list),
+            Route("POST", path, "identity:ec2_create_credential", self.create, 201, _Ec2CreateBody),
             Route("GET", item_path, "identity:ec2_get_credential", self.show),
             Route("DELETE", item_path, "identity:ec2_delete_credential", self.delete, 204),
         ]
@@ -264,7 +238,7 @@ class Ec2Credentials:
         user_id = call.variables["user_id"]
         async with self._database.read() as db:
             await users.get(db, user_id)
-            credential_rows = await credentials.list_for_user(db, self._vault, user_id, EC2)
+            credential_rows = await credentials.list_for_user(db, self._service.vault, user_id, EC2)
         return collection(call, "credentials", credential_rows, render_ec2)
 
     async def create(self, call: ApiRequest) -> JsonObject:
@@ -289,7 +263,7 @@ class Ec2Credentials:
         async with self._database.write() as db:
             await users.get(db, user_id)
             await projects.get(db, project_id)
-            await credentials.create(db, self._vault, row)
+            await credentials.create(db, self._service.vault, row)
         return {"credential": render_ec2(call, row)}
 
     async def show(self, call: ApiRequest) -> JsonObject:
@@ -297,7 +271,9 @@ class Ec2Credentials:
         # Access keys are random, so a 404 does not help guess them.
         call.not_found_is_public = True
         async with self._database.read() as db:
-            row = await credentials.get_by_access(db, self._vault, call.variables["credential_id"])
+            row = await credentials.get_by_access(
+                db, self._service.vault, call.variables["credential_id"]
+            )
         self._authorize(call, row)
         return {"credential": render_ec2(call, row)}
 
@@ -310,6 +286,8 @@ class Ec2Credentials:
         # Access keys are random, so a 404 does not help guess them.
         call.not_found_is_public = True
         async with self._database.write() as db:
-            row = await credentials.get_by_access(db, self._vault, call.variables["credential_id"])
+            row = await credentials.get_by_access(
+                db, self._service.vault, call.variables["credential_id"]
+            )
             self._authorize(call, row)
             await credentials.delete(db, row, self._service.now_us())

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import TypedDict
 
+from authd.api.resource import Resource
 from authd.identity import domain_options
 from authd.resource import domains
-from authd.service import Service
 from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Route
 from core.api.validation import closed
@@ -24,37 +24,23 @@ class _Body(TypedDict):
     config: JsonObject
 
 
-class DomainOptions:
+class DomainOptions(Resource):
     """Operations on the configuration of domains."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        config_path, default = "/v3/domains/{domain_id}/config", "/v3/domains/config"
-        rule = "identity:{}_domain_config"
-        route_list = [Route("PUT", config_path, rule.format("create"), self.replace, 201, _Body)]
+        path, default = "/v3/domains/{domain_id}/config", "/v3/domains/config"
+        rule = "identity:{}_domain_config".format
+        route_list = [Route("PUT", path, rule("create"), self.replace, 201, _Body)]
         for suffix in ("", "/{group}", "/{group}/{option}"):
             route_list += [
-                Route("GET", config_path + suffix, rule.format("get"), self.show),
-                Route(
-                    "PATCH", config_path + suffix, rule.format("update"), self.update, 200, _Body
-                ),
-                Route("DELETE", config_path + suffix, rule.format("delete"), self.delete, 204),
-                Route(
-                    "GET",
-                    f"{default}{suffix}/default",
-                    rule.format("get") + "_default",
-                    self.default,
-                ),
+                Route("GET", path + suffix, rule("get"), self.show),
+                Route("PATCH", path + suffix, rule("update"), self.update, 200, _Body),
+                Route("DELETE", path + suffix, rule("delete"), self.delete, 204),
+                Route("GET", f"{default}{suffix}/default", rule("get") + "_default", self.default),
             ]
-        for suffix in ("", "/{option}"):
-            path = f"{config_path}/security_compliance{suffix}"
+        for suffix in ("/security_compliance", "/security_compliance/{option}"):
             route_list.append(
-                Route(
-                    "GET", path, "identity:get_security_compliance_domain_config", self.compliance
-                )
+                Route("GET", path + suffix, rule("get_security_compliance"), self.compliance)
             )
         return route_list
 

@@ -7,8 +7,8 @@ from typing import TypedDict
 
 from authd.api import immutable
 from authd.api.attributes import TagList, extra_attributes
+from authd.api.resource import Resource, crud_routes
 from authd.resource import domains, tags
-from authd.service import Service
 from authd.tables.project import ProjectRow
 from core.api.call import ApiRequest
 from core.api.fields import NOT_EMPTY, Identifier, ShortName
@@ -63,22 +63,11 @@ def render_tagged(call: ApiRequest, row: tags.TaggedProject) -> JsonObject:
     return render(call, row, row["tags"])
 
 
-class Domains:
+class Domains(Resource):
     """Operations on domains."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        item_path = "/v3/domains/{domain_id}"
-        return [
-            Route("GET", "/v3/domains", "identity:list_domains", self.list),
-            Route("POST", "/v3/domains", "identity:create_domain", self.create, 201, CREATE_BODY),
-            Route("GET", item_path, "identity:get_domain", self.show),
-            Route("PATCH", item_path, "identity:update_domain", self.update, 200, UPDATE_BODY),
-            Route("DELETE", item_path, "identity:delete_domain", self.delete, 204),
-        ]
+        return crud_routes(self, "/v3/domains", "domain", CREATE_BODY, UPDATE_BODY)
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List domains. A domain-scoped caller sees only that domain."""

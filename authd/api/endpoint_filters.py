@@ -6,10 +6,10 @@ from typing import TypedDict
 
 from authd.api import endpoints as endpoint_api
 from authd.api import projects as project_api
+from authd.api.resource import Resource, crud_routes
 from authd.catalog import endpoint_filters, endpoints
 from authd.catalog.endpoint_filters import ENDPOINT_LINKS, GROUP_LINKS, GROUPS
 from authd.resource import projects
-from authd.service import Service
 from authd.tables.endpoint_filter import (
     EndpointFilters,
     EndpointGroupRow,
@@ -54,35 +54,17 @@ def render(call: ApiRequest, row: EndpointGroupRow) -> JsonObject:
     return {**row, "links": {"self": self_url}}
 
 
-class EndpointGroups:
+class EndpointGroups(Resource):
     """Operations on endpoint groups and their project associations."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        collection_path, item_path = (
-            f"{BASE_PATH}/endpoint_groups",
-            f"{BASE_PATH}/endpoint_groups/{{endpoint_group_id}}",
-        )
+        item_path = f"{BASE_PATH}/endpoint_groups/{{endpoint_group_id}}"
         project_path = item_path + "/projects/{project_id}"
         check_rule = "identity:get_endpoint_group_in_project"
         return [
-            Route("GET", collection_path, "identity:list_endpoint_groups", self.list),
-            Route(
-                "POST",
-                collection_path,
-                "identity:create_endpoint_group",
-                self.create,
-                201,
-                CREATE_BODY,
+            *crud_routes(
+                self, f"{BASE_PATH}/endpoint_groups", "endpoint_group", CREATE_BODY, UPDATE_BODY
             ),
-            Route("GET", item_path, "identity:get_endpoint_group", self.show),
-            Route(
-                "PATCH", item_path, "identity:update_endpoint_group", self.update, 200, UPDATE_BODY
-            ),
-            Route("DELETE", item_path, "identity:delete_endpoint_group", self.delete, 204),
             Route(
                 "GET",
                 f"{item_path}/projects",
@@ -212,18 +194,13 @@ class EndpointGroups:
         return collection(call, "endpoint_groups", group_rows, render, "name")
 
 
-class ProjectEndpoints:
+class ProjectEndpoints(Resource):
     """Operations on the association of a project with single endpoints."""
-
-    def __init__(self, service: Service) -> None:
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         collection_path = f"{BASE_PATH}/projects/{{project_id}}/endpoints"
-        item_path, check_rule = (
-            collection_path + "/{endpoint_id}",
-            "identity:check_endpoint_in_project",
-        )
+        item_path = collection_path + "/{endpoint_id}"
+        check_rule = "identity:check_endpoint_in_project"
         return [
             Route("GET", collection_path, "identity:list_endpoints_for_project", self.list),
             Route("PUT", item_path, "identity:add_endpoint_to_project", self.add, 204),

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TypedDict
 
 from authd.api.attributes import IdText, Interface, extra_attributes
+from authd.api.resource import Resource, crud_routes
 from authd.catalog import endpoints, regions
-from authd.service import Service
 from authd.tables.catalog import EndpointRow, RegionRow
 from core.api.call import ApiRequest
 from core.api.fields import NOT_EMPTY, ShortText, Url
@@ -59,24 +59,11 @@ def render(call: ApiRequest, row: EndpointRow) -> JsonObject:
     }
 
 
-class Endpoints:
+class Endpoints(Resource):
     """Operations on endpoints."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        collection_path, item_path = "/v3/endpoints", "/v3/endpoints/{endpoint_id}"
-        return [
-            Route("GET", collection_path, "identity:list_endpoints", self.list),
-            Route(
-                "POST", collection_path, "identity:create_endpoint", self.create, 201, CREATE_BODY
-            ),
-            Route("GET", item_path, "identity:get_endpoint", self.show),
-            Route("PATCH", item_path, "identity:update_endpoint", self.update, 200, UPDATE_BODY),
-            Route("DELETE", item_path, "identity:delete_endpoint", self.delete, 204),
-        ]
+        return crud_routes(self, "/v3/endpoints", "endpoint", CREATE_BODY, UPDATE_BODY)
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List endpoints."""

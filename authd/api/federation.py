@@ -10,11 +10,11 @@ from functools import partial
 from authd import revocations
 from authd.api import federation_bodies as bodies
 from authd.api.auth import issue_token_response
+from authd.api.resource import Resource
 from authd.api.scopes import list_scopes
 from authd.federation import mapping, users
 from authd.login.scope import Scope
 from authd.resource import domains
-from authd.service import Service
 from authd.tables.federation import IdentityProviderRow, MappingRow, ProtocolRow, ServiceProviderRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, conflict, not_found, unauthorized
@@ -60,12 +60,8 @@ def render_protocol(call: ApiRequest, row: ProtocolRow) -> JsonObject:
     }
 
 
-class _ClientNamedResource:
+class _ClientNamedResource(Resource):
     """Base for resources with client-chosen IDs: PUT creates and PATCH updates."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     async def _get_row(self, call: ApiRequest, table: Table[R], kind: str) -> R:
         name = call.variables[f"{kind}_id"]
@@ -405,12 +401,8 @@ class ServiceProviders(_ClientNamedResource):
         await self._remove(call, users.SERVICE_PROVIDERS, SP)
 
 
-class FederatedLogin:
+class FederatedLogin(Resource):
     """Login with an identity provider's bearer token, and listing of available scopes."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         login = f"{BASE}/identity_providers/{{idp_id}}/protocols/{{protocol_id}}/auth"

@@ -12,16 +12,16 @@ from typing import NamedTuple
 
 from authd.accounts.members import invalidate_permissions
 from authd.api import roles as role_api
+from authd.api.resource import Resource
 from authd.assignment import grants, roles
 from authd.credential import application_credentials
 from authd.identity import groups, users
 from authd.resource import domains, projects
-from authd.service import Service
 from authd.tables.role import RoleRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
 from core.api.listing import collection
-from core.api.route import Handler, Route
+from core.api.route import Route
 from core.auth.revocation import ALL_ACCOUNTS
 from core.json_types import JsonObject
 from core.sql.database import Connection
@@ -44,54 +44,35 @@ class GrantRef(NamedTuple):
         return self.role["id"]
 
 
-class Grants:
+class Grants(Resource):
     """Operations on grants.
 
     Each handler serves all actor and target types, which it reads from the path.
     """
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         route_list: list[Route] = []
         for actor in ACTORS:
             actor_path = f"{actor}s/{{{actor}_id}}/roles"
             for target in ("project", "domain"):
-                roles_path = f"/v3/{target}s/{{{target}_id}}/{actor_path}"
-                route_list.append(Route("GET", roles_path, "identity:list_grants", self.list))
-                route_list += self._routes_for(roles_path + "/{role_id}", "identity:{}_grant")
-                inherited_path = f"/v3/OS-INHERIT/{target}s/{{{target}_id}}/{actor_path}"
-                route_list.append(
-                    Route(
-                        "GET",
-                        f"{inherited_path}/inherited_to_projects",
-                        "identity:list_grants",
-                        self.list,
-                    )
-                )
+                path = f"{target}s/{{{target}_id}}/{actor_path}"
+                route_list += self._routes_for(f"/v3/{path}", "", "identity:{}_grant{}")
                 route_list += self._routes_for(
-                    inherited_path + "/{role_id}/inherited_to_projects", "identity:{}_grant"
+                    f"/v3/OS-INHERIT/{path}", "/inherited_to_projects", "identity:{}_grant{}"
                 )
-            roles_path = f"/v3/system/{actor_path}"
-            route_list.append(
-                Route("GET", roles_path, f"identity:list_system_grants_for_{actor}", self.list)
-            )
-            route_list += self._routes_for(
-                roles_path + "/{role_id}", f"identity:{{}}_system_grant_for_{actor}"
-            )
+            system_rule = "identity:{}_system_grant{}_for_" + actor
+            route_list += self._routes_for(f"/v3/system/{actor_path}", "", system_rule)
         return route_list
 
-    def _routes_for(self, path: str, rule: str) -> list[Route]:
-        def route(method: str, verb: str, handler: Handler) -> Route:
-            return Route(method, path, rule.format(verb), handler, 204)
-
+    def _routes_for(self, roles_path: str, suffix: str, rule: str) -> list[Route]:
+        """Return the routes under one path. `rule` has fields for a verb and a plural ending."""
+        item_path = f"{roles_path}/{{role_id}}{suffix}"
         return [
-            route("PUT", "create", self.create),
-            route("GET", "check", self.check),
-            route("HEAD", "check", self.check),
-            route("DELETE", "revoke", self.revoke),
+            Route("GET", roles_path + suffix, rule.format("list", "s"), self.list),
+            Route("PUT", item_path, rule.format("create", ""), self.create, 204),
+            Route("GET", item_path, rule.format("check", ""), self.check, 204),
+            Route("HEAD", item_path, rule.format("check", ""), self.check, 204),
+            Route("DELETE", item_path, rule.format("revoke", ""), self.revoke, 204),
         ]
 
     async def _resolve_grant(self, db: Connection, call: ApiRequest) -> GrantRef:

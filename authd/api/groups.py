@@ -9,11 +9,11 @@ from authd.accounts.members import invalidate_permissions
 from authd.api import users as user_api
 from authd.api.attributes import extra_attributes
 from authd.api.projects import default_domain_id
+from authd.api.resource import Resource, crud_routes
 from authd.assignment import escalation
 from authd.credential import application_credentials
 from authd.identity import groups, users
 from authd.resource import domains
-from authd.service import Service
 from authd.tables.group import GroupRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, not_found
@@ -67,22 +67,14 @@ def policy_target(row: GroupRow) -> JsonObject:
     return {"id": row["id"], "name": row["name"], "domain_id": row["domain_id"]}
 
 
-class Groups:
+class Groups(Resource):
     """Operations on groups."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        collection_path, item_path = "/v3/groups", "/v3/groups/{group_id}"
+        item_path = "/v3/groups/{group_id}"
         member_path, check_rule = item_path + "/users/{user_id}", "identity:check_user_in_group"
         return [
-            Route("GET", collection_path, "identity:list_groups", self.list),
-            Route("POST", collection_path, "identity:create_group", self.create, 201, CREATE_BODY),
-            Route("GET", item_path, "identity:get_group", self.show),
-            Route("PATCH", item_path, "identity:update_group", self.update, 200, UPDATE_BODY),
-            Route("DELETE", item_path, "identity:delete_group", self.delete, 204),
+            *crud_routes(self, "/v3/groups", "group", CREATE_BODY, UPDATE_BODY),
             Route("GET", f"{item_path}/users", "identity:list_users_in_group", self.members),
             Route("PUT", member_path, "identity:add_user_to_group", self.add, 204),
             Route("GET", member_path, check_rule, self.check, 204),

@@ -6,8 +6,8 @@ The paths are `/v3/roles/{prior_role_id}/implies` and `/v3/role_inferences`.
 from __future__ import annotations
 
 from authd.accounts.members import invalidate_permissions
+from authd.api.resource import Resource
 from authd.assignment import roles
-from authd.service import Service
 from authd.tables.role import RoleRow
 from core.api.call import ApiRequest
 from core.api.fault import not_found
@@ -24,12 +24,8 @@ def render(call: ApiRequest, row: RoleRow) -> JsonObject:
     return {"id": row["id"], "name": row["name"], "links": links}
 
 
-class Inferences:
+class Inferences(Resource):
     """Operations on role inferences."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         collection_path = "/v3/roles/{prior_role_id}/implies"

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Annotated, NotRequired, TypedDict
 
 from authd.api.attributes import IdText, RequiredText
+from authd.api.resource import Resource
 from authd.resource import limit_models, limits
-from authd.service import Service
 from authd.tables.limit import LimitRow, RegisteredLimitRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
@@ -92,34 +92,18 @@ def render(call: ApiRequest, row: limits.LimitDetails) -> JsonObject:
     }
 
 
-class RegisteredLimits:
+class RegisteredLimits(Resource):
     """Operations on registered limits."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        collection_path, item_path = (
-            "/v3/registered_limits",
-            "/v3/registered_limits/{registered_limit_id}",
-        )
-        rule = "identity:{}_registered_limit"
+        path = "/v3/registered_limits"
+        item_path, rule = path + "/{registered_limit_id}", "identity:{}_registered_limit".format
         return [
-            Route("GET", collection_path, rule.format("list") + "s", self.list),
-            Route(
-                "POST",
-                collection_path,
-                rule.format("create") + "s",
-                self.create,
-                201,
-                _RegisterBody,
-            ),
-            Route("GET", item_path, rule.format("get"), self.show),
-            Route(
-                "PATCH", item_path, rule.format("update"), self.update, 200, UPDATE_REGISTERED_BODY
-            ),
-            Route("DELETE", item_path, rule.format("delete"), self.delete, 204),
+            Route("GET", path, rule("list") + "s", self.list),
+            Route("POST", path, rule("create") + "s", self.create, 201, _RegisterBody),
+            Route("GET", item_path, rule("get"), self.show),
+            Route("PATCH", item_path, rule("update"), self.update, 200, UPDATE_REGISTERED_BODY),
+            Route("DELETE", item_path, rule("delete"), self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> JsonObject:
@@ -182,13 +166,8 @@ class RegisteredLimits:
             await limits.delete_registered(db, row)
 
 
-class Limits:
+class Limits(Resource):
     """Operations on limits."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-        self._model = service.settings.limit_model
 
     def routes(self) -> list[Route]:
         collection_path, item_path = "/v3/limits", "/v3/limits/{limit_id}"
@@ -204,12 +183,8 @@ class Limits:
     async def model(self, call: ApiRequest) -> JsonObject:
         """Show the limit enforcement model."""
         call.allow()
-        return {
-            "model": {
-                "name": self._model,
-                "description": limit_models.DESCRIPTIONS[self._model],
-            }
-        }
+        name = self._service.settings.limit_model
+        return {"model": {"name": name, "description": limit_models.DESCRIPTIONS[name]}}
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List limits.
@@ -254,7 +229,7 @@ class Limits:
                     "project_id": attributes.get("project_id") or "",
                     "domain_id": attributes.get("domain_id") or "",
                 }
-                await limits.create(db, row, self._model)
+                await limits.create(db, row, self._service.settings.limit_model)
                 created.append(render(call, await limits.get(db, row["id"])))
         return {"limits": created}
 
@@ -278,7 +253,7 @@ class Limits:
             row = await limits.get(db, call.variables["limit_id"])
             row["resource_limit"] = attributes.get("resource_limit", row["resource_limit"])
             row["description"] = attributes.get("description", row["description"])
-            await limits.update(db, row, self._model)
+            await limits.update(db, row, self._service.settings.limit_model)
         return {"limit": render(call, row)}
 
     async def delete(self, call: ApiRequest) -> None:

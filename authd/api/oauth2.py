@@ -11,9 +11,9 @@ import base64
 import binascii
 from urllib.parse import parse_qsl, unquote
 
+from authd.api.resource import Resource
 from authd.login import methods
 from authd.login.scope import Scope
-from authd.service import Service
 from authd.token import tokens
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault
@@ -31,11 +31,8 @@ def error_response(status: int, code: str, description: str) -> ApiResponse:
     return ApiResponse({"error": code, "error_description": description}, status, headers)
 
 
-class OAuth2:
+class OAuth2(Resource):
     """The token endpoint."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
 
     def routes(self) -> list[Route]:
         return [Route("POST", "/v3/OS-OAUTH2/token", PUBLIC, self.token)]
@@ -60,7 +57,7 @@ class OAuth2:
         try:
             attempt = methods.LoginAttempt(call.request.peer)
             auth_result = await methods.application_credential(self._service, credential, attempt)
-            async with self._service.database.read() as db:
+            async with self._database.read() as db:
                 identity = await tokens.identity_for(self._service, db, auth_result, Scope())
         except Fault as fault:
             if fault.status == 429:

@@ -6,9 +6,9 @@ from typing import Annotated, TypedDict
 
 from authd.api import endpoints as endpoint_api
 from authd.api.attributes import RequiredText, extra_attributes
+from authd.api.resource import Resource, crud_routes
 from authd.catalog import endpoints, policies, regions, services
 from authd.catalog.policies import AssociationTarget
-from authd.service import Service
 from authd.tables.policy import PolicyRow
 from core.api.call import ApiRequest
 from core.api.fault import not_found
@@ -56,22 +56,11 @@ def render(call: ApiRequest, row: PolicyRow) -> JsonObject:
     }
 
 
-class Policies:
+class Policies(Resource):
     """Operations on policies."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        base_path, item_path = "/v3/policies", "/v3/policies/{policy_id}"
-        return [
-            Route("GET", base_path, "identity:list_policies", self.list),
-            Route("POST", base_path, "identity:create_policy", self.create, 201, CREATE_BODY),
-            Route("GET", item_path, "identity:get_policy", self.show),
-            Route("PATCH", item_path, "identity:update_policy", self.update, 200, UPDATE_BODY),
-            Route("DELETE", item_path, "identity:delete_policy", self.delete, 204),
-        ]
+        return crud_routes(self, "/v3/policies", "policy", CREATE_BODY, UPDATE_BODY)
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List policies."""
@@ -121,11 +110,8 @@ class Policies:
             await rows.delete(db, policies.TABLE, policies.TABLE.c.id == row["id"])
 
 
-class EndpointPolicies:
+class EndpointPolicies(Resource):
     """Operations that associate policies with endpoints, services and regions."""
-
-    def __init__(self, service: Service) -> None:
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path = "/v3/policies/{policy_id}/OS-ENDPOINT-POLICY"

@@ -8,10 +8,10 @@ from typing import TypedDict
 from authd.accounts.members import invalidate_permissions
 from authd.api import immutable
 from authd.api.attributes import TagList, extra_attributes
+from authd.api.resource import Resource, crud_routes
 from authd.assignment import escalation
 from authd.assignment.available_scopes import list_available
 from authd.resource import domains, projects, tags
-from authd.service import Service
 from authd.tables.project import ProjectRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
@@ -109,22 +109,11 @@ def default_domain_id(identity: Identity) -> str:
     return domain_id
 
 
-class Projects:
+class Projects(Resource):
     """Operations on projects."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        item_path = "/v3/projects/{project_id}"
-        return [
-            Route("GET", "/v3/projects", "identity:list_projects", self.list),
-            Route("POST", "/v3/projects", "identity:create_project", self.create, 201, CREATE_BODY),
-            Route("GET", item_path, "identity:get_project", self.show),
-            Route("PATCH", item_path, "identity:update_project", self.update, 200, UPDATE_BODY),
-            Route("DELETE", item_path, "identity:delete_project", self.delete, 204),
-        ]
+        return crud_routes(self, "/v3/projects", "project", CREATE_BODY, UPDATE_BODY)
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List projects. A domain-scoped caller sees only those in that domain."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TypedDict
 
 from authd.api.attributes import extra_attributes
+from authd.api.resource import Resource, crud_routes
 from authd.catalog import regions
-from authd.service import Service
 from authd.tables.catalog import RegionRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
@@ -41,22 +41,14 @@ def render(call: ApiRequest, row: RegionRow) -> JsonObject:
     }
 
 
-class Regions:
+class Regions(Resource):
     """Operations on regions."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        collection_path, item_path = "/v3/regions", "/v3/regions/{region_id}"
+        item_path = "/v3/regions/{region_id}"
         return [
-            Route("GET", collection_path, "identity:list_regions", self.list),
-            Route("POST", collection_path, "identity:create_region", self.create, 201, CREATE_BODY),
-            Route("GET", item_path, "identity:get_region", self.show),
+            *crud_routes(self, "/v3/regions", "region", CREATE_BODY, UPDATE_BODY),
             Route("PUT", item_path, "identity:create_region", self.create, 201, CREATE_BODY),
-            Route("PATCH", item_path, "identity:update_region", self.update, 200, UPDATE_BODY),
-            Route("DELETE", item_path, "identity:delete_region", self.delete, 204),
         ]
 
     async def list(self, call: ApiRequest) -> JsonObject:

@@ -6,9 +6,9 @@ from typing import TypedDict
 
 from authd.api import immutable
 from authd.api.attributes import extra_attributes
+from authd.api.resource import Resource, crud_routes
 from authd.assignment import roles
 from authd.resource import domains
-from authd.service import Service
 from authd.tables.role import RoleRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
@@ -61,22 +61,11 @@ def authorize(call: ApiRequest, row: RoleRow | Partial[RoleRow]) -> None:
     call.allow(rule, role={**row, "domain_id": row["domain_id"] or None})
 
 
-class Roles:
+class Roles(Resource):
     """Operations on roles."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        item_path = "/v3/roles/{role_id}"
-        return [
-            Route("GET", "/v3/roles", "identity:list_roles", self.list),
-            Route("POST", "/v3/roles", "identity:create_role", self.create, 201, CREATE_BODY),
-            Route("GET", item_path, "identity:get_role", self.show),
-            Route("PATCH", item_path, "identity:update_role", self.update, 200, UPDATE_BODY),
-            Route("DELETE", item_path, "identity:delete_role", self.delete, 204),
-        ]
+        return crud_routes(self, "/v3/roles", "role", CREATE_BODY, UPDATE_BODY)
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the global roles, or a domain's roles if `domain_id` is given."""

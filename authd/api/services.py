@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TypedDict
 
 from authd.api.attributes import RequiredText, extra_attributes
+from authd.api.resource import Resource, crud_routes
 from authd.catalog import services
-from authd.service import Service
 from authd.tables.catalog import ServiceRow
 from core.api.call import ApiRequest
 from core.api.fields import NOT_EMPTY, ShortText
@@ -51,24 +51,11 @@ def render(call: ApiRequest, row: ServiceRow) -> JsonObject:
     }
 
 
-class Services:
+class Services(Resource):
     """Operations on services."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        collection_path, item_path = "/v3/services", "/v3/services/{service_id}"
-        return [
-            Route("GET", collection_path, "identity:list_services", self.list),
-            Route(
-                "POST", collection_path, "identity:create_service", self.create, 201, CREATE_BODY
-            ),
-            Route("GET", item_path, "identity:get_service", self.show),
-            Route("PATCH", item_path, "identity:update_service", self.update, 200, UPDATE_BODY),
-            Route("DELETE", item_path, "identity:delete_service", self.delete, 204),
-        ]
+        return crud_routes(self, "/v3/services", "service", CREATE_BODY, UPDATE_BODY)
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List services."""

@@ -11,8 +11,8 @@ import binascii
 from typing import Annotated, TypedDict
 
 from authd.api.attributes import RequiredText
+from authd.api.resource import Resource
 from authd.credential.access_keys import get_signer
-from authd.service import Service
 from authd.token import tokens
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, unauthorized
@@ -55,11 +55,8 @@ class _Ec2Keys(TypedDict, total=False):
 _Ec2Body = Annotated[_Ec2Keys, NOT_EMPTY]
 
 
-class Signatures:
+class Signatures(Resource):
     """Verification of signatures for services."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
 
     def routes(self) -> list[Route]:
         return [
@@ -114,7 +111,7 @@ class Signatures:
     async def _render(self, call: ApiRequest, identity: Identity | None) -> JsonObject:
         if identity is None:
             raise unauthorized()
-        async with self._service.database.read() as db:
+        async with self._database.read() as db:
             return await tokens.render(db, identity, with_catalog=not call.query.flag("nocatalog"))
 
 

@@ -9,8 +9,8 @@ from typing import TypedDict
 from authd.api import immutable
 from authd.api.attributes import TagList
 from authd.api.projects import policy_target
+from authd.api.resource import Resource
 from authd.resource import projects, tags
-from authd.service import Service
 from authd.tables.project import ProjectRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, not_found
@@ -27,26 +27,16 @@ class _ReplaceBody(TypedDict):
     tags: TagList
 
 
-class Tags:
+class Tags(Resource):
     """Operations on the tags of projects."""
 
-    def __init__(self, service: Service) -> None:
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        collection_path = "/v3/projects/{project_id}/tags"
-        item_path = collection_path + "/{value}"
+        path = "/v3/projects/{project_id}/tags"
+        item_path = path + "/{value}"
         return [
-            Route("GET", collection_path, "identity:list_project_tags", self.list),
-            Route(
-                "PUT",
-                collection_path,
-                "identity:update_project_tags",
-                self.replace,
-                200,
-                _ReplaceBody,
-            ),
-            Route("DELETE", collection_path, "identity:delete_project_tags", self.clear, 204),
+            Route("GET", path, "identity:list_project_tags", self.list),
+            Route("PUT", path, "identity:update_project_tags", self.replace, 200, _ReplaceBody),
+            Route("DELETE", path, "identity:delete_project_tags", self.clear, 204),
             Route("GET", item_path, "identity:get_project_tag", self.check, 204),
             Route("HEAD", item_path, "identity:get_project_tag", self.check, 204),
             Route("PUT", item_path, "identity:create_project_tag", self.add, 201),

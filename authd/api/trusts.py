@@ -8,12 +8,12 @@ from typing import NotRequired
 from authd.api import roles as role_api
 from authd.api.application_credentials import get_role, parse_expiry
 from authd.api.attributes import IdText, RoleList, extra_attributes
+from authd.api.resource import Resource
 from authd.assignment import grants
 from authd.credential import redelegation, trusts
 from authd.credential.delegation import reject_for_trusts, reject_other_trusts
 from authd.identity import users
 from authd.resource import projects
-from authd.service import Service
 from authd.tables.trust import TrustRow
 from core.api.call import ApiRequest
 from core.api.fault import forbidden, not_found
@@ -58,12 +58,8 @@ def render(call: ApiRequest, row: TrustRow) -> JsonObject:
     }
 
 
-class Trusts:
+class Trusts(Resource):
     """Operations on trusts."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         collection_path, item_path = "/v3/OS-TRUST/trusts", "/v3/OS-TRUST/trusts/{trust_id}"

@@ -10,6 +10,7 @@ from authd.accounts.members import invalidate_permissions
 from authd.api import projects as project_api
 from authd.api.attributes import extra_attributes
 from authd.api.projects import default_domain_id
+from authd.api.resource import Resource, crud_routes
 from authd.assignment import escalation
 from authd.assignment.available_scopes import list_available
 from authd.credential import trusts
@@ -18,7 +19,6 @@ from authd.identity import password_rules, users
 from authd.login import logins
 from authd.login.known_addresses import LoginSource, login_source_of
 from authd.resource import domains, projects, tags
-from authd.service import Service
 from authd.tables.user import UserOptions, UserRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, unauthorized
@@ -106,21 +106,13 @@ def render(call: ApiRequest, row: users.UserWithExpiry) -> JsonObject:
     return body
 
 
-class Users:
+class Users(Resource):
     """Operations on users."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         item_path = "/v3/users/{user_id}"
         return [
-            Route("GET", "/v3/users", "identity:list_users", self.list),
-            Route("POST", "/v3/users", "identity:create_user", self.create, 201, CREATE_BODY),
-            Route("GET", item_path, "identity:get_user", self.show),
-            Route("PATCH", item_path, "identity:update_user", self.update, 200, UPDATE_BODY),
-            Route("DELETE", item_path, "identity:delete_user", self.delete, 204),
+            *crud_routes(self, "/v3/users", "user", CREATE_BODY, UPDATE_BODY),
             Route(
                 "POST",
                 f"{item_path}/password",
