@@ -14,6 +14,7 @@ from authd.api.resource import Resource
 from authd.api.scopes import list_scopes
 from authd.federation import mapping, users
 from authd.login.scope import Scope
+from authd.lookup import get_or_404
 from authd.resource import domains
 from authd.tables.federation import IdentityProviderRow, MappingRow, ProtocolRow, ServiceProviderRow
 from core.api.call import ApiRequest, ApiResponse
@@ -171,9 +172,7 @@ class IdentityProviders(_ClientNamedResource):
         attributes = call.body_as(bodies.IdpBody)["identity_provider"]
         name = call.variables["idp_id"]
         async with self._database.write() as db:
-            row = await rows.by_id(db, users.PROVIDERS, name)
-            if row is None:
-                raise not_found("identity provider", name)
+            row = await get_or_404(db, users.PROVIDERS, "identity provider", name)
             if "domain_id" in attributes and attributes["domain_id"] != row["domain_id"]:
                 raise bad_request("Cannot change Domain ID.")
             changed: IdentityProviderRow = {

@@ -17,6 +17,7 @@ from authd.assignment import grants, roles
 from authd.credential import application_credentials
 from authd.identity import groups, users
 from authd.resource import domains, projects
+from authd.tables.assignment import AssignmentRow
 from authd.tables.role import RoleRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
@@ -36,12 +37,18 @@ class GrantRef(NamedTuple):
     target: grants.Target
     target_domain_id: str
     role: RoleRow | None
+    inherited: bool
 
     @property
     def role_id(self) -> str:
         """The role's ID."""
         assert self.role is not None
         return self.role["id"]
+
+    @property
+    def row(self) -> AssignmentRow:
+        """The grant's row, which need not exist."""
+        return grants.new_row(self.actor, self.target, self.role_id, inherited=self.inherited)
 
 
 class Grants(Resource):
@@ -102,17 +109,15 @@ class Grants(Resource):
         if role is not None:
             policy_targets["role"] = {"name": role["name"], "domain_id": role["domain_id"] or None}
         call.allow(**policy_targets)
-        return GrantRef(actor, target, domain_id, role)
-
-    def _inherited(self, call: ApiRequest) -> bool:
-        return call.route.path.startswith("/v3/OS-INHERIT/")
+        inherited = call.route.path.startswith("/v3/OS-INHERIT/")
+        return GrantRef(actor, target, domain_id, role, inherited)
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the roles granted directly to the actor on the target."""
         async with self._database.read() as db:
             grant_ref = await self._resolve_grant(db, call)
             role_rows = await grants.direct_roles(
-                db, grant_ref.actor, grant_ref.target, inherited=self._inherited(call)
+                db, grant_ref.actor, grant_ref.target, inherited=grant_ref.inherited
             )
         return collection(call, "roles", role_rows, role_api.render, "name")
 
@@ -121,14 +126,9 @@ class Grants(Resource):
         async with self._database.write() as db:
             grant_ref = await self._resolve_grant(db, call)
             check_domain(grant_ref)
-            await grants.grant(
-                db,
-                grant_ref.actor,
-                grant_ref.target,
-                grant_ref.role_id,
-                inherited=self._inherited(call),
-            )
-            actor_kind, actor_id = grant_ref.actor
+            actor, target = grant_ref.actor, grant_ref.target
+            await grants.grant(db, actor, target, grant_ref.role_id, inherited=grant_ref.inherited)
+            actor_kind, actor_id = actor
             owner_id = actor_id if actor_kind == "user" else ALL_ACCOUNTS
             await invalidate_permissions(db, owner_id, self._service.now_us())
 
@@ -136,27 +136,14 @@ class Grants(Resource):
         """Check that a role is granted directly to the actor on the target."""
         async with self._database.read() as db:
             grant_ref = await self._resolve_grant(db, call)
-            await grants.check(
-                db,
-                grant_ref.actor,
-                grant_ref.target,
-                grant_ref.role_id,
-                inherited=self._inherited(call),
-            )
+            await grants.check(db, grant_ref.row)
 
     async def revoke(self, call: ApiRequest) -> None:
         """Revoke a role, and delete the application credentials that depended on it."""
         now_us = self._service.now_us()
         async with self._database.write() as db:
             grant_ref = await self._resolve_grant(db, call)
-            await grants.revoke(
-                db,
-                grant_ref.actor,
-                grant_ref.target,
-                grant_ref.role_id,
-                inherited=self._inherited(call),
-                now_us=now_us,
-            )
+            await grants.revoke(db, grant_ref.row, now_us)
             for user_id in await grants.get_user_ids(db, grant_ref.actor):
                 await application_credentials.delete_with_lost_roles(db, user_id, now_us)
 

@@ -42,8 +42,7 @@ async def list_available(
         for grant in granted
         if grant["target"] == target and not grant["inherited"]
     }
-    query = sa.select(projects.TABLE).where(projects.TABLE.c.id.in_(direct))
-    scope_rows = await rows.fetch_all(db, query) if direct else []
+    scope_rows = await rows.filter_in(db, projects.TABLE, "id", direct) if direct else []
     if target == "project":
         inherited_targets = {
             (grant["target"], grant["target_id"]) for grant in granted if grant["inherited"]
@@ -59,9 +58,7 @@ async def _effective_role_ids(db: Connection, role_ids: Collection[str]) -> set[
     A global role always does. A domain-specific role never appears in a token, so it counts only if
     it implies a global role.
     """
-    role_rows = (
-        await rows.fetch_all(db, sa.select(role).where(role.c.id.in_(role_ids))) if role_ids else []
-    )
+    role_rows = await rows.filter_in(db, role, "id", role_ids) if role_ids else []
     return {
         row["id"]
         for row in role_rows

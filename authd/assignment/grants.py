@@ -36,7 +36,8 @@ class _ImpliedRole(RoleRow):
     prior_role_id: str
 
 
-def _row(actor: Actor, target: Target, role_id: str, *, inherited: bool) -> AssignmentRow:
+def new_row(actor: Actor, target: Target, role_id: str, *, inherited: bool) -> AssignmentRow:
+    """Return the row that identifies a grant."""
     return {
         "actor": actor[0],
         "actor_id": actor[1],
@@ -47,34 +48,30 @@ def _row(actor: Actor, target: Target, role_id: str, *, inherited: bool) -> Assi
     }
 
 
-def _conditions(row: AssignmentRow) -> list[sa.ColumnElement[bool]]:
-    return [TABLE.c[name] == value for name, value in row.items()]
+def _conditions(row: AssignmentRow, *, skip: str = "") -> list[sa.ColumnElement[bool]]:
+    return [TABLE.c[name] == value for name, value in row.items() if name != skip]
 
 
 async def grant(
     db: Connection, actor: Actor, target: Target, role_id: str, *, inherited: bool = False
 ) -> None:
     """Grant a role. The operation is idempotent."""
-    row = _row(actor, target, role_id, inherited=inherited)
-    if await rows.fetch_one(db, sa.select(TABLE).where(*_conditions(row))) is None:
+    row = new_row(actor, target, role_id, inherited=inherited)
+    if await rows.first_by(db, TABLE, **row) is None:
         await rows.insert(db, TABLE, row)
 
 
-async def check(
-    db: Connection, actor: Actor, target: Target, role_id: str, *, inherited: bool
-) -> None:
-    """Raise a 404 Fault unless the role is granted."""
-    row = _row(actor, target, role_id, inherited=inherited)
-    if await rows.fetch_one(db, sa.select(TABLE).where(*_conditions(row))) is None:
-        raise not_found("role assignment", f"{role_id} of {actor[0]} {actor[1]}")
+async def check(db: Connection, row: AssignmentRow) -> None:
+    """Raise a 404 Fault unless the grant exists."""
+    if await rows.first_by(db, TABLE, **row) is None:
+        raise not_found("role assignment", f"{row['role_id']} of {row['actor']} {row['actor_id']}")
 
 
 async def direct_roles(
     db: Connection, actor: Actor, target: Target, *, inherited: bool
 ) -> list[RoleRow]:
     """Return the roles granted directly to this actor on this target."""
-    conditions = _conditions(_row(actor, target, "", inherited=inherited))
-    del conditions[4]
+    conditions = _conditions(new_row(actor, target, "", inherited=inherited), skip="role_id")
     statement = (
         sa.select(role.role)
         .join(TABLE, TABLE.c.role_id == role.role.c.id)
@@ -84,28 +81,19 @@ async def direct_roles(
     return await rows.fetch_all(db, statement)
 
 
-async def revoke(
-    db: Connection,
-    actor: Actor,
-    target: Target,
-    role_id: str,
-    *,
-    inherited: bool,
-    now_us: int,
-) -> None:
+async def revoke(db: Connection, row: AssignmentRow, now_us: int) -> None:
     """Remove a grant and revoke the tokens that may carry the role.
 
     Raises:
         Fault: The grant does not exist (404).
     """
-    await check(db, actor, target, role_id, inherited=inherited)
-    row = _row(actor, target, role_id, inherited=inherited)
+    await check(db, row)
     await rows.delete(db, TABLE, *_conditions(row))
-    for user_id in await get_user_ids(db, actor):
-        if inherited:
+    for user_id in await get_user_ids(db, (row["actor"], row["actor_id"])):
+        if row["inherited"]:
             await revocations.add(db, USER, user_id, now_us)
         else:
-            await revocations.add(db, GRANT, f"{user_id}/{target[1]}", now_us)
+            await revocations.add(db, GRANT, f"{user_id}/{row['target_id']}", now_us)
 
 
 async def get_user_ids(db: Connection, actor: Actor) -> list[str]:

@@ -6,6 +6,7 @@ import sqlalchemy as sa
 
 from authd import revocations
 from authd.credential import trusts
+from authd.lookup import get_or_404
 from authd.tables import role
 from authd.tables.role import RoleRow
 from core.api.fault import conflict, forbidden, not_found
@@ -22,16 +23,12 @@ NEVER_IMPLIED = frozenset({"admin"})
 
 async def get(db: Connection, role_id: str) -> RoleRow:
     """Return a role by ID, or raise a 404 Fault."""
-    row = await rows.by_id(db, TABLE, role_id)
-    if row is None:
-        raise not_found("role", role_id)
-    return row
+    return await get_or_404(db, TABLE, "role", role_id)
 
 
 async def get_by_name(db: Connection, domain_id: str, name: str) -> RoleRow | None:
     """Return the role with this name, or None. `domain_id` is "" for global roles."""
-    matches = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
-    return matches[0] if matches else None
+    return await rows.first_by(db, TABLE, domain_id=domain_id, name=name)
 
 
 async def create(db: Connection, row: RoleRow) -> None:
@@ -95,17 +92,11 @@ async def add_inference(db: Connection, prior: RoleRow, implied: RoleRow) -> Non
 
 async def implied_closure(db: Connection, role_id: str) -> set[str]:
     """Return the IDs of a role and of all roles that it implies transitively."""
-    role_ids, level = {role_id}, [role_id]
+    role_ids, level = {role_id}, {role_id}
     while level:
-        inference_rows = await rows.fetch_all(
-            db, sa.select(IMPLIED).where(IMPLIED.c.prior_role_id.in_(level))
-        )
-        level = [
-            row["implied_role_id"]
-            for row in inference_rows
-            if row["implied_role_id"] not in role_ids
-        ]
-        role_ids.update(level)
+        inferences = await rows.filter_in(db, IMPLIED, "prior_role_id", level)
+        level = {row["implied_role_id"] for row in inferences} - role_ids
+        role_ids |= level
     return role_ids
 
 

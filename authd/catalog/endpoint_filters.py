@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
+from authd.lookup import get_or_404
 from authd.resource import tags
 from authd.tables import catalog, endpoint_filter, project
 from authd.tables.catalog import EndpointRow
@@ -28,10 +29,7 @@ GROUP_LINKS = endpoint_filter.project_endpoint_group
 
 async def get_group(db: Connection, group_id: str) -> EndpointGroupRow:
     """Return an endpoint group by ID, or raise a 404 Fault."""
-    row = await rows.by_id(db, GROUPS, group_id)
-    if row is None:
-        raise not_found("endpoint group", group_id)
-    return row
+    return await get_or_404(db, GROUPS, "endpoint group", group_id)
 
 
 async def get_group_endpoints(db: Connection, group: EndpointGroupRow) -> list[EndpointRow]:

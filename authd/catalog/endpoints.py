@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from authd.catalog import render as catalog_render
+from authd.lookup import get_or_404
 from authd.tables import catalog, policy
 from authd.tables.catalog import EndpointRow
-from core.api.fault import bad_request, not_found
+from core.api.fault import bad_request
 from core.sql import rows
 from core.sql.database import Connection
 
@@ -16,10 +17,7 @@ URL_PLACEHOLDERS = {"project_id": "p", "tenant_id": "p", "user_id": "u"}
 
 async def get(db: Connection, endpoint_id: str) -> EndpointRow:
     """Return an endpoint by ID, or raise a 404 Fault."""
-    row = await rows.by_id(db, TABLE, endpoint_id)
-    if row is None:
-        raise not_found("endpoint", endpoint_id)
-    return row
+    return await get_or_404(db, TABLE, "endpoint", endpoint_id)
 
 
 def check_url(url: str) -> None:

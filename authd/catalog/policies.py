@@ -7,6 +7,7 @@ from typing import TypedDict
 import sqlalchemy as sa
 
 from authd.catalog import regions
+from authd.lookup import get_or_404
 from authd.tables import catalog, policy
 from authd.tables.catalog import EndpointRow
 from authd.tables.policy import PolicyRow
@@ -28,10 +29,7 @@ class AssociationTarget(TypedDict):
 
 async def get(db: Connection, policy_id: str) -> PolicyRow:
     """Return a policy by ID, or raise a 404 Fault."""
-    row = await rows.by_id(db, TABLE, policy_id)
-    if row is None:
-        raise not_found("policy", policy_id)
-    return row
+    return await get_or_404(db, TABLE, "policy", policy_id)
 
 
 def _target_conditions(target: AssociationTarget) -> list[sa.ColumnElement[bool]]:
@@ -46,8 +44,7 @@ async def link(db: Connection, policy_id: str, target: AssociationTarget) -> Non
 
 async def check(db: Connection, policy_id: str, target: AssociationTarget) -> None:
     """Raise a 404 Fault unless the policy is associated with the target."""
-    statement = sa.select(LINKS).where(*_target_conditions(target), LINKS.c.policy_id == policy_id)
-    if await rows.fetch_one(db, statement) is None:
+    if await rows.first_by(db, LINKS, policy_id=policy_id, **target) is None:
         raise not_found("policy association", policy_id)
 
 
@@ -87,7 +84,7 @@ async def get_effective_policy_id(db: Connection, endpoint: EndpointRow) -> str 
         region_id = region["parent_region_id"] if region else None
     targets.append({"endpoint_id": "", "service_id": service_id, "region_id": ""})
     for target in targets:
-        association = await rows.fetch_one(db, sa.select(LINKS).where(*_target_conditions(target)))
+        association = await rows.first_by(db, LINKS, **target)
         if association is not None:
             return association["policy_id"]
     return None

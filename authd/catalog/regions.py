@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
+from authd.lookup import get_or_404
 from authd.tables import catalog, limit
 from authd.tables.catalog import RegionRow
-from core.api.fault import bad_request, conflict, forbidden, not_found
+from core.api.fault import bad_request, conflict, forbidden
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
@@ -16,10 +17,7 @@ TABLE = catalog.region
 
 async def get(db: Connection, region_id: str) -> RegionRow:
     """Return a region by ID, or raise a 404 Fault."""
-    row = await rows.by_id(db, TABLE, region_id)
-    if row is None:
-        raise not_found("region", region_id)
-    return row
+    return await get_or_404(db, TABLE, "region", region_id)
 
 
 async def create(db: Connection, row: RegionRow) -> None:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from authd.lookup import get_or_404
 from authd.tables import catalog, limit, policy
 from authd.tables.catalog import ServiceRow
-from core.api.fault import forbidden, not_found
+from core.api.fault import forbidden
 from core.sql import rows
 from core.sql.database import Connection
 
@@ -13,10 +14,7 @@ TABLE = catalog.service
 
 async def get(db: Connection, service_id: str) -> ServiceRow:
     """Return a service by ID, or raise a 404 Fault."""
-    row = await rows.by_id(db, TABLE, service_id)
-    if row is None:
-        raise not_found("service", service_id)
-    return row
+    return await get_or_404(db, TABLE, "service", service_id)
 
 
 async def delete(db: Connection, row: ServiceRow) -> None:

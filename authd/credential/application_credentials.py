@@ -9,6 +9,7 @@ import sqlalchemy as sa
 
 from authd import revocations
 from authd.assignment import grants
+from authd.lookup import get_or_404
 from authd.tables import application_credential as tables
 from authd.tables import role
 from authd.tables.application_credential import (
@@ -35,16 +36,12 @@ RULES_PER_USER_MAX = 5000  # Rules remain after their credential is deleted.
 
 async def get(db: Connection, credential_id: str) -> ApplicationCredentialRow:
     """Return an application credential by ID, or raise a 404 Fault."""
-    row = await rows.by_id(db, TABLE, credential_id)
-    if row is None:
-        raise not_found("application credential", credential_id)
-    return row
+    return await get_or_404(db, TABLE, "application credential", credential_id)
 
 
 async def get_by_name(db: Connection, user_id: str, name: str) -> ApplicationCredentialRow | None:
     """Return the user's application credential with this name, or None."""
-    matches = await rows.filter_by(db, TABLE, user_id=user_id, name=name)
-    return matches[0] if matches else None
+    return await rows.first_by(db, TABLE, user_id=user_id, name=name)
 
 
 async def get_roles(db: Connection, credential_id: str) -> list[RoleRow]:
@@ -199,8 +196,7 @@ async def get_rule(db: Connection, user_id: str, rule_id: str) -> AccessRuleRow:
 
 async def delete_rule(db: Connection, row: AccessRuleRow) -> None:
     """Delete an access rule, or raise a 403 Fault if a credential uses it."""
-    statement = sa.select(RULE_LINKS).where(RULE_LINKS.c.access_rule_id == row["id"])
-    if await rows.fetch_one(db, statement) is not None:
+    if await rows.first_by(db, RULE_LINKS, access_rule_id=row["id"]) is not None:
         raise forbidden(
             f"Can't delete access rule {row['id']}: it is used by an application credential."
         )

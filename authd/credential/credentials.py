@@ -10,6 +10,7 @@ import msgspec
 import sqlalchemy as sa
 
 from authd import revocations
+from authd.lookup import get_or_404
 from authd.tables import credential
 from authd.tables.credential import CredentialRow
 from authd.vault import Vault
@@ -85,10 +86,7 @@ def parse_ec2_blob(blob: str) -> Ec2Blob:
 
 async def get(db: Connection, vault: Vault, credential_id: str) -> DecryptedCredential:
     """Return a credential with its `blob` decrypted, or raise a 404 Fault."""
-    row = await rows.by_id(db, TABLE, credential_id)
-    if row is None:
-        raise not_found("credential", credential_id)
-    return decrypt_row(vault, row)
+    return decrypt_row(vault, await get_or_404(db, TABLE, "credential", credential_id))
 
 
 def decrypt_row(vault: Vault, row: CredentialRow) -> DecryptedCredential:

@@ -6,6 +6,7 @@ from authd.assignment import grants, roles
 from authd.federation.mapping import MappedUser, MappingResult, claims_of, map_claims, single_value
 from authd.identity import users
 from authd.login.auth_result import AuthResult
+from authd.lookup import get_or_404
 from authd.resource import domains, projects
 from authd.service import Service
 from authd.tables import federation
@@ -34,9 +35,7 @@ async def get_protocol(
     protocol_rows = await rows.filter_by(db, PROTOCOLS, idp_id=idp_id, id=protocol_id)
     if provider is None or not provider["enabled"] or not protocol_rows:
         raise not_found("federation protocol", f"{idp_id}/{protocol_id}")
-    mapping = await rows.by_id(db, MAPPINGS, protocol_rows[0]["mapping_id"])
-    if mapping is None:
-        raise not_found("mapping", protocol_rows[0]["mapping_id"])
+    mapping = await get_or_404(db, MAPPINGS, "mapping", protocol_rows[0]["mapping_id"])
     return provider, protocol_rows[0], mapping
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd import revocations
+from authd.lookup import get_or_404
 from authd.tables import assignment, group, user
 from authd.tables.group import GroupRow
 from authd.tables.user import UserRow
@@ -20,16 +21,12 @@ MEMBERSHIP = group.membership
 
 async def get(db: Connection, group_id: str) -> GroupRow:
     """Return a group by ID, or raise a 404 Fault."""
-    row = await rows.by_id(db, TABLE, group_id)
-    if row is None:
-        raise not_found("group", group_id)
-    return row
+    return await get_or_404(db, TABLE, "group", group_id)
 
 
 async def get_by_name(db: Connection, domain_id: str, name: str) -> GroupRow | None:
     """Return the group with this name in a domain, or None."""
-    matches = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
-    return matches[0] if matches else None
+    return await rows.first_by(db, TABLE, domain_id=domain_id, name=name)
 
 
 async def create(db: Connection, row: GroupRow) -> None:
@@ -98,10 +95,7 @@ async def list_for_user(db: Connection, user_id: str) -> list[GroupRow]:
 
 async def contains(db: Connection, group_id: str, user_id: str) -> bool:
     """Return True if the user is in the group."""
-    statement = sa.select(MEMBERSHIP).where(
-        MEMBERSHIP.c.group_id == group_id, MEMBERSHIP.c.user_id == user_id
-    )
-    return await rows.fetch_one(db, statement) is not None
+    return await rows.first_by(db, MEMBERSHIP, group_id=group_id, user_id=user_id) is not None
 
 
 async def add(db: Connection, group_id: str, user_id: str) -> None:

@@ -7,9 +7,10 @@ import sqlalchemy as sa
 from authd import revocations
 from authd.credential import trusts
 from authd.login import passcodes
+from authd.lookup import get_or_404
 from authd.tables import assignment, user
 from authd.tables.user import PasswordRow, UserRow
-from core.api.fault import conflict, not_found
+from core.api.fault import conflict
 from core.auth.revocation import USER
 from core.sql import rows
 from core.sql.database import Connection
@@ -45,16 +46,12 @@ def new_row(user_id: str, domain_id: str, name: str, now_us: int) -> UserRow:
 
 async def get(db: Connection, user_id: str) -> UserRow:
     """Return a user by ID, or raise a 404 Fault."""
-    row = await rows.by_id(db, TABLE, user_id)
-    if row is None:
-        raise not_found("user", user_id)
-    return row
+    return await get_or_404(db, TABLE, "user", user_id)
 
 
 async def get_by_name(db: Connection, domain_id: str, name: str) -> UserRow | None:
     """Return the user with this name in a domain, or None."""
-    matches = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
-    return matches[0] if matches else None
+    return await rows.first_by(db, TABLE, domain_id=domain_id, name=name)
 
 
 async def create(db: Connection, row: UserRow) -> None:

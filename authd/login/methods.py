@@ -215,10 +215,9 @@ async def _find_application_credential(
     user = await find_user(db, parse_reference(payload.get("user"), "application_credential.user"))
     if user is None:
         return None
-    matches = await rows.filter_by(
+    return await rows.first_by(
         db, APPLICATION_CREDENTIALS, user_id=user["id"], name=payload["name"]
     )
-    return matches[0] if matches else None
 
 
 METHODS: Mapping[str, Method] = {

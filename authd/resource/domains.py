@@ -43,8 +43,7 @@ async def get(db: Connection, domain_id: str) -> ProjectRow:
 
 async def get_by_name(db: Connection, name: str) -> ProjectRow | None:
     """Return the domain with this name, or None."""
-    matches = await rows.filter_by(db, TABLE, is_domain=True, name=name)
-    return matches[0] if matches else None
+    return await rows.first_by(db, TABLE, is_domain=True, name=name)
 
 
 async def create(db: Connection, row: ProjectRow) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
+from authd.lookup import get_or_404
 from authd.resource import limit_models
 from authd.tables import catalog, limit, project
 from authd.tables.limit import LimitRow, RegisteredLimitRow
@@ -39,20 +40,16 @@ class LimitDetails(LimitRow):
 
 async def get_registered(db: Connection, limit_id: str) -> RegisteredLimitRow:
     """Return a registered limit by ID, or raise a 404 Fault."""
-    row = await rows.by_id(db, REGISTERED, limit_id)
-    if row is None:
-        raise not_found("registered limit", limit_id)
-    return row
+    return await get_or_404(db, REGISTERED, "registered limit", limit_id)
 
 
 async def find_registered(
     db: Connection, service_id: str, region_id: str, resource_name: str
 ) -> RegisteredLimitRow | None:
     """Return the registered limit of a resource, or None. `region_id` is "" for no region."""
-    matches = await rows.filter_by(
+    return await rows.first_by(
         db, REGISTERED, service_id=service_id, region_id=region_id, resource_name=resource_name
     )
-    return matches[0] if matches else None
 
 
 async def _check_registered(db: Connection, row: RegisteredLimitRow) -> None:

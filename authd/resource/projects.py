@@ -5,16 +5,15 @@ A project's parent never changes, so cycles cannot occur.
 
 from __future__ import annotations
 
-import sqlalchemy as sa
-
 from authd import revocations
 from authd.accounts import members
 from authd.credential import credentials, trusts
+from authd.lookup import get_or_404
 from authd.resource import domains, limits
 from authd.service import TREE_DEPTH_MAX
 from authd.tables import assignment, project, user
 from authd.tables.project import ProjectRow
-from core.api.fault import bad_request, conflict, forbidden, not_found
+from core.api.fault import bad_request, conflict, forbidden
 from core.auth.revocation import PROJECT
 from core.sql import rows
 from core.sql.database import Connection, changed
@@ -31,16 +30,12 @@ def new_row(project_id: str, domain_id: str, name: str) -> ProjectRow:
 
 async def get(db: Connection, project_id: str) -> ProjectRow:
     """Return a project or a domain acting as one, or raise a 404 Fault."""
-    row = await rows.by_id(db, TABLE, project_id)
-    if row is None:
-        raise not_found("project", project_id)
-    return row
+    return await get_or_404(db, TABLE, "project", project_id)
 
 
 async def get_by_name(db: Connection, domain_id: str, name: str) -> ProjectRow | None:
     """Return the project with this name in a domain, or None."""
-    matches = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name, is_domain=False)
-    return matches[0] if matches else None
+    return await rows.first_by(db, TABLE, domain_id=domain_id, name=name, is_domain=False)
 
 
 async def parents(db: Connection, row: ProjectRow) -> list[ProjectRow]:
@@ -60,8 +55,7 @@ async def subtree(db: Connection, row: ProjectRow) -> list[ProjectRow]:
     descendants: list[ProjectRow] = []
     level = [row["id"]]
     while level:
-        statement = sa.select(TABLE).where(TABLE.c.parent_id.in_(level)).order_by(TABLE.c.id)
-        children = await rows.fetch_all(db, statement)
+        children = await rows.filter_in(db, TABLE, "parent_id", level, "id")
         descendants += children
         level = [child["id"] for child in children]
     return descendants

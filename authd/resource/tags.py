@@ -16,7 +16,6 @@ from core.sql.database import Connection
 TABLE = project.project_tag
 ID_LIST_MAX = 2000  # For more projects, the tags of all projects are read.
 COUNT_MAX = 80
-# List filters: all of the tags, any of them, not all of them, none of them.
 
 
 class TaggedProject(ProjectRow):
