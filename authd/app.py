@@ -64,10 +64,8 @@ async def load_service(
     return service
 
 
-NOT_IMPLEMENTED = (
-    "v3/OS-OAUTH1",
-    "v3/OS-SIMPLE-CERT",
-)  # See docs/reference/conformance-identity.md.
+# See docs/reference/conformance-identity.md.
+NOT_IMPLEMENTED = ("v3/OS-OAUTH1", "v3/OS-SIMPLE-CERT")
 
 
 def routes_of(service: Service) -> list[Route]:

@@ -22,11 +22,9 @@ from core.auth.identity import Identity
 from core.errors import Unavailable
 from core.http.server import Request
 
-CACHE_TTL_US = (
-    # How long a verified secret is cached to avoid rehashing it. Its token is still validated on
-    # every request.
-    60_000_000
-)
+# How long a verified secret is cached to avoid rehashing it. Its token is still validated on every
+# request.
+CACHE_TTL_US = 60_000_000
 CACHE_MAX = 1000
 
 
@@ -77,9 +75,8 @@ def basic_authenticator(identity_service: Service, by_token: Authenticate) -> Au
             except Fault as fault:
                 if fault.status != 429 and fault.status < 500:
                     raise unauthorized() from None
-                raise Unavailable(
-                    "Busy", fault.message
-                ) from None  # Use 503, because Prometheus drops samples after a 429.
+                # Use 503, because Prometheus drops samples after a 429.
+                raise Unavailable("Busy", fault.message) from None
         request.headers[b"x-auth-token"] = token.encode()
         return await by_token(request)
 

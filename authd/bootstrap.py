@@ -12,7 +12,6 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-import msgspec
 import sqlalchemy as sa
 
 from authd.assignment import grants, roles
@@ -78,7 +77,10 @@ async def bootstrap(service: Service, plan: BootstrapPlan) -> None:
         await grants.grant(db, demo, ("project", demo_project_id), role_ids["member"])
         await rows.update(db, users.TABLE, admin_id, {"default_project_id": plan.admin_project_id})
         await rows.update(db, users.TABLE, demo_id, {"default_project_id": demo_project_id})
-        await _create_access_key(service, db, plan, admin_id)
+        # The administrator's first S3 key is an ordinary EC2 credential.
+        blob: credentials.Ec2Blob = {"access": plan.access_key, "secret": plan.secret_key}
+        key = credentials.new_ec2_row(admin_id, plan.admin_project_id, blob)
+        await credentials.create(db, service.vault, key)
         await _create_catalog(service, db, plan)
 
 
@@ -172,9 +174,7 @@ async def _create_roles(service: Service, db: Connection) -> dict[str, str]:
         )
     for prior, implied in itertools.pairwise(PERSONAS):
         await rows.insert(
-            db,
-            roles.IMPLIED,
-            {"prior_role_id": ids[prior], "implied_role_id": ids[implied]},
+            db, roles.IMPLIED, {"prior_role_id": ids[prior], "implied_role_id": ids[implied]}
         )
     return ids
 
@@ -184,25 +184,6 @@ async def _create_user(service: Service, db: Connection, name: str, hashed: str)
     await users.create(db, users.new_row(user_id, domains.DEFAULT, name, now_us))
     await users.set_password(db, user_id, hashed, now_us=now_us, self_service=False)
     return user_id
-
-
-async def _create_access_key(
-    service: Service, db: Connection, plan: BootstrapPlan, user_id: str
-) -> None:
-    """Create the administrator's first S3 key as an ordinary EC2 credential."""
-    blob = {"access": plan.access_key, "secret": plan.secret_key}
-    await credentials.create(
-        db,
-        service.vault,
-        {
-            "id": credentials.ec2_id(plan.access_key),
-            "user_id": user_id,
-            "project_id": plan.admin_project_id,
-            "type": credentials.EC2,
-            "blob": msgspec.json.encode(blob).decode(),
-            "extra": {},
-        },
-    )
 
 
 async def _create_catalog(identity_service: Service, db: Connection, plan: BootstrapPlan) -> None:

@@ -25,11 +25,7 @@ from authd.tables.account import MemberRow, membership
 from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.paging import (
-    PageRequest,
-    SortKey,
-    fetch_page,
-)
+from core.sql.paging import PageRequest, SortKey, fetch_page
 from core.sql.table import Partial
 from core.timestamps import format_seconds
 
@@ -87,13 +83,10 @@ def _session_max_s(request: IamRequest) -> int:
     return request.integer("MaxSessionDuration", SESSION_S, SESSION_S, SESSION_MAX_S)
 
 
-async def show(iam_request: IamRequest, kind: str) -> Result:
+async def show(request: IamRequest, kind: str) -> Result:
     """Return the user, group or role that the request names, with its tags."""
-    return {
-        kind.capitalize(): render_entity(
-            iam_request, await get_entity(iam_request, kind), detailed=True
-        )
-    }
+    row = await get_entity(request, kind)
+    return {kind.capitalize(): render_entity(request, row, detailed=True)}
 
 
 async def show_user(request: IamRequest) -> Result:

@@ -8,8 +8,6 @@ from __future__ import annotations
 import base64
 import re
 
-import msgspec
-
 from apid.iam.entities import get_entity
 from apid.iam.operation import Operation, list_operation, write_operation
 from apid.iam.request import IamRequest, Result, invalid
@@ -68,14 +66,10 @@ async def create(request: IamRequest) -> Result:
     random = request.identity_service.env.random_bytes
     access = "AKIA" + base64.b32encode(random(10)).decode()
     secret = base64.b64encode(random(30)).decode()
-    row: DecryptedCredential = {
-        "id": credentials.ec2_id(access),
-        "user_id": user["id"],
-        "project_id": request.project_id,
-        "type": credentials.EC2,
-        "blob": msgspec.json.encode({"access": access, "secret": secret}).decode(),
-        "extra": {STATUS: ACTIVE, "created_us": request.identity_service.now_us()},
-    }
+    row = credentials.new_ec2_row(
+        user["id"], request.project_id, {"access": access, "secret": secret}
+    )
+    row["extra"] = {STATUS: ACTIVE, "created_us": request.identity_service.now_us()}
     await credentials.create(request.db, request.identity_service.vault, row)
     return {"AccessKey": {**_render_key(user, row), "SecretAccessKey": secret}}
 

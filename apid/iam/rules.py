@@ -12,10 +12,7 @@ from core.auth.policy import PolicyFile, Rule
 SHOW, CHANGE = "iam:show", "iam:change"
 PROJECT = ("project",)
 
-RULES = (
-    Rule(SHOW, "role:reader", PROJECT),
-    Rule(CHANGE, "role:manager", PROJECT),
-)
+RULES = (Rule(SHOW, "role:reader", PROJECT), Rule(CHANGE, "role:manager", PROJECT))
 
 
 POLICY = PolicyFile("iam.yaml", RULES)

@@ -24,11 +24,7 @@ async def versions(call: ApiRequest) -> dict[str, Any]:
 def routes_of(service: Service) -> list[Route]:
     """Return all routes of the operator API."""
     ring = RingApi(service)
-    return [
-        Route("GET", "/", PUBLIC, versions),
-        *ring.routes(),
-        *CloudApi(service, ring).routes(),
-    ]
+    return [Route("GET", "/", PUBLIC, versions), *ring.routes(), *CloudApi(service, ring).routes()]
 
 
 async def open_service(context: ServiceContext) -> Service:

@@ -89,13 +89,7 @@ async def create(db: Connection, service: Service, row: NewMember) -> MemberRow:
         Refused: EntityAlreadyExists or LimitExceeded.
     """
     kind, name, project_id = row["kind"], row["name"], row["project_id"]
-    duplicates = await rows.filter_by(
-        db, TABLE, project_id=project_id, kind=kind, lookup=name.lower()
-    )
-    if duplicates:
-        raise Refused(
-            "EntityAlreadyExists", f"{kind.capitalize()} with name {name} already exists."
-        )
+    await _check_name_unused(db, project_id, kind, name)
     of_kind = (TABLE.c.project_id == project_id, TABLE.c.kind == kind)
     if await rows.count(db, TABLE, *of_kind) >= PER_ACCOUNT_MAX[kind]:
         message = f"Cannot exceed quota for {kind.capitalize()}sPerAccount: {PER_ACCOUNT_MAX[kind]}"
@@ -106,6 +100,12 @@ async def create(db: Connection, service: Service, row: NewMember) -> MemberRow:
         await _create_identity(db, entity, now_us)
     await rows.insert(db, TABLE, entity)
     return entity
+
+
+async def _check_name_unused(db: Connection, project_id: str, kind: str, name: str) -> None:
+    if await rows.first_by(db, TABLE, project_id=project_id, kind=kind, lookup=name.lower()):
+        message = f"{kind.capitalize()} with name {name} already exists."
+        raise Refused("EntityAlreadyExists", message)
 
 
 def _identity_name(row: MemberRow) -> str:
@@ -132,11 +132,7 @@ async def update(
     new: MemberRow = {**row, **changes}
     new["lookup"] = new["name"].lower()
     if new["lookup"] != row["lookup"]:
-        if await rows.filter_by(
-            db, TABLE, project_id=new["project_id"], kind=new["kind"], lookup=new["lookup"]
-        ):
-            message = f"{row['kind'].capitalize()} with name {new['name']} already exists."
-            raise Refused("EntityAlreadyExists", message)
+        await _check_name_unused(db, new["project_id"], new["kind"], new["name"])
         if row["kind"] == USER:
             await rows.update(db, users.TABLE, row["id"], {"name": _identity_name(new)})
     await rows.update(db, TABLE, row["id"], {**changes, "lookup": new["lookup"]})

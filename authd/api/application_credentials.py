@@ -28,7 +28,7 @@ from core.auth.random_secret import random_secret
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.timestamps import format_microseconds, parse_time
+from core.timestamps import format_naive, parse_time
 
 SECRET_BYTES = 64
 RULES_MAX = 1000
@@ -120,7 +120,7 @@ class ApplicationCredentials(Resource):
             "description": row["description"],
             "user_id": row["user_id"],
             "project_id": row["project_id"],
-            "expires_at": format_expiry(row["expires_us"]),
+            "expires_at": format_naive(row["expires_us"]),
             "unrestricted": row["unrestricted"],
             "system": None,
             "roles": [
@@ -141,9 +141,8 @@ class ApplicationCredentials(Resource):
         """
         caller_credential_id = call.identity.application_credential_id
         if caller_credential_id and change:
-            change = not (await application_credentials.get(db, caller_credential_id))[
-                "unrestricted"
-            ]
+            credential = await application_credentials.get(db, caller_credential_id)
+            change = not credential["unrestricted"]
         reject_for_application_credentials(call.identity, change=change)
 
     async def list(self, call: ApiRequest) -> JsonObject:
@@ -151,12 +150,9 @@ class ApplicationCredentials(Resource):
         call.allow()
         async with self._database.read() as db:
             await self._check_delegation(db, call, change=False)
-            statement = select_by_query(
-                application_credentials.TABLE, call.query, "name", user_id=call.variables["user_id"]
-            )
-            credential_rows = await rows.fetch_all(
-                db, statement.order_by(application_credentials.TABLE.c.id)
-            )
+            table, user_id = application_credentials.TABLE, call.variables["user_id"]
+            statement = select_by_query(table, call.query, "name", user_id=user_id)
+            credential_rows = await rows.fetch_all(db, statement.order_by(table.c.id))
             rendered = {row["id"]: await self._render(db, call, row) for row in credential_rows}
         return collection(
             call,
@@ -297,11 +293,6 @@ async def get_role(db: Connection, role_ref: RoleReference) -> RoleRow:
     return row
 
 
-def format_expiry(us: int | None) -> str | None:
-    """Format an application credential's expiry in UTC without a zone suffix."""
-    return None if us is None else format_microseconds(us).removesuffix("Z")
-
-
 class AccessRules(Resource):
     """Operations on the access rules of a user."""
 
@@ -324,34 +315,24 @@ class AccessRules(Resource):
         """List a user's access rules."""
         async with self._database.read() as db:
             user_id = await self._user_id(db, call)
+            table = application_credentials.RULES
             statement = select_by_query(
-                application_credentials.RULES,
-                call.query,
-                "service",
-                "path",
-                "method",
-                user_id=user_id,
+                table, call.query, "service", "path", "method", user_id=user_id
             )
-            rule_rows = await rows.fetch_all(
-                db, statement.order_by(application_credentials.RULES.c.id)
-            )
-            rule_rows.sort(key=application_credentials.RULE_SORT_KEY)
+            rule_rows = await rows.fetch_all(db, statement)
+        rule_rows.sort(key=application_credentials.RULE_SORT_KEY)
         return collection(call, "access_rules", rule_rows, render_rule, "service", "path", "method")
+
+    async def _get(self, db: Connection, call: ApiRequest) -> AccessRuleRow:
+        user_id = await self._user_id(db, call)
+        return await application_credentials.get_rule(db, user_id, call.variables["access_rule_id"])
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show an access rule."""
         async with self._database.read() as db:
-            user_id = await self._user_id(db, call)
-            row = await application_credentials.get_rule(
-                db, user_id, call.variables["access_rule_id"]
-            )
-        return {"access_rule": render_rule(call, row)}
+            return {"access_rule": render_rule(call, await self._get(db, call))}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an access rule that no application credential uses."""
         async with self._database.write() as db:
-            user_id = await self._user_id(db, call)
-            row = await application_credentials.get_rule(
-                db, user_id, call.variables["access_rule_id"]
-            )
-            await application_credentials.delete_rule(db, row)
+            await application_credentials.delete_rule(db, await self._get(db, call))

@@ -119,17 +119,7 @@ async def find_grants(
         elif target_id and not is_effective:
             conditions += [TABLE.c.target == kind, TABLE.c.target_id.in_(subtree or [target_id])]
     statement = sa.select(TABLE).where(*conditions)
-    candidates = [
-        Assignment(
-            row["actor"],
-            row["actor_id"],
-            row["target"],
-            row["target_id"],
-            row["role_id"],
-            row["inherited"],
-        )
-        for row in await rows.fetch_all(db, statement)
-    ]
+    candidates = [Assignment(**row) for row in await rows.fetch_all(db, statement)]
     return sorted(candidates, key=lambda assignment: assignment[:6])
 
 
@@ -151,26 +141,17 @@ async def load_graph(db: Connection, candidates: Sequence[Assignment]) -> Assign
         implied.setdefault(row["prior_role_id"], []).append(row["implied_role_id"])
     domain_roles = sa.select(roles.TABLE.c.id).where(roles.TABLE.c.domain_id != "")
     return AssignmentGraph(
-        members,
-        descendant_ids,
-        implied,
-        frozenset(await rows.fetch_values(db, domain_roles)),
+        members, descendant_ids, implied, frozenset(await rows.fetch_values(db, domain_roles))
     )
 
 
 def matches_filters(assignment: Assignment, query: Query, subtree: Sequence[str] | None) -> bool:
     """Return True if an assignment matches the query's filters."""
     filters = query.exact("user.id", "group.id", "role.id", "scope.domain.id", "scope.project.id")
-    if "user.id" in filters and (assignment.actor, assignment.actor_id) != (
-        "user",
-        filters["user.id"],
-    ):
-        return False
-    if "group.id" in filters and (assignment.actor, assignment.actor_id) != (
-        "group",
-        filters["group.id"],
-    ):
-        return False
+    for actor in ("user", "group"):
+        actor_id = filters.get(f"{actor}.id")
+        if actor_id is not None and (assignment.actor, assignment.actor_id) != (actor, actor_id):
+            return False
     if filters.get("role.id", assignment.role_id) != assignment.role_id:
         return False
     if "scope.domain.id" in filters:

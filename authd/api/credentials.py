@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Annotated, TypedDict
 
-import msgspec
-
 from authd.api.attributes import RequiredText, extra_attributes
 from authd.api.resource import Resource, crud_routes
 from authd.credential import credentials
@@ -52,6 +50,12 @@ UPDATE_BODY = wrapped("credential", _CredentialChanges, NOT_EMPTY)
 
 class _Ec2CreateBody(TypedDict):
     tenant_id: Identifier
+
+
+def authorize(call: ApiRequest, owner_id: str) -> None:
+    """Enforce the policy rule for a user's credentials, and reject delegated callers."""
+    call.allow(credential={"user_id": owner_id})
+    reject_delegated(call.identity)
 
 
 def may_read_secret(call: ApiRequest, row: DecryptedCredential) -> bool:
@@ -106,8 +110,7 @@ class Credentials(Resource):
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the credentials that the caller may see."""
-        call.allow(credential={"user_id": call.identity.user_id})
-        reject_delegated(call.identity)
+        authorize(call, call.identity.user_id)
         filters = call.query.exact("user_id", "type")
         async with self._database.read() as db:
             user_ids = (
@@ -133,8 +136,7 @@ class Credentials(Resource):
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a credential. An EC2 credential's ID is derived from its access key."""
         attributes = call.body_as(_NewCredential)
-        call.allow(credential={"user_id": attributes["user_id"]})
-        reject_delegated(call.identity)
+        authorize(call, attributes["user_id"])
         row: DecryptedCredential = {
             "id": self._service.new_id(),
             "user_id": attributes["user_id"],
@@ -162,8 +164,7 @@ class Credentials(Resource):
         """Show a credential."""
         async with self._database.read() as db:
             row = await credentials.get(db, self._service.vault, call.variables["credential_id"])
-        call.allow(credential={"user_id": row["user_id"]})
-        reject_delegated(call.identity)
+        authorize(call, row["user_id"])
         return {"credential": render(call, row)}
 
     async def update(self, call: ApiRequest) -> JsonObject:
@@ -171,8 +172,7 @@ class Credentials(Resource):
         attributes = call.body_as(_CredentialChanges)
         async with self._database.write() as db:
             row = await credentials.get(db, self._service.vault, call.variables["credential_id"])
-            call.allow(credential={"user_id": row["user_id"]})
-            reject_delegated(call.identity)
+            authorize(call, row["user_id"])
             if "user_id" in attributes:
                 call.allow(credential={"user_id": attributes["user_id"]})
                 await users.get(db, attributes["user_id"])
@@ -201,10 +201,8 @@ class Credentials(Resource):
             raise bad_request("A credential's type cannot be changed to or from EC2.")
         if not was_ec2:
             return
-        old, new = (
-            credentials.parse_ec2_blob(row["blob"]),
-            credentials.parse_ec2_blob(updated["blob"]),
-        )
+        old = credentials.parse_ec2_blob(row["blob"])
+        new = credentials.parse_ec2_blob(updated["blob"])
         for name in credentials.DELEGATION_FIELDS:
             if old.get(name) != new.get(name):
                 raise bad_request(f"{name} can not be updated for credential")
@@ -213,8 +211,7 @@ class Credentials(Resource):
         """Delete a credential."""
         async with self._database.write() as db:
             row = await credentials.get(db, self._service.vault, call.variables["credential_id"])
-            call.allow(credential={"user_id": row["user_id"]})
-            reject_delegated(call.identity)
+            authorize(call, row["user_id"])
             await credentials.delete(db, row, self._service.now_us())
 
 
@@ -244,22 +241,11 @@ class Ec2Credentials(Resource):
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create an access key and a secret for a user in a project."""
         user_id, project_id = call.variables["user_id"], call.body_as(_Ec2CreateBody)["tenant_id"]
-        call.allow(credential={"user_id": user_id})
-        reject_delegated(call.identity)
+        authorize(call, user_id)
         check_project(call, project_id)
-        blob: credentials.Ec2Blob = {
-            "access": self._service.new_id(),
-            "secret": self._service.new_id(),
-            "trust_id": None,
-        }
-        row: DecryptedCredential = {
-            "id": credentials.ec2_id(blob["access"]),
-            "user_id": user_id,
-            "project_id": project_id,
-            "type": EC2,
-            "blob": msgspec.json.encode(blob).decode(),
-            "extra": {},
-        }
+        access, secret = self._service.new_id(), self._service.new_id()
+        blob: credentials.Ec2Blob = {"access": access, "secret": secret, "trust_id": None}
+        row = credentials.new_ec2_row(user_id, project_id, blob)
         async with self._database.write() as db:
             await users.get(db, user_id)
             await projects.get(db, project_id)
@@ -274,12 +260,8 @@ class Ec2Credentials(Resource):
             row = await credentials.get_by_access(
                 db, self._service.vault, call.variables["credential_id"]
             )
-        self._authorize(call, row)
+        authorize(call, row["user_id"])
         return {"credential": render_ec2(call, row)}
-
-    def _authorize(self, call: ApiRequest, row: DecryptedCredential) -> None:
-        call.allow(credential={"user_id": row["user_id"]})
-        reject_delegated(call.identity)
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an EC2 credential by its access key."""
@@ -289,5 +271,5 @@ class Ec2Credentials(Resource):
             row = await credentials.get_by_access(
                 db, self._service.vault, call.variables["credential_id"]
             )
-            self._authorize(call, row)
+            authorize(call, row["user_id"])
             await credentials.delete(db, row, self._service.now_us())

@@ -32,10 +32,7 @@ class Discovery:
         self._resources = json_home_resources(routes)
 
     def routes(self) -> list[Route]:
-        return [
-            Route("GET", "/", PUBLIC, self.versions, 300),
-            Route("GET", "/v3", PUBLIC, self.v3),
-        ]
+        return [Route("GET", "/", PUBLIC, self.versions, 300), Route("GET", "/v3", PUBLIC, self.v3)]
 
     async def versions(self, call: ApiRequest) -> ApiResponse:
         """Return all versions (300 Multiple Choices), or the JSON Home document."""

@@ -65,13 +65,9 @@ class _ClientNamedResource(Resource):
     """Base for resources with client-chosen IDs: PUT creates and PATCH updates."""
 
     async def _get_row(self, call: ApiRequest, table: Table[R], kind: str) -> R:
-        name = call.variables[f"{kind}_id"]
-        async with self._database.read() as db:
-            row = await rows.by_id(db, table, name)
         call.allow()
-        if row is None:
-            raise not_found(kind.replace("_", " "), name)
-        return row
+        async with self._database.read() as db:
+            return await get_or_404(db, table, kind.replace("_", " "), call.variables[f"{kind}_id"])
 
     async def _remove(
         self, call: ApiRequest, table: Table[MappingRow] | Table[ServiceProviderRow], kind: str
@@ -87,17 +83,15 @@ class IdentityProviders(_ClientNamedResource):
     """Operations on identity providers and their protocols."""
 
     def routes(self) -> list[Route]:
-        collection_path, item_path = (
-            f"{BASE}/identity_providers",
-            f"{BASE}/identity_providers/{{idp_id}}",
-        )
+        collection_path = f"{BASE}/identity_providers"
+        item_path = collection_path + "/{idp_id}"
         protocols, protocol = f"{item_path}/protocols", f"{item_path}/protocols/{{protocol_id}}"
         rule = "identity:{}_identity_provider".format
         return [
             Route("GET", collection_path, "identity:list_identity_providers", self.list),
-            Route("PUT", item_path, rule("create"), self.create, 201, bodies.IdpBody),
+            Route("PUT", item_path, rule("create"), self.create, 201, bodies.PROVIDER),
             Route("GET", item_path, rule("get"), self.show),
-            Route("PATCH", item_path, rule("update"), self.update, 200, bodies.IdpBody),
+            Route("PATCH", item_path, rule("update"), self.update, 200, bodies.PROVIDER),
             Route("DELETE", item_path, rule("delete"), self.delete, 204),
             Route("GET", protocols, "identity:list_protocols", self.list_protocols),
             Route(
@@ -106,7 +100,7 @@ class IdentityProviders(_ClientNamedResource):
                 "identity:create_protocol",
                 self.create_protocol,
                 201,
-                bodies.CreateProtocolBody,
+                bodies.CREATE_PROTOCOL,
             ),
             Route("GET", protocol, "identity:get_protocol", self.show_protocol),
             Route(
@@ -115,7 +109,7 @@ class IdentityProviders(_ClientNamedResource):
                 "identity:update_protocol",
                 self.update_protocol,
                 200,
-                bodies.UpdateProtocolBody,
+                bodies.UPDATE_PROTOCOL,
             ),
             Route("DELETE", protocol, "identity:delete_protocol", self.delete_protocol, 204),
         ]
@@ -131,7 +125,7 @@ class IdentityProviders(_ClientNamedResource):
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create an identity provider, and a domain for it if none is given."""
         call.allow()
-        attributes = call.body_as(bodies.IdpBody)["identity_provider"]
+        attributes = call.body_as(bodies.IdentityProvider)
         row: IdentityProviderRow = {
             "id": validate_id(call.variables["idp_id"]),
             "domain_id": attributes.get("domain_id") or "",
@@ -169,7 +163,7 @@ class IdentityProviders(_ClientNamedResource):
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update an identity provider. Disabling it revokes the tokens issued through it."""
         call.allow()
-        attributes = call.body_as(bodies.IdpBody)["identity_provider"]
+        attributes = call.body_as(bodies.IdentityProvider)
         name = call.variables["idp_id"]
         async with self._database.write() as db:
             row = await get_or_404(db, users.PROVIDERS, "identity provider", name)
@@ -211,15 +205,15 @@ class IdentityProviders(_ClientNamedResource):
 
     async def _protocol(self, db: Connection, call: ApiRequest) -> ProtocolRow:
         idp_id, name = call.variables["idp_id"], call.variables["protocol_id"]
-        matches = await rows.filter_by(db, users.PROTOCOLS, idp_id=idp_id, id=name)
-        if not matches:
+        row = await rows.first_by(db, users.PROTOCOLS, idp_id=idp_id, id=name)
+        if row is None:
             raise not_found("federation protocol", name)
-        return matches[0]
+        return row
 
     async def create_protocol(self, call: ApiRequest) -> JsonObject:
         """Add a protocol to an identity provider."""
         call.allow()
-        attributes = call.body_as(bodies.CreateProtocolBody)["protocol"]
+        attributes = call.body_as(bodies.NewProtocol)
         row: ProtocolRow = {
             "id": validate_id(call.variables["protocol_id"]),
             "idp_id": call.variables["idp_id"],
@@ -227,8 +221,7 @@ class IdentityProviders(_ClientNamedResource):
             "remote_id_attribute": attributes.get("remote_id_attribute"),
         }
         async with self._database.write() as db:
-            if await rows.by_id(db, users.PROVIDERS, row["idp_id"]) is None:
-                raise not_found("identity provider", row["idp_id"])
+            await get_or_404(db, users.PROVIDERS, "identity provider", row["idp_id"])
             await check_mapping(db, row["mapping_id"])
             if await rows.filter_by(db, users.PROTOCOLS, idp_id=row["idp_id"], id=row["id"]):
                 raise conflict(f"The protocol {row['id']} already exists.")
@@ -247,7 +240,7 @@ class IdentityProviders(_ClientNamedResource):
         table = users.PROTOCOLS
         async with self._database.write() as db:
             row = await self._protocol(db, call)
-            attributes = call.body_as(bodies.UpdateProtocolBody)["protocol"]
+            attributes = call.body_as(bodies.ProtocolChanges)
             if "mapping_id" in attributes:
                 await check_mapping(db, attributes["mapping_id"])
             where = (table.c.id == row["id"]) & (table.c.idp_id == row["idp_id"])
@@ -276,13 +269,9 @@ class Mappings(_ClientNamedResource):
         collection_path, item_path = f"{BASE}/mappings", f"{BASE}/mappings/{{mapping_id}}"
         return [
             Route("GET", collection_path, "identity:list_mappings", self.list),
-            Route(
-                "PUT", item_path, "identity:create_mapping", self.create, 201, bodies.MappingBody
-            ),
+            Route("PUT", item_path, "identity:create_mapping", self.create, 201, bodies.MAPPING),
             Route("GET", item_path, "identity:get_mapping", self.show),
-            Route(
-                "PATCH", item_path, "identity:update_mapping", self.update, 200, bodies.MappingBody
-            ),
+            Route("PATCH", item_path, "identity:update_mapping", self.update, 200, bodies.MAPPING),
             Route("DELETE", item_path, "identity:delete_mapping", self.delete, 204),
         ]
 
@@ -294,7 +283,7 @@ class Mappings(_ClientNamedResource):
         return collection(call, "mappings", mapping_rows, render_mapping)
 
     def _row(self, call: ApiRequest) -> MappingRow:
-        attributes = call.body_as(bodies.MappingBody)["mapping"]
+        attributes = call.body_as(bodies.Mapping)
         mapping.check_rules(attributes["rules"])
         name = validate_id(call.variables["mapping_id"])
         return {
@@ -334,16 +323,14 @@ class ServiceProviders(_ClientNamedResource):
     """Operations on service providers, which are clouds that trust this one."""
 
     def routes(self) -> list[Route]:
-        collection_path, item_path = (
-            f"{BASE}/service_providers",
-            f"{BASE}/service_providers/{{service_provider_id}}",
-        )
+        collection_path = f"{BASE}/service_providers"
+        item_path = collection_path + "/{service_provider_id}"
         rule = "identity:{}_service_provider".format
         return [
             Route("GET", collection_path, "identity:list_service_providers", self.list),
-            Route("PUT", item_path, rule("create"), self.create, 201, bodies.CreateSpBody),
+            Route("PUT", item_path, rule("create"), self.create, 201, bodies.CREATE_SP),
             Route("GET", item_path, rule("get"), self.show),
-            Route("PATCH", item_path, rule("update"), self.update, 200, bodies.UpdateSpBody),
+            Route("PATCH", item_path, rule("update"), self.update, 200, bodies.UPDATE_SP),
             Route("DELETE", item_path, rule("delete"), self.delete, 204),
         ]
 
@@ -358,7 +345,7 @@ class ServiceProviders(_ClientNamedResource):
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a service provider."""
         call.allow()
-        attributes = call.body_as(bodies.CreateSpBody)["service_provider"]
+        attributes = call.body_as(bodies.NewServiceProvider)
         row: ServiceProviderRow = {
             "id": validate_id(call.variables["service_provider_id"]),
             "auth_url": attributes["auth_url"],
@@ -375,16 +362,13 @@ class ServiceProviders(_ClientNamedResource):
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show a service provider."""
-        return {
-            SP: render_service_provider(
-                call, await self._get_row(call, users.SERVICE_PROVIDERS, SP)
-            )
-        }
+        row = await self._get_row(call, users.SERVICE_PROVIDERS, SP)
+        return {SP: render_service_provider(call, row)}
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update a service provider."""
         row = await self._get_row(call, users.SERVICE_PROVIDERS, SP)
-        attributes = call.body_as(bodies.UpdateSpBody)["service_provider"]
+        attributes = call.body_as(bodies.ServiceProviderChanges)
         changes: Partial[ServiceProviderRow] = {}
         for name in ("auth_url", "sp_url", "description", "enabled"):
             if name in attributes:

@@ -7,7 +7,7 @@ from typing import Annotated, NotRequired, TypedDict
 from authd.api.attributes import IdText, RequiredText
 from authd.tables.mapping_rule import MappingRules
 from core.api.fields import NOT_EMPTY, UNIQUE, Identifier, Url
-from core.api.validation import between, closed, length, matches
+from core.api.validation import between, closed, length, matches, wrapped
 
 MINUTES_MAX = 60 * 24 * 365
 
@@ -19,7 +19,9 @@ class _Resource(TypedDict, total=False):
 
 
 @closed
-class _IdentityProvider(_Resource, total=False):
+class IdentityProvider(_Resource, total=False):
+    """A request that creates or updates an identity provider."""
+
     description: str | None
     enabled: bool
     domain_id: Identifier | None
@@ -28,19 +30,25 @@ class _IdentityProvider(_Resource, total=False):
 
 
 @closed
-class _Mapping(_Resource):
+class Mapping(_Resource):
+    """A request that creates or replaces a mapping."""
+
     rules: MappingRules
     schema_version: NotRequired[Annotated[str, length(1, 5)] | None]
 
 
 @closed
-class _NewProtocol(_Resource):
+class NewProtocol(_Resource):
+    """A request that creates a protocol."""
+
     mapping_id: IdText
     remote_id_attribute: NotRequired[IdText | None]
 
 
 @closed
-class _ProtocolChanges(_Resource, total=False):
+class ProtocolChanges(_Resource, total=False):
+    """A request that updates a protocol."""
+
     mapping_id: IdText
     remote_id_attribute: IdText | None
 
@@ -52,54 +60,24 @@ class _ServiceProviderOptions(_Resource, total=False):
 
 
 @closed
-class _NewServiceProvider(_ServiceProviderOptions):
-    auth_url: Url
-    sp_url: Url
-
-
-@closed
-class _ServiceProviderChanges(_ServiceProviderOptions, total=False):
-    auth_url: Url
-    sp_url: Url
-
-
-@closed
-class IdpBody(TypedDict):
-    """A request that creates or updates an identity provider."""
-
-    identity_provider: _IdentityProvider
-
-
-@closed
-class MappingBody(TypedDict):
-    """A request that creates or replaces a mapping."""
-
-    mapping: _Mapping
-
-
-@closed
-class CreateProtocolBody(TypedDict):
-    """A request that creates a protocol."""
-
-    protocol: _NewProtocol
-
-
-@closed
-class UpdateProtocolBody(TypedDict):
-    """A request that updates a protocol."""
-
-    protocol: Annotated[_ProtocolChanges, NOT_EMPTY]
-
-
-@closed
-class CreateSpBody(TypedDict):
+class NewServiceProvider(_ServiceProviderOptions):
     """A request that creates a service provider."""
 
-    service_provider: _NewServiceProvider
+    auth_url: Url
+    sp_url: Url
 
 
 @closed
-class UpdateSpBody(TypedDict):
+class ServiceProviderChanges(_ServiceProviderOptions, total=False):
     """A request that updates a service provider."""
 
-    service_provider: Annotated[_ServiceProviderChanges, NOT_EMPTY]
+    auth_url: Url
+    sp_url: Url
+
+
+PROVIDER = wrapped("identity_provider", IdentityProvider)
+MAPPING = wrapped("mapping", Mapping)
+CREATE_PROTOCOL = wrapped("protocol", NewProtocol)
+UPDATE_PROTOCOL = wrapped("protocol", ProtocolChanges, NOT_EMPTY)
+CREATE_SP = wrapped("service_provider", NewServiceProvider)
+UPDATE_SP = wrapped("service_provider", ServiceProviderChanges, NOT_EMPTY)

@@ -102,9 +102,8 @@ class Roles(Resource):
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update a role."""
-        call.not_found_is_public = (
-            True  # The policy rule depends on whether the role is global or domain-specific.
-        )
+        # The policy rule depends on whether the role is global or domain-specific.
+        call.not_found_is_public = True
         attributes = call.body_as(_RoleChanges)
         async with self._database.write() as db:
             row = await roles.get(db, call.variables["role_id"])

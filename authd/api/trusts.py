@@ -213,11 +213,7 @@ class Trusts(Resource):
         role_id = call.variables["role_id"]
         async with self._database.read() as db:
             row = await self._get(db, call)
-            matches = [
-                role_row
-                for role_row in await trusts.get_roles(db, row["id"])
-                if role_row["id"] == role_id
-            ]
-        if not matches:
-            raise not_found("role", role_id)
-        return {"role": role_api.render(call, matches[0])}
+            for role_row in await trusts.get_roles(db, row["id"]):
+                if role_row["id"] == role_id:
+                    return {"role": role_api.render(call, role_row)}
+        raise not_found("role", role_id)

@@ -136,12 +136,7 @@ async def applies_to_target(db: Connection, target: str, target_id: str) -> sa.C
 
 
 async def effective_roles(
-    db: Connection,
-    user_id: str,
-    target: str,
-    target_id: str,
-    *,
-    group_ids: Collection[str] = (),
+    db: Connection, user_id: str, target: str, target_id: str, *, group_ids: Collection[str] = ()
 ) -> list[RoleRow]:
     """Return a user's effective roles on a target, including implied ones, sorted by name.
 

@@ -65,6 +65,18 @@ def ec2_id(access: str) -> str:
     return hashlib.sha256(access.encode()).hexdigest()
 
 
+def new_ec2_row(user_id: str, project_id: str, blob: Ec2Blob) -> DecryptedCredential:
+    """Return the credential for a new access key."""
+    return {
+        "id": ec2_id(blob["access"]),
+        "user_id": user_id,
+        "project_id": project_id,
+        "type": EC2,
+        "blob": msgspec.json.encode(blob).decode(),
+        "extra": {},
+    }
+
+
 def parse_ec2_blob(blob: str) -> Ec2Blob:
     """Parse an EC2 credential's JSON blob.
 

@@ -220,10 +220,8 @@ class OpenIdConnect:
                 timeout_s=FETCH_TIMEOUT_S,
                 size_max=RESPONSE_BYTES_MAX,
             )
-        except (
-            Unavailable,
-            ValueError,
-        ) as error:  # ValueError: the token is not a valid header value.
+        except (Unavailable, ValueError) as error:
+            # ValueError means that the token is not a valid header value.
             # Login is unauthenticated, so the reason goes only to the log.
             reason = error.message if isinstance(error, Unavailable) else "invalid header value"
             log.warning("request to the identity provider at %s failed: %s", url, reason)

@@ -10,7 +10,7 @@ from authd.lookup import get_or_404
 from authd.resource import domains, projects
 from authd.service import Service
 from authd.tables import federation
-from authd.tables.federation import FederatedUserRow, IdentityProviderRow, MappingRow, ProtocolRow
+from authd.tables.federation import FederatedUserRow, IdentityProviderRow, MappingRow
 from authd.tables.group import group
 from authd.tables.mapping_rule import DomainReference
 from authd.tables.user import UserRow
@@ -27,16 +27,15 @@ SERVICE_PROVIDERS = federation.service_provider
 UNIQUE_CHARS_MAX = 255
 
 
-async def get_protocol(
+async def _provider_and_mapping(
     db: Connection, idp_id: str, protocol_id: str
-) -> tuple[IdentityProviderRow, ProtocolRow, MappingRow]:
-    """Return the provider, protocol and mapping rows, or raise a 404 Fault."""
+) -> tuple[IdentityProviderRow, MappingRow]:
+    """Return the enabled provider and the mapping of a protocol, or raise a 404 Fault."""
     provider = await rows.by_id(db, PROVIDERS, idp_id)
-    protocol_rows = await rows.filter_by(db, PROTOCOLS, idp_id=idp_id, id=protocol_id)
-    if provider is None or not provider["enabled"] or not protocol_rows:
+    protocol = await rows.first_by(db, PROTOCOLS, idp_id=idp_id, id=protocol_id)
+    if provider is None or not provider["enabled"] or protocol is None:
         raise not_found("federation protocol", f"{idp_id}/{protocol_id}")
-    mapping = await get_or_404(db, MAPPINGS, "mapping", protocol_rows[0]["mapping_id"])
-    return provider, protocol_rows[0], mapping
+    return provider, await get_or_404(db, MAPPINGS, "mapping", protocol["mapping_id"])
 
 
 async def authenticate(
@@ -49,7 +48,7 @@ async def authenticate(
             unknown (404).
     """
     async with service.database.write() as db:
-        provider, _, mapping = await get_protocol(db, idp_id, protocol_id)
+        provider, mapping = await _provider_and_mapping(db, idp_id, protocol_id)
         if provider["remote_ids"] and claims.get("iss") not in provider["remote_ids"]:
             raise unauthorized("The issuer is not one of the identity provider's remote ids.")
         mapped = map_claims(mapping["rules"], claims_of(claims))

@@ -88,10 +88,7 @@ class PolicyRow(TypedDict):
 
 
 policy = define_table(
-    "identity_account_policy",
-    metadata,
-    PolicyRow,
-    sa.UniqueConstraint("project_id", "lookup"),
+    "identity_account_policy", metadata, PolicyRow, sa.UniqueConstraint("project_id", "lookup")
 )
 
 

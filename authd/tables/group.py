@@ -21,12 +21,7 @@ class GroupRow(TypedDict):
     extra: JsonObject
 
 
-group = define_table(
-    "identity_group",
-    metadata,
-    GroupRow,
-    sa.UniqueConstraint("domain_id", "name"),
-)
+group = define_table("identity_group", metadata, GroupRow, sa.UniqueConstraint("domain_id", "name"))
 
 
 class MembershipRow(TypedDict):

@@ -33,10 +33,7 @@ class ProjectRow(TypedDict):
 
 
 project = define_table(
-    "identity_project",
-    metadata,
-    ProjectRow,
-    sa.UniqueConstraint("domain_id", "name"),
+    "identity_project", metadata, ProjectRow, sa.UniqueConstraint("domain_id", "name")
 )
 
 

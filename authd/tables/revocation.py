@@ -20,9 +20,4 @@ class RevocationRow(TypedDict):
     parent: Annotated[str, column(128, index=True)]  # Usually empty; see authd/revocations.py.
 
 
-revocation = define_table(
-    "identity_revocation",
-    metadata,
-    RevocationRow,
-    sqlite_autoincrement=True,
-)
+revocation = define_table("identity_revocation", metadata, RevocationRow, sqlite_autoincrement=True)

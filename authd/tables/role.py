@@ -23,12 +23,7 @@ class RoleRow(TypedDict):
     extra: JsonObject
 
 
-role = define_table(
-    "identity_role",
-    metadata,
-    RoleRow,
-    sa.UniqueConstraint("domain_id", "name"),
-)
+role = define_table("identity_role", metadata, RoleRow, sa.UniqueConstraint("domain_id", "name"))
 
 
 class ImpliedRoleRow(TypedDict):

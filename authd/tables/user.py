@@ -47,12 +47,7 @@ class UserRow(TypedDict):
     failed_us: int
 
 
-user = define_table(
-    "identity_user",
-    metadata,
-    UserRow,
-    sa.UniqueConstraint("domain_id", "name"),
-)
+user = define_table("identity_user", metadata, UserRow, sa.UniqueConstraint("domain_id", "name"))
 
 
 class PasswordRow(TypedDict):

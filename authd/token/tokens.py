@@ -104,7 +104,7 @@ async def _application_credential_scope(
     project_id = credential["project_id"]
     if scope.kind and (scope.kind, scope.name.id) != ("project", project_id):
         raise unauthorized("Application credentials cannot request a scope.")
-    project = await _get_enabled_project(db, Scope("project", EntityRef(id=project_id)))
+    project = await _get_enabled_project(db, EntityRef(id=project_id))
     user_roles = await grants.effective_roles(db, credential["user_id"], "project", project_id)
     link = application_credential_role
     statement = sa.select(link.c.role_id).where(link.c.credential_id == credential["id"])
@@ -136,9 +136,7 @@ async def _trust_scope(db: Connection, trust_row: TrustRow) -> _ScopeAttributes:
         target["user_domain_id"] = trustor["domain_id"]
     if not trust_row["project_id"]:
         return target
-    project = await _get_enabled_project(
-        db, Scope("project", EntityRef(id=trust_row["project_id"]))
-    )
+    project = await _get_enabled_project(db, EntityRef(id=trust_row["project_id"]))
     trustor_roles = await grants.effective_roles(db, trustor["id"], "project", project["id"])
     link = trust_role
     statement = sa.select(link.c.role_id).where(link.c.trust_id == trust_row["id"])
@@ -167,20 +165,16 @@ async def _requested_scope(
     if scope.kind == "":
         return await _default_scope(db, auth_result)
     if scope.kind == "project":
-        project = await _get_enabled_project(db, scope)
+        project = await _get_enabled_project(db, scope.name)
         role_names = await _require_role_names(db, auth_result, "project", project["id"])
         return {**_project_attributes(project), "roles": role_names}
     if scope.kind == "domain":
         domain = await _get_enabled_domain(db, scope.name.id, scope.name.name)
-        return {
-            "domain_id": domain["id"],
-            "roles": await _require_role_names(db, auth_result, "domain", domain["id"]),
-        }
+        role_names = await _require_role_names(db, auth_result, "domain", domain["id"])
+        return {"domain_id": domain["id"], "roles": role_names}
     if scope.kind == "system":
-        return {
-            "system": True,
-            "roles": await _require_role_names(db, auth_result, "system", "system"),
-        }
+        role_names = await _require_role_names(db, auth_result, "system", "system")
+        return {"system": True, "roles": role_names}
     return {}
 
 
@@ -198,29 +192,26 @@ async def _default_scope(db: Connection, auth_result: AuthResult) -> _ScopeAttri
     domain = await rows.by_id(db, domains.TABLE, project["domain_id"] or project["id"])
     if domain is None or not domain["enabled"]:
         return {}
-    role_rows = await grants.effective_roles(
-        db, user["id"], "project", project["id"], group_ids=_federated_group_ids(auth_result)
-    )
-    if not role_rows:
-        return {}
-    return {**_project_attributes(project), "roles": tuple(role["name"] for role in role_rows)}
+    role_names = await _role_names(db, auth_result, "project", project["id"])
+    return {**_project_attributes(project), "roles": role_names} if role_names else {}
 
 
-def _federated_group_ids(auth_result: AuthResult) -> tuple[str, ...]:
-    """Return the federated group IDs of an authentication result."""
-    return auth_result.federation[2] if auth_result.federation else ()
+async def _role_names(
+    db: Connection, auth_result: AuthResult, target: str, target_id: str
+) -> tuple[str, ...]:
+    """Return the user's effective role names on a target, including those of federated groups."""
+    user_id, federation = auth_result.user["id"], auth_result.federation
+    group_ids = federation[2] if federation else ()
+    role_rows = await grants.effective_roles(db, user_id, target, target_id, group_ids=group_ids)
+    return tuple(role["name"] for role in role_rows)
 
 
 async def _require_role_names(
     db: Connection, auth_result: AuthResult, target: str, target_id: str
 ) -> tuple[str, ...]:
-    user = auth_result.user
-    role_rows = await grants.effective_roles(
-        db, user["id"], target, target_id, group_ids=_federated_group_ids(auth_result)
-    )
-    if not role_rows:
-        raise unauthorized(f"User {user['id']} has no access to the requested {target}.")
-    return tuple(role["name"] for role in role_rows)
+    if role_names := await _role_names(db, auth_result, target, target_id):
+        return role_names
+    raise unauthorized(f"User {auth_result.user['id']} has no access to the requested {target}.")
 
 
 async def _get_enabled_domain(db: Connection, domain_id: str, name: str) -> ProjectRow:
@@ -233,8 +224,7 @@ async def _get_enabled_domain(db: Connection, domain_id: str, name: str) -> Proj
     return row
 
 
-async def _get_enabled_project(db: Connection, scope: Scope) -> ProjectRow:
-    name = scope.name
+async def _get_enabled_project(db: Connection, name: EntityRef) -> ProjectRow:
     if name.id:
         row = await rows.by_id(db, projects.TABLE, name.id)
     else:
