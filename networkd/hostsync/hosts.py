@@ -211,7 +211,8 @@ def _host_row(name: str, report: HostReport, started_us: int, heartbeat_us: int)
         "physical": report.physical,
         "mtus": report.mtus,
         "faults": report.faults,
-        "retained": msgspec.to_builtins(report.retained),
+        # `msgspec.to_builtins` would keep tuples, which never equal the stored JSON lists.
+        "retained": msgspec.json.decode(msgspec.json.encode(report.retained)),
         "started_us": started_us,
         "heartbeat_us": heartbeat_us,
     }

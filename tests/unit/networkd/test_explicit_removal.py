@@ -15,7 +15,8 @@ import sqlalchemy as sa
 from core.json_types import JsonObject
 from core.sql import rows
 from networkd.agent.state_file import StateFile
-from networkd.contract import HostState
+from networkd.contract import HostReport, HostState
+from networkd.hostsync import hosts
 from networkd.plan.host_config import HostConfig
 from networkd.plan.state import plan
 from networkd.tables import host as tables
@@ -136,6 +137,35 @@ def test_resources_of_retained_guest_are_not_reallocated(
     agent.look()
     port_body = {"network_id": old_network["id"], "fixed_ips": [{"ip_address": address}]}
     assert site.call("POST", "/ports", {"port": port_body}).status == 201
+
+
+def test_repeated_report_of_retained_port_wakes_no_host(site: NetworkHarness) -> None:
+    """A heartbeat adds no change, but still quarantines an address that has become free."""
+    site.host("node1")
+    network, subnet = site.network(enable_dhcp=False)
+    port = site.make("port", network_id=network["id"])
+    address = port["fixed_ips"][0]["ip_address"]
+    retained = {
+        "network_id": network["id"],
+        "number": 1001,
+        "owner": "compute:nova",
+        "device_id": "server",
+        "addresses": [{"subnet_id": subnet["id"], "address": address}],
+    }
+    body = {"version": "1", "tunnel_address": "192.0.2.5", "kept": {"retained-port": retained}}
+    site.report("node1", **body)
+    site.call("DELETE", f"/ports/{port['id']}", who="admin")
+    changes = back_up_database(site)[tables.change.name]
+
+    async def store_heartbeat() -> bool:
+        report = msgspec.convert(body, HostReport)
+        async with site.database.write() as db:
+            await hosts.record(db, site.service, "node1", report)
+            return await hosts.must_store_report(db, site.service, "node1", report)
+
+    assert not site.run(store_heartbeat())
+    assert back_up_database(site)[tables.change.name] == changes
+    assert site.make("port", network_id=network["id"])["fixed_ips"][0]["ip_address"] != address
 
 
 def sent_ids(site: NetworkHarness, host: str) -> set[str]:
