@@ -8,6 +8,7 @@ from authd.identity_api import IdentityAPI
 from blockd import settings
 from blockd.agent.client import DaemonNodes
 from blockd.api.discovery import Discovery
+from blockd.api.paths import with_project_variants
 from blockd.api.resources import RESOURCES
 from blockd.backup.s3_target import S3Chunks
 from blockd.backup.swift_target import SwiftChunks
@@ -56,7 +57,7 @@ async def prepare(service: Service) -> None:
 def routes_of(service: Service) -> list[Route]:
     """Return all routes of the Block Storage API."""
     resource_routes = [route for resource in RESOURCES for route in resource(service).routes()]
-    return resource_routes + Discovery().routes()
+    return with_project_variants(resource_routes) + Discovery().routes()
 
 
 class BlockApp(App):

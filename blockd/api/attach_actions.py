@@ -8,11 +8,10 @@ from __future__ import annotations
 
 from typing import Annotated, Literal, Required, TypedDict
 
-from blockd.access import get_authorized_row
+from blockd.api.handlers import VolumeHandlers
 from blockd.db import attachments, job_queue, volumes
 from blockd.operations import export_placement
 from blockd.schemas import NULL_AS_EMPTY, RequiredText
-from blockd.service import Service
 from blockd.states import VolumeEvent
 from blockd.tables.attachment import AttachmentRow, Connector
 from blockd.tables.volume import VolumeRow
@@ -60,43 +59,23 @@ class Connect(TypedDict):
 NullableDetach = Annotated[Detach, NULL_AS_EMPTY]
 
 
-class AttachActions:
+class AttachActions(VolumeHandlers):
     """Handlers for the legacy attach actions."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def actions(self) -> list[Action]:
         admin = "volume_extension:volume_admin_actions"
+        initialize, terminate = f"{RULE}:initialize_connection", f"{RULE}:terminate_connection"
         return [
-            Action("os-reserve", f"{RULE}:reserve", self.reserve, 202),
-            Action("os-unreserve", f"{RULE}:unreserve", self.unreserve, 202),
-            Action("os-begin_detaching", f"{RULE}:begin_detaching", self.begin_detaching, 202),
-            Action("os-roll_detaching", f"{RULE}:roll_detaching", self.roll_detaching, 202),
+            Action("os-reserve", f"{RULE}:reserve", self.reserve),
+            Action("os-unreserve", f"{RULE}:unreserve", self.unreserve),
+            Action("os-begin_detaching", f"{RULE}:begin_detaching", self.begin_detaching),
+            Action("os-roll_detaching", f"{RULE}:roll_detaching", self.roll_detaching),
             Action("os-attach", f"{RULE}:attach", self.attach, 202, Attach),
             Action("os-detach", f"{RULE}:detach", self.detach, 202, NullableDetach),
             Action("os-force_detach", f"{admin}:force_detach", self.force_detach, 202, ForceDetach),
-            Action(
-                "os-initialize_connection",
-                f"{RULE}:initialize_connection",
-                self.initialize,
-                200,
-                Connect,
-            ),
-            Action(
-                "os-terminate_connection",
-                f"{RULE}:terminate_connection",
-                self.terminate,
-                202,
-                Connect,
-            ),
+            Action("os-initialize_connection", initialize, self.initialize, 200, Connect),
+            Action("os-terminate_connection", terminate, self.terminate, 202, Connect),
         ]
-
-    async def _row(self, db: Connection, call: ApiRequest) -> VolumeRow:
-        return await get_authorized_row(
-            db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
-        )
 
     async def _begin_client_step(
         self, db: Connection, call: ApiRequest, row: VolumeRow, event: VolumeEvent

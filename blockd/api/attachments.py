@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, Literal, Required, TypedDict
 
-from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
+from blockd.access import caller_project_id, get_authorized_row, policy_target
+from blockd.api.handlers import Handlers
 from blockd.api.listing import Listing, fetch_project_page, list_response
-from blockd.api.paths import with_project_variants
 from blockd.db import attachments, volumes
 from blockd.operations import export_placement
-from blockd.service import Service
 from blockd.tables.attachment import AttachmentRow, Connector
 from blockd.tables.volume import VolumeRow
 from core.api.action import Action, Actions
@@ -48,8 +48,6 @@ class AttachmentChanges(TypedDict):
 
 
 UPDATE_BODY = wrapped("attachment", AttachmentChanges)
-
-
 FILTERS = by_name(
     TABLE.c.volume_id, TABLE.c.status, TABLE.c.instance_id, attach_status=TABLE.c.status
 )
@@ -97,40 +95,25 @@ def redact_connection(call: ApiRequest, row: AttachmentRow) -> AttachmentRow:
     return {**row, "connection": None}
 
 
-class Attachments:
+class Attachments(Handlers):
     """Operations on attachments."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
+        route = partial(Route, since=SINCE)
         collection_path, item_path = "/attachments", "/attachments/{attachment_id}"
         rule, get_rule = "volume:attachment", "volume:get"
         complete_action = Action(
             "os-complete", f"{rule}_complete", self.complete, 204, since=(3, 44)
         )
-        return with_project_variants(
-            [
-                Route("GET", collection_path, get_rule, self.list, since=SINCE),
-                Route("GET", f"{collection_path}/detail", get_rule, self.detail, since=SINCE),
-                Route(
-                    "POST",
-                    collection_path,
-                    f"{rule}_create",
-                    self.create,
-                    200,
-                    CREATE_BODY,
-                    since=SINCE,
-                ),
-                Route("GET", item_path, get_rule, self.show, since=SINCE),
-                Route(
-                    "PUT", item_path, f"{rule}_update", self.update, 200, UPDATE_BODY, since=SINCE
-                ),
-                Route("DELETE", item_path, f"{rule}_delete", self.delete, since=SINCE),
-                Actions("POST", f"{item_path}/action", [complete_action]).route,
-            ]
-        )
+        return [
+            route("GET", collection_path, get_rule, self.list),
+            route("GET", f"{collection_path}/detail", get_rule, self.detail),
+            route("POST", collection_path, f"{rule}_create", self.create, 200, CREATE_BODY),
+            route("GET", item_path, get_rule, self.show),
+            route("PUT", item_path, f"{rule}_update", self.update, 200, UPDATE_BODY),
+            route("DELETE", item_path, f"{rule}_delete", self.delete),
+            Actions("POST", f"{item_path}/action", [complete_action]).route,
+        ]
 
     async def _row(self, db: Connection, call: ApiRequest) -> AttachmentRow:
         name = call.variables["attachment_id"]
@@ -160,10 +143,8 @@ class Attachments:
         attributes = call.body_as(NewAttachment)
         call.allow(of={"project_id": caller_project_id(call)})
         async with self._database.write() as db:
-            volume = await get_visible_row(
-                db, call, volumes.TABLE, attributes["volume_uuid"], "Volume"
-            )
-            call.allow(of=policy_target(volume))
+            volume_id = attributes["volume_uuid"]
+            volume = await get_authorized_row(db, call, volumes.TABLE, volume_id, "Volume")
             if volume["multiattach"] and volume["bootable"]:
                 call.allow("volume:multiattach_bootable_volume", of=policy_target(volume))
             row = await attachments.reserve(
@@ -221,7 +202,7 @@ class Attachments:
         """
         async with self._database.read() as db:
             row = await self._row(db, call)
-            await self._check_caller(call, row)
+            self._check_caller(call, row)
             await attachments.check_not_used_by_server(db, self._service, call, row)
         await export_placement.close_export(self._service, row)
         async with self._database.write() as db:
@@ -229,7 +210,7 @@ class Attachments:
             remaining = await volumes.get_attachments(db, row["volume_id"])
         return {"attachments": [render_summary(other) for other in remaining]}
 
-    async def _check_caller(self, call: ApiRequest, row: AttachmentRow) -> None:
+    def _check_caller(self, call: ApiRequest, row: AttachmentRow) -> None:
         """Reject user deletion of an attachment that an instance uses (CVE-2023-2088).
 
         Such a volume must be detached through the compute service.
@@ -238,6 +219,5 @@ class Attachments:
             return
         if not call.is_allowed("service_role") and not call.is_allowed("context_is_admin"):
             raise Fault(
-                409,
-                f"Detach volume from instance {row['instance_id']} using the Compute API",
+                409, f"Detach volume from instance {row['instance_id']} using the Compute API"
             )

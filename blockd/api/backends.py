@@ -9,20 +9,19 @@ from typing import TypedDict
 
 import sqlalchemy as sa
 
-from blockd.api.listing import parse_query_boolean
-from blockd.api.paths import with_project_variants
+from blockd.api.handlers import Handlers
+from blockd.api.listing import query_flag
 from blockd.db import snapshots, volume_types, volumes
 from blockd.fault import resource_not_found
 from blockd.service import BACKEND, ZONE, Service
 from blockd.tables import service as service_tables
 from blockd.tables.service import ServiceRow
-from core.api.call import ApiRequest, ApiResponse
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.fields import ShortText
 from core.api.route import OWN, Route
 from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.database import Connection
 from core.sql.table import Partial
 from core.timestamps import format_naive
 
@@ -55,61 +54,29 @@ def binaries(service: Service) -> list[tuple[str, str]]:
     ]
 
 
-class Services:
+class Services(Handlers):
     """Handlers for `/os-services`."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path = "/os-services"
         update = f"{RULE}:update"
-        changes = [
-            Route("PUT", f"{base_path}/{verb}", update, handler, 200, ServiceBody)
-            for verb, handler in (
-                ("enable", self.enable),
-                ("disable", self.disable),
-                ("disable-log-reason", self.disable_with_reason),
-            )
+        return [
+            Route("GET", base_path, f"{RULE}:index", self.list),
+            *(
+                Route("PUT", f"{base_path}/{verb}", rule, handler, status, ServiceBody)
+                for verb, rule, handler, status in (
+                    ("enable", update, self.enable, 200),
+                    ("disable", update, self.disable, 200),
+                    ("disable-log-reason", update, self.disable_with_reason, 200),
+                    ("freeze", "volume:freeze_host", self.freeze, 200),
+                    ("thaw", "volume:thaw_host", self.thaw, 200),
+                    ("failover_host", "volume:failover_host", self.failover, 202),
+                    ("failover", "volume:failover_host", self.failover, 202),
+                )
+            ),
+            Route("PUT", f"{base_path}/get-log", update, self.log_levels, 200, JsonObject),
+            Route("PUT", f"{base_path}/set-log", update, self.set_log, 202, JsonObject),
         ]
-        return with_project_variants(
-            [
-                Route("GET", base_path, f"{RULE}:index", self.list),
-                *changes,
-                Route(
-                    "PUT",
-                    f"{base_path}/freeze",
-                    "volume:freeze_host",
-                    self.freeze,
-                    200,
-                    ServiceBody,
-                ),
-                Route("PUT", f"{base_path}/thaw", "volume:thaw_host", self.thaw, 200, ServiceBody),
-                Route(
-                    "PUT",
-                    f"{base_path}/failover_host",
-                    "volume:failover_host",
-                    self.failover,
-                    202,
-                    ServiceBody,
-                ),
-                Route(
-                    "PUT",
-                    f"{base_path}/failover",
-                    "volume:failover_host",
-                    self.failover,
-                    202,
-                    ServiceBody,
-                ),
-                Route("PUT", f"{base_path}/get-log", update, self.log_levels, 200, JsonObject),
-                Route("PUT", f"{base_path}/set-log", update, self.set_log, 202, JsonObject),
-            ]
-        )
-
-    async def _get_service_row(self, db: Connection, host: str, binary: str) -> ServiceRow | None:
-        conditions = (TABLE.c.host == host, TABLE.c.binary == binary)
-        return await rows.fetch_one(db, sa.select(TABLE).where(*conditions))
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the services, optionally filtered by `host` and `binary`."""
@@ -118,13 +85,10 @@ class Services:
         service_bodies = []
         async with self._database.read() as db:
             for binary, host in binaries(self._service):
-                if binary_filter not in {None, binary} or host_filter not in {
-                    None,
-                    host,
-                    host.partition("@")[0],
-                }:
+                host_names = {None, host, host.partition("@")[0]}
+                if binary_filter not in {None, binary} or host_filter not in host_names:
                     continue
-                service_row = await self._get_service_row(db, host, binary)
+                service_row = await rows.first_by(db, TABLE, host=host, binary=binary)
                 service_bodies.append(self._format_service(call, binary, host, service_row))
         return {"services": service_bodies}
 
@@ -168,7 +132,7 @@ class Services:
 
     async def _update_service(self, host: str, binary: str, changes: Partial[ServiceRow]) -> None:
         async with self._database.write() as db:
-            row: ServiceRow = await self._get_service_row(db, host, binary) or {
+            row: ServiceRow = await rows.first_by(db, TABLE, host=host, binary=binary) or {
                 "host": host,
                 "binary": binary,
                 "disabled": False,
@@ -212,7 +176,7 @@ class Services:
             raise bad_request("Missing required element 'disabled_reason' in request body.")
         return await self._set_disabled(call, disabled=True, reason=reason)
 
-    async def _freeze(self, call: ApiRequest, *, frozen: bool) -> ApiResponse:
+    async def _freeze(self, call: ApiRequest, *, frozen: bool) -> None:
         call.allow()
         host = call.body_as(ServiceBody).get("host") or ""
         if host != self._service.host:
@@ -221,15 +185,14 @@ class Services:
         await self._update_service(
             host, "cinder-volume", {"frozen": frozen, "disabled": frozen, "reason": reason}
         )
-        return ApiResponse(None, 200)
 
-    async def freeze(self, call: ApiRequest) -> ApiResponse:
+    async def freeze(self, call: ApiRequest) -> None:
         """Freeze the host, so that it accepts no new volumes."""
-        return await self._freeze(call, frozen=True)
+        await self._freeze(call, frozen=True)
 
-    async def thaw(self, call: ApiRequest) -> ApiResponse:
+    async def thaw(self, call: ApiRequest) -> None:
         """Thaw the host, so that it accepts new volumes again."""
-        return await self._freeze(call, frozen=False)
+        await self._freeze(call, frozen=False)
 
     async def failover(self, call: ApiRequest) -> None:
         """Reject a failover with 501, because every replica is already active."""
@@ -247,21 +210,15 @@ class Services:
         raise Fault(501, "Log levels cannot be changed at runtime.")
 
 
-class Hosts:
+class Hosts(Handlers):
     """Handlers for `/os-hosts`, which report the usage of the host by project."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         rule = "volume_extension:hosts"
-        return with_project_variants(
-            [
-                Route("GET", "/os-hosts", rule, self.list),
-                Route("GET", "/os-hosts/{host_name}", rule, self.show),
-            ]
-        )
+        return [
+            Route("GET", "/os-hosts", rule, self.list),
+            Route("GET", "/os-hosts/{host_name}", rule, self.show),
+        ]
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the hosts."""
@@ -315,45 +272,28 @@ def format_host_usage(host: str, project: str, usage: list[int]) -> dict[str, st
     }
 
 
-class Pools:
+class Pools(Handlers):
     """Handlers for pools, capabilities, zones, clusters and worker cleanup.
 
     The paths are `/scheduler-stats/get_pools`, `/capabilities/{host}`, `/os-availability-zone`,
     `/clusters` and `/workers/cleanup`.
     """
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-
     def routes(self) -> list[Route]:
         pools = "scheduler_extension:scheduler_stats:get_pools"
-        clusters = "clusters"
-        return with_project_variants(
-            [
-                Route("GET", "/scheduler-stats/get_pools", pools, self.pools),
-                Route(
-                    "GET",
-                    "/capabilities/{host_name}",
-                    "volume_extension:capabilities",
-                    self.capabilities,
-                ),
-                Route("GET", "/os-availability-zone", OWN, self.zones),
-                Route("GET", "/clusters", f"{clusters}:get_all", self.clusters, since=(3, 7)),
-                Route(
-                    "GET", "/clusters/detail", f"{clusters}:get_all", self.clusters, since=(3, 7)
-                ),
-                Route("GET", "/clusters/{name}", f"{clusters}:get", self.cluster, since=(3, 7)),
-                Route(
-                    "POST",
-                    "/workers/cleanup",
-                    "workers:cleanup",
-                    self.cleanup,
-                    202,
-                    JsonObject,
-                    since=(3, 24),
-                ),
-            ]
-        )
+        capabilities = "volume_extension:capabilities"
+        cleanup = "workers:cleanup"
+        return [
+            Route("GET", "/scheduler-stats/get_pools", pools, self.pools),
+            Route("GET", "/capabilities/{host_name}", capabilities, self.capabilities),
+            Route("GET", "/os-availability-zone", OWN, self.zones),
+            Route("GET", "/clusters", "clusters:get_all", self.clusters, since=(3, 7)),
+            Route("GET", "/clusters/detail", "clusters:get_all", self.clusters, since=(3, 7)),
+            Route("GET", "/clusters/{name}", "clusters:get", self.cluster, since=(3, 7)),
+            Route(
+                "POST", "/workers/cleanup", cleanup, self.cleanup, 202, JsonObject, since=(3, 24)
+            ),
+        ]
 
     async def pools(self, call: ApiRequest) -> JsonObject:
         """List the single storage pool."""
@@ -361,9 +301,8 @@ class Pools:
         name = call.query.get("name") if call.microversion >= (3, 28) else None
         if name not in {None, self._service.pool}:
             return {"pools": []}
-        detail = parse_query_boolean(call.query.get("detail") or "false", "detail")
         body: JsonObject = {"name": self._service.pool}
-        if detail:
+        if query_flag(call, "detail"):
             body["capabilities"] = {
                 **volume_types.CAPABILITIES,
                 "driver_version": VERSION,

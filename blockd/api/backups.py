@@ -8,8 +8,9 @@ from typing import Annotated, Required, TypedDict
 import msgspec
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
+from blockd.api.handlers import Handlers
 from blockd.api.listing import Listing, fetch_project_page, list_response
-from blockd.api.paths import links, with_project_variants
+from blockd.api.paths import links
 from blockd.backup.manifest import VolumeAttributes
 from blockd.db import backups, disabled_services, job_queue, quotas, snapshots, volumes
 from blockd.operations import create_volume
@@ -29,7 +30,7 @@ from blockd.tables.backup import BackupRow
 from blockd.tables.snapshot import SnapshotRow
 from blockd.tables.volume import VolumeRow
 from core.api.action import Action, Actions
-from core.api.call import ApiRequest, ApiResponse
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.fields import Flag, ShortText, Uuid
 from core.api.paging import by_name
@@ -95,9 +96,7 @@ class ExportedRecord(TypedDict):
     backup_url: Annotated[str, length(1, 4096)]
 
 
-ImportBody = TypedDict("ImportBody", {"backup-record": ExportedRecord})
-closed(ImportBody)
-
+IMPORT_BODY = wrapped("backup-record", ExportedRecord)
 LISTING = Listing(
     TABLE,
     by_name(TABLE.c.name, TABLE.c.status, TABLE.c.volume_id),
@@ -183,45 +182,30 @@ def format_backup(call: ApiRequest, row: BackupRow, parents: set[str]) -> JsonOb
     return body
 
 
-class Backups:
+class Backups(Handlers):
     """Handlers for backups."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         collection_path, item_path = "/backups", "/backups/{backup_id}"
         actions = [
             Action("os-reset_status", f"{ADMIN}:reset_status", self.reset, 202, ResetStatus),
-            Action("os-force_delete", f"{ADMIN}:force_delete", self.force_delete, 202),
+            Action("os-force_delete", f"{ADMIN}:force_delete", self.force_delete),
         ]
-        update = "backup:update"
-        return with_project_variants(
-            [
-                Route("GET", collection_path, "backup:get_all", self.list),
-                Route("GET", f"{collection_path}/detail", "backup:get_all", self.detail),
-                Route("POST", collection_path, "backup:create", self.create, 202, CREATE_BODY),
-                Route(
-                    "POST",
-                    f"{collection_path}/import_record",
-                    "backup:backup-import",
-                    self.import_record,
-                    201,
-                    ImportBody,
-                ),
-                Route("GET", item_path, "backup:get", self.show),
-                Route("PUT", item_path, update, self.update, 200, UpdateBody, since=(3, 9)),
-                Route("DELETE", item_path, "backup:delete", self.delete, 202),
-                Route(
-                    "POST", f"{item_path}/restore", "backup:restore", self.restore, 202, RestoreBody
-                ),
-                Route(
-                    "GET", f"{item_path}/export_record", "backup:export-import", self.export_record
-                ),
-                Actions("POST", f"{item_path}/action", actions).route,
-            ]
-        )
+        update, import_rule = "backup:update", "backup:backup-import"
+        return [
+            Route("GET", collection_path, "backup:get_all", self.list),
+            Route("GET", f"{collection_path}/detail", "backup:get_all", self.detail),
+            Route("POST", collection_path, "backup:create", self.create, 202, CREATE_BODY),
+            Route(
+                "POST", "/backups/import_record", import_rule, self.import_record, 201, IMPORT_BODY
+            ),
+            Route("GET", item_path, "backup:get", self.show),
+            Route("PUT", item_path, update, self.update, 200, UpdateBody, since=(3, 9)),
+            Route("DELETE", item_path, "backup:delete", self.delete, 202),
+            Route("POST", f"{item_path}/restore", "backup:restore", self.restore, 202, RestoreBody),
+            Route("GET", f"{item_path}/export_record", "backup:export-import", self.export_record),
+            Actions("POST", f"{item_path}/action", actions).route,
+        ]
 
     async def _row(self, db: Connection, call: ApiRequest) -> BackupRow:
         return await get_authorized_row(db, call, TABLE, call.variables["backup_id"], "Backup")
@@ -258,11 +242,12 @@ class Backups:
         async with self._database.write() as db:
             if await disabled_services.is_disabled(db, disabled_services.BACKUP):
                 raise Fault(503, "The backup service is disabled.")
-            volume = await get_visible_row(db, call, volumes.TABLE, body["volume_id"], "Volume")
-            call.allow(of=policy_target(volume))
+            volume = await get_authorized_row(db, call, volumes.TABLE, body["volume_id"], "Volume")
             snapshot_row = await self._snapshot(db, call, body, volume)
             if snapshot_row is None:
-                self._check_volume(body, volume)
+                volumes.check_status(
+                    volume, "available", *(["in-use"] if body.get("force") else [])
+                )
             parent = await self._parent(db, call, body, volume)
             quota_deltas = {"backups": 1, "backup_gigabytes": volume["size"]}
             await quotas.check(db, project_id, quota_deltas)
@@ -284,10 +269,6 @@ class Backups:
                 about={name: volume.get(name) for name in VolumeAttributes.__struct_fields__},
             )
         return {"backup": format_summary(call, row)}
-
-    def _check_volume(self, body: NewBackup, volume: VolumeRow) -> None:
-        forced = body.get("force", False)
-        volumes.check_status(volume, "available", *(["in-use"] if forced else []))
 
     async def _snapshot(
         self, db: Connection, call: ApiRequest, body: NewBackup, volume: VolumeRow
@@ -357,12 +338,11 @@ class Backups:
             row = await backups.get(db, row["id"])
         return {"backup": format_summary(call, row)}
 
-    async def delete(self, call: ApiRequest) -> ApiResponse:
+    async def delete(self, call: ApiRequest) -> None:
         """Start deleting a backup."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await self._begin_delete(db, call, row, BackupEvent.DELETE)
-        return ApiResponse(None, 202)
 
     async def _begin_delete(
         self, db: Connection, call: ApiRequest, row: BackupRow, event: BackupEvent
@@ -429,8 +409,7 @@ class Backups:
     async def _get_restore_target(
         self, db: Connection, call: ApiRequest, volume_id: str, row: BackupRow
     ) -> VolumeRow:
-        volume = await get_visible_row(db, call, volumes.TABLE, volume_id, "Volume")
-        call.allow(of=policy_target(volume))
+        volume = await get_authorized_row(db, call, volumes.TABLE, volume_id, "Volume")
         volumes.check_status(volume, "available")
         if volume["size"] < row["size"]:
             raise bad_request(
@@ -466,7 +445,7 @@ class Backups:
         """Import an exported backup record."""
         project_id = caller_project_id(call)
         call.allow(of={"project_id": project_id})
-        body = call.body_as(ImportBody)["backup-record"]
+        body = call.body_as(ExportedRecord)
         record = decode_record(body["backup_url"])
         if body["backup_service"] != SERVICE:
             raise bad_request(f"Backup service {body['backup_service'][:80]} could not be found.")

@@ -4,31 +4,22 @@ from __future__ import annotations
 
 from typing import Annotated, Literal, TypedDict
 
-from blockd.api.paths import with_project_variants
+from blockd.api.handlers import TypeHandlers
 from blockd.api.volume_types import visible_extra_specs
 from blockd.db import volume_types
 from blockd.schemas import Specs
-from blockd.service import Service
 from blockd.tables.volume_type import Encryption, VolumeTypeRow
-from core.api.call import ApiRequest, ApiResponse
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.fields import Integer, ShortText
 from core.api.route import Route
 from core.api.validation import between, closed, wrapped
 from core.json_types import JsonObject
-from core.sql import rows
 from core.sql.database import Connection
-from core.sql.table import Partial
 
 RULE = "volume_extension:types_extra_specs"
 ENCRYPTION_RULE = "volume_extension:volume_type_encryption"
-
-
-@closed
-class SpecsBody(TypedDict):
-    """A request that sets several extra specs."""
-
-    extra_specs: Specs
+SPECS_BODY = wrapped("extra_specs", Specs)
 
 
 class CipherFields(TypedDict, total=False):
@@ -60,39 +51,27 @@ class EncryptionChanges(CipherFields, total=False):
 UPDATE_BODY = wrapped("encryption", EncryptionChanges)
 
 
-class ExtraSpecs:
+class ExtraSpecs(TypeHandlers):
     """Handlers for the extra specs of a volume type."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         collection_path = "/types/{type_id}/extra_specs"
         item_path = f"{collection_path}/{{key}}"
-        return with_project_variants(
-            [
-                Route("GET", collection_path, f"{RULE}:index", self.list),
-                Route("POST", collection_path, f"{RULE}:create", self.add, 200, SpecsBody),
-                Route("GET", item_path, f"{RULE}:show", self.show),
-                Route("PUT", item_path, f"{RULE}:update", self.set, 200, Specs),
-                Route("DELETE", item_path, f"{RULE}:delete", self.remove, 202),
-            ]
-        )
-
-    async def _get(self, db: Connection, call: ApiRequest) -> VolumeTypeRow:
-        call.allow(of={"project_id": call.identity.project_id})
-        return await volume_types.get(db, call, call.variables["type_id"])
+        return [
+            Route("GET", collection_path, f"{RULE}:index", self.list),
+            Route("POST", collection_path, f"{RULE}:create", self.add, 200, SPECS_BODY),
+            Route("GET", item_path, f"{RULE}:show", self.show),
+            Route("PUT", item_path, f"{RULE}:update", self.set, 200, Specs),
+            Route("DELETE", item_path, f"{RULE}:delete", self.remove, 202),
+        ]
 
     async def _write(self, db: Connection, row: VolumeTypeRow, new: Specs) -> None:
-        if row["extra_specs"].get("multiattach") != new.get(
-            "multiattach"
-        ) and await volume_types.in_use(db, row["id"]):
+        changes_multiattach = row["extra_specs"].get("multiattach") != new.get("multiattach")
+        if changes_multiattach and await volume_types.in_use(db, row["id"]):
             raise bad_request(
                 "The multiattach setting cannot be changed while the volume type is in use."
             )
-        changes: Partial[VolumeTypeRow] = {"extra_specs": new, "updated_us": self._service.now_us()}
-        await rows.update(db, volume_types.TABLE, row["id"], changes)
+        await self._update(db, row["id"], {"extra_specs": new})
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the extra specs that the caller may read."""
@@ -102,7 +81,7 @@ class ExtraSpecs:
 
     async def add(self, call: ApiRequest) -> JsonObject:
         """Add or overwrite extra specs."""
-        new_specs = call.body_as(SpecsBody)["extra_specs"]
+        new_specs = call.body_as(Specs)
         async with self._database.write() as db:
             row = await self._get(db, call)
             await self._write(db, row, {**row["extra_specs"], **new_specs})
@@ -129,7 +108,7 @@ class ExtraSpecs:
             await self._write(db, row, {**row["extra_specs"], **new_specs})
         return new_specs
 
-    async def remove(self, call: ApiRequest) -> ApiResponse:
+    async def remove(self, call: ApiRequest) -> None:
         """Delete one extra spec."""
         key = call.variables["key"]
         async with self._database.write() as db:
@@ -138,42 +117,26 @@ class ExtraSpecs:
                 raise Fault(404, f"Volume Type {row['id']} has no extra spec {key[:80]}.")
             remaining = {name: value for name, value in row["extra_specs"].items() if name != key}
             await self._write(db, row, remaining)
-        return ApiResponse(None, 202)
 
 
-class EncryptionTypes:
+class EncryptionTypes(TypeHandlers):
     """Handlers for the encryption settings of a volume type.
 
     The volume engine always performs the encryption, with AES-256-XTS.
     """
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
         collection_path = "/types/{type_id}/encryption"
         item_path = f"{collection_path}/{{name}}"
-        return with_project_variants(
-            [
-                Route("GET", collection_path, f"{ENCRYPTION_RULE}:get", self.show),
-                Route(
-                    "POST",
-                    collection_path,
-                    f"{ENCRYPTION_RULE}:create",
-                    self.create,
-                    200,
-                    CREATE_BODY,
-                ),
-                Route("GET", item_path, f"{ENCRYPTION_RULE}:get", self.show_item),
-                Route("PUT", item_path, f"{ENCRYPTION_RULE}:update", self.update, 200, UPDATE_BODY),
-                Route("DELETE", item_path, f"{ENCRYPTION_RULE}:delete", self.delete, 202),
-            ]
-        )
-
-    async def _get(self, db: Connection, call: ApiRequest) -> VolumeTypeRow:
-        call.allow(of={"project_id": call.identity.project_id})
-        return await volume_types.get(db, call, call.variables["type_id"])
+        return [
+            Route("GET", collection_path, f"{ENCRYPTION_RULE}:get", self.show),
+            Route(
+                "POST", collection_path, f"{ENCRYPTION_RULE}:create", self.create, 200, CREATE_BODY
+            ),
+            Route("GET", item_path, f"{ENCRYPTION_RULE}:get", self.show_item),
+            Route("PUT", item_path, f"{ENCRYPTION_RULE}:update", self.update, 200, UPDATE_BODY),
+            Route("DELETE", item_path, f"{ENCRYPTION_RULE}:delete", self.delete, 202),
+        ]
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show the encryption settings, or `{}` for an unencrypted type."""
@@ -216,11 +179,7 @@ class EncryptionTypes:
             raise bad_request(
                 "Cannot create, update or delete encryption specs. Volume type in use."
             )
-        changes: Partial[VolumeTypeRow] = {
-            "encryption": encryption,
-            "updated_us": self._service.now_us(),
-        }
-        await rows.update(db, volume_types.TABLE, row["id"], changes)
+        await self._update(db, row["id"], {"encryption": encryption})
 
     async def _existing(self, db: Connection, call: ApiRequest) -> tuple[VolumeTypeRow, Encryption]:
         row = await self._get(db, call)
@@ -238,9 +197,8 @@ class EncryptionTypes:
             await self._write(db, row, {**encryption, **body})
         return {"encryption": body}
 
-    async def delete(self, call: ApiRequest) -> ApiResponse:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove the encryption settings, so that new volumes are not encrypted."""
         async with self._database.write() as db:
             row, _ = await self._existing(db, call)
             await self._write(db, row, None)
-        return ApiResponse(None, 202)

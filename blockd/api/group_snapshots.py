@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypedDict
+from functools import partial
 
-from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
+from blockd.access import caller_project_id, get_authorized_row
+from blockd.api.handlers import Handlers
 from blockd.api.listing import Listing, fetch_project_page, list_response
-from blockd.api.paths import with_project_variants
 from blockd.db import groups, job_queue, snapshots, volumes
 from blockd.schemas import CommonFields, Naming, ResetStatus, naming_changes, stripped
-from blockd.service import Service
 from blockd.states import SnapshotEvent
 from blockd.tables.group import GroupSnapshotRow
 from core.api.action import Action, Actions
-from core.api.call import ApiRequest, ApiResponse
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.fields import NOT_EMPTY, Uuid
 from core.api.paging import by_name
@@ -36,15 +35,7 @@ class NewGroupSnapshot(Naming):
 
 
 CREATE_BODY = wrapped("group_snapshot", NewGroupSnapshot)
-
-
-@closed
-class UpdateBody(TypedDict):
-    """A request that updates a group snapshot."""
-
-    group_snapshot: Annotated[Naming, NOT_EMPTY]
-
-
+UPDATE_BODY = wrapped("group_snapshot", Naming, NOT_EMPTY)
 STATUSES = frozenset({"creating", "available", "deleting", "error", "error_deleting", "updating"})
 LISTING = Listing(
     TABLE,
@@ -76,37 +67,26 @@ def format_group_snapshot(call: ApiRequest, row: GroupSnapshotRow) -> JsonObject
     return body
 
 
-class GroupSnapshots:
+class GroupSnapshots(Handlers):
     """Handlers for group snapshots."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
+        route = partial(Route, since=SINCE)
         collection_path, item_path = "/group_snapshots", "/group_snapshots/{group_snapshot_id}"
         get_all = "group:get_all_group_snapshots"
         create, delete = "group:create_group_snapshot", "group:delete_group_snapshot"
         update = "group:update_group_snapshot"
-        reset = Action(
-            "reset_status",
-            "group:reset_group_snapshot_status",
-            self.reset,
-            202,
-            ResetStatus,
-            (3, 19),
-        )
-        return with_project_variants(
-            [
-                Route("GET", collection_path, get_all, self.list, since=SINCE),
-                Route("GET", f"{collection_path}/detail", get_all, self.detail, since=SINCE),
-                Route("POST", collection_path, create, self.create, 202, CREATE_BODY, since=SINCE),
-                Route("GET", item_path, "group:get_group_snapshot", self.show, since=SINCE),
-                Route("PUT", item_path, update, self.update, 200, UpdateBody, since=SINCE),
-                Route("DELETE", item_path, delete, self.delete, 202, since=SINCE),
-                Actions("POST", f"{item_path}/action", [reset]).route,
-            ]
-        )
+        reset_rule = "group:reset_group_snapshot_status"
+        reset = Action("reset_status", reset_rule, self.reset, 202, ResetStatus, (3, 19))
+        return [
+            route("GET", collection_path, get_all, self.list),
+            route("GET", f"{collection_path}/detail", get_all, self.detail),
+            route("POST", collection_path, create, self.create, 202, CREATE_BODY),
+            route("GET", item_path, "group:get_group_snapshot", self.show),
+            route("PUT", item_path, update, self.update, 200, UPDATE_BODY),
+            route("DELETE", item_path, delete, self.delete, 202),
+            Actions("POST", f"{item_path}/action", [reset]).route,
+        ]
 
     async def _row(self, db: Connection, call: ApiRequest) -> GroupSnapshotRow:
         name = call.variables["group_snapshot_id"]
@@ -136,8 +116,7 @@ class GroupSnapshots:
         body = call.body_as(NewGroupSnapshot)
         call.allow(of={"project_id": caller_project_id(call)})
         async with self._database.write() as db:
-            group = await get_visible_row(db, call, groups.TABLE, body["group_id"], "Group")
-            call.allow(of=policy_target(group))
+            group = await get_authorized_row(db, call, groups.TABLE, body["group_id"], "Group")
             members = await groups.get_volumes(db, group["id"])
             if not members:
                 raise bad_request(f"Group {group['id']} has no volumes.")
@@ -170,14 +149,14 @@ class GroupSnapshots:
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update the name or description of a group snapshot."""
-        body = call.body_as(UpdateBody)["group_snapshot"]
+        body = call.body_as(Naming)
         async with self._database.write() as db:
             row = await self._row(db, call)
             row = {**row, **naming_changes(body), "updated_us": self._service.now_us()}
             await rows.update(db, TABLE, row["id"], row)
         return {"group_snapshot": format_group_snapshot(call, row)}
 
-    async def delete(self, call: ApiRequest) -> ApiResponse:
+    async def delete(self, call: ApiRequest) -> None:
         """Start deleting a group snapshot and all its volume snapshots."""
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -196,7 +175,6 @@ class GroupSnapshots:
                 row["id"],
                 deadline_s=job_queue.DELETE_DEADLINE_S,
             )
-        return ApiResponse(None, 202)
 
     async def reset(self, call: ApiRequest) -> None:
         """Reset the status of a group snapshot."""

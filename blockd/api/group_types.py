@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Required, TypedDict
 
 import sqlalchemy as sa
 
+from blockd.api.handlers import Handlers
 from blockd.api.listing import Listing, fetch_page, list_response, parse_query_boolean
-from blockd.api.paths import with_project_variants
 from blockd.db import groups
 from blockd.fault import resource_not_found
 from blockd.schemas import Specs
-from blockd.service import Service
 from blockd.tables.group import GroupTypeRow
-from core.api.call import ApiRequest, ApiResponse
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.fields import Flag, Name, ShortText
 from core.api.paging import by_name
@@ -51,15 +51,7 @@ class GroupTypeChanges(TypedDict, total=False):
 
 
 UPDATE_BODY = wrapped("group_type", GroupTypeChanges)
-
-
-@closed
-class SpecsBody(TypedDict):
-    """A request that sets several group specs."""
-
-    group_specs: Specs
-
-
+SPECS_BODY = wrapped("group_specs", Specs)
 LISTING = Listing(
     TABLE, by_name(TABLE.c.name), by_name(TABLE.c.id, TABLE.c.name, created_at=TABLE.c.created_us)
 )
@@ -75,44 +67,27 @@ def format_group_type(call: ApiRequest, row: GroupTypeRow) -> JsonObject:
     return body
 
 
-class GroupTypes:
+class GroupTypes(Handlers):
     """Handlers for group types."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
+        route = partial(Route, since=SINCE)
         collection_path, item_path = "/group_types", "/group_types/{group_type_id}"
         specs_path = f"{item_path}/group_specs"
         spec_path = f"{specs_path}/{{key}}"
-        return with_project_variants(
-            [
-                Route("GET", collection_path, READ, self.list, since=SINCE),
-                Route(
-                    "POST",
-                    collection_path,
-                    f"{RULE}:create",
-                    self.create,
-                    202,
-                    CREATE_BODY,
-                    since=SINCE,
-                ),
-                Route("GET", f"{collection_path}/default", READ, self.default, since=SINCE),
-                Route("GET", item_path, READ, self.show, since=SINCE),
-                Route(
-                    "PUT", item_path, f"{RULE}:update", self.update, 200, UPDATE_BODY, since=SINCE
-                ),
-                Route("DELETE", item_path, f"{RULE}:delete", self.delete, 202, since=SINCE),
-                Route("GET", specs_path, f"{SPEC_RULE}:get_all", self.specs, since=SINCE),
-                Route(
-                    "POST", specs_path, f"{SPEC_RULE}:create", self.add, 202, SpecsBody, since=SINCE
-                ),
-                Route("GET", spec_path, f"{SPEC_RULE}:get", self.show_spec, since=SINCE),
-                Route("PUT", spec_path, f"{SPEC_RULE}:update", self.set, 200, Specs, since=SINCE),
-                Route("DELETE", spec_path, f"{SPEC_RULE}:delete", self.unset, 202, since=SINCE),
-            ]
-        )
+        return [
+            route("GET", collection_path, READ, self.list),
+            route("POST", collection_path, f"{RULE}:create", self.create, 202, CREATE_BODY),
+            route("GET", f"{collection_path}/default", READ, self.default),
+            route("GET", item_path, READ, self.show),
+            route("PUT", item_path, f"{RULE}:update", self.update, 200, UPDATE_BODY),
+            route("DELETE", item_path, f"{RULE}:delete", self.delete, 202),
+            route("GET", specs_path, f"{SPEC_RULE}:get_all", self.specs),
+            route("POST", specs_path, f"{SPEC_RULE}:create", self.add, 202, SPECS_BODY),
+            route("GET", spec_path, f"{SPEC_RULE}:get", self.show_spec),
+            route("PUT", spec_path, f"{SPEC_RULE}:update", self.set, 200, Specs),
+            route("DELETE", spec_path, f"{SPEC_RULE}:delete", self.unset, 202),
+        ]
 
     async def _get(self, db: Connection, call: ApiRequest) -> GroupTypeRow:
         call.allow(of={"project_id": call.identity.project_id})
@@ -200,14 +175,13 @@ class GroupTypes:
         changes = {**changes, "updated_us": self._service.now_us()}
         await rows.update(db, TABLE, row["id"], changes)
 
-    async def delete(self, call: ApiRequest) -> ApiResponse:
+    async def delete(self, call: ApiRequest) -> None:
         """Delete a group type that no group uses."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             if await groups.type_in_use(db, row["id"]):
                 raise bad_request("Target group type is still in use.")
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-        return ApiResponse(None, 202)
 
     async def specs(self, call: ApiRequest) -> JsonObject:
         """List the group specs of a type."""
@@ -217,7 +191,7 @@ class GroupTypes:
 
     async def add(self, call: ApiRequest) -> JsonObject:
         """Add or overwrite group specs."""
-        new_specs = call.body_as(SpecsBody)["group_specs"]
+        new_specs = call.body_as(Specs)
         async with self._database.write() as db:
             row = await self._get(db, call)
             await self._write(db, row, {"group_specs": {**row["group_specs"], **new_specs}})
@@ -243,7 +217,7 @@ class GroupTypes:
             await self._write(db, row, {"group_specs": {**row["group_specs"], **new_specs}})
         return new_specs
 
-    async def unset(self, call: ApiRequest) -> ApiResponse:
+    async def unset(self, call: ApiRequest) -> None:
         """Delete one group spec."""
         key = call.variables["key"]
         async with self._database.write() as db:
@@ -252,4 +226,3 @@ class GroupTypes:
                 raise Fault(404, f"Group Type {row['id']} has no spec {key[:80]}.")
             remaining = {name: value for name, value in row["group_specs"].items() if name != key}
             await self._write(db, row, {"group_specs": remaining})
-        return ApiResponse(None, 202)

@@ -6,20 +6,21 @@ A group is created empty or as a point-in-time copy of another group.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Annotated, NotRequired, TypedDict
 
-from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
-from blockd.api.listing import Listing, fetch_project_page, list_response, parse_query_boolean
-from blockd.api.paths import with_project_variants
+from blockd.access import caller_project_id, get_authorized_row, get_visible_row
+from blockd.api.handlers import Handlers
+from blockd.api.listing import Listing, fetch_project_page, list_response, query_flag
 from blockd.db import groups, job_queue, quotas, volumes
 from blockd.operations import create_volume, delete_volume
 from blockd.schemas import Naming, RequiredText, ResetStatus, VolumeFields, naming_changes, stripped
-from blockd.service import ZONE, Service
+from blockd.service import ZONE
 from blockd.states import VolumeEvent
 from blockd.tables.group import GroupRow
 from blockd.tables.volume import VolumeRow
 from core.api.action import Action, Actions
-from core.api.call import ApiRequest, ApiResponse
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.fields import NOT_EMPTY, UNIQUE, Flag, ShortText, Uuid
 from core.api.paging import by_name
@@ -113,14 +114,11 @@ def format_group(call: ApiRequest, row: GroupRow, members: list[VolumeRow] | Non
     return body
 
 
-class Groups:
+class Groups(Handlers):
     """Handlers for volume groups."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
+        route = partial(Route, since=SINCE)
         collection_path, item_path = "/groups", "/groups/{group_id}"
         replicate = [
             Action(name, f"group:{name}", self.replicate, 202, since=(3, 38))
@@ -131,49 +129,28 @@ class Groups:
                 "list_replication_targets",
             )
         ]
-        status = "group:reset_status"
-        return with_project_variants(
-            [
-                Route("GET", collection_path, "group:get_all", self.list, since=SINCE),
-                Route(
-                    "GET", f"{collection_path}/detail", "group:get_all", self.detail, since=SINCE
-                ),
-                Route(
-                    "POST",
-                    collection_path,
-                    "group:create",
-                    self.create,
-                    202,
-                    CREATE_BODY,
-                    since=SINCE,
-                ),
-                Actions(
-                    "POST",
-                    f"{collection_path}/action",
-                    [
-                        Action(
-                            "create-from-src",
-                            "group:create",
-                            self.create_from_source,
-                            202,
-                            CreateFromSource,
-                            (3, 14),
-                        )
-                    ],
-                ).route,
-                Route("GET", item_path, "group:get", self.show, since=SINCE),
-                Route("PUT", item_path, "group:update", self.update, 202, UPDATE_BODY, since=SINCE),
-                Actions(
-                    "POST",
-                    f"{item_path}/action",
-                    [
-                        Action("delete", "group:delete", self.delete, 202, Delete, SINCE),
-                        Action("reset_status", status, self.reset, 202, ResetStatus, (3, 20)),
-                        *replicate,
-                    ],
-                ).route,
-            ]
+        actions = [
+            Action("delete", "group:delete", self.delete, 202, Delete, SINCE),
+            Action("reset_status", "group:reset_status", self.reset, 202, ResetStatus, (3, 20)),
+            *replicate,
+        ]
+        create_from_source = Action(
+            "create-from-src",
+            "group:create",
+            self.create_from_source,
+            202,
+            CreateFromSource,
+            (3, 14),
         )
+        return [
+            route("GET", collection_path, "group:get_all", self.list),
+            route("GET", f"{collection_path}/detail", "group:get_all", self.detail),
+            route("POST", collection_path, "group:create", self.create, 202, CREATE_BODY),
+            Actions("POST", f"{collection_path}/action", [create_from_source]).route,
+            route("GET", item_path, "group:get", self.show),
+            route("PUT", item_path, "group:update", self.update, 202, UPDATE_BODY),
+            Actions("POST", f"{item_path}/action", actions).route,
+        ]
 
     async def _row(self, db: Connection, call: ApiRequest) -> GroupRow:
         return await get_authorized_row(db, call, TABLE, call.variables["group_id"], "Group")
@@ -186,7 +163,7 @@ class Groups:
 
     async def detail(self, call: ApiRequest) -> JsonObject:
         """List groups in detail."""
-        with_volumes = parse_query_boolean(call.query.get("list_volume") or "false", "list_volume")
+        with_volumes = query_flag(call, "list_volume")
         async with self._database.read() as db:
             page = await fetch_project_page(db, call, LISTING)
             bodies = [
@@ -199,7 +176,7 @@ class Groups:
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show a group."""
-        with_volumes = parse_query_boolean(call.query.get("list_volume") or "false", "list_volume")
+        with_volumes = query_flag(call, "list_volume")
         async with self._database.read() as db:
             row = await self._row(db, call)
             members = await groups.get_volumes(db, row["id"]) if with_volumes else None
@@ -293,10 +270,8 @@ class Groups:
         """Update the name, description or member volumes of a group."""
         body = call.body_as(GroupChanges)
         changes = naming_changes(body)
-        added_ids, removed_ids = (
-            split_ids(body.get("add_volumes")),
-            split_ids(body.get("remove_volumes")),
-        )
+        added_ids = split_ids(body.get("add_volumes"))
+        removed_ids = split_ids(body.get("remove_volumes"))
         if set(added_ids) & set(removed_ids):
             raise bad_request("A volume cannot be both added and removed.")
         async with self._database.write() as db:
@@ -326,7 +301,7 @@ class Groups:
             raise bad_request(f"Group {row['id']} does not support the volume type of {name}.")
         await volumes.update(db, self._service, name, group_id=row["id"])
 
-    async def delete(self, call: ApiRequest) -> ApiResponse:
+    async def delete(self, call: ApiRequest) -> None:
         """Delete a group, and its volumes if `delete-volumes` is set."""
         with_volumes = call.body_as(Delete).get("delete-volumes", False)
         async with self._database.write() as db:
@@ -351,7 +326,6 @@ class Groups:
                 row["id"],
                 deadline_s=job_queue.DELETE_DEADLINE_S,
             )
-        return ApiResponse(None, 202)
 
     async def reset(self, call: ApiRequest) -> None:
         """Reset the status of a group."""
@@ -368,8 +342,7 @@ class Groups:
         The object store replicates the data, and there is no second site.
         """
         async with self._database.read() as db:
-            row = await self._row(db, call)
-        call.allow(of=policy_target(row))
+            await self._row(db, call)
         raise Fault(501, "Group replication is not supported: the object store replicates volumes.")
 
 

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 from typing import TypedDict
 
-from blockd.access import get_authorized_row
+from blockd.api.handlers import VolumeHandlers
 from blockd.db import volumes
 from blockd.schemas import Metadata, MetadataBody, RequiredText
-from blockd.service import Service
-from blockd.tables.volume import VolumeRow
 from core.api.action import Action
 from core.api.call import ApiRequest
 from core.api.fault import Fault
 from core.api.validation import closed, validate
 from core.json_types import JsonObject
-from core.sql.database import Connection
 
 
 @closed
@@ -24,11 +21,8 @@ class Unset(TypedDict):
     key: RequiredText
 
 
-class ImageMetadata:
+class ImageMetadata(VolumeHandlers):
     """Handlers for the image metadata actions."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
 
     def actions(self) -> list[Action]:
         rule = "volume_extension:volume_image_metadata"
@@ -38,14 +32,9 @@ class ImageMetadata:
             Action("os-show_image_metadata", f"{rule}:show", self.show, 200),
         ]
 
-    async def _row(self, db: Connection, call: ApiRequest) -> VolumeRow:
-        return await get_authorized_row(
-            db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
-        )
-
     async def set(self, call: ApiRequest) -> JsonObject:
         """Add or overwrite image metadata items."""
-        async with self._service.database.write() as db:
+        async with self._database.write() as db:
             row = await self._row(db, call)
             new_items = call.body_as(MetadataBody)["metadata"]
             new = {**(row["image_metadata"] or {}), **new_items}
@@ -56,7 +45,7 @@ class ImageMetadata:
     async def unset(self, call: ApiRequest) -> None:
         """Delete one image metadata item."""
         key = call.body_as(Unset)["key"]
-        async with self._service.database.write() as db:
+        async with self._database.write() as db:
             row = await self._row(db, call)
             old = row["image_metadata"] or {}
             if key not in old:
@@ -66,6 +55,6 @@ class ImageMetadata:
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show all image metadata of the volume."""
-        async with self._service.database.read() as db:
+        async with self._database.read() as db:
             row = await self._row(db, call)
         return {"metadata": row["image_metadata"] or {}}

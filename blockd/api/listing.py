@@ -51,6 +51,11 @@ def parse_query_boolean(text: str, parameter: str) -> bool:
     raise bad_request(f"Invalid value '{text[:80]}' for {parameter}: it is not a boolean.")
 
 
+def query_flag(call: ApiRequest, parameter: str) -> bool:
+    """Return a boolean query parameter that defaults to false, or raise a 400 Fault."""
+    return parse_query_boolean(call.query.get(parameter) or "false", parameter)
+
+
 def filter_conditions(call: ApiRequest, listing: Listing[R]) -> list[sa.ColumnElement[bool]]:
     """Return SQL conditions for the query filters that the listing supports."""
     clauses: list[sa.ColumnElement[bool]] = []
@@ -91,7 +96,9 @@ async def fetch_page(
     `required` holds items that further JSON columns must contain.
     """
     request = DIALECT.sorted_page(call.query, listing.sorts, listing.table.c.id)
-    required |= parse_metadata_filters(call, listing)
+    for field, name in OBJECT_FILTERS.items():
+        if name in listing.table.c and call.query.get(field) is not None:
+            required[name] = dictionary_filter(call, field)
     statement = sa.select(listing.table).where(*where, *filter_conditions(call, listing))
     if request.marker is not None and await rows.by_id(db, listing.table, request.marker) is None:
         raise Fault(404, f"The marker {request.marker[:80]} could not be found.")
@@ -114,25 +121,21 @@ async def fetch_project_page(
     return await fetch_page(db, call, listing, project_condition(call, listing.table), *where)
 
 
-def parse_metadata_filters(call: ApiRequest, listing: Listing[R]) -> dict[str, dict[str, str]]:
-    """Return the required keys and values for each filtered metadata column.
+def dictionary_filter(call: ApiRequest, field: str) -> dict[str, str]:
+    """Parse a filter such as `metadata={'key': 'value'}`, which is empty if it is absent.
 
     Raises:
-        Fault: 400 if a filter value is not a dictionary.
+        Fault: 400 if the value is not a dictionary.
     """
-    required_by_column: dict[str, dict[str, str]] = {}
-    for field, column in OBJECT_FILTERS.items():
-        raw = call.query.get(field)
-        if raw is None or column not in listing.table.c:
-            continue
-        try:
-            required = ast.literal_eval(raw[:10_000])
-        except (ValueError, SyntaxError, MemoryError, RecursionError):
-            required = None
-        if not isinstance(required, dict):
-            raise bad_request(f"Invalid value for the filter {field}: it is not a dictionary.")
-        required_by_column[column] = {str(key): str(value) for key, value in required.items()}
-    return required_by_column
+    if (raw := call.query.get(field)) is None:
+        return {}
+    try:
+        required = ast.literal_eval(raw[:10_000])
+    except (ValueError, SyntaxError, MemoryError, RecursionError):
+        required = None
+    if not isinstance(required, dict):
+        raise bad_request(f"Invalid value for the filter {field}: it is not a dictionary.")
+    return {str(key): str(value) for key, value in required.items()}
 
 
 def _contains_items(stored: object, required: Mapping[str, str]) -> bool:

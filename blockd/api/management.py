@@ -6,21 +6,21 @@ They are also served at the legacy paths `/os-volume-manage` and `/os-snapshot-m
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from operator import itemgetter
-from typing import Any, TypedDict
+from typing import Any
 
 from blockd.access import caller_project_id
-from blockd.api.paths import with_project_variants
+from blockd.api.handlers import Handlers
 from blockd.api.snapshots import format_snapshot
 from blockd.api.volume_view import format_detail, load_context
 from blockd.operations import manage_existing
 from blockd.schemas import stripped
-from blockd.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.paging import Dialect
 from core.api.route import Route
-from core.api.validation import closed
+from core.api.validation import wrapped
 from core.json_types import JsonObject
 from core.sql.paging import slice_page
 
@@ -34,65 +34,39 @@ SORTS: dict[str, Callable[[JsonObject], Any]] = {
     "size": itemgetter("size"),
     "reference": lambda row: str(row["reference"]["source-name"]),
 }
+VOLUME_BODY = wrapped("volume", manage_existing.ManagedVolume)
+SNAPSHOT_BODY = wrapped("snapshot", manage_existing.ManagedSnapshot)
 
 
-@closed
-class VolumeBody(TypedDict):
-    """A request that manages a volume."""
-
-    volume: manage_existing.ManagedVolume
-
-
-@closed
-class SnapshotBody(TypedDict):
-    """A request that manages a snapshot."""
-
-    snapshot: manage_existing.ManagedSnapshot
-
-
-class Management:
+class Management(Handlers):
     """Admin handlers for managing existing volumes and snapshots."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        manage_rule, list_rule = (
-            "volume_extension:volume_manage",
-            "volume_extension:list_manageable",
-        )
+        manage_rule = "volume_extension:volume_manage"
+        list_rule = "volume_extension:list_manageable"
         snapshot_rule = "snapshot_extension:snapshot_manage"
         list_snapshots_rule = "snapshot_extension:list_manageable"
         route_list = []
         for path, since in (("/os-volume-manage", (3, 0)), ("/manageable_volumes", (3, 8))):
+            route = partial(Route, since=since)
             route_list += [
-                Route("POST", path, manage_rule, self.manage_volume, 202, VolumeBody, since=since),
-                Route("GET", path, list_rule, self.volumes, since=since),
-                Route("GET", f"{path}/detail", list_rule, self.volumes_detail, since=since),
+                route("POST", path, manage_rule, self.manage_volume, 202, VOLUME_BODY),
+                route("GET", path, list_rule, self.volumes),
+                route("GET", f"{path}/detail", list_rule, self.volumes_detail),
             ]
         for path, since in (("/os-snapshot-manage", (3, 0)), ("/manageable_snapshots", (3, 8))):
+            route = partial(Route, since=since)
             route_list += [
-                Route(
-                    "POST",
-                    path,
-                    snapshot_rule,
-                    self.manage_snapshot,
-                    202,
-                    SnapshotBody,
-                    since=since,
-                ),
-                Route("GET", path, list_snapshots_rule, self.snapshots, since=since),
-                Route(
-                    "GET", f"{path}/detail", list_snapshots_rule, self.snapshots_detail, since=since
-                ),
+                route("POST", path, snapshot_rule, self.manage_snapshot, 202, SNAPSHOT_BODY),
+                route("GET", path, list_snapshots_rule, self.snapshots),
+                route("GET", f"{path}/detail", list_snapshots_rule, self.snapshots_detail),
             ]
-        return with_project_variants(route_list)
+        return route_list
 
     async def manage_volume(self, call: ApiRequest) -> JsonObject:
         """Register an existing volume of the storage backend as a new Cinder volume."""
         call.allow(of={"project_id": caller_project_id(call)})
-        body = call.body_as(VolumeBody)["volume"]
+        body = call.body_as(manage_existing.ManagedVolume)
         body["name"] = stripped(body.get("name"))
         async with self._database.write() as db:
             row = await manage_existing.manage_volume(db, self._service, call, body)
@@ -103,7 +77,7 @@ class Management:
     async def manage_snapshot(self, call: ApiRequest) -> JsonObject:
         """Register an existing snapshot of the storage backend as a new Cinder snapshot."""
         call.allow(of={"project_id": caller_project_id(call)})
-        body = call.body_as(SnapshotBody)["snapshot"]
+        body = call.body_as(manage_existing.ManagedSnapshot)
         info = await manage_existing.describe_volume(self._service, body["volume_id"])
         async with self._database.write() as db:
             row = await manage_existing.manage_snapshot(db, self._service, call, body, info)
@@ -125,10 +99,7 @@ class Management:
 
     async def volumes(self, call: ApiRequest) -> JsonObject:
         """List summaries of the manageable volumes."""
-        body = await self.volumes_detail(call)
-        return {
-            "manageable-volumes": [format_summary(entry) for entry in body["manageable-volumes"]]
-        }
+        return summarize(await self.volumes_detail(call))
 
     async def volumes_detail(self, call: ApiRequest) -> JsonObject:
         """List the manageable volumes in detail."""
@@ -138,12 +109,7 @@ class Management:
 
     async def snapshots(self, call: ApiRequest) -> JsonObject:
         """List summaries of the manageable snapshots."""
-        body = await self.snapshots_detail(call)
-        return {
-            "manageable-snapshots": [
-                format_summary(entry) for entry in body["manageable-snapshots"]
-            ]
-        }
+        return summarize(await self.snapshots_detail(call))
 
     async def snapshots_detail(self, call: ApiRequest) -> JsonObject:
         """List the manageable snapshots in detail."""
@@ -167,6 +133,9 @@ def sort_entries(entries: list[JsonObject], sort: str) -> list[JsonObject]:
     return entries
 
 
-def format_summary(row: JsonObject) -> JsonObject:
-    """Return the summary fields of a manageable volume or snapshot."""
-    return {name: row[name] for name in SUMMARY_FIELDS if name in row}
+def summarize(body: JsonObject) -> JsonObject:
+    """Reduce the entries of a detailed list response to their summary fields."""
+    return {
+        key: [{name: entry[name] for name in SUMMARY_FIELDS if name in entry} for entry in entries]
+        for key, entries in body.items()
+    }

@@ -6,6 +6,7 @@ The paths are `/messages` (3.3), `/resource_filters` (3.33), `/default-types` (3
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TypedDict
 
 import sqlalchemy as sa
@@ -14,12 +15,12 @@ from blockd.access import get_authorized_row, target_project_id
 from blockd.api import attachments as attachments_api
 from blockd.api import snapshots as snapshots_api
 from blockd.api import volumes as volumes_api
+from blockd.api.handlers import Handlers, VolumeHandlers
 from blockd.api.listing import Listing, fetch_project_page, list_response
-from blockd.api.paths import links, with_project_variants
-from blockd.db import messages, volume_types, volumes
+from blockd.api.paths import links
+from blockd.db import messages, volume_types
 from blockd.fault import resource_not_found
 from blockd.schemas import RequiredText
-from blockd.service import Service
 from blockd.tables.message import MessageRow
 from blockd.tables.volume_type import Encryption
 from core.api.call import ApiRequest, ApiResponse
@@ -65,22 +66,16 @@ class DefaultType(TypedDict):
 DEFAULT_TYPE_BODY = wrapped("default_type", DefaultType)
 
 
-class Messages:
+class Messages(Handlers):
     """Handlers for user messages."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         collection_path, item_path = "/messages", "/messages/{message_id}"
-        return with_project_variants(
-            [
-                Route("GET", collection_path, "message:get_all", self.list, since=(3, 3)),
-                Route("GET", item_path, "message:get", self.show, since=(3, 3)),
-                Route("DELETE", item_path, "message:delete", self.delete, 204, since=(3, 3)),
-            ]
-        )
+        return [
+            Route("GET", collection_path, "message:get_all", self.list, since=(3, 3)),
+            Route("GET", item_path, "message:get", self.show, since=(3, 3)),
+            Route("DELETE", item_path, "message:delete", self.delete, 204, since=(3, 3)),
+        ]
 
     def _format_message(self, call: ApiRequest, row: MessageRow) -> JsonObject:
         return {
@@ -118,16 +113,11 @@ class Messages:
             await rows.delete(db, messages.TABLE, messages.TABLE.c.id == row["id"])
 
 
-class ResourceFilters:
+class ResourceFilters(Handlers):
     """Handler that reports the filters supported by each list."""
 
-    def __init__(self, service: Service) -> None:
-        del service
-
     def routes(self) -> list[Route]:
-        return with_project_variants(
-            [Route("GET", "/resource_filters", OWN, self.list, since=(3, 33))]
-        )
+        return [Route("GET", "/resource_filters", OWN, self.list, since=(3, 33))]
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the filters of all resource types, or of the type given in `resource`."""
@@ -152,31 +142,18 @@ class ResourceFilters:
         }
 
 
-class DefaultTypes:
+class DefaultTypes(Handlers):
     """Handlers for the default volume type of each project."""
-
-    def __init__(self, service: Service) -> None:
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         item_path = "/default-types/{target_id}"
-        since = (3, 62)
-        return with_project_variants(
-            [
-                Route("GET", "/default-types", f"{RULE}_get_all", self.list, since=since),
-                Route("GET", item_path, f"{RULE}_get", self.show, since=since),
-                Route(
-                    "PUT",
-                    item_path,
-                    f"{RULE}_set_or_update",
-                    self.set,
-                    200,
-                    DEFAULT_TYPE_BODY,
-                    since=since,
-                ),
-                Route("DELETE", item_path, f"{RULE}_unset", self.unset, 204, since=since),
-            ]
-        )
+        route = partial(Route, since=(3, 62))
+        return [
+            route("GET", "/default-types", f"{RULE}_get_all", self.list),
+            route("GET", item_path, f"{RULE}_get", self.show),
+            route("PUT", item_path, f"{RULE}_set_or_update", self.set, 200, DEFAULT_TYPE_BODY),
+            route("DELETE", item_path, f"{RULE}_unset", self.unset, 204),
+        ]
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the default types of all projects that have set one."""
@@ -196,7 +173,7 @@ class DefaultTypes:
         call.allow()
         target_id, table = call.variables["target_id"], volume_types.DEFAULT
         async with self._database.read() as db:
-            row = await rows.fetch_one(db, sa.select(table).where(table.c.project_id == target_id))
+            row = await rows.first_by(db, table, project_id=target_id)
         if row is None:
             raise Fault(404, f"Default type for project {target_id[:80]} not found.")
         return {"default_type": {"project_id": target_id, "volume_type_id": row["type_id"]}}
@@ -221,23 +198,16 @@ class DefaultTypes:
             await rows.delete(db, table, table.c.project_id == call.variables["target_id"])
 
 
-class VolumeEncryption:
+class VolumeEncryption(VolumeHandlers):
     """Handlers for the encryption metadata of a volume."""
 
-    def __init__(self, service: Service) -> None:
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        collection_path, rule = (
-            "/volumes/{volume_id}/encryption",
-            "volume_extension:volume_encryption_metadata",
-        )
-        return with_project_variants(
-            [
-                Route("GET", collection_path, rule, self.show),
-                Route("GET", f"{collection_path}/{{name}}", rule, self.show_item),
-            ]
-        )
+        collection_path = "/volumes/{volume_id}/encryption"
+        rule = "volume_extension:volume_encryption_metadata"
+        return [
+            Route("GET", collection_path, rule, self.show),
+            Route("GET", f"{collection_path}/{{name}}", rule, self.show_item),
+        ]
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show the encryption metadata of a volume.
@@ -245,8 +215,7 @@ class VolumeEncryption:
         For an unencrypted volume, the response contains only a null `encryption_key_id`.
         """
         async with self._database.read() as db:
-            name = call.variables["volume_id"]
-            row = await get_authorized_row(db, call, volumes.TABLE, name, "Volume")
+            row = await self._row(db, call)
             type_row = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
         if not row["encrypted"]:
             return {"encryption_key_id": None}

@@ -8,12 +8,9 @@ from __future__ import annotations
 from typing import Generic, NamedTuple, TypedDict, TypeVar
 
 from blockd.access import get_authorized_row
-from blockd.api.paths import with_project_variants
 from blockd.db import snapshots, volumes
 from blockd.schemas import Metadata, MetadataBody
 from blockd.service import Service
-from blockd.tables.snapshot import SnapshotRow
-from blockd.tables.volume import VolumeRow
 from core.api.call import ApiRequest
 from core.api.metadata import Edit, Items, MetadataHandlers, MetadataRules
 from core.api.route import Route
@@ -86,7 +83,7 @@ class RowMetadata(MetadataHandlers, Generic[M]):
     def routes(self) -> list[Route]:
         plural, _, _, get, create, update, delete = self._resource
         rules = MetadataRules(get, get, create, update, update, delete)
-        return with_project_variants(self.metadata_routes(f"/{plural}/{{owner_id}}", rules))
+        return self.metadata_routes(f"/{plural}/{{owner_id}}", rules)
 
     async def _row(self, db: Connection, call: ApiRequest) -> M:
         table, name = self._resource.table, self._resource.display_name
@@ -104,13 +101,3 @@ class RowMetadata(MetadataHandlers, Generic[M]):
             changes = {"metadata": items, "updated_us": self._service.now_us()}
             await rows.update(db, self._resource.table, row["id"], changes)
         return items
-
-
-def volume_metadata(service: Service) -> RowMetadata[VolumeRow]:
-    """Create the metadata handlers for volumes."""
-    return RowMetadata(service, VOLUMES)
-
-
-def snapshot_metadata(service: Service) -> RowMetadata[SnapshotRow]:
-    """Create the metadata handlers for snapshots."""
-    return RowMetadata(service, SNAPSHOTS)

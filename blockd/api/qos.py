@@ -2,24 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Annotated, TypedDict
+from collections.abc import Mapping
+from typing import TypedDict
 
-import sqlalchemy as sa
-
-from blockd.api.listing import Listing, fetch_page, list_response, parse_query_boolean
-from blockd.api.paths import links, with_project_variants
+from blockd.api.handlers import Handlers
+from blockd.api.listing import Listing, fetch_page, list_response, query_flag
+from blockd.api.paths import links
 from blockd.db import volume_types
 from blockd.fault import resource_not_found
 from blockd.schemas import RequiredText, Specs
-from blockd.service import Service
 from blockd.tables.volume_type import QosRow, VolumeTypeRow
-from core.api.call import ApiRequest, ApiResponse
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
 from core.api.fields import Name
 from core.api.paging import by_name
 from core.api.route import Route
-from core.api.validation import closed, length, validate, wrapped
+from core.api.validation import length, validate, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -38,22 +36,8 @@ class NewQosSpecs(TypedDict):
 
 
 CREATE_BODY = wrapped("qos_specs", NewQosSpecs)
-
-
-@closed
-class UpdateBody(TypedDict):
-    """A request that updates QoS specs."""
-
-    qos_specs: Annotated[JsonObject, length(1)]
-
-
-@closed
-class DeleteKeysBody(TypedDict):
-    """A request that deletes keys from QoS specs."""
-
-    keys: list[RequiredText]
-
-
+UPDATE_BODY = wrapped("qos_specs", JsonObject, length(1))
+KEYS_BODY = wrapped("keys", list[RequiredText])
 LISTING = Listing(
     TABLE,
     by_name(TABLE.c.name, TABLE.c.id, TABLE.c.consumer),
@@ -80,42 +64,24 @@ def split_consumer(body: Mapping[str, object]) -> tuple[str | None, Specs]:
     return None if consumer is None else str(consumer), specs
 
 
-class QosSpecs:
+class QosSpecs(Handlers):
     """Handlers for QoS specs."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         collection_path, item_path = "/qos-specs", "/qos-specs/{qos_id}"
-        return with_project_variants(
-            [
-                Route("GET", collection_path, f"{RULE}:get_all", self.list),
-                Route("POST", collection_path, f"{RULE}:create", self.create, 200, CREATE_BODY),
-                Route("GET", item_path, f"{RULE}:get", self.show),
-                Route("PUT", item_path, f"{RULE}:update", self.update, 200, UpdateBody),
-                Route("DELETE", item_path, f"{RULE}:delete", self.delete, 202),
-                Route(
-                    "PUT",
-                    f"{item_path}/delete_keys",
-                    f"{RULE}:update",
-                    self.unset,
-                    202,
-                    DeleteKeysBody,
-                ),
-                Route("GET", f"{item_path}/associations", f"{RULE}:get_all", self.associations),
-                Route("GET", f"{item_path}/associate", f"{RULE}:update", self.associate, 202),
-                Route("GET", f"{item_path}/disassociate", f"{RULE}:update", self.disassociate, 202),
-                Route(
-                    "GET",
-                    f"{item_path}/disassociate_all",
-                    f"{RULE}:update",
-                    self.disassociate_all,
-                    202,
-                ),
-            ]
-        )
+        update = f"{RULE}:update"
+        return [
+            Route("GET", collection_path, f"{RULE}:get_all", self.list),
+            Route("POST", collection_path, f"{RULE}:create", self.create, 200, CREATE_BODY),
+            Route("GET", item_path, f"{RULE}:get", self.show),
+            Route("PUT", item_path, update, self.update, 200, UPDATE_BODY),
+            Route("DELETE", item_path, f"{RULE}:delete", self.delete, 202),
+            Route("PUT", f"{item_path}/delete_keys", update, self.unset, 202, KEYS_BODY),
+            Route("GET", f"{item_path}/associations", f"{RULE}:get_all", self.associations),
+            Route("GET", f"{item_path}/associate", update, self.associate, 202),
+            Route("GET", f"{item_path}/disassociate", update, self.disassociate, 202),
+            Route("GET", f"{item_path}/disassociate_all", update, self.disassociate_all, 202),
+        ]
 
     async def _get(self, db: Connection, call: ApiRequest) -> QosRow:
         call.allow()
@@ -158,7 +124,7 @@ class QosSpecs:
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Add or update keys in QoS specs."""
-        body = call.body_as(UpdateBody)["qos_specs"]
+        body = call.body_as(JsonObject)
         consumer, spec_values = split_consumer(body)
         async with self._database.write() as db:
             row = await self._get(db, call)
@@ -169,9 +135,9 @@ class QosSpecs:
             await rows.update(db, TABLE, row["id"], changes)
         return {"qos_specs": body}
 
-    async def unset(self, call: ApiRequest) -> ApiResponse:
+    async def unset(self, call: ApiRequest) -> None:
         """Delete keys from QoS specs."""
-        keys = call.body_as(DeleteKeysBody)["keys"]
+        keys = call.body_as(list[RequiredText])
         async with self._database.write() as db:
             row = await self._get(db, call)
             for key in keys:
@@ -179,23 +145,16 @@ class QosSpecs:
                     raise bad_request(f"QoS spec {row['id']} has no spec with key {key[:80]}.")
             remaining = {key: value for key, value in row["specs"].items() if key not in keys}
             await rows.update(db, TABLE, row["id"], {"specs": remaining})
-        return ApiResponse(None, 202)
 
-    async def _types(self, db: Connection, qos_id: str) -> Sequence[VolumeTypeRow]:
-        return await rows.fetch_all(
-            db, sa.select(TYPES).where(TYPES.c.qos_id == qos_id).order_by(TYPES.c.id)
-        )
-
-    async def delete(self, call: ApiRequest) -> ApiResponse:
+    async def delete(self, call: ApiRequest) -> None:
         """Delete QoS specs. With `force`, first disassociate them from all volume types."""
-        force = parse_query_boolean(call.query.get("force") or "false", "force")
+        force = query_flag(call, "force")
         async with self._database.write() as db:
             row = await self._get(db, call)
-            if not force and await self._types(db, row["id"]):
+            if not force and await rows.filter_by(db, TYPES, qos_id=row["id"]):
                 raise bad_request(f"QoS Specs {row['id']} is still associated with entities.")
             await self._disassociate_types(db, row["id"])
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-        return ApiResponse(None, 202)
 
     async def _disassociate_types(self, db: Connection, qos_id: str) -> None:
         await rows.update_where(db, TYPES, {"qos_id": None}, TYPES.c.qos_id == qos_id)
@@ -204,7 +163,7 @@ class QosSpecs:
         """List the volume types associated with the QoS specs."""
         async with self._database.read() as db:
             row = await self._get(db, call)
-            type_rows = await self._types(db, row["id"])
+            type_rows = await rows.filter_by(db, TYPES, qos_id=row["id"])
         return {
             "qos_associations": [
                 {"association_type": "volume_type", "id": type_row["id"], "name": type_row["name"]}
@@ -221,7 +180,7 @@ class QosSpecs:
             raise resource_not_found("Volume type", name[:80])
         return row
 
-    async def associate(self, call: ApiRequest) -> ApiResponse:
+    async def associate(self, call: ApiRequest) -> None:
         """Associate the QoS specs with a volume type."""
         async with self._database.write() as db:
             row = await self._get(db, call)
@@ -231,9 +190,8 @@ class QosSpecs:
                     f"Type {type_row['id']} is already associated with other QoS specs."
                 )
             await rows.update(db, TYPES, type_row["id"], {"qos_id": row["id"]})
-        return ApiResponse(None, 202)
 
-    async def disassociate(self, call: ApiRequest) -> ApiResponse:
+    async def disassociate(self, call: ApiRequest) -> None:
         """Disassociate the QoS specs from a volume type."""
         async with self._database.write() as db:
             row = await self._get(db, call)
@@ -243,11 +201,9 @@ class QosSpecs:
                     400, f"Type {type_row['id']} is not associated with QoS specs {row['id']}."
                 )
             await rows.update(db, TYPES, type_row["id"], {"qos_id": None})
-        return ApiResponse(None, 202)
 
-    async def disassociate_all(self, call: ApiRequest) -> ApiResponse:
+    async def disassociate_all(self, call: ApiRequest) -> None:
         """Disassociate the QoS specs from all volume types."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             await self._disassociate_types(db, row["id"])
-        return ApiResponse(None, 202)

@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
-
 from blockd.access import target_project_id
-from blockd.api.listing import parse_query_boolean
-from blockd.api.paths import with_project_variants
+from blockd.api.handlers import Handlers
+from blockd.api.listing import query_flag
 from blockd.db.quotas import QUOTA
-from blockd.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.fields import QuotaLimit
 from core.api.route import Route
-from core.api.validation import closed, validate
+from core.api.validation import validate, wrapped
 from core.json_types import JsonObject
 
 IGNORED = frozenset({"id", "tenant_id", "project_id", "class_name", "skip_validation"})
@@ -29,20 +26,9 @@ ABSOLUTE = {
     "totalBackupsUsed": ("used", "backups"),
     "totalBackupGigabytesUsed": ("used", "backup_gigabytes"),
 }
-
-
-@closed
-class QuotaSetBody(TypedDict):
-    """A request that updates a project's limits (see `parse_limits`)."""
-
-    quota_set: JsonObject
-
-
-@closed
-class ClassSetBody(TypedDict):
-    """A request that updates a quota class's limits (see `parse_limits`)."""
-
-    quota_class_set: JsonObject
+# `parse_limits` validates the contents of these bodies.
+QUOTA_SET_BODY = wrapped("quota_set", JsonObject)
+CLASS_SET_BODY = wrapped("quota_class_set", JsonObject)
 
 
 def parse_limits(body: JsonObject, current_limits: dict[str, int]) -> dict[str, int]:
@@ -61,22 +47,17 @@ def parse_limits(body: JsonObject, current_limits: dict[str, int]) -> dict[str, 
     return new_limits
 
 
-class QuotaSets:
+class QuotaSets(Handlers):
     """Handlers for project quotas."""
-
-    def __init__(self, service: Service) -> None:
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         item_path, rule = "/os-quota-sets/{target_id}", "volume_extension:quotas"
-        return with_project_variants(
-            [
-                Route("GET", item_path, f"{rule}:show", self.show),
-                Route("GET", f"{item_path}/defaults", f"{rule}:show", self.defaults),
-                Route("PUT", item_path, f"{rule}:update", self.update, 200, QuotaSetBody),
-                Route("DELETE", item_path, f"{rule}:delete", self.delete),
-            ]
-        )
+        return [
+            Route("GET", item_path, f"{rule}:show", self.show),
+            Route("GET", f"{item_path}/defaults", f"{rule}:show", self.defaults),
+            Route("PUT", item_path, f"{rule}:update", self.update, 200, QUOTA_SET_BODY),
+            Route("DELETE", item_path, f"{rule}:delete", self.delete),
+        ]
 
     def _target(self, call: ApiRequest) -> str:
         call.allow(of={"project_id": call.variables["target_id"]})
@@ -85,7 +66,7 @@ class QuotaSets:
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show the limits of a project, and its usage if `usage` is set."""
         target_id = self._target(call)
-        usage = parse_query_boolean(call.query.get("usage") or "false", "usage")
+        usage = query_flag(call, "usage")
         async with self._database.read() as db:
             limits = await QUOTA.get_limits(db, target_id)
             used = await QUOTA.get_usage(db, target_id) if usage else {}
@@ -109,7 +90,7 @@ class QuotaSets:
         target_id = self._target(call)
         async with self._database.write() as db:
             limits = await QUOTA.get_limits(db, target_id)
-            changes = parse_limits(call.body_as(QuotaSetBody)["quota_set"], limits)
+            changes = parse_limits(call.body_as(JsonObject), limits)
             await QUOTA.set_limits(db, target_id, changes)
         return {"quota_set": limits | changes}
 
@@ -120,20 +101,15 @@ class QuotaSets:
             await QUOTA.reset(db, target_id)
 
 
-class QuotaClasses:
+class QuotaClasses(Handlers):
     """Handlers for quota classes. The `default` class applies to every project."""
-
-    def __init__(self, service: Service) -> None:
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         item_path, rule = "/os-quota-class-sets/{class_name}", "volume_extension:quota_classes"
-        return with_project_variants(
-            [
-                Route("GET", item_path, f"{rule}:get", self.show),
-                Route("PUT", item_path, f"{rule}:update", self.update, 200, ClassSetBody),
-            ]
-        )
+        return [
+            Route("GET", item_path, f"{rule}:get", self.show),
+            Route("PUT", item_path, f"{rule}:update", self.update, 200, CLASS_SET_BODY),
+        ]
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show the limits of a quota class."""
@@ -151,21 +127,16 @@ class QuotaClasses:
             raise bad_request("The name of the class is too long.")
         async with self._database.write() as db:
             limits = await QUOTA.get_defaults(db, name)
-            changes = parse_limits(call.body_as(ClassSetBody)["quota_class_set"], limits)
+            changes = parse_limits(call.body_as(JsonObject), limits)
             await QUOTA.set_class_limits(db, name, changes)
         return {"quota_class_set": limits | changes}
 
 
-class Limits:
+class Limits(Handlers):
     """Handler for the absolute limits and usage of a project."""
 
-    def __init__(self, service: Service) -> None:
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        return with_project_variants(
-            [Route("GET", "/limits", "limits_extension:used_limits", self.show)]
-        )
+        return [Route("GET", "/limits", "limits_extension:used_limits", self.show)]
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show the limits and usage of the caller's project.

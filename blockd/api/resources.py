@@ -14,11 +14,11 @@ from blockd.api.group_types import GroupTypes
 from blockd.api.groups import Groups
 from blockd.api.management import Management
 from blockd.api.messages_defaults import DefaultTypes, Messages, ResourceFilters, VolumeEncryption
-from blockd.api.metadata import snapshot_metadata, volume_metadata
+from blockd.api.metadata import SNAPSHOTS, VOLUMES, RowMetadata
 from blockd.api.qos import QosSpecs
 from blockd.api.quotas import Limits, QuotaClasses, QuotaSets
 from blockd.api.snapshots import Snapshots
-from blockd.api.transfers import current_transfers, legacy_transfers
+from blockd.api.transfers import CURRENT_PATH, LEGACY_PATH, Transfers
 from blockd.api.volume_actions import VolumeActions
 from blockd.api.volume_types import VolumeTypes
 from blockd.api.volumes import Volumes
@@ -27,18 +27,18 @@ from blockd.service import Service
 RESOURCES: tuple[Callable[[Service], Any], ...] = (
     Volumes,
     VolumeActions,
-    volume_metadata,
+    lambda service: RowMetadata(service, VOLUMES),
     VolumeEncryption,
     VolumeTypes,
     ExtraSpecs,
     EncryptionTypes,
     QosSpecs,
     Snapshots,
-    snapshot_metadata,
+    lambda service: RowMetadata(service, SNAPSHOTS),
     Management,
     Attachments,
-    legacy_transfers,
-    current_transfers,
+    lambda service: Transfers(service, LEGACY_PATH),
+    lambda service: Transfers(service, CURRENT_PATH),
     Backups,
     GroupTypes,
     Groups,

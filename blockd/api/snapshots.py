@@ -2,29 +2,29 @@
 
 from __future__ import annotations
 
-from typing import Annotated, NotRequired, TypedDict
+from typing import NotRequired, TypedDict
 
-from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
+from blockd.access import caller_project_id, get_authorized_row, policy_target
+from blockd.api.handlers import Handlers
 from blockd.api.listing import Listing, fetch_project_page, list_response
-from blockd.api.paths import with_project_variants
 from blockd.db import job_queue, references, snapshots, volumes
 from blockd.schemas import CommonFields, LegacyNaming, RequiredText, legacy_naming_changes
-from blockd.service import Service
 from blockd.states import SNAPSHOT_STATUSES, SnapshotEvent
 from blockd.tables.snapshot import SnapshotRow
 from core.api.action import Action, Actions
-from core.api.call import ApiRequest, ApiResponse
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.fields import NOT_EMPTY, Flag, ShortText
 from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import closed, wrapped
 from core.json_types import JsonObject
-from core.sql import rows
-from core.sql.database import Connection, changed, record_event
+from core.sql.database import Connection
 from core.sql.paging import Page
 from core.sql.table import Partial
 from core.timestamps import format_naive
+
+TABLE = snapshots.TABLE
 
 
 @closed
@@ -36,13 +36,7 @@ class NewSnapshot(CommonFields):
 
 
 CREATE_BODY = wrapped("snapshot", NewSnapshot)
-
-
-@closed
-class UpdateBody(TypedDict):
-    """A request that updates a snapshot."""
-
-    snapshot: Annotated[LegacyNaming, NOT_EMPTY]
+UPDATE_BODY = wrapped("snapshot", LegacyNaming, NOT_EMPTY)
 
 
 class StatusReport(TypedDict):
@@ -53,23 +47,10 @@ class StatusReport(TypedDict):
 
 
 FILTERS = by_name(
-    snapshots.TABLE.c.name,
-    snapshots.TABLE.c.status,
-    snapshots.TABLE.c.volume_id,
-    snapshots.TABLE.c.size,
-    display_name=snapshots.TABLE.c.name,
+    TABLE.c.name, TABLE.c.status, TABLE.c.volume_id, TABLE.c.size, display_name=TABLE.c.name
 )
-SORTS = by_name(
-    snapshots.TABLE.c.id,
-    snapshots.TABLE.c.name,
-    snapshots.TABLE.c.status,
-    snapshots.TABLE.c.volume_id,
-    snapshots.TABLE.c.size,
-    display_name=snapshots.TABLE.c.name,
-    created_at=snapshots.TABLE.c.created_us,
-    updated_at=snapshots.TABLE.c.updated_us,
-)
-LISTING = Listing(snapshots.TABLE, FILTERS, SORTS, counts=True)
+SORTS = by_name(TABLE.c.id, **FILTERS, created_at=TABLE.c.created_us, updated_at=TABLE.c.updated_us)
+LISTING = Listing(TABLE, FILTERS, SORTS, counts=True)
 # Statuses that an external snapshot driver may report, keyed by the current status.
 REPORTABLE_STATUSES = {
     "creating": ("creating", "available", "error"),
@@ -108,12 +89,8 @@ def format_extended(call: ApiRequest, row: SnapshotRow) -> JsonObject:
     return body
 
 
-class Snapshots:
+class Snapshots(Handlers):
     """Handlers for snapshots."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         collection_path, item_path = "/snapshots", "/snapshots/{snapshot_id}"
@@ -122,37 +99,25 @@ class Snapshots:
         unmanage = "snapshot_extension:snapshot_unmanage"
         actions = [
             Action("os-reset_status", f"{admin}:reset_status", self.reset, 202, StatusReport),
-            Action("os-force_delete", f"{admin}:force_delete", self.force_delete, 202),
-            Action(
-                "os-update_snapshot_status",
-                update,
-                self.update_status,
-                202,
-                StatusReport,
-            ),
-            Action("os-unmanage", unmanage, self.unmanage, 202),
+            Action("os-force_delete", f"{admin}:force_delete", self.force_delete),
+            Action("os-update_snapshot_status", update, self.update_status, 202, StatusReport),
+            Action("os-unmanage", unmanage, self.unmanage),
         ]
-        return with_project_variants(
-            [
-                Route("GET", collection_path, "volume:get_all_snapshots", self.list),
-                Route("GET", f"{collection_path}/detail", "volume:get_all_snapshots", self.detail),
-                Route(
-                    "POST", collection_path, "volume:create_snapshot", self.create, 202, CREATE_BODY
-                ),
-                Route("GET", item_path, "volume:get_snapshot", self.show),
-                Route("PUT", item_path, "volume:update_snapshot", self.update, 200, UpdateBody),
-                Route("DELETE", item_path, "volume:delete_snapshot", self.delete, 202),
-                Actions("POST", f"{item_path}/action", actions).route,
-            ]
-        )
+        return [
+            Route("GET", collection_path, "volume:get_all_snapshots", self.list),
+            Route("GET", f"{collection_path}/detail", "volume:get_all_snapshots", self.detail),
+            Route("POST", collection_path, "volume:create_snapshot", self.create, 202, CREATE_BODY),
+            Route("GET", item_path, "volume:get_snapshot", self.show),
+            Route("PUT", item_path, "volume:update_snapshot", self.update, 200, UPDATE_BODY),
+            Route("DELETE", item_path, "volume:delete_snapshot", self.delete, 202),
+            Actions("POST", f"{item_path}/action", actions).route,
+        ]
 
     async def _row(self, db: Connection, call: ApiRequest) -> SnapshotRow:
-        return await get_authorized_row(
-            db, call, snapshots.TABLE, call.variables["snapshot_id"], "Snapshot"
-        )
+        return await get_authorized_row(db, call, TABLE, call.variables["snapshot_id"], "Snapshot")
 
     async def _page(self, db: Connection, call: ApiRequest) -> Page[SnapshotRow]:
-        added = by_name(snapshots.TABLE.c.consumes_quota) if call.microversion >= (3, 65) else {}
+        added = by_name(TABLE.c.consumes_quota) if call.microversion >= (3, 65) else {}
         return await fetch_project_page(db, call, LISTING._replace(filters=FILTERS | added))
 
     async def list(self, call: ApiRequest) -> JsonObject:
@@ -183,10 +148,8 @@ class Snapshots:
                 )
             force = True
         async with self._database.write() as db:
-            volume = await get_visible_row(
-                db, call, volumes.TABLE, body["volume_id"] or "None", "Volume"
-            )
-            call.allow(of=policy_target(volume))
+            volume_id = body["volume_id"] or "None"
+            volume = await get_authorized_row(db, call, volumes.TABLE, volume_id, "Volume")
             if not force and volume["status"] == "in-use":
                 raise bad_request(f"Volume {volume['id']} is in-use: use force to snapshot it.")
             row = await snapshots.create(db, self._service, call, volume, body)
@@ -202,7 +165,7 @@ class Snapshots:
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update the name or description of a snapshot."""
-        body = call.body_as(UpdateBody)["snapshot"]
+        body = call.body_as(LegacyNaming)
         changes = legacy_naming_changes(body)
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -210,12 +173,11 @@ class Snapshots:
             row = await snapshots.get(db, row["id"])
         return {"snapshot": format_snapshot(call, row)}
 
-    async def delete(self, call: ApiRequest) -> ApiResponse:
+    async def delete(self, call: ApiRequest) -> None:
         """Start deleting a snapshot."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await snapshots.delete(db, self._service, call, row)
-        return ApiResponse(None, 202)
 
     async def force_delete(self, call: ApiRequest) -> None:
         """Start deleting a snapshot regardless of its status."""
@@ -264,6 +226,4 @@ class Snapshots:
             # Its pin is on the replaced engine volume, so it could never be managed again.
             if volume["engine_id"] != row["engine_id"]:
                 raise bad_request("The volume was reimaged after the snapshot was created.")
-            await rows.delete(db, snapshots.TABLE, snapshots.TABLE.c.id == row["id"])
-            changed(db, "snapshot", row["id"])
-            record_event(db, "snapshot", "delete", row)
+            await snapshots.remove(db, row)

@@ -10,11 +10,13 @@ from __future__ import annotations
 import hashlib
 import hmac
 from collections.abc import Sequence
+from functools import partial
 from typing import Required, TypedDict
 
 from blockd.access import caller_project_id, get_authorized_row
+from blockd.api.handlers import Handlers
 from blockd.api.listing import Listing, fetch_project_page, list_response
-from blockd.api.paths import links, with_project_variants
+from blockd.api.paths import links
 from blockd.db import quotas, references, snapshots, volumes
 from blockd.fault import resource_not_found
 from blockd.schemas import RequiredText, stripped
@@ -24,7 +26,7 @@ from blockd.tables import transfer
 from blockd.tables.snapshot import SnapshotRow
 from blockd.tables.transfer import TransferRow
 from blockd.tables.volume import VolumeRow
-from core.api.call import ApiRequest, ApiResponse
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.fields import Flag, ShortText, Uuid
 from core.api.paging import by_name
@@ -62,8 +64,6 @@ class Acceptance(TypedDict):
 
 
 ACCEPT_BODY = wrapped("accept", Acceptance)
-
-
 LISTING = Listing(
     TABLE,
     by_name(TABLE.c.volume_id, TABLE.c.name),
@@ -113,51 +113,29 @@ def check_not_in_group_snapshot(snapshot_rows: Sequence[SnapshotRow]) -> None:
             )
 
 
-class Transfers:
+class Transfers(Handlers):
     """Handlers for volume transfers at one of the two API paths."""
 
     def __init__(self, service: Service, path: str) -> None:
-        self._service = service
-        self._database = service.database
+        super().__init__(service)
         self._path = path
 
     def routes(self) -> list[Route]:
         collection_path = f"/{self._path}"
         item_path = f"{collection_path}/{{transfer_id}}"
-        since = (3, 55) if self._path == CURRENT_PATH else (3, 0)
+        route = partial(Route, since=(3, 55) if self._path == CURRENT_PATH else (3, 0))
         accept = "volume:accept_transfer"
-        return with_project_variants(
-            [
-                Route("GET", collection_path, "volume:get_all_transfers", self.list, since=since),
-                Route(
-                    "GET",
-                    f"{collection_path}/detail",
-                    "volume:get_all_transfers",
-                    self.detail,
-                    since=since,
-                ),
-                Route(
-                    "POST",
-                    collection_path,
-                    "volume:create_transfer",
-                    self.create,
-                    202,
-                    CREATE_BODY,
-                    since=since,
-                ),
-                Route("GET", item_path, "volume:get_transfer", self.show, since=since),
-                Route("DELETE", item_path, "volume:delete_transfer", self.delete, 202, since=since),
-                Route(
-                    "POST",
-                    f"{item_path}/accept",
-                    accept,
-                    self.accept,
-                    202,
-                    ACCEPT_BODY,
-                    since=since,
-                ),
-            ]
-        )
+        return [
+            route("GET", collection_path, "volume:get_all_transfers", self.list),
+            route("GET", f"{collection_path}/detail", "volume:get_all_transfers", self.detail),
+            route("POST", collection_path, "volume:create_transfer", self.create, 202, CREATE_BODY),
+            route("GET", item_path, "volume:get_transfer", self.show),
+            route("DELETE", item_path, "volume:delete_transfer", self.delete, 202),
+            route("POST", f"{item_path}/accept", accept, self.accept, 202, ACCEPT_BODY),
+        ]
+
+    async def _row(self, db: Connection, call: ApiRequest) -> TransferRow:
+        return await get_authorized_row(db, call, TABLE, call.variables["transfer_id"], "Transfer")
 
     async def _page(self, db: Connection, call: ApiRequest) -> Page[TransferRow]:
         return await fetch_project_page(db, call, LISTING, TABLE.c.accepted.is_(False))
@@ -181,9 +159,7 @@ class Transfers:
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show a transfer."""
         async with self._database.read() as db:
-            row = await get_authorized_row(
-                db, call, TABLE, call.variables["transfer_id"], "Transfer"
-            )
+            row = await self._row(db, call)
         return {"transfer": format_transfer(call, row, self._path)}
 
     async def create(self, call: ApiRequest) -> JsonObject:
@@ -228,18 +204,15 @@ class Transfers:
             await rows.insert(db, TABLE, row)
         return {"transfer": {**format_transfer(call, row, self._path), "auth_key": key}}
 
-    async def delete(self, call: ApiRequest) -> ApiResponse:
+    async def delete(self, call: ApiRequest) -> None:
         """Cancel a transfer."""
         async with self._database.write() as db:
-            row = await get_authorized_row(
-                db, call, TABLE, call.variables["transfer_id"], "Transfer"
-            )
+            row = await self._row(db, call)
             if not row["accepted"]:
                 await volumes.transition(
                     db, self._service, row["volume_id"], VolumeEvent.END_TRANSFER
                 )
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-        return ApiResponse(None, 202)
 
     async def accept(self, call: ApiRequest) -> JsonObject:
         """Accept a transfer, subject to the quota of the accepting project."""
@@ -286,13 +259,3 @@ class Transfers:
             await snapshots.update(
                 db, self._service, snapshot_row["id"], project_id=project_id, user_id=user_id
             )
-
-
-def legacy_transfers(service: Service) -> Transfers:
-    """Create the transfer handlers for `/os-volume-transfer`."""
-    return Transfers(service, LEGACY_PATH)
-
-
-def current_transfers(service: Service) -> Transfers:
-    """Create the transfer handlers for `/volume-transfers`."""
-    return Transfers(service, CURRENT_PATH)

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
-from blockd.access import get_authorized_row, get_visible_row, policy_target
+from blockd.access import policy_target
 from blockd.api.attach_actions import AttachActions
+from blockd.api.handlers import VolumeHandlers
 from blockd.api.image_metadata import ImageMetadata
-from blockd.api.paths import with_project_variants
 from blockd.db import attachments, job_queue, quotas, references, snapshots, volume_types, volumes
 from blockd.db.quotas import QUOTA
 from blockd.operations import (
@@ -23,7 +23,6 @@ from blockd.operations import (
 )
 from blockd.operations.copy_volume import get_last_owner
 from blockd.schemas import RequiredText
-from blockd.service import Service
 from blockd.states import STATUSES, SnapshotEvent, VolumeEvent
 from blockd.tables.snapshot import SnapshotRow
 from blockd.tables.volume import VolumeRow
@@ -103,12 +102,8 @@ class Statuses(TypedDict, total=False):
 Reset = Annotated[Statuses, NOT_EMPTY]
 
 
-class VolumeActions:
+class VolumeActions(VolumeHandlers):
     """Handlers for all volume actions."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         """Return the single route, which dispatches on the action named in the body."""
@@ -117,9 +112,7 @@ class VolumeActions:
             *AttachActions(self._service).actions(),
             *ImageMetadata(self._service).actions(),
         ]
-        return with_project_variants(
-            [Actions("POST", "/volumes/{volume_id}/action", all_actions).route]
-        )
+        return [Actions("POST", "/volumes/{volume_id}/action", all_actions).route]
 
     def _core_actions(self) -> list[Action]:
         upload = "volume_extension:volume_actions:upload_image"
@@ -138,14 +131,11 @@ class VolumeActions:
             ),
             Action("os-volume_upload_image", upload, self.upload, 202, upload_to_image.Upload),
             Action("os-reset_status", f"{ADMIN}:reset_status", self.reset, 202, Reset),
-            Action("os-force_delete", f"{ADMIN}:force_delete", self.force_delete, 202),
-            Action("os-unmanage", "volume_extension:volume_unmanage", self.unmanage, 202),
-            Action("os-migrate_volume", f"{ADMIN}:migrate_volume", self.migrate, 202),
+            Action("os-force_delete", f"{ADMIN}:force_delete", self.force_delete),
+            Action("os-unmanage", "volume_extension:volume_unmanage", self.unmanage),
+            Action("os-migrate_volume", f"{ADMIN}:migrate_volume", self.migrate),
             Action(
-                "os-migrate_volume_completion",
-                f"{ADMIN}:migrate_volume_completion",
-                self.migrate,
-                202,
+                "os-migrate_volume_completion", f"{ADMIN}:migrate_volume_completion", self.migrate
             ),
             Action(
                 "os-extend_volume_completion",
@@ -156,11 +146,6 @@ class VolumeActions:
                 since=(3, 71),
             ),
         ]
-
-    async def _row(self, db: Connection, call: ApiRequest) -> VolumeRow:
-        return await get_authorized_row(
-            db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
-        )
 
     async def extend(self, call: ApiRequest) -> None:
         """Extend a volume. From microversion 3.42, the volume may be attached."""
@@ -222,9 +207,8 @@ class VolumeActions:
                     "volume."
                 )
             old_type = await volume_types.find(db, row["volume_type_id"])
-            if old_type is not None and volume_types.storage_settings(
-                old_type
-            ) != volume_types.storage_settings(new_type):
+            new_settings = volume_types.storage_settings(new_type)
+            if old_type is not None and volume_types.storage_settings(old_type) != new_settings:
                 raise bad_request(
                     "Retype between types with different storage settings is not possible: "
                     "copy the volume."
@@ -234,17 +218,12 @@ class VolumeActions:
                 raise bad_request(
                     "The multiattach setting of an attached volume cannot be changed."
                 )
-            project_id = row["project_id"]
-            quota_deltas = {
-                f"volumes_{new_type['name']}": 1,
-                f"gigabytes_{new_type['name']}": row["size"],
-            }
-            await quotas.check(db, project_id, quota_deltas)
-            changes: Partial[VolumeRow] = {
-                "volume_type_id": new_type["id"],
-                "multiattach": multiattach,
-            }
-            await volumes.update(db, self._service, row["id"], **changes)
+            type_name = new_type["name"]
+            quota_deltas = {f"volumes_{type_name}": 1, f"gigabytes_{type_name}": row["size"]}
+            await quotas.check(db, row["project_id"], quota_deltas)
+            await volumes.update(
+                db, self._service, row["id"], volume_type_id=new_type["id"], multiattach=multiattach
+            )
 
     async def revert(self, call: ApiRequest) -> None:
         """Revert a volume to its latest snapshot."""
@@ -358,10 +337,7 @@ class VolumeActions:
     async def force_delete(self, call: ApiRequest) -> None:
         """Delete a volume regardless of its status."""
         async with self._database.write() as db:
-            row = await get_visible_row(
-                db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
-            )
-            call.allow(of=policy_target(row))
+            row = await self._row(db, call)
             await delete_volume.begin(db, self._service, call, row, force=True)
 
     async def unmanage(self, call: ApiRequest) -> None:

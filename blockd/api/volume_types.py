@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-import ast
 from collections.abc import Sequence
 from typing import Annotated, Required, TypedDict
 
 import sqlalchemy as sa
 
-from blockd.api.listing import Listing, fetch_page, list_response, parse_query_boolean
-from blockd.api.paths import with_project_variants
+from blockd.api.handlers import TypeHandlers
+from blockd.api.listing import (
+    Listing,
+    dictionary_filter,
+    fetch_page,
+    list_response,
+    parse_query_boolean,
+)
 from blockd.db import volume_types
 from blockd.fault import resource_not_found
 from blockd.schemas import Specs
-from blockd.service import Service
 from blockd.tables.volume_type import VolumeTypeRow
 from core.api.action import Action, Actions
-from core.api.call import ApiRequest, ApiResponse
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
 from core.api.fields import Flag, Identifier, Name, ShortText
 from core.api.paging import by_name
@@ -24,7 +28,6 @@ from core.api.route import Route
 from core.api.validation import closed, length, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.database import Connection
 from core.sql.table import Partial
 
 TABLE = volume_types.TABLE
@@ -41,13 +44,7 @@ NewVolumeType = TypedDict(
     total=False,
 )
 closed(NewVolumeType)
-
-
-@closed
-class CreateBody(TypedDict):
-    """A request that creates a volume type."""
-
-    volume_type: NewVolumeType
+CREATE_BODY = wrapped("volume_type", NewVolumeType)
 
 
 @closed
@@ -108,56 +105,37 @@ def visible_extra_specs(call: ApiRequest, extra_specs: Specs) -> Specs:
     return {name: extra_specs[name] for name in USER_VISIBLE_SPECS if name in extra_specs}
 
 
-class VolumeTypes:
+class VolumeTypes(TypeHandlers):
     """Handlers for volume types."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         collection_path, item_path = "/types", "/types/{type_id}"
         rule, access = "volume_extension:type", "volume_extension:volume_type_access"
         actions = [
-            Action(
-                "addProjectAccess",
-                f"{access}:addProjectAccess",
-                self.add_project_access,
-                202,
-                ProjectAccess,
-            ),
-            Action(
-                "removeProjectAccess",
-                f"{access}:removeProjectAccess",
-                self.remove_project_access,
-                202,
-                ProjectAccess,
-            ),
+            Action(name, f"{access}:{name}", handler, 202, ProjectAccess)
+            for name, handler in (
+                ("addProjectAccess", self.add_project_access),
+                ("removeProjectAccess", self.remove_project_access),
+            )
         ]
-        return with_project_variants(
-            [
-                Route("GET", collection_path, f"{rule}_get_all", self.list),
-                Route("POST", collection_path, f"{rule}_create", self.create, 200, CreateBody),
-                Route("GET", f"{collection_path}/default", f"{rule}_get", self.default),
-                Route("GET", item_path, f"{rule}_get", self.show),
-                Route("PUT", item_path, f"{rule}_update", self.update, 200, UPDATE_BODY),
-                Route("DELETE", item_path, f"{rule}_delete", self.delete, 202),
-                Route(
-                    "GET",
-                    f"{item_path}/os-volume-type-access",
-                    f"{access}:get_all_for_type",
-                    self.projects,
-                ),
-                Actions("POST", f"{item_path}/action", actions).route,
-            ]
-        )
+        return [
+            Route("GET", collection_path, f"{rule}_get_all", self.list),
+            Route("POST", collection_path, f"{rule}_create", self.create, 200, CREATE_BODY),
+            Route("GET", f"{collection_path}/default", f"{rule}_get", self.default),
+            Route("GET", item_path, f"{rule}_get", self.show),
+            Route("PUT", item_path, f"{rule}_update", self.update, 200, UPDATE_BODY),
+            Route("DELETE", item_path, f"{rule}_delete", self.delete, 202),
+            Route(
+                "GET",
+                f"{item_path}/os-volume-type-access",
+                f"{access}:get_all_for_type",
+                self.projects,
+            ),
+            Actions("POST", f"{item_path}/action", actions).route,
+        ]
 
     def _authorize(self, call: ApiRequest) -> None:
         call.allow(of={"project_id": call.identity.project_id})
-
-    async def _get(self, db: Connection, call: ApiRequest) -> VolumeTypeRow:
-        self._authorize(call)
-        return await volume_types.get(db, call, call.variables["type_id"])
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the volume types that the caller may use.
@@ -166,8 +144,9 @@ class VolumeTypes:
         """
         self._authorize(call)
         where = self._visibility_conditions(call)
+        specs = dictionary_filter(call, "extra_specs") if call.microversion >= (3, 52) else {}
         async with self._database.read() as db:
-            page = await fetch_page(db, call, LISTING, *where, extra_specs=spec_filter(call))
+            page = await fetch_page(db, call, LISTING, *where, extra_specs=specs)
         bodies = [format_volume_type(call, row) for row in page.rows]
         return list_response(call, "volume_types", page, bodies)
 
@@ -187,7 +166,7 @@ class VolumeTypes:
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create a volume type."""
         self._authorize(call)
-        attributes = call.body_as(CreateBody)["volume_type"]
+        attributes = call.body_as(NewVolumeType)
         public = attributes.get(
             "os-volume-type-access:is_public", attributes.get("is_public", True)
         )
@@ -241,14 +220,13 @@ class VolumeTypes:
                 if row["name"] == volume_types.DEFAULT_NAME != changes["name"]:
                     raise bad_request("The default volume type cannot be renamed.")
                 await volume_types.check_name_free(db, changes["name"], row["id"])
-            changes["updated_us"] = self._service.now_us()
-            await rows.update(db, TABLE, row["id"], changes)
+            await self._update(db, row["id"], changes)
         body = format_volume_type(call, {**row, **changes})
         for name in ("os-volume-type-access:is_public", "qos_specs_id"):
             body.pop(name, None)
         return {"volume_type": body}
 
-    async def delete(self, call: ApiRequest) -> ApiResponse:
+    async def delete(self, call: ApiRequest) -> None:
         """Delete a volume type that no volume uses."""
         async with self._database.write() as db:
             row = await self._get(db, call)
@@ -260,7 +238,6 @@ class VolumeTypes:
             if await rows.count(db, default, default.c.type_id == row["id"]):
                 raise bad_request("The volume type is the default of a project.")
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-        return ApiResponse(None, 202)
 
     async def projects(self, call: ApiRequest) -> JsonObject:
         """List the projects that have access to a private volume type."""
@@ -268,9 +245,7 @@ class VolumeTypes:
             row = await self._get(db, call)
             if row["is_public"]:
                 raise resource_not_found("Access list of the public volume type", row["id"])
-            access_rows = await rows.fetch_all(
-                db, sa.select(ACCESS).where(ACCESS.c.type_id == row["id"])
-            )
+            access_rows = await rows.filter_by(db, ACCESS, type_id=row["id"])
         body = [
             {"volume_type_id": row["id"], "project_id": access_row["project_id"]}
             for access_row in access_rows
@@ -298,21 +273,3 @@ class VolumeTypes:
             conditions = (ACCESS.c.type_id == row["id"], ACCESS.c.project_id == project_id)
             if not await rows.delete(db, ACCESS, *conditions):
                 raise Fault(404, "The project has no access to the volume type.")
-
-
-def spec_filter(call: ApiRequest) -> dict[str, str]:
-    """Parse the `extra_specs={'key': 'value'}` filter, available from 3.52.
-
-    Raises:
-        Fault: 400 if the value is not a dictionary.
-    """
-    raw = call.query.get("extra_specs")
-    if raw is None or call.microversion < (3, 52):
-        return {}
-    try:
-        parsed = ast.literal_eval(raw[:10_000])
-    except (ValueError, SyntaxError, MemoryError, RecursionError):
-        parsed = None
-    if not isinstance(parsed, dict):
-        raise bad_request("Invalid value for the filter extra_specs: it is not a dictionary.")
-    return {str(key): str(value) for key, value in parsed.items()}

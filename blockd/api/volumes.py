@@ -8,27 +8,26 @@ from typing import NotRequired, TypedDict
 import sqlalchemy as sa
 
 from blockd.access import caller_project_id, get_authorized_row, policy_target
+from blockd.api.handlers import VolumeHandlers
 from blockd.api.listing import (
     Listing,
     fetch_project_page,
     filter_conditions,
     list_response,
-    parse_query_boolean,
     project_condition,
+    query_flag,
 )
-from blockd.api.paths import with_project_variants
 from blockd.api.volume_view import format_detail, format_extended, format_summary, load_context
 from blockd.db import groups, references, volumes
 from blockd.operations import create_volume, delete_volume
 from blockd.schemas import CommonFields, VolumeFields, legacy_naming_changes
-from blockd.service import Service
 from blockd.tables.volume import VolumeRow
-from core.api.call import ApiRequest, ApiResponse
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.fields import Uuid
 from core.api.paging import by_name
 from core.api.route import Route
-from core.api.validation import closed, validate
+from core.api.validation import closed, validate, wrapped
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -39,15 +38,7 @@ CreateBody = TypedDict(
     {"volume": VolumeFields, "OS-SCH-HNT:scheduler_hints": NotRequired[JsonObject | None]},
 )
 closed(CreateBody)
-
-
-@closed
-class UpdateBody(TypedDict):
-    """A request that updates a volume."""
-
-    volume: CommonFields
-
-
+UPDATE_BODY = wrapped("volume", CommonFields)
 BACKUPS_SINCE = (3, 47)
 STRICT_SINCE = (3, 53)
 FILTERS = by_name(
@@ -110,32 +101,22 @@ def time_conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
     return clauses
 
 
-class Volumes:
+class Volumes(VolumeHandlers):
     """Handlers for volumes."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         collection_path, item_path = "/volumes", "/volumes/{volume_id}"
-        return with_project_variants(
-            [
-                Route("GET", collection_path, "volume:get_all", self.list),
-                Route("GET", f"{collection_path}/detail", "volume:get_all", self.detail),
-                Route(
-                    "GET",
-                    f"{collection_path}/summary",
-                    "volume:get_all",
-                    self.summary,
-                    since=(3, 12),
-                ),
-                Route("POST", collection_path, "volume:create", self.create, 202, CreateBody),
-                Route("GET", item_path, "volume:get", self.show),
-                Route("PUT", item_path, "volume:update", self.update, 200, UpdateBody),
-                Route("DELETE", item_path, "volume:delete", self.delete, 202),
-            ]
-        )
+        return [
+            Route("GET", collection_path, "volume:get_all", self.list),
+            Route("GET", f"{collection_path}/detail", "volume:get_all", self.detail),
+            Route(
+                "GET", f"{collection_path}/summary", "volume:get_all", self.summary, since=(3, 12)
+            ),
+            Route("POST", collection_path, "volume:create", self.create, 202, CreateBody),
+            Route("GET", item_path, "volume:get", self.show),
+            Route("PUT", item_path, "volume:update", self.update, 200, UPDATE_BODY),
+            Route("DELETE", item_path, "volume:delete", self.delete, 202),
+        ]
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List volumes with their names and links."""
@@ -216,26 +197,18 @@ class Volumes:
     async def show(self, call: ApiRequest) -> JsonObject:
         """Show a volume."""
         async with self._database.read() as db:
-            row = await get_authorized_row(
-                db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
-            )
+            row = await self._row(db, call)
             context = await load_context(db, self._service, [row])
-        return {
-            "volume": {
-                **format_extended(call, row, context),
-                **references.engine_attributes(call, row),
-            }
-        }
+        body = format_extended(call, row, context)
+        return {"volume": body | references.engine_attributes(call, row)}
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update the name, description or metadata of a volume."""
-        body = call.body_as(UpdateBody)["volume"]
+        body = call.body_as(CommonFields)
         if not body and call.microversion >= STRICT_SINCE:
             raise bad_request("At least one attribute must be given.")
         async with self._database.write() as db:
-            row = await get_authorized_row(
-                db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
-            )
+            row = await self._row(db, call)
             await volumes.update(db, self._service, row["id"], **legacy_naming_changes(body))
             if (metadata := body.get("metadata")) is not None:
                 await volumes.update(db, self._service, row["id"], metadata=metadata)
@@ -243,17 +216,12 @@ class Volumes:
             context = await load_context(db, self._service, [row])
         return {"volume": format_detail(call, row, context)}
 
-    async def delete(self, call: ApiRequest) -> ApiResponse:
+    async def delete(self, call: ApiRequest) -> None:
         """Start deleting a volume."""
-        cascade = parse_query_boolean(call.query.get("cascade") or "false", "cascade")
-        force = call.microversion >= (3, 23) and parse_query_boolean(
-            call.query.get("force") or "false", "force"
-        )
+        cascade = query_flag(call, "cascade")
+        force = call.microversion >= (3, 23) and query_flag(call, "force")
         async with self._database.write() as db:
-            row = await get_authorized_row(
-                db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
-            )
+            row = await self._row(db, call)
             if force:
                 call.allow("volume:force_delete", of=policy_target(row))
             await delete_volume.begin(db, self._service, call, row, cascade=cascade, force=force)
-        return ApiResponse(None, 202)
