@@ -162,15 +162,12 @@ class VolumeAPI:
             row = await _get_authorized_volume(db, block_context, volume_id)
             if row["size"] < size_gb:
                 await volumes.begin(db, self._service, row, VolumeEvent.EXTEND)
-                deadline_s, job_kind = (
-                    await references.change_deadline_s(db, row["engine_id"]),
-                    "volume.extend",
-                )
+                deadline_s = await references.change_deadline_s(db, row["engine_id"])
                 await job_queue.add(
                     db,
                     self._service,
                     block_context,
-                    job_kind,
+                    "volume.extend",
                     volume_id,
                     deadline_s=deadline_s,
                     size=size_gb,

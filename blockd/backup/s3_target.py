@@ -65,11 +65,7 @@ class S3Chunks:
 
     async def names(self, container: str, prefix: str) -> list[str]:
         """Return up to `NAMES_MAX` object names that start with `prefix`."""
-        query = {
-            "list-type": "2",
-            "max-keys": str(NAMES_MAX),
-            "prefix": f"{container}/{prefix}",
-        }
+        query = {"list-type": "2", "max-keys": str(NAMES_MAX), "prefix": f"{container}/{prefix}"}
         reply = await self._call("GET", "", query=query)
         if reply.status == 404:
             return []

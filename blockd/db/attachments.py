@@ -95,10 +95,6 @@ def new_row(
     }
 
 
-def _is_attachable(status: str, *, allow_creating: bool) -> bool:
-    return status == "available" or (allow_creating and status == "creating")
-
-
 async def reserve(
     db: Connection,
     service: Service,
@@ -116,7 +112,8 @@ async def reserve(
         Fault: 400 if the volume is unavailable, or is read-only and `mode` is "rw".
     """
     shared = volume["multiattach"] and volume["status"] in IDLE_STATUSES
-    status_allowed = _is_attachable(volume["status"], allow_creating=allow_creating)
+    attachable = {"available", "creating"} if allow_creating else {"available"}
+    status_allowed = volume["status"] in attachable
     if not shared and (not status_allowed or await volumes.get_attachments(db, volume["id"])):
         raise bad_request(
             f"Volume {volume['id']} status must be available to reserve, but the current "
@@ -172,11 +169,7 @@ async def replace(db: Connection, service: Service, row: AttachmentRow) -> Attac
 async def get_limits(db: Connection, volume: VolumeRow) -> Limits:
     """Return the I/O limits from the QoS specs of a volume's type."""
     type_row = await rows.by_id(db, volume_types.TABLE, volume["volume_type_id"])
-    return (
-        Limits()
-        if type_row is None
-        else await volume_types.get_limits(db, type_row, volume["size"])
-    )
+    return await volume_types.get_limits(db, type_row, volume["size"]) if type_row else Limits()
 
 
 async def connect(

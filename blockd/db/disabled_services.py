@@ -5,8 +5,6 @@ A disabled service starts no new operations, but existing resources keep working
 
 from __future__ import annotations
 
-import sqlalchemy as sa
-
 from blockd.tables import service
 from core.sql import rows
 from core.sql.database import Connection
@@ -17,5 +15,4 @@ BACKUP, VOLUME = "cinder-backup", "cinder-volume"
 
 async def is_disabled(db: Connection, binary: str) -> bool:
     """Return True if the service with this binary name is disabled or frozen."""
-    query = sa.select(TABLE).where(TABLE.c.binary == binary, TABLE.c.disabled.is_(True))
-    return await rows.fetch_one(db, query) is not None
+    return await rows.first_by(db, TABLE, binary=binary, disabled=True) is not None

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Unpack
 
-import sqlalchemy as sa
-
 from blockd.db import snapshots, volume_types, volumes
 from blockd.fault import resource_not_found
 from blockd.service import Service
@@ -42,7 +40,7 @@ async def ensure_default(db: Connection, service: Service) -> None:
 
 async def get_type_by_name(db: Connection, name: str) -> GroupTypeRow | None:
     """Return the group type with this name, or None."""
-    return await rows.fetch_one(db, sa.select(TYPES).where(TYPES.c.name == name))
+    return await rows.first_by(db, TYPES, name=name)
 
 
 async def get_type(db: Connection, context: RequestContext, reference: str) -> GroupTypeRow:
@@ -82,16 +80,15 @@ async def check_type(db: Connection, row: GroupRow, reference: str) -> None:
 
 async def get_volumes(db: Connection, group_id: str) -> list[VolumeRow]:
     """Return the volumes in a group, oldest first."""
-    table = volumes.TABLE
-    statement = sa.select(table).where(table.c.group_id == group_id)
-    return await rows.fetch_all(db, statement.order_by(table.c.created_us, table.c.id))
+    return await rows.filter_in(db, volumes.TABLE, "group_id", [group_id], "created_us", "id")
 
 
 async def get_snapshots(db: Connection, group_snapshot_id: str) -> list[SnapshotRow]:
     """Return the volume snapshots that belong to a group snapshot."""
     table = snapshots.TABLE
-    statement = sa.select(table).where(table.c.group_snapshot_id == group_snapshot_id)
-    return await rows.fetch_all(db, statement.order_by(table.c.created_us, table.c.id))
+    return await rows.filter_in(
+        db, table, "group_snapshot_id", [group_snapshot_id], "created_us", "id"
+    )
 
 
 async def has_snapshots(db: Connection, group_id: str) -> bool:

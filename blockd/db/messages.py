@@ -42,22 +42,19 @@ async def create_for_job(
         return
     now_us = service.now_us()
     kind = job_row["kind"]
-    await rows.insert(
-        db,
-        TABLE,
-        {
-            "id": service.new_id(),
-            "project_id": job_row["project_id"],
-            "request_id": job_row["request_id"] or "req-none",
-            "resource_type": TYPES.get(kind.partition(".")[0], "VOLUME"),
-            "resource_id": job_row["subject_id"],
-            "event_id": EVENTS.get(event or kind, "VOLUME_VOLUME_000_001"),
-            "level": "ERROR",
-            "text": text[:1000],
-            "created_us": now_us,
-            "expires_us": now_us + RETENTION_US,
-        },
-    )
+    row: message.MessageRow = {
+        "id": service.new_id(),
+        "project_id": job_row["project_id"],
+        "request_id": job_row["request_id"] or "req-none",
+        "resource_type": TYPES.get(kind.partition(".")[0], "VOLUME"),
+        "resource_id": job_row["subject_id"],
+        "event_id": EVENTS.get(event or kind, "VOLUME_VOLUME_000_001"),
+        "level": "ERROR",
+        "text": text[:1000],
+        "created_us": now_us,
+        "expires_us": now_us + RETENTION_US,
+    }
+    await rows.insert(db, TABLE, row)
 
 
 async def purge_expired(db: Connection, now_us: int) -> int:

@@ -112,11 +112,8 @@ async def change_deadline_s(db: Connection, engine_id: str) -> int:
 
     The deadline is longer if the job must wait for a copy from that volume.
     """
-    return (
-        COPY_DEADLINE_S
-        if await _reader_job_parameters(db, engine_id, job_queue.COPY)
-        else CHANGE_DEADLINE_S
-    )
+    copies = await _reader_job_parameters(db, engine_id, job_queue.COPY)
+    return COPY_DEADLINE_S if copies else CHANGE_DEADLINE_S
 
 
 async def check_no_readers(service: Service, engine_id: str, pin: str = "") -> None:

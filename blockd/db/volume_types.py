@@ -18,6 +18,7 @@ from blockd.tables import volume, volume_type
 from blockd.tables.volume_type import VolumeTypeRow
 from core.api.context import RequestContext
 from core.api.fault import conflict
+from core.api.visibility import is_admin
 from core.sql import rows
 from core.sql.database import Connection
 
@@ -39,26 +40,23 @@ RETENTION_S_MAX = 30 * 86_400
 async def ensure_default(db: Connection, service: Service) -> None:
     """Create the default volume type if it does not exist."""
     if await get_by_name(db, DEFAULT_NAME) is None:
-        await rows.insert(
-            db,
-            TABLE,
-            {
-                "id": service.new_id(),
-                "name": DEFAULT_NAME,
-                "description": "Default Volume Type",
-                "is_public": True,
-                "qos_id": None,
-                "extra_specs": {},
-                "encryption": None,
-                "created_us": service.now_us(),
-                "updated_us": None,
-            },
-        )
+        row: VolumeTypeRow = {
+            "id": service.new_id(),
+            "name": DEFAULT_NAME,
+            "description": "Default Volume Type",
+            "is_public": True,
+            "qos_id": None,
+            "extra_specs": {},
+            "encryption": None,
+            "created_us": service.now_us(),
+            "updated_us": None,
+        }
+        await rows.insert(db, TABLE, row)
 
 
 async def get_by_name(db: Connection, name: str) -> VolumeTypeRow | None:
     """Return the volume type with this name, or None."""
-    return await rows.fetch_one(db, sa.select(TABLE).where(TABLE.c.name == name))
+    return await rows.first_by(db, TABLE, name=name)
 
 
 async def find(db: Connection, reference: str) -> VolumeTypeRow | None:
@@ -70,20 +68,18 @@ async def has_access(db: Connection, row: VolumeTypeRow, project_id: str) -> boo
     """Return True if a project may use a volume type."""
     if row["is_public"]:
         return True
-    statement = sa.select(ACCESS).where(
-        ACCESS.c.type_id == row["id"], ACCESS.c.project_id == project_id
-    )
-    return await rows.fetch_one(db, statement) is not None
+    return await rows.first_by(db, ACCESS, type_id=row["id"], project_id=project_id) is not None
+
+
+async def _is_visible(db: Connection, context: RequestContext, row: VolumeTypeRow) -> bool:
+    return is_admin(context) or await has_access(db, row, context.identity.project_id)
 
 
 async def get(db: Connection, context: RequestContext, type_id: str) -> VolumeTypeRow:
     """Return a volume type that the caller may see by ID, or raise a 404 Fault."""
     context.not_found_is_public = True
     row = await rows.by_id(db, TABLE, type_id)
-    if row is None or not (
-        context.is_allowed("context_is_admin")
-        or await has_access(db, row, context.identity.project_id)
-    ):
+    if row is None or not await _is_visible(db, context, row):
         raise resource_not_found("Volume type", type_id[:80])
     return row
 
@@ -91,11 +87,7 @@ async def get(db: Connection, context: RequestContext, type_id: str) -> VolumeTy
 async def get_usable(db: Connection, context: RequestContext, reference: str) -> VolumeTypeRow:
     """Return a type that the caller may use by ID or name, or raise a 404 Fault."""
     row = await find(db, reference)
-    allowed = row is not None and (
-        context.is_allowed("context_is_admin")
-        or await has_access(db, row, context.identity.project_id)
-    )
-    if row is None or not allowed:
+    if row is None or not await _is_visible(db, context, row):
         context.not_found_is_public = True
         raise resource_not_found("Volume type", reference[:80])
     return row

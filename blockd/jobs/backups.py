@@ -250,9 +250,8 @@ async def restore(service: Service, job_row: JobRow) -> Finish:
             await queue.add_followup(
                 db, service, job_row, "volume.unpin", engine_id, pin=_rollback_pin(job_row)
             )
-        await references.queue_cleanup(
-            db, service, job_row, volume["engine_id"]
-        )  # The volume may have been force-deleted meanwhile.
+        # The volume may have been force-deleted meanwhile.
+        await references.queue_cleanup(db, service, job_row, volume["engine_id"])
 
     return finish
 

@@ -116,7 +116,4 @@ async def remove_image(service: Service, job_row: JobRow) -> Finish:
     return finish
 
 
-HANDLERS = {
-    KIND: JobHandler(upload, on_failure),
-    "image.remove": JobHandler(remove_image),
-}
+HANDLERS = {KIND: JobHandler(upload, on_failure), "image.remove": JobHandler(remove_image)}

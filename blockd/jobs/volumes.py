@@ -169,10 +169,7 @@ async def delete(service: Service, job_row: JobRow) -> Finish:
         await references.remove_pin(service, source["engine_id"], copy_pin(row["id"]))
     for attachment_row in attached:  # Attachments remain only after a forced delete.
         await export_placement.close_export(service, attachment_row)
-    for engine_id in {
-        row["engine_id"],
-        *(snapshot_row["engine_id"] for snapshot_row in snapshot_rows),
-    }:
+    for engine_id in {row["engine_id"], *(snapshot["engine_id"] for snapshot in snapshot_rows)}:
         await references.delete_unreferenced(service, engine_id, of=row["id"])
 
     async def finish(db: Connection) -> None:
@@ -207,9 +204,8 @@ async def extend(service: Service, job_row: JobRow) -> Finish:
     """Extend a volume, through its exports if it is attached."""
     row, _ = await _load_volume_and_type(service, job_row)
     size = int(job_row["parameters"]["size"])
-    await references.check_no_readers(
-        service, row["engine_id"]
-    )  # A pending copy must get the size that it was accepted with.
+    # A pending copy must get the size that it was accepted with.
+    await references.check_no_readers(service, row["engine_id"])
     with suppress(Conflict):  # An earlier attempt already extended the volume.
         await export_placement.resize(service, row["engine_id"], size * GIB)
 

@@ -190,10 +190,7 @@ async def _snapshot_source(db: Connection, context: RequestContext, snapshot_id:
         "snapshot",
         row["size"],
         type_id=row["volume_type_id"],
-        parameters={
-            "engine_id": row["engine_id"],
-            "engine_snapshot_id": row["engine_snapshot_id"],
-        },
+        parameters={"engine_id": row["engine_id"], "engine_snapshot_id": row["engine_snapshot_id"]},
         columns={
             "snapshot_id": row["id"],
             "bootable": parent["bootable"],
@@ -297,9 +294,8 @@ async def resolve_type(
         source_type = await volume_types.find(db, source.type_id)
         if source_type is not None:
             return source_type
-    if (
-        source.type_name
-    ):  # The name is an image property, which an unprivileged user may have written.
+    # The name is an image property, which an unprivileged user may have written.
+    if source.type_name:
         row = await volume_types.get_usable(db, context, source.type_name)
         if not await volume_types.has_access(db, row, caller_project_id(context)):
             raise resource_not_found("Volume type", source.type_name[:80])
@@ -342,13 +338,7 @@ async def begin(
     changed(db, "volume", row["id"])
     if rejection:
         await job_queue.add(
-            db,
-            service,
-            context,
-            "volume.refuse",
-            row["id"],
-            event="schedule",
-            reason=rejection,
+            db, service, context, "volume.refuse", row["id"], event="schedule", reason=rejection
         )
     elif source.kind == "backup":
         backup_id = source.parameters["backup_id"]

@@ -30,9 +30,8 @@ from core.sql import rows
 
 log = logging.getLogger("ringstack.block")
 
-FENCING_OWNER = (
-    "nobody"  # The owner name used to attach a volume only to fence its previous writer.
-)
+# The owner name used to attach a volume only to fence its previous writer.
+FENCING_OWNER = "nobody"
 
 
 def node_of(row: AttachmentRow) -> str:
@@ -150,11 +149,7 @@ async def _clear_connections(service: Service, volume_id: str, node: str) -> Non
     table = attachment_table
     async with service.database.read() as db:
         attachment_rows = await rows.filter_by(db, table, volume_id=volume_id)
-    lost = [
-        attachment_row
-        for attachment_row in attachment_rows
-        if attachment_row["connection"] and node_of(attachment_row) == node
-    ]
+    lost = [row for row in attachment_rows if row["connection"] and node_of(row) == node]
     for attachment_row in lost:
         if via := _connection_field(attachment_row["connection"], "via"):
             await _close_on_node(service, via, attachment_row["id"])

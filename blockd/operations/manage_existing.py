@@ -85,22 +85,17 @@ async def unmanage_volume(db: Connection, row: VolumeRow) -> None:
         raise bad_request("Volume cannot be unmanaged while it is being migrated.")
     await references.check_can_leave_project(db, row)
     await rows.delete(db, TABLE, TABLE.c.engine_id == row["engine_id"])
-    await rows.insert(
-        db,
-        TABLE,
-        {
-            "engine_id": row["engine_id"],
-            "volume_id": row["id"],
-            "size": row["size"],
-            "bootable": row["bootable"],
-            "encrypted": row["encrypted"],
-            "encryption_key_id": row["encryption_key_id"],
-            "created_us": row["created_us"],
-        },
-    )
-    await rows.delete(db, volumes.TABLE, volumes.TABLE.c.id == row["id"])
-    changed(db, "volume", row["id"])
-    record_event(db, "volume", "delete", row)
+    unmanaged_row: UnmanagedRow = {
+        "engine_id": row["engine_id"],
+        "volume_id": row["id"],
+        "size": row["size"],
+        "bootable": row["bootable"],
+        "encrypted": row["encrypted"],
+        "encryption_key_id": row["encryption_key_id"],
+        "created_us": row["created_us"],
+    }
+    await rows.insert(db, TABLE, unmanaged_row)
+    await volumes.remove(db, row)
 
 
 async def manage_volume(
