@@ -141,8 +141,7 @@ class PortAPI:
     ) -> dict[str, str]:
         """Return the names of the given security groups that the caller may see, by ID."""
         caller = context.with_policy(self._service.policy)
-        statement = sa.select(security_groups.TABLE).where(security_groups.TABLE.c.id.in_(ids))
-        group_rows = await rows.fetch_all(db, statement) if ids else []
+        group_rows = await rows.filter_in(db, security_groups.TABLE, "id", ids) if ids else []
         return {
             row["id"]: row["name"]
             for row in group_rows
@@ -224,7 +223,7 @@ class PortAPI:
         (name,) = await self._ports.create_checked(db, caller, [(values, list(body))])
         await notify_hosts(db, self._service, "port", name)
         row = await ports.get(db, name)
-        addresses = (await ports.get_addresses(db, [name])).get(name, [])
+        addresses = await ports.addresses_of(db, name)
         members = (await ports.get_group_ids(db, [name])).get(name, [])
         return _port(port_view(row, addresses, members))
 
@@ -239,7 +238,7 @@ class PortAPI:
         """
         caller = context.with_policy(self._service.policy)
         row, view = await self._ports.get_with_view(db, caller, port_id)
-        if _is_bound_elsewhere(row["device_id"], binding):
+        if row["device_id"] not in {"", binding.device_id}:
             raise in_use("PortInUse", f"Port {port_id} is still in use.")
         self._ports.authorize_update(caller, target_of(view), {"device_id": binding.device_id})
         bound = _binding_attributes(binding)
@@ -347,10 +346,6 @@ def _binding_attributes(binding: Binding) -> Partial[PortValues]:
         "device_owner": binding.device_owner,
         HOST_ID: binding.host,
     }
-
-
-def _is_bound_elsewhere(device_id: str, binding: Binding) -> bool:
-    return device_id not in {"", binding.device_id}
 
 
 def _check_dns_name(port: PortRow, binding: Binding) -> None:

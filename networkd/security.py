@@ -156,8 +156,7 @@ def _check_icmp(low: int | None, high: int | None) -> None:
     for name, value in (("type (port-range-min)", low), ("code (port-range-max)", high)):
         if value is not None and value > 255:
             raise _rule_error(
-                "InvalidIcmpValue",
-                f"Invalid value for ICMP {name} {value}. It must be 0 to 255.",
+                "InvalidIcmpValue", f"Invalid value for ICMP {name} {value}. It must be 0 to 255."
             )
     if low is None:
         raise _rule_error(

@@ -8,7 +8,7 @@ from typing import Annotated
 from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.paging import by_name
-from core.api.route import Route
+from core.api.route import Handler
 from core.api.validation import coerce
 from core.json_types import JsonObject
 from core.sql import rows
@@ -22,11 +22,10 @@ from networkd.api.attributes import (
     parse_value,
 )
 from networkd.api.listing import View
-from networkd.api.resource import Resource, check_revision, standard_view, target_of, touch
+from networkd.api.resource import Resource, check_revision, standard_view, touch
 from networkd.db import security_groups
 from networkd.fault import NetworkFault, bad_request, in_use, malformed
 from networkd.fields import AddressOrCidr, Cidr, UniqueArray
-from networkd.hostsync.invalidation import changing
 from networkd.tables import security_group
 from networkd.tables.security_group import AddressGroupRow
 
@@ -54,21 +53,8 @@ class AddressGroups(Resource[AddressGroupRow, AddressGroupValues]):
     sql_columns = by_name(table.c.name)
     attributes = Attributes(AddressGroupValues, *STANDARD_READ_ONLY, "shared")
 
-    def routes(self) -> list[Route]:
-        """Return the standard routes plus those that add and remove addresses."""
-        item_path = f"{self.path}/{{id}}"
-        return [
-            *super().routes(),
-            Route("PUT", f"{item_path}/add_addresses", "add_addresses", self.add, 200, JsonObject),
-            Route(
-                "PUT",
-                f"{item_path}/remove_addresses",
-                "remove_addresses",
-                self.remove_addresses,
-                200,
-                JsonObject,
-            ),
-        ]
+    def actions(self) -> dict[str, Handler]:
+        return {"add_addresses": self.add, "remove_addresses": self.remove_addresses}
 
     async def render_views(self, db: Connection, group_rows: list[AddressGroupRow]) -> list[View]:
         del db
@@ -125,13 +111,7 @@ class AddressGroups(Resource[AddressGroupRow, AddressGroupValues]):
     async def add(self, call: ApiRequest) -> JsonObject:
         """Add addresses to a group, rejecting any that it already contains."""
         requested = self._parse_body(call)
-        name = call.variables["id"]
-        async with (
-            self.service.database.write() as db,
-            changing(db, self.service, self.singular, name),
-        ):
-            row, view = await self.get_with_view(db, call, call.variables["id"])
-            self.authorize(call, "add_addresses", target_of(view))
+        async with self.changing_row(call) as (db, row):
             duplicates = sorted(set(requested) & set(row["addresses"]))
             if duplicates:
                 raise bad_request(
@@ -147,13 +127,7 @@ class AddressGroups(Resource[AddressGroupRow, AddressGroupValues]):
         Any address that is not in the group causes a 404.
         """
         requested = self._parse_body(call)
-        name = call.variables["id"]
-        async with (
-            self.service.database.write() as db,
-            changing(db, self.service, self.singular, name),
-        ):
-            row, view = await self.get_with_view(db, call, call.variables["id"])
-            self.authorize(call, "remove_addresses", target_of(view))
+        async with self.changing_row(call) as (db, row):
             unknown = sorted(set(requested) - set(row["addresses"]))
             if unknown:
                 raise NetworkFault(

@@ -17,7 +17,7 @@ from core.sql.database import Connection
 from core.sql.table import Partial
 from core.timestamps import format_with_space
 from networkd.api.attributes import parse_value
-from networkd.api.listing import View, list_response, page, parse_list_query
+from networkd.api.listing import View, list_response, page, parse_list_query, select_fields
 from networkd.api.networks import Networks
 from networkd.api.routers import Routers
 from networkd.db import networks, ports, routers
@@ -100,43 +100,20 @@ class Agents:
     def routes(self) -> list[Route]:
         """Return the routes for agents and scheduling."""
         collection_path, item_path = "/v2.0/agents", "/v2.0/agents/{id}"
+        routers_path, networks_path = f"{item_path}/l3-routers", f"{item_path}/dhcp-networks"
+        router_path = f"{routers_path}/{{router_id}}"
+        network_path = f"{networks_path}/{{network_id}}"
         return [
             Route("GET", collection_path, "get_agent", self.list),
             Route("GET", item_path, "get_agent", self.show),
             Route("PUT", item_path, "update_agent", self.update, 200, JsonObject),
             Route("DELETE", item_path, "delete_agent", self.remove, 204),
-            Route("GET", f"{item_path}/l3-routers", "get_l3-routers", self.list_routers),
-            Route(
-                "POST",
-                f"{item_path}/l3-routers",
-                "create_l3-router",
-                self.add_router,
-                201,
-                JsonObject,
-            ),
-            Route(
-                "DELETE",
-                f"{item_path}/l3-routers/{{router_id}}",
-                "delete_l3-router",
-                self.remove_router,
-                204,
-            ),
-            Route("GET", f"{item_path}/dhcp-networks", "get_dhcp-networks", self.list_networks),
-            Route(
-                "POST",
-                f"{item_path}/dhcp-networks",
-                "create_dhcp-network",
-                self.add_network,
-                201,
-                JsonObject,
-            ),
-            Route(
-                "DELETE",
-                f"{item_path}/dhcp-networks/{{network_id}}",
-                "delete_dhcp-network",
-                self.remove_network,
-                204,
-            ),
+            Route("GET", routers_path, "get_l3-routers", self.list_routers),
+            Route("POST", routers_path, "create_l3-router", self.add_router, 201, JsonObject),
+            Route("DELETE", router_path, "delete_l3-router", self.remove_router, 204),
+            Route("GET", networks_path, "get_dhcp-networks", self.list_networks),
+            Route("POST", networks_path, "create_dhcp-network", self.add_network, 201, JsonObject),
+            Route("DELETE", network_path, "delete_dhcp-network", self.remove_network, 204),
             Route("GET", "/v2.0/routers/{id}/l3-agents", "get_l3-agents", self.list_for_router),
             Route(
                 "GET", "/v2.0/networks/{id}/dhcp-agents", "get_dhcp-agents", self.list_for_network
@@ -207,11 +184,8 @@ class Agents:
         async with self._service.database.read() as db:
             agent = await self._load_agent(db, call, L3_AGENT)
             router_rows = await rows.filter_by(db, routers.TABLE, host=agent["host"])
-            return {
-                "routers": [
-                    _public(view) for view in await self._routers.render_views(db, router_rows)
-                ]
-            }
+            views = await self._routers.render_views(db, router_rows)
+        return {"routers": [select_fields(view) for view in views]}
 
     def _id_from_body(self, call: ApiRequest, name: str) -> str:
         if set(call.body) != {name}:
@@ -248,13 +222,10 @@ class Agents:
                     "RouterNotHostedByL3Agent",
                     f"The router {name} is not hosted by L3 agent {agent['id']}.",
                 )
-            others = [
-                candidate
-                for candidate in await agent_scheduler.routing_hosts(db, self._service)
-                if candidate != row["host"]
-            ]
+            candidates = await agent_scheduler.routing_hosts(db, self._service)
+            target = next((other for other in candidates if other != row["host"]), "")
             async with changing(db, self._service, "router", name):
-                await agent_scheduler.assign_router(db, row, others[0] if others else "")
+                await agent_scheduler.assign_router(db, row, target)
 
     async def list_for_router(self, call: ApiRequest) -> JsonObject:
         """List the L3 agent that hosts a router."""
@@ -276,9 +247,8 @@ class Agents:
         dhcp_ports = await rows.filter_by(
             db, port.port, network_id=network_id, device_owner=ports.DHCP
         )
-        return {row["host"] for row in dhcp_ports} | await agent_scheduler.assigned_hosts(
-            db, network_id
-        )
+        assigned = await agent_scheduler.assigned_hosts(db, network_id)
+        return {row["host"] for row in dhcp_ports} | assigned
 
     async def list_networks(self, call: ApiRequest) -> JsonObject:
         """List the networks for which an agent's host serves DHCP."""
@@ -289,11 +259,8 @@ class Agents:
                 for row in await rows.filter_by(db, networks.TABLE)
                 if agent["host"] in await self._dhcp_hosts(db, row["id"])
             ]
-            return {
-                "networks": [
-                    _public(view) for view in await self._networks.render_views(db, network_rows)
-                ]
-            }
+            views = await self._networks.render_views(db, network_rows)
+        return {"networks": [select_fields(view) for view in views]}
 
     async def add_network(self, call: ApiRequest) -> ApiResponse:
         """Schedule a network to a DHCP agent, even if its host has no guests on the network."""
@@ -342,12 +309,5 @@ class Agents:
         call.allow()
         async with self._service.database.read() as db:
             row = await networks.get(db, call.variables["id"])
-            return {
-                "agents": await self._agents_on_hosts(
-                    db, await self._dhcp_hosts(db, row["id"]), DHCP_AGENT
-                )
-            }
-
-
-def _public(view: View) -> View:
-    return {name: value for name, value in view.items() if not name.startswith("_")}
+            names = await self._dhcp_hosts(db, row["id"])
+            return {"agents": await self._agents_on_hosts(db, names, DHCP_AGENT)}

@@ -89,16 +89,14 @@ class FloatingIps(Resource[FloatingipRow, FloatingIpValues]):
         targets = {
             row["id"]: row
             for part in ports.chunk_ids(port_ids)
-            for row in await rows.fetch_all(
-                db, sa.select(port.port).where(port.port.c.id.in_(part))
-            )
+            for row in await rows.filter_in(db, port.port, "id", part)
         }
         router_columns = router.router.c
         up = sa.select(router_columns.id).where(
             router_columns.up,
             router_columns.id.in_({row["router_id"] for row in floating_rows} - {None}),
         )
-        active_routers = {str(name) for name in (await db.execute(up)).scalars()}
+        active_routers = set(await rows.fetch_values(db, up))
         faults = await hosts.faults(db)
         failed_ids = {row["id"] for row in floating_rows if row["id"] in faults}
         forwarded: dict[str, list[View]] = {}
@@ -411,9 +409,7 @@ class Forwardings(Resource[ForwardingRow, ForwardingValues]):
         owner_id = internal_port["project_id"]
         if owner_id != parent["project_id"] and not is_visible(context, owner_id):
             raise resource_not_found("Port", internal_port["id"])
-        port_addresses = (await ports.get_addresses(db, [internal_port["id"]])).get(
-            internal_port["id"], []
-        )
+        port_addresses = await ports.addresses_of(db, internal_port["id"])
         requested_address = row["internal_ip_address"] or None
         ipv4 = [
             candidate
@@ -432,25 +428,17 @@ class Forwardings(Resource[ForwardingRow, ForwardingValues]):
             db, external_network_id, internal_port["id"], ipv4[0]
         )
         await self._check_no_floating_ip(db, internal_port["id"], ipv4[0].address)
-        others = await floating_ips.get_forwardings(db, parent["id"])
-        if (
-            count_shifted_ports(row)
-            + sum(
-                count_shifted_ports(forwarding)
-                for forwarding in others
-                if forwarding["id"] != row["id"]
-            )
-            > SHIFTED_PORTS_MAX
-        ):
+        forwardings = await floating_ips.get_forwardings(db, parent["id"])
+        others = [other for other in forwardings if other["id"] != row["id"]]
+        if sum(map(count_shifted_ports, [row, *others])) > SHIFTED_PORTS_MAX:
             raise bad_request(
                 f"At most {SHIFTED_PORTS_MAX} ports of a floating IP can be forwarded in ranges "
                 "with different internal port numbers."
             )
-        is_only = all(forwarding["id"] == row["id"] for forwarding in others)
-        if not is_only and parent["router_id"] not in {None, router_id}:
+        if others and parent["router_id"] not in {None, router_id}:
             raise bad_request("All port forwardings of a floating IP must use the same router.")
         for other in others:
-            if other["id"] == row["id"] or other["protocol"] != row["protocol"]:
+            if other["protocol"] != row["protocol"]:
                 continue
             if (
                 other["external_first"] <= row["external_last"]

@@ -169,7 +169,7 @@ def list_response(
     return body | {f"{plural}_links": links}
 
 
-def select_fields(view: View, fields: frozenset[str]) -> View:
+def select_fields(view: View, fields: frozenset[str] = frozenset()) -> View:
     """Return the requested fields of a resource's API representation, or all if `fields` is empty.
 
     Fields that start with `_` are internal and are never returned.

@@ -150,10 +150,8 @@ class Networks(Resource[NetworkRow, NetworkValues]):
             for item in items
         ):
             return await super().create_all(db, context, items)
-        numbers, physical_mtus = (
-            await networks.free_vxlan_ids(db, len(items)),
-            await networks.get_physical_mtus(db),
-        )
+        numbers = await networks.free_vxlan_ids(db, len(items))
+        physical_mtus = await networks.get_physical_mtus(db)
         new_rows = [
             self._new_network(
                 item, {"kind": VXLAN, "physical": "", "number": number}, physical_mtus
@@ -223,8 +221,7 @@ class Networks(Resource[NetworkRow, NetworkValues]):
         others = self.table.c.id != network_id
         if await rows.count(db, self.table, self.table.c.is_default, others):
             raise in_use(
-                "DefaultExternalNetworkExists",
-                "A default external network already exists.",
+                "DefaultExternalNetworkExists", "A default external network already exists."
             )
 
     async def update(

@@ -34,17 +34,12 @@ class Overview:
 
     def routes(self) -> list[Route]:
         """Return the routes for zones, providers and IP availability."""
-        addresses = "/v2.0/network-ip-availabilities"
+        addresses, rule = "/v2.0/network-ip-availabilities", "get_network_ip_availability"
         return [
             Route("GET", "/v2.0/availability_zones", "get_availability_zone", self.zones),
             Route("GET", "/v2.0/service-providers", "get_service_provider", self.providers),
-            Route("GET", addresses, "get_network_ip_availability", self.availabilities),
-            Route(
-                "GET",
-                f"{addresses}/{{network_id}}",
-                "get_network_ip_availability",
-                self.availability,
-            ),
+            Route("GET", addresses, rule, self.availabilities),
+            Route("GET", f"{addresses}/{{network_id}}", rule, self.availability),
         ]
 
     async def zones(self, call: ApiRequest) -> JsonObject:
@@ -61,10 +56,10 @@ class Overview:
         """List the single service provider, which implements routers."""
         call.allow()
         query = parse_list_query(call.query, ("service_type", "name", "default"))
-        views = [{"service_type": "L3_ROUTER_NAT", "name": "single_node", "default": True}]
-        return list_response(
-            call, "service_providers", query, page([dict(view) for view in views], query)
-        )
+        views: list[View] = [
+            {"service_type": "L3_ROUTER_NAT", "name": "single_node", "default": True}
+        ]
+        return list_response(call, "service_providers", query, page(views, query))
 
     async def availabilities(self, call: ApiRequest) -> JsonObject:
         """List the IP availability of all networks, or nothing if the caller lacks access."""
@@ -98,7 +93,7 @@ class Overview:
             .where(network.subnet.c.network_id == row["id"])
             .group_by(addresses.c.subnet_id)
         )
-        used = {str(name): int(count) for name, count in (await db.execute(statement)).all()}
+        used = dict(await rows.fetch_tuples(db, statement))
         details: list[JsonObject] = [
             {
                 "subnet_id": subnet["id"],

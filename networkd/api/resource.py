@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from typing import Any, ClassVar, Generic, TypeVar
 
 import sqlalchemy as sa
@@ -18,7 +18,7 @@ import sqlalchemy as sa
 from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.paging import ColumnMap, by_name
-from core.api.route import Route
+from core.api.route import Handler, Route
 from core.api.visibility import is_admin, visible_rows
 from core.json_types import JsonObject
 from core.sql import rows
@@ -107,7 +107,7 @@ class Resource(Generic[S, V]):
         ]
 
     def routes(self) -> list[Route]:
-        """Return the standard routes of the resource type."""
+        """Return the standard routes of the resource type, and those of its actions."""
         item_path, rule_name, collection_path = f"{self.path}/{{id}}", self.rule_suffix, self.path
         standard = [
             Route("GET", collection_path, f"get_{rule_name}", self.list),
@@ -119,9 +119,16 @@ class Resource(Generic[S, V]):
             standard.append(
                 Route("PUT", item_path, f"update_{rule_name}", self.put, 200, JsonObject)
             )
-        return standard
+        return standard + [
+            Route("PUT", f"{item_path}/{name}", name, handler, 200, JsonObject)
+            for name, handler in self.actions().items()
+        ]
 
     # Hooks for subclasses.
+
+    def actions(self) -> Mapping[str, Handler]:
+        """Return the handlers of `PUT {path}/{id}/NAME` by name, which is also the policy rule."""
+        return {}
 
     def sharing_conditions(self, context: RequestContext) -> Conditions:
         """Return SQL conditions, to be ORed, for other projects' rows that the caller may see.
@@ -255,10 +262,19 @@ class Resource(Generic[S, V]):
         """Return the changes whose names are also column names, as a `Partial[S]`."""
         return {name: value for name, value in changes.items() if name in self.table.c}
 
-    async def row(self, db: Connection, context: RequestContext, name: str) -> S:
-        """Return a row that the caller may see, or raise a 404 fault."""
-        row, _ = await self.get_with_view(db, context, name)
+    async def get_authorized(self, db: Connection, call: ApiRequest) -> S:
+        """Return the row in the request path, if it is visible and the route's rule allows it."""
+        row, view = await self.get_with_view(db, call, call.variables["id"])
+        self.authorize(call, call.route.rule, target_of(view))
         return row
+
+    @asynccontextmanager
+    async def changing_row(self, call: ApiRequest) -> AsyncIterator[tuple[Connection, S]]:
+        """Yield a write transaction and the result of `get_authorized`, then notify the hosts."""
+        async with self.service.database.write() as db:
+            row = await self.get_authorized(db, call)
+            async with changing(db, self.service, self.singular, row["id"]):
+                yield db, row
 
     async def get_with_view(
         self, db: Connection, context: RequestContext, name: str
@@ -286,10 +302,7 @@ class Resource(Generic[S, V]):
         rows_by_id = {row["id"]: row for row in await rows.filter_in(db, self.table, "id", names)}
         views = await self.render_views(db, [rows_by_id[name] for name in names])
         decisions: dict[Any, bool] = {}
-        return [
-            select_fields(self._visible(context, view, decisions) or view, frozenset())
-            for view in views
-        ]
+        return [select_fields(self._visible(context, view, decisions) or view) for view in views]
 
     # Operations.
 
@@ -449,12 +462,9 @@ class Resource(Generic[S, V]):
 
     async def remove(self, call: ApiRequest) -> None:
         """Delete one resource."""
-        async with self.service.database.write() as db:
-            row, view = await self.get_with_view(db, call, call.variables["id"])
-            self.authorize(call, f"delete_{self.rule_suffix}", target_of(view))
+        async with self.changing_row(call) as (db, row):
             check_revision(call, row)
-            async with changing(db, self.service, self.singular, row["id"]):
-                await self.delete(db, call, row)
+            await self.delete(db, call, row)
 
 
 def pop_owner_project(context: RequestContext, body: JsonObject) -> str:

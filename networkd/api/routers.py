@@ -9,7 +9,7 @@ from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.fields import Flag, Uuid
 from core.api.paging import by_name
-from core.api.route import Route
+from core.api.route import Handler
 from core.api.validation import length
 from core.api.visibility import is_visible
 from core.json_types import JsonObject
@@ -27,14 +27,13 @@ from networkd.api.attributes import (
 )
 from networkd.api.listing import View
 from networkd.api.networks import ZoneHints
-from networkd.api.resource import Resource, check_revision, standard_view, target_of, touch
+from networkd.api.resource import Resource, check_revision, standard_view, touch
 from networkd.api.subnets import visible_network
 from networkd.db import networks, ports, routers, subnets
 from networkd.db.ports import INTERFACE
 from networkd.fault import NetworkFault, bad_request, in_use, malformed, resource_not_found
 from networkd.fields import Array, GatewayInfo, OnlyFalse, OnlyNull
 from networkd.hostsync import agent_scheduler, hosts
-from networkd.hostsync.invalidation import changing
 from networkd.ipam.addresses import Net
 from networkd.service import ZONE
 from networkd.states import ACTIVE, ERROR
@@ -70,21 +69,13 @@ class Routers(Resource[RouterRow, RouterValues]):
     quota = "router"
     attributes = Attributes(RouterValues, *STANDARD_READ_ONLY, "availability_zones", "status")
 
-    def routes(self) -> list[Route]:
-        """Return the standard routes plus the actions for interfaces and extra routes."""
-        item_path = f"{self.path}/{{id}}"
-        return [
-            *super().routes(),
-            *(
-                Route("PUT", f"{item_path}/{name}", name, handler, 200, JsonObject)
-                for name, handler in (
-                    ("add_router_interface", self.add_interface),
-                    ("remove_router_interface", self.remove_interface),
-                    ("add_extraroutes", self.add_routes),
-                    ("remove_extraroutes", self.remove_routes),
-                )
-            ),
-        ]
+    def actions(self) -> dict[str, Handler]:
+        return {
+            "add_router_interface": self.add_interface,
+            "remove_router_interface": self.remove_interface,
+            "add_extraroutes": self.add_routes,
+            "remove_extraroutes": self.remove_routes,
+        }
 
     async def render_views(self, db: Connection, router_rows: list[RouterRow]) -> list[View]:
         """Render routers with their gateway addresses and the status that hosts report."""
@@ -98,10 +89,9 @@ class Routers(Resource[RouterRow, RouterValues]):
                 info = {
                     "network_id": row["gateway_network_id"],
                     "enable_snat": row["enable_snat"],
-                    "external_fixed_ips": [
-                        {"subnet_id": fixed_ip.subnet_id, "ip_address": fixed_ip.address}
-                        for fixed_ip in addresses.get(row["gateway_port_id"], [])
-                    ],
+                    "external_fixed_ips": ports.fixed_ips_of(
+                        addresses.get(row["gateway_port_id"], [])
+                    ),
                 }
             views.append(
                 {
@@ -183,12 +173,6 @@ class Routers(Resource[RouterRow, RouterValues]):
 
     # Interfaces.
 
-    async def _load_for_action(self, db: Connection, call: ApiRequest) -> RouterRow:
-        row, view = await self.get_with_view(db, call, call.variables["id"])
-        self.authorize(call, call.route.rule, target_of(view))
-        check_revision(call, row)
-        return row
-
     def _parse_interface_ids(self, call: ApiRequest) -> tuple[str | None, str | None]:
         unknown = sorted(set(call.body) - {"subnet_id", "port_id"})
         if unknown:
@@ -230,12 +214,8 @@ class Routers(Resource[RouterRow, RouterValues]):
         subnet_id, port_id = self._parse_interface_ids(call)
         if subnet_id and port_id:
             raise bad_request("Cannot specify both subnet-id and port-id")
-        name = call.variables["id"]
-        async with (
-            self.service.database.write() as db,
-            changing(db, self.service, self.singular, name),
-        ):
-            row = await self._load_for_action(db, call)
+        async with self.changing_row(call) as (db, row):
+            check_revision(call, row)
             if subnet_id:
                 subnet = await self._subnet(db, call, subnet_id)
                 await self._check_network_owner(
@@ -262,12 +242,8 @@ class Routers(Resource[RouterRow, RouterValues]):
     async def remove_interface(self, call: ApiRequest) -> JsonObject:
         """Remove a router interface identified by subnet, port or both."""
         subnet_id, port_id = self._parse_interface_ids(call)
-        name = call.variables["id"]
-        async with (
-            self.service.database.write() as db,
-            changing(db, self.service, self.singular, name),
-        ):
-            row = await self._load_for_action(db, call)
+        async with self.changing_row(call) as (db, row):
+            check_revision(call, row)
             for interface in await routers.get_interfaces(db, row["id"], INTERFACE):
                 subnet_ids = [choice.subnet_id for choice in interface.addresses]
                 if port_id and interface.port["id"] != port_id:
@@ -316,12 +292,8 @@ class Routers(Resource[RouterRow, RouterValues]):
         if not isinstance(item, dict) or set(item) != {"routes"}:
             raise malformed("The body must be a router with its routes.")
         requested = parse_value(item["routes"], ExtraRoutes, "routes")
-        name = call.variables["id"]
-        async with (
-            self.service.database.write() as db,
-            changing(db, self.service, self.singular, name),
-        ):
-            row = await self._load_for_action(db, call)
+        async with self.changing_row(call) as (db, row):
+            check_revision(call, row)
             requested_keys = set(map(_route_key, requested))
             after = [route for route in row["routes"] if _route_key(route) not in requested_keys]
             if add:

@@ -16,7 +16,7 @@ from core.sql.database import Connection
 from core.sql.table import Partial
 from networkd import security
 from networkd.api.attributes import STANDARD_READ_ONLY, Attributes, Default, NamedValues, Values
-from networkd.api.listing import View
+from networkd.api.listing import View, select_fields
 from networkd.api.resource import Resource, standard_view, touch
 from networkd.db import quotas, security_groups
 from networkd.db.security_groups import DEFAULT
@@ -90,12 +90,7 @@ class SecurityGroups(Resource[SecurityGroupRow, SecurityGroupValues]):
                 "shared": False,
                 "tags": row["tags"],
                 "security_group_rules": [
-                    {
-                        name: value
-                        for name, value in rule_view(rule_row, row).items()
-                        if name[0] != "_"
-                    }
-                    for rule_row in rules[row["id"]]
+                    select_fields(rule_view(rule_row, row)) for rule_row in rules[row["id"]]
                 ],
             }
             for row in group_rows

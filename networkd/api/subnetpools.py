@@ -9,7 +9,7 @@ from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.fields import Flag, Integer
 from core.api.paging import by_name
-from core.api.route import Route
+from core.api.route import Handler
 from core.api.validation import between, length
 from core.json_types import JsonObject
 from core.sql import rows
@@ -24,14 +24,7 @@ from networkd.api.attributes import (
     parse_value,
 )
 from networkd.api.listing import View
-from networkd.api.resource import (
-    Conditions,
-    Resource,
-    check_revision,
-    standard_view,
-    target_of,
-    touch,
-)
+from networkd.api.resource import Conditions, Resource, check_revision, standard_view, touch
 from networkd.db import subnets
 from networkd.fault import bad_request, in_use, malformed
 from networkd.fields import INTEGER_MAX, LIST_MAX, Array, Cidr, OnlyNull
@@ -70,21 +63,8 @@ class SubnetPools(Resource[SubnetpoolRow, SubnetPoolValues]):
     quota = "subnetpool"
     attributes = Attributes(SubnetPoolValues, *STANDARD_READ_ONLY, "ip_version")
 
-    def routes(self) -> list[Route]:
-        """Return the standard routes plus those that add and remove prefixes."""
-        item_path = f"{self.path}/{{id}}"
-        return [
-            *super().routes(),
-            Route("PUT", f"{item_path}/add_prefixes", "add_prefixes", self.add, 200, JsonObject),
-            Route(
-                "PUT",
-                f"{item_path}/remove_prefixes",
-                "remove_prefixes",
-                self.remove_prefixes,
-                200,
-                JsonObject,
-            ),
-        ]
+    def actions(self) -> dict[str, Handler]:
+        return {"add_prefixes": self.add, "remove_prefixes": self.remove_prefixes}
 
     def sharing_conditions(self, context: RequestContext) -> Conditions:
         """Return the condition for shared pools."""
@@ -214,18 +194,14 @@ class SubnetPools(Resource[SubnetpoolRow, SubnetPoolValues]):
     async def add(self, call: ApiRequest) -> JsonObject:
         """Add prefixes to a subnet pool."""
         requested = self._parse_body(call)
-        async with self.service.database.write() as db:
-            row, view = await self.get_with_view(db, call, call.variables["id"])
-            self.authorize(call, "add_prefixes", target_of(view))
+        async with self.changing_row(call) as (db, row):
             check_revision(call, row)
             return await self._set_prefixes(db, row, [*row["prefixes"], *requested])
 
     async def remove_prefixes(self, call: ApiRequest) -> JsonObject:
         """Remove prefixes from a subnet pool, unless a subnet is allocated from them."""
         requested = self._parse_body(call)
-        async with self.service.database.write() as db:
-            row, view = await self.get_with_view(db, call, call.variables["id"])
-            self.authorize(call, "remove_prefixes", target_of(view))
+        async with self.changing_row(call) as (db, row):
             check_revision(call, row)
             rest = subtract_prefixes(row["prefixes"], requested)
             allocated = await subnets.get_pool_subnets(db, row["id"])

@@ -10,12 +10,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from networkd.api.attributes import TAGS_MAX, TagList, parse_value
-from networkd.api.resource import (
-    Resource,
-    check_revision,
-    target_of,
-    touch,
-)
+from networkd.api.resource import Resource, check_revision, touch
 from networkd.fault import NetworkFault, bad_request, malformed
 from networkd.fields import LongLine
 from networkd.service import Service
@@ -49,12 +44,6 @@ class Tags:
             ]
         return tag_routes
 
-    async def _row(self, db: Connection, call: ApiRequest) -> StandardRow:
-        row: StandardRow
-        row, view = await self._resource.get_with_view(db, call, call.variables["id"])
-        self._resource.authorize(call, call.route.rule, target_of(view))
-        return row
-
     async def _put(
         self, db: Connection, call: ApiRequest, row: StandardRow, tags: list[str]
     ) -> None:
@@ -78,20 +67,20 @@ class Tags:
     async def list(self, call: ApiRequest) -> JsonObject:
         """List the tags of a resource."""
         async with self._service.database.read() as db:
-            return {"tags": (await self._row(db, call))["tags"]}
+            return {"tags": (await self._resource.get_authorized(db, call))["tags"]}
 
     async def replace(self, call: ApiRequest) -> JsonObject:
         """Replace all tags of a resource."""
         tags = self._parse_body(call)
         async with self._service.database.write() as db:
-            await self._put(db, call, await self._row(db, call), tags)
+            await self._put(db, call, await self._resource.get_authorized(db, call), tags)
         return {"tags": tags}
 
     async def extend(self, call: ApiRequest) -> JsonObject:
         """Add several tags to a resource."""
         tags = self._parse_body(call)
         async with self._service.database.write() as db:
-            row = await self._row(db, call)
+            row = await self._resource.get_authorized(db, call)
             merged = sorted({*row["tags"], *tags})
             await self._put(db, call, row, merged)
         return {"tags": merged}
@@ -99,12 +88,12 @@ class Tags:
     async def clear(self, call: ApiRequest) -> None:
         """Remove all tags from a resource."""
         async with self._service.database.write() as db:
-            await self._put(db, call, await self._row(db, call), [])
+            await self._put(db, call, await self._resource.get_authorized(db, call), [])
 
     async def check(self, call: ApiRequest) -> None:
         """Raise a 404 fault unless the resource has the tag."""
         async with self._service.database.read() as db:
-            row = await self._row(db, call)
+            row = await self._resource.get_authorized(db, call)
         if call.variables["tag"] not in row["tags"]:
             raise self._tag_not_found(call.variables["tag"])
 
@@ -112,7 +101,7 @@ class Tags:
         """Add one tag to a resource."""
         tag = self._tag_from_path(call)
         async with self._service.database.write() as db:
-            row = await self._row(db, call)
+            row = await self._resource.get_authorized(db, call)
             if tag not in row["tags"]:
                 await self._put(db, call, row, sorted([*row["tags"], tag]))
 
@@ -120,7 +109,7 @@ class Tags:
         """Remove one tag from a resource."""
         tag = call.variables["tag"]
         async with self._service.database.write() as db:
-            row = await self._row(db, call)
+            row = await self._resource.get_authorized(db, call)
             if tag not in row["tags"]:
                 raise self._tag_not_found(tag)
             await self._put(

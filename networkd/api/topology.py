@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import sqlalchemy as sa
-
 from core.api.call import ApiRequest
 from core.api.route import Route
 from core.json_types import JsonObject
@@ -16,7 +14,7 @@ from networkd.api.networks import Networks
 from networkd.api.resource import PROJECT, Resource
 from networkd.api.routers import Routers
 from networkd.api.subnets import Subnets
-from networkd.db import networks, ports, routers
+from networkd.db import networks, ports, routers, subnets
 from networkd.db.ports import INTERFACE
 from networkd.db.subnets import POOLS
 from networkd.fault import NetworkFault, bad_request
@@ -33,11 +31,7 @@ class Topology:
     """Request handlers for a project's auto-allocated topology."""
 
     def __init__(
-        self,
-        service: Service,
-        network_api: Networks,
-        subnet_api: Subnets,
-        router_api: Routers,
+        self, service: Service, network_api: Networks, subnet_api: Subnets, router_api: Routers
     ) -> None:
         self._service = service
         self._networks, self._subnets = network_api, subnet_api
@@ -73,7 +67,7 @@ class Topology:
                 external, pools = await self._requirements(db)
                 if dry_run:
                     return self._render(name, "dry-run=pass")
-                topology_row = await self._create(db, call, name, (external, pools))
+                topology_row = await self._create(db, call, name, external, pools)
             return self._render(name, "dry-run=pass" if dry_run else topology_row["network_id"])
 
     async def _find_topology(
@@ -84,7 +78,7 @@ class Topology:
         If its network has been deleted, the stale topology is removed so that a new one can be
         created.
         """
-        topology_row = await rows.fetch_one(db, sa.select(TABLE).where(TABLE.c.project_id == name))
+        topology_row = await rows.first_by(db, TABLE, project_id=name)
         if topology_row is None or await rows.by_id(db, networks.TABLE, topology_row["network_id"]):
             return topology_row
         router = await rows.by_id(db, routers.TABLE, topology_row["router_id"])
@@ -109,20 +103,16 @@ class Topology:
         return external[0], pools
 
     def _allocation_failure(self, reason: str) -> NetworkFault:
-        return NetworkFault(
-            409,
-            "AutoAllocationFailure",
-            f"Deployment error: {reason}.",
-        )
+        return NetworkFault(409, "AutoAllocationFailure", f"Deployment error: {reason}.")
 
     async def _create(
         self,
         db: Connection,
         call: ApiRequest,
         name: str,
-        requirements: tuple[NetworkRow, list[SubnetpoolRow]],
+        external: NetworkRow,
+        pools: list[SubnetpoolRow],
     ) -> TopologyRow:
-        external, pools = requirements
 
         def body(resource: Resource[Any, V], **attributes: object) -> V:
             return resource.attributes.decode_new(attributes, name)
@@ -143,8 +133,7 @@ class Topology:
                 subnetpool_id=pool["id"],
             )
             (subnet_id,) = await self._subnets.create_all(db, call, [subnet_values])
-            subnet = await rows.by_id(db, self._subnets.table, subnet_id)
-            assert subnet is not None
+            subnet = await subnets.get(db, subnet_id)
             router = await routers.get(db, router_id)
             await routers.add_subnet(db, self._service, router, subnet)
         row: TopologyRow = {"project_id": name, "network_id": network_id, "router_id": router_id}
@@ -156,9 +145,7 @@ class Topology:
         """Delete the whole topology, raising a 409 fault while it is in use."""
         name = self._project(call)
         async with self._service.database.write() as db:
-            topology_row = await rows.fetch_one(
-                db, sa.select(TABLE).where(TABLE.c.project_id == name)
-            )
+            topology_row = await rows.first_by(db, TABLE, project_id=name)
             if topology_row is None:
                 raise NetworkFault(
                     404,

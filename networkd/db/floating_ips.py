@@ -92,9 +92,7 @@ async def resolve_target(
         Fault: 400 if the port has no suitable fixed IP, 404 if no router connects the networks, or
             409 if the fixed IP already has a floating IP.
     """
-    ipv4_addresses = _ipv4_only(
-        (await ports.get_addresses(db, [port_row["id"]])).get(port_row["id"], [])
-    )
+    ipv4_addresses = _ipv4_only(await ports.addresses_of(db, port_row["id"]))
     if not ipv4_addresses:
         raise bad_request(
             f"Cannot add floating IP to port {port_row['id']} that has no fixed IPv4 addresses"
@@ -179,9 +177,9 @@ async def router_between(db: Connection, network_id: str, port_id: str, fixed_ip
 
 async def get_forwardings(db: Connection, *floatingip_ids: str) -> list[ForwardingRow]:
     """Return the port forwardings of the given floating IPs, oldest first."""
-    table = FORWARDINGS
-    statement = sa.select(table).where(table.c.floatingip_id.in_(floatingip_ids))
-    return await rows.fetch_all(db, statement.order_by(table.c.created_us, table.c.id))
+    return await rows.filter_in(
+        db, FORWARDINGS, "floatingip_id", floatingip_ids, "created_us", "id"
+    )
 
 
 async def remove(db: Connection, row: FloatingipRow) -> None:

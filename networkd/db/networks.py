@@ -71,8 +71,7 @@ async def check_vxlan_id_free(db: Connection, number: int) -> None:
     """Raise a 409 fault if a network already uses a VXLAN ID."""
     if await rows.count(db, TABLE, TABLE.c.number == number):
         raise in_use(
-            "TunnelIdInUse",
-            f"Unable to create the network. The tunnel ID {number} is in use.",
+            "TunnelIdInUse", f"Unable to create the network. The tunnel ID {number} is in use."
         )
 
 
@@ -92,8 +91,7 @@ async def check_unused(db: Connection, network_id: str) -> None:
     """
     table = port.port
     idle = sa.select(router.floatingip.c.floating_port_id).where(
-        router.floatingip.c.floating_network_id == network_id,
-        router.floatingip.c.port_id.is_(None),
+        router.floatingip.c.floating_network_id == network_id, router.floatingip.c.port_id.is_(None)
     )
     statement = (
         sa.select(table.c.id)
@@ -105,7 +103,7 @@ async def check_unused(db: Connection, network_id: str) -> None:
         .order_by(table.c.id)
         .limit(10)
     )
-    port_ids = [str(name) for name in (await db.execute(statement)).scalars()]
+    port_ids = await rows.fetch_values(db, statement)
     if port_ids:
         raise in_use(
             "NetworkInUse",

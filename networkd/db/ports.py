@@ -102,6 +102,16 @@ async def get_addresses(db: Connection, port_ids: Iterable[str]) -> dict[str, li
     return by_port
 
 
+async def addresses_of(db: Connection, port_id: str) -> list[FixedIp]:
+    """Return the fixed IPs of one port in their stored order."""
+    return (await get_addresses(db, [port_id])).get(port_id, [])
+
+
+def fixed_ips_of(addresses: Iterable[FixedIp]) -> list[FixedIpRequest]:
+    """Return addresses in the form of the `fixed_ips` attribute."""
+    return [{"subnet_id": item.subnet_id, "ip_address": item.address} for item in addresses]
+
+
 async def get_group_ids(db: Connection, port_ids: Iterable[str]) -> dict[str, list[str]]:
     """Return the security group IDs of each port, by port ID."""
     by_port: dict[str, list[str]] = {}
@@ -245,7 +255,7 @@ async def _macs_among(db: Connection, network_id: str, macs: set[str]) -> set[st
     statement = sa.select(TABLE.c.mac_address).where(
         TABLE.c.network_id == network_id, TABLE.c.mac_address.in_(macs)
     )
-    return {str(mac) for mac in (await db.execute(statement)).scalars()}
+    return set(await rows.fetch_values(db, statement))
 
 
 def service_port_row(service: Service, request: PortRequest) -> PortRow:

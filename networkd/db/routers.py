@@ -49,8 +49,7 @@ async def get(db: Connection, router_id: str) -> RouterRow:
 
 async def subnet_rows(db: Connection, names: set[str]) -> dict[str, SubnetRow]:
     """Return the rows of the given subnets, by ID."""
-    statement = sa.select(SUBNETS).where(SUBNETS.c.id.in_(names))
-    return {row["id"]: row for row in await rows.fetch_all(db, statement)}
+    return {row["id"]: row for row in await rows.filter_in(db, SUBNETS, "id", names)}
 
 
 async def get_interfaces(db: Connection, router_id: str, *owners: str) -> list[RouterInterface]:
@@ -88,14 +87,14 @@ async def check_overlap(
     The port with ID `ignore_port` is ignored.
     """
     for interface in await get_interfaces(db, router_id):
+        if interface.port["id"] == ignore_port:
+            continue
         for attached in interface.subnets:
             for subnet in new_subnets:
-                if attached["id"] == subnet["id"] and interface.port["id"] != ignore_port:
+                if attached["id"] == subnet["id"]:
                     raise bad_request(f"Router already has a port on subnet {subnet['id']}")
                 nets = [ipaddress.ip_network(attached["cidr"])]
-                if interface.port["id"] != ignore_port and first_overlap(
-                    ipaddress.ip_network(subnet["cidr"]), nets
-                ):
+                if first_overlap(ipaddress.ip_network(subnet["cidr"]), nets):
                     raise bad_request(
                         f"Cidr {subnet['cidr']} of subnet {subnet['id']} overlaps with cidr "
                         f"{attached['cidr']} of subnet {attached['id']}."
@@ -134,7 +133,7 @@ async def set_gateway(
     port_request = PortRequest(name, GATEWAY, row["id"], "", fixed_ips or None, row["host"])
     gateway_port, choices = await ports.create(db, service, port_request)
     await check_overlap(
-        db, row["id"], await _get_subnets(db, choices), ignore_port=gateway_port["id"]
+        db, row["id"], await subnets_of(db, choices), ignore_port=gateway_port["id"]
     )
     columns: Partial[RouterRow] = {
         "gateway_port_id": gateway_port["id"],
@@ -145,16 +144,16 @@ async def set_gateway(
     await agent_scheduler.schedule_router(db, service, row["id"])
 
 
-async def _get_subnets(db: Connection, choices: Sequence[FixedIp]) -> list[SubnetRow]:
-    subnets_by_id = await subnet_rows(db, {choice.subnet_id for choice in choices})
-    return list(subnets_by_id.values())
+async def subnets_of(db: Connection, addresses: Sequence[FixedIp]) -> list[SubnetRow]:
+    """Return the distinct subnets of the given addresses."""
+    return await rows.filter_in(db, SUBNETS, "id", {item.subnet_id for item in addresses})
 
 
 async def _move_gateway(
     db: Connection, row: RouterRow, fixed_ips: Sequence[FixedIpRequest]
 ) -> None:
     gateway_port = await ports.get(db, row["gateway_port_id"] or "")
-    current = (await ports.get_addresses(db, [gateway_port["id"]])).get(gateway_port["id"], [])
+    current = await ports.addresses_of(db, gateway_port["id"])
     request = AddressRequest(
         gateway_port["network_id"],
         gateway_port["mac_address"],
@@ -187,10 +186,7 @@ async def add_gateway_addresses(db: Connection, subnet: SubnetRow) -> None:
         request = AddressRequest(
             subnet["network_id"], gateway["mac_address"], GATEWAY, tuple(current)
         )
-        retained: list[FixedIpRequest] = [
-            {"subnet_id": fixed_ip.subnet_id, "ip_address": fixed_ip.address}
-            for fixed_ip in current
-        ]
+        retained = ports.fixed_ips_of(current)
         chosen = await ports.choose_addresses(db, request, [*retained, {"subnet_id": subnet["id"]}])
         await ports.put_addresses(db, gateway["id"], chosen)
 
@@ -240,10 +236,7 @@ async def add_subnet(
             interface.port["network_id"] == subnet["network_id"] and subnet["ip_version"] == 6
         )
         if is_same_network and all(attached["ip_version"] == 6 for attached in interface.subnets):
-            retained: list[FixedIpRequest] = [
-                {"subnet_id": fixed_ip.subnet_id, "ip_address": fixed_ip.address}
-                for fixed_ip in interface.addresses
-            ]
+            retained = ports.fixed_ips_of(interface.addresses)
             request = AddressRequest(
                 subnet["network_id"],
                 interface.port["mac_address"],
@@ -276,7 +269,7 @@ async def add_port(
             f"{port_row['network_id']}. Port already has an attached device "
             f"{port_row['device_id']}.",
         )
-    choices = (await ports.get_addresses(db, [port_row["id"]])).get(port_row["id"], [])
+    choices = await ports.addresses_of(db, port_row["id"])
     subnets = await subnet_rows(db, {choice.subnet_id for choice in choices})
     if not choices:
         raise bad_request(f"Port {port_row['id']} has no fixed IPs: a router port needs one.")
@@ -331,14 +324,8 @@ async def check_removable(
                 f"Router interface for subnet {min(subnet_ids)} on router {row['id']} cannot "
                 "be deleted, as it is required by one or more routes.",
             )
-    floating_rows = await rows.fetch_all(
-        db, sa.select(FLOATING).where(FLOATING.c.router_id == row["id"])
-    )
-    fixed = [
-        floating_ip["fixed_ip_address"]
-        for floating_ip in floating_rows
-        if floating_ip["fixed_ip_address"]
-    ]
+    floating_rows = await rows.filter_by(db, FLOATING, router_id=row["id"])
+    fixed = [address for item in floating_rows if (address := item["fixed_ip_address"])]
     fixed += await _forwarded_addresses(db, row["id"])
     if any(ipaddress.ip_address(text) in net for text in fixed for net in nets):
         raise in_use(
@@ -355,7 +342,7 @@ async def _forwarded_addresses(db: Connection, router_id: str) -> list[str]:
         .join(FLOATING, FLOATING.c.id == table.c.floatingip_id)
         .where(FLOATING.c.router_id == router_id)
     )
-    return [str(text) for text in (await db.execute(statement)).scalars()]
+    return await rows.fetch_values(db, statement)
 
 
 # Extra routes.

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import sqlalchemy as sa
-
 from core.sql import rows
 from core.sql.database import Connection
 from networkd.db.standard import standard_row
@@ -61,9 +59,8 @@ async def add_default_rules(db: Connection, service: Service, group: SecurityGro
 
 async def get_default(db: Connection, project_id: str) -> str | None:
     """Return the ID of a project's default group, or None if it does not exist yet."""
-    statement = sa.select(TABLE.c.id).where(TABLE.c.project_id == project_id, TABLE.c.is_default)
-    group_id = (await db.execute(statement)).scalar()
-    return None if group_id is None else str(group_id)
+    row = await rows.first_by(db, TABLE, project_id=project_id, is_default=True)
+    return None if row is None else row["id"]
 
 
 async def ensure_default(db: Connection, service: Service, project_id: str) -> str:

@@ -219,7 +219,7 @@ async def remove(db: Connection, service: Service, row: SubnetRow) -> None:
     await check_unused(db, row)
     table = ports.ADDRESSES
     statement = sa.select(table.c.port_id).where(table.c.subnet_id == row["id"])
-    port_ids = list((await db.execute(statement)).scalars())
+    port_ids = await rows.fetch_values(db, statement)
     # The deletion cascades to the subnet's addresses.
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     await ports.notify_subscribers(db, service, Event.AFTER_UPDATE, *port_ids)
@@ -284,7 +284,7 @@ async def allocate_from_pool(db: Connection, pool: SubnetpoolRow, values: PoolRe
         length = ipaddress.ip_network(requested_cidr).prefixlen
     length = pool["default_prefixlen"] if length is None else length
     check_length(pool, length)
-    await _check_quota(db, pool, allocated, values["project_id"], length)
+    _check_quota(pool, allocated, values["project_id"], length)
     used_cidrs = [row["cidr"] for row in allocated]
     if requested_cidr is None:
         free_cidr = first_free_cidr(pool["prefixes"], used_cidrs, length)
@@ -321,10 +321,9 @@ def check_length(pool: SubnetpoolRow, length: int) -> None:
         )
 
 
-async def _check_quota(
-    db: Connection, pool: SubnetpoolRow, allocated: list[SubnetRow], project_id: str, length: int
+def _check_quota(
+    pool: SubnetpoolRow, allocated: list[SubnetRow], project_id: str, length: int
 ) -> None:
-    del db
     if pool["default_quota"] is None:
         return
     # The quota counts addresses for IPv4 and /64 networks for IPv6.
@@ -360,11 +359,8 @@ def check_prefixes(pool: SubnetpoolRow) -> list[str]:
         raise bad_request(
             "Cannot mix IPv4 and IPv6 prefixes in a subnet pool.", "PrefixVersionMismatch"
         )
-    minimum, maximum, default = (
-        pool["min_prefixlen"],
-        pool["max_prefixlen"],
-        pool["default_prefixlen"],
-    )
+    minimum, maximum = pool["min_prefixlen"], pool["max_prefixlen"]
+    default = pool["default_prefixlen"]
     if not 0 <= minimum <= default <= maximum <= nets[0].max_prefixlen:
         raise bad_request(
             f"Illegal prefix bounds: min_prefixlen={minimum}, default_prefixlen={default}, "

@@ -64,7 +64,7 @@ async def hosts_with_guests(db: Connection, network_id: str, *among: str) -> set
             PORTS.c.device_owner.not_like("network:%"),
         )
     )
-    return {str(name) for name in (await db.execute(statement)).scalars()}
+    return set(await rows.fetch_values(db, statement))
 
 
 async def assigned_hosts(db: Connection, network_id: str, *among: str) -> set[str]:
@@ -74,7 +74,7 @@ async def assigned_hosts(db: Connection, network_id: str, *among: str) -> set[st
         _host_condition(DHCP_ASSIGNMENTS.c.host, among),
     )
     statement = sa.select(DHCP_ASSIGNMENTS.c.host).where(*conditions)
-    return {str(name) for name in (await db.execute(statement)).scalars()}
+    return set(await rows.fetch_values(db, statement))
 
 
 async def refresh_dhcp(db: Connection, service: Service, network_id: str, *among: str) -> None:
@@ -160,10 +160,8 @@ async def routing_hosts(db: Connection, service: Service) -> list[str]:
         for row in await rows.fetch_all(db, sa.select(HOSTS))
         if is_alive(service, row) and row["host"] not in disabled
     }
-    counts: dict[str, int] = {}
     statement = sa.select(ROUTERS.c.host, sa.func.count()).group_by(ROUTERS.c.host)
-    for name, count in (await db.execute(statement)).all():
-        counts[str(name)] = int(count)
+    counts = dict(await rows.fetch_tuples(db, statement))
     return sorted(rank_by_host, key=lambda name: (rank_by_host[name], counts.get(name, 0), name))
 
 

@@ -73,12 +73,8 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
     # On other ports, clients can set any `device_id`.
     is_router_port = PORTS.c.device_owner.in_((ports.INTERFACE, ports.GATEWAY))
     on_host = sa.or_(PORTS.c.host == name, PORTS.c.device_id.in_(list(routers)) & is_router_port)
-    network_ids = {
-        str(network_id)
-        for network_id in (
-            await db.execute(sa.select(PORTS.c.network_id).distinct().where(on_host))
-        ).scalars()
-    }
+    network_query = sa.select(PORTS.c.network_id).distinct().where(on_host)
+    network_ids = set(await rows.fetch_values(db, network_query))
     physical_mtus = await network_db.get_physical_mtus(db)
     networks: dict[str, NetworkRow] = {
         network_id: {**row, "mtu": network_db.mtu_of(row, physical_mtus)}
@@ -103,17 +99,10 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
     }
     table = security_group.address_group
     address_groups = await _by_id(db, table, table.c.id.in_(address_group_ids))
-    floating = await rows.fetch_all(
-        db, sa.select(router.floatingip).where(router.floatingip.c.router_id.in_(list(routers)))
-    )
+    floating = await rows.filter_in(db, router.floatingip, "router_id", routers)
     member_addresses = await _members(db, remote)
-    member_addresses.update(
-        {
-            group_id: ()
-            for group_id, row in address_groups.items()
-            if group_id not in member_addresses and row
-        }
-    )
+    for group_id in address_groups:
+        member_addresses.setdefault(group_id, ())
     known_ids = await sent_state.load_for_host(db, name)
     state = compose(
         name,
@@ -226,7 +215,7 @@ async def must_store_report(
     That is the case if no report is stored, the stored report differs, or the stored heartbeat is
     at least `HEARTBEAT_WRITE_US` old. Storing a report also reschedules routers that need a host.
     """
-    before = await rows.fetch_one(db, sa.select(HOSTS).where(HOSTS.c.host == name))
+    before = await rows.first_by(db, HOSTS, host=name)
     now_us = service.now_us()
     if before is None or now_us - before["heartbeat_us"] >= HEARTBEAT_WRITE_US:
         return True
@@ -240,7 +229,7 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
         True if the change may affect other hosts.
     """
     now_us = service.now_us()
-    before = await rows.fetch_one(db, sa.select(HOSTS).where(HOSTS.c.host == name))
+    before = await rows.first_by(db, HOSTS, host=name)
     columns = _host_row(name, report, now_us, now_us)
     if before is None:
         await rows.insert(db, HOSTS, columns)
@@ -262,11 +251,8 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
             )
         await quarantine.add_retained(db, name, report.retained)
         previous_ids = {*before["ports"], *before["routers"]} if before else set()
-        if (
-            {*report.ports, *report.routers}
-            - previous_ids
-            - service.sent_versions.resource_ids(name, report.version)
-        ):
+        sent_ids = service.sent_versions.resource_ids(name, report.version)
+        if {*report.ports, *report.routers} - previous_ids - sent_ids:
             # The host reported a port or router that may have moved elsewhere.
             await service.changes.add(db, [name])
         await _set_statuses(db, service, name, report)
@@ -276,9 +262,9 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
 async def _add_agents(db: Connection, service: Service, name: str) -> None:
     """Create the missing agent rows of a host that is new or had an agent deleted."""
     existing_kinds = {row["kind"] for row in await rows.filter_by(db, host.agent, host=name)}
-    for kind in [
-        candidate for candidate in agent_scheduler.KINDS if candidate not in existing_kinds
-    ]:
+    for kind in agent_scheduler.KINDS:
+        if kind in existing_kinds:
+            continue
         row: AgentRow = {
             "id": service.new_id(),
             "host": name,

@@ -22,7 +22,7 @@ TABLE = host.sent_state
 
 async def _sent_ids(db: Connection, name: str) -> set[str]:
     statement = sa.select(TABLE.c.resource_id).where(TABLE.c.host == name)
-    return {str(resource_id) for resource_id in (await db.execute(statement)).scalars()}
+    return set(await rows.fetch_values(db, statement))
 
 
 async def load_for_host(db: Connection, name: str) -> frozenset[str]:
@@ -45,15 +45,14 @@ async def _bound_elsewhere(
 ) -> set[str]:
     """Return the IDs that exist in `table` but are not bound to this host."""
     statement = sa.select(table.c.id).where(table.c.id.in_(list(ids)), table.c.host != name)
-    return {str(resource_id) for resource_id in (await db.execute(statement)).scalars()}
+    return set(await rows.fetch_values(db, statement))
 
 
 async def retaining_hosts(db: Connection) -> dict[str, set[str]]:
     """Return the hosts that retain guest ports unknown to the API, by network."""
     by_network: dict[str, set[str]] = {}
-    for name, retained in (
-        await db.execute(sa.select(host.host.c.host, host.host.c.retained))
-    ).all():
+    statement = sa.select(host.host.c.host, host.host.c.retained)
+    for name, retained in await rows.fetch_tuples(db, statement):
         for retained_port in retained.values():
             by_network.setdefault(retained_port["network_id"], set()).add(name)
     return by_network

@@ -34,10 +34,7 @@ WITH_PORTS = frozenset({6, 17, 33, 132, 136})
 # IPv6 extension headers, which are matched by next header instead of by payload protocol.
 EXTENSION_HEADERS = frozenset({0, 43, 44, 60})
 # ICMP types that start a connection, with their reply types (nf_conntrack_proto_icmp, …_icmpv6).
-ICMP_REPLY_TYPES = {
-    1: {8: 0, 13: 14, 15: 16, 17: 18},
-    58: {128: 129, 139: 140},
-}
+ICMP_REPLY_TYPES = {1: {8: 0, 13: 14, 15: 16, 17: 18}, 58: {128: 129, 139: 140}}
 ALWAYS_ALLOWED = {
     # Always allow DHCP, neighbour discovery and MLD. Spoofed packets are dropped before this point.
     EGRESS: (
