@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import sqlalchemy as sa
-
 from core.sql import rows
+from core.timestamps import SECOND_US
 from meterd.service import Service
 from meterd.tables.usage import PeriodicLeaseRow, periodic_lease
-
-SECOND_US = 1_000_000
 
 
 async def try_acquire(service: Service, name: str, every_s: int) -> bool:
@@ -20,14 +17,13 @@ async def try_acquire(service: Service, name: str, every_s: int) -> bool:
         Unavailable: The database is unavailable.
     """
     now_us, every_us = service.now_us(), every_s * SECOND_US
-    lease_query = sa.select(periodic_lease).where(periodic_lease.c.id == name)
     # Usually the task is not due, so avoid taking the write lock.
     async with service.database.read() as db:
-        if not _is_due(await rows.fetch_one(db, lease_query), now_us, every_us):
+        if not _is_due(await rows.by_id(db, periodic_lease, name), now_us, every_us):
             return False
     due_us = now_us // every_us * every_us + every_us
     async with service.database.write() as db:
-        row = await rows.fetch_one(db, lease_query)
+        row = await rows.by_id(db, periodic_lease, name)
         if not _is_due(row, now_us, every_us):
             return False
         if row is None:

@@ -99,9 +99,8 @@ def _interval(value: Any, path: ValuePath = ()) -> int:
     seconds = span(value, path) / SECOND_NS
     minimum, maximum = INTERVAL_S
     if not minimum <= seconds <= maximum or seconds != int(seconds):
-        raise invalid_value(
-            f"the interval must be an integer from {minimum} to {maximum} seconds", path
-        )
+        reason = f"the interval must be an integer from {minimum} to {maximum} seconds"
+        raise invalid_value(reason, path)
     return int(seconds)
 
 
@@ -251,7 +250,7 @@ class SettingsFile:
 
 @cache
 def shared_settings(directory: Path | None) -> SettingsFile:
-    """Return a shared SettingsFile, for callers that do not hold their own."""
+    """Return the process's SettingsFile for a directory."""
     return SettingsFile(directory)
 
 

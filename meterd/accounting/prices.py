@@ -91,10 +91,7 @@ def _price(value: Any, path: ValuePath = ()) -> Fraction:
 def _by_product(value: Any, path: ValuePath = ()) -> dict[str, Fraction]:
     if not isinstance(value, dict):
         return {ANY: _price(value, path)}
-    prices_by_product: dict[str, Fraction] = mapping(text(255, 1), _price, PRODUCTS_MAX)(
-        value, path
-    )
-    return prices_by_product
+    return mapping(text(255, 1), _price, PRODUCTS_MAX)(value, path)
 
 
 def _date(value: Any, path: ValuePath = ()) -> int:
@@ -104,14 +101,9 @@ def _date(value: Any, path: ValuePath = ()) -> int:
     return time_us
 
 
+PRICE_LIST = fields({"from": _date, **dict.fromkeys(UNITS, _by_product)}, ("from",))
 FILE_SCHEMA = fields(
-    {
-        "currency": text(3, 3),
-        "prices": list_of(
-            fields({"from": _date, **dict.fromkeys(UNITS, _by_product)}, ("from",)),
-            max_items=LISTS_MAX,
-        ),
-    },
+    {"currency": text(3, 3), "prices": list_of(PRICE_LIST, max_items=LISTS_MAX)},
     ("currency", "prices"),
 )
 
@@ -121,11 +113,7 @@ class _Loader(yaml.SafeLoader):  # type: ignore[misc]
 
 
 _Loader.yaml_implicit_resolvers = {
-    sign: [
-        resolver
-        for resolver in resolvers
-        if resolver[0].rpartition(":")[2] in {"null", "bool", "merge"}
-    ]
+    sign: [pair for pair in resolvers if pair[0].rpartition(":")[2] in {"null", "bool", "merge"}]
     for sign, resolvers in yaml.SafeLoader.yaml_implicit_resolvers.items()
 }
 
@@ -162,21 +150,12 @@ def charges(row: UsageRow, start_us: int, end_us: int, prices: Prices) -> list[C
     """Return a usage row's exact charges within a period, one per price in effect."""
     start_us = max(start_us, row["start_us"])
     end_us = min(end_us, end_us if row["end_us"] is None else row["end_us"])
-    changes = [
-        price_list.start_us
-        for price_list in prices.lists
-        if start_us < price_list.start_us < end_us
-    ]
+    changes = [entry.start_us for entry in prices.lists if start_us < entry.start_us < end_us]
     edges = [start_us, *changes, end_us] if start_us < end_us else []
     period_charges = []
     for first, last in itertools.pairwise(edges):
-        current_list = next(
-            (price_list for price_list in reversed(prices.lists) if price_list.start_us <= first),
-            None,
-        )
-        price = (
-            None if current_list is None else current_list.unit_price(row["kind"], row["product"])
-        )
+        started = [entry for entry in prices.lists if entry.start_us <= first]
+        price = started[-1].unit_price(row["kind"], row["product"]) if started else None
         units = Fraction((last - first) * row["quantity"], HOUR_US * UNITS[row["kind"]][1])
         period_charges.append(Charge(first, last, price, units * (price or 0)))
     return period_charges

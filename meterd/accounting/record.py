@@ -15,6 +15,7 @@ from authd.tables import project as identity
 from core.errors import RingstackError
 from core.sql import rows
 from core.sql.database import Changes, Connection
+from core.timestamps import SECOND_US
 from meterd import periodic_lease
 from meterd.accounting.billable_resources import (
     BATCH_SIZE,
@@ -22,8 +23,7 @@ from meterd.accounting.billable_resources import (
     BillableState,
     billable_resources,
 )
-from meterd.service import Service
-from meterd.settings import SettingsFile
+from meterd.service import Component
 from meterd.tables.usage import UsageRow, usage
 
 log = logging.getLogger("ringstack.usage")
@@ -31,17 +31,12 @@ log = logging.getLogger("ringstack.usage")
 CHECK_EVERY_S = 3600
 POLL_INTERVAL_S = 60.0
 NAME_CHARS = 255
-BILLED_FROM_UPLOAD = frozenset(
-    {"image"}
-)  # Billing starts when the content arrives, which may be long after creation.
+# Billing starts when the content arrives, which may be long after creation.
+BILLED_FROM_UPLOAD = frozenset({"image"})
 
 
-class UsageRecorder:
+class UsageRecorder(Component):
     """Recorder that keeps the usage table up to date. Call `subscribe` first."""
-
-    def __init__(self, service: Service) -> None:
-        self._service, self._database = service, service.database
-        self._settings = SettingsFile(service.policy_dir)
 
     def subscribe(self) -> None:
         """Register the recorder as an accounting hook for all write transactions."""
@@ -118,21 +113,16 @@ class UsageRecorder:
         for kind in KINDS:
             async with self._database.read() as db:
                 current = await billable_resources(db, kind)
-                open_query = sa.select(usage).where(usage.c.kind == kind, usage.c.end_us.is_(None))
-                open_rows = {
-                    row["resource_id"]: row for row in await rows.fetch_all(db, open_query)
-                }
+                usage_rows = await rows.filter_by(db, usage, kind=kind, end_us=None)
+            open_rows = {row["resource_id"]: row for row in usage_rows}
             outdated_ids = [
                 name
                 for name in sorted(current.keys() | open_rows.keys())
                 if not _is_current(open_rows.get(name), current.get(name))
             ]
             if outdated_ids and open_rows:
-                log.warning(
-                    "usage records were out of date for %d resources of type %s",
-                    len(outdated_ids),
-                    kind,
-                )
+                message = "usage records were out of date for %d resources of type %s"
+                log.warning(message, len(outdated_ids), kind)
             for at in range(0, len(outdated_ids), BATCH_SIZE):
                 async with self._database.write() as db:
                     await self._write(db, kind, outdated_ids[at : at + BATCH_SIZE])
@@ -140,9 +130,7 @@ class UsageRecorder:
         return count
 
     async def _purge_expired(self) -> None:
-        until_us = (
-            self._service.now_us() - self._settings.current().usage_s * periodic_lease.SECOND_US
-        )
+        until_us = self._service.now_us() - self._service.settings().usage_s * SECOND_US
         async with self._database.write() as db:
             await rows.delete(db, usage, usage.c.end_us < until_us)
 

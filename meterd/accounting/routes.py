@@ -20,7 +20,7 @@ from meterd.accounting import prices
 from meterd.accounting.prices import UNITS, Prices
 from meterd.metrics.arguments import instant
 from meterd.metrics.fault import MetricFault, invalid_argument
-from meterd.service import Service
+from meterd.service import Component
 from meterd.tables.usage import UsageRow, usage
 
 RULE = "ringstack:metric:usage"
@@ -54,11 +54,8 @@ def render_charges(
         }
 
 
-class Usage:
+class Usage(Component):
     """Handler for the usage API."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
 
     def routes(self) -> list[Route]:
         return [Route("GET", "/v1/usage", RULE, self.index)]

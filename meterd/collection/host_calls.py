@@ -21,7 +21,6 @@ from meterd.collection import servers
 from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
 from meterd.contract import SignedBatch
 from meterd.service import Service
-from meterd.settings import SettingsFile
 
 log = logging.getLogger("ringstack.metering")
 
@@ -36,8 +35,7 @@ class HostCalls:
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._settings = SettingsFile(service.policy_dir)
-        self._registry = ResourceRegistry(service, self._settings)
+        self._registry = ResourceRegistry(service)
 
     def routes(self) -> list[Route]:
         path = "/host/{host}"
@@ -48,11 +46,11 @@ class HostCalls:
 
     async def settings(self, call: ApiRequest) -> ApiResponse:
         """Return the meters and the interval for hosts."""
-        _authorize_host(call)
+        authorize_host(call)
         return self._settings_response()
 
     def _settings_response(self) -> ApiResponse:
-        return ApiResponse(msgspec.json.encode(self._settings.current().servers), headers=(JSON,))
+        return ApiResponse(msgspec.json.encode(self._service.settings().servers), headers=(JSON,))
 
     async def store_batch(self, call: ApiRequest) -> ApiResponse:
         """Store a host's signed batch of measurements and return the metering settings.
@@ -60,7 +58,7 @@ class HostCalls:
         Resending a batch is harmless, because each value overwrites the same point of the same
         metric.
         """
-        host = _authorize_host(call)
+        host = authorize_host(call)
         try:
             batch, _ = batches.read(call.raw)
         except Corrupt as error:
@@ -72,7 +70,7 @@ class HostCalls:
             await self._registry.write(current_samples)
         if late_samples := self._samples_of(batch, host_resources.former):
             await self._registry.write_late(late_samples)
-        keep_s = self._settings.current().batches_s
+        keep_s = self._service.settings().batches_s
         signed = SignedBatch(host, batch.number, batch.taken_us, call.raw, keep_s)
         await self._service.measures.store_signed(signed)
         return self._settings_response()
@@ -96,19 +94,15 @@ class HostCalls:
     def _samples_of(
         self, batch: Batch, readings: Sequence[tuple[MeteredResource, Reading]]
     ) -> list[ResourceSample]:
-        meters = frozenset(self._settings.current().servers.meters)
-        filtered = (
-            (resource, {name: value for name, value in reading.values.items() if name in meters})
-            for resource, reading in readings
-        )
-        return [
-            ResourceSample(resource, batch.taken_us, values)
-            for resource, values in filtered
-            if values
-        ]
+        meters = frozenset(self._service.settings().servers.meters)
+        samples = []
+        for resource, reading in readings:
+            if values := {name: value for name, value in reading.values.items() if name in meters}:
+                samples.append(ResourceSample(resource, batch.taken_us, values))
+        return samples
 
 
-def _authorize_host(call: ApiRequest) -> str:
+def authorize_host(call: ApiRequest) -> str:
     """Return the host in the path, or raise Fault 403 if the caller is not that host."""
     call.allow()
     host = call.variables["host"]

@@ -24,6 +24,7 @@ from core.errors import RingstackError
 from core.sql import rows
 from core.sql.database import Connection
 from core.telemetry.batches import SERVER
+from core.timestamps import SECOND_US
 from imaged.states import READABLE
 from imaged.tables.image import ImageRow, image
 from meterd import periodic_lease
@@ -40,7 +41,6 @@ from meterd.metrics.resource_id import CHARS_MAX
 from meterd.metrics.resources import CURRENT
 from meterd.prometheus import series
 from meterd.service import Account, Service
-from meterd.settings import SettingsFile
 from meterd.tables.metric import AttributeValues
 from networkd.tables.router import FloatingipRow, floatingip
 
@@ -77,9 +77,8 @@ def _volume(row: VolumeRow, type_name: str | None, instance_id: str | None) -> L
 
 def _snapshot_or_backup(row: SnapshotRow | BackupRow, meter: str) -> Level:
     owner = row["project_id"], row["user_id"], row["created_us"]
-    return MeteredResource("volume", row["id"], *owner, {"display_name": row["name"]}), {
-        meter: row["size"]
-    }
+    resource = MeteredResource("volume", row["id"], *owner, {"display_name": row["name"]})
+    return resource, {meter: row["size"]}
 
 
 def _image(row: ImageRow) -> Level:
@@ -88,10 +87,8 @@ def _image(row: ImageRow) -> Level:
         "container_format": row["container_format"],
         "disk_format": row["disk_format"],
     }
-    resource = MeteredResource(
-        "image", row["id"], row["owner"], None, row["created_us"], attributes
-    )
-    return resource, {"image.size": row["size"] or 0}
+    owner = row["owner"], None, row["created_us"]
+    return MeteredResource("image", row["id"], *owner, attributes), {"image.size": row["size"] or 0}
 
 
 def _floating_ip(row: FloatingipRow) -> Level:
@@ -131,10 +128,8 @@ def _account_levels(project_id: str, account: Account, now_us: int) -> Iterator[
     yield account_resource(project_id, now_us), values
     for name, resource in bucket_resources(project_id, account.buckets, now_us).items():
         count, size = account.buckets[name]
-        yield (
-            resource,
-            {"storage.containers.objects": count, "storage.containers.objects.size": size},
-        )
+        values = {"storage.containers.objects": count, "storage.containers.objects.size": size}
+        yield resource, values
 
 
 async def database_levels(db: Connection) -> AsyncIterator[Level]:
@@ -197,9 +192,8 @@ async def deleted_resources(
     deleted_at: dict[str, int] = {}
     server_ids = sorted(set(server_of.values()))
     for at in range(0, len(server_ids), BATCH_SIZE):
-        server_rows = await rows.filter_in(
-            db, servers.TABLE, "id", server_ids[at : at + BATCH_SIZE]
-        )
+        batch = server_ids[at : at + BATCH_SIZE]
+        server_rows = await rows.filter_in(db, servers.TABLE, "id", batch)
         deleted_at |= {row["id"]: row["deleted_us"] for row in server_rows if row["deleted_us"]}
     return [
         (resource_id, deleted_at.get(server_of.get(resource_id, ""), now_us))
@@ -223,8 +217,7 @@ class Pollsters:
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._settings = SettingsFile(service.policy_dir)
-        self._registry = ResourceRegistry(service, self._settings)
+        self._registry = ResourceRegistry(service)
         self._must_retry = False  # True if the last poll could not be stored.
 
     async def run_forever(self) -> None:
@@ -251,15 +244,13 @@ class Pollsters:
         Raises:
             Unavailable: The database or the meter daemon is unavailable.
         """
-        interval_s = self._settings.current().levels.interval_s
-        if self._must_retry or await periodic_lease.try_acquire(
-            self._service, "levels", interval_s
-        ):
+        service, interval_s = self._service, self._service.settings().levels.interval_s
+        if self._must_retry or await periodic_lease.try_acquire(service, "levels", interval_s):
             self._must_retry = True
             await self.poll()
             self._must_retry = False
-        if await periodic_lease.try_acquire(self._service, "sweep", SWEEP_EVERY_S):
-            await metrics.sweep(self._service)
+        if await periodic_lease.try_acquire(service, "sweep", SWEEP_EVERY_S):
+            await metrics.sweep(service)
 
     async def poll(self) -> None:
         """Record current sizes and counts, and set the end time of deleted resources.
@@ -271,7 +262,7 @@ class Pollsters:
         """
         service = self._service
         await self._registry.sync_policy()
-        interval_us = self._settings.current().levels.interval_s * periodic_lease.SECOND_US
+        interval_us = self._service.settings().levels.interval_s * SECOND_US
         now_us = service.now_us()
         # Aligned, so that another process would write the same timestamp.
         taken_us = now_us // interval_us * interval_us
@@ -286,11 +277,9 @@ class Pollsters:
         await self._store_levels(levels, taken_us)
         object_levels, unreadable = await self._poll_object_storage(projects)
         await self._store_levels(object_levels, taken_us)
+        existing = {resource.name for resource, _ in object_levels}
         async with service.database.read() as db:
-            buckets = await deleted_buckets(
-                db, {resource.name for resource, _ in object_levels}, unreadable
-            )
-        deleted += [(name, now_us) for name in buckets]
+            deleted += [(name, now_us) for name in await deleted_buckets(db, existing, unreadable)]
         await self._registry.end(deleted)
         while await self._registry.purge_expired():
             pass
@@ -300,15 +289,13 @@ class Pollsters:
             pass
 
     async def _store_levels(self, levels: Sequence[Level], taken_us: int) -> None:
-        meters = frozenset(self._settings.current().levels.meters)
+        meters = frozenset(self._service.settings().levels.meters)
         for at in range(0, len(levels), BATCH_SIZE):
-            samples = (
-                ResourceSample(
-                    resource, taken_us, {n: float(v) for n, v in values.items() if n in meters}
-                )
-                for resource, values in levels[at : at + BATCH_SIZE]
-            )
-            await self._registry.write([sample for sample in samples if sample.values])
+            samples = []
+            for resource, measured in levels[at : at + BATCH_SIZE]:
+                if values := {n: float(v) for n, v in measured.items() if n in meters}:
+                    samples.append(ResourceSample(resource, taken_us, values))
+            await self._registry.write(samples)
             await asyncio.sleep(0)
 
     async def _poll_object_storage(self, projects: Iterable[str]) -> tuple[list[Level], set[str]]:
@@ -316,12 +303,8 @@ class Pollsters:
 
         Only projects that have containers or were measured before are included.
         """
-        fetch_account, levels, now_us = (
-            self._service.account_of,
-            list[Level](),
-            self._service.now_us(),
-        )
-        settings, unreadable = self._settings.current(), set[str]()
+        fetch_account, now_us = self._service.account_of, self._service.now_us()
+        settings, levels, unreadable = self._service.settings(), list[Level](), set[str]()
         meters = (*settings.levels.meters, *settings.traffic)
         if fetch_account is None or not any(name.startswith("storage.") for name in meters):
             return levels, unreadable
@@ -335,9 +318,8 @@ class Pollsters:
                     log.warning("failed to count the objects of project %s: %s", project_id, error)
                     unreadable.add(project_id)
                     continue
-                if account.containers or self._registry.is_cached(
-                    account_resource(project_id, now_us)
-                ):
+                resource = account_resource(project_id, now_us)
+                if account.containers or self._registry.is_cached(resource):
                     levels.extend(_account_levels(project_id, account, now_us))
 
         async with asyncio.TaskGroup() as group:

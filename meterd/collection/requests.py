@@ -18,7 +18,6 @@ from meterd.collection.meters import API_REQUEST
 from meterd.collection.pollsters import BATCH_SIZE, caller_resource
 from meterd.collection.resource_registry import ResourceRegistry, ResourceSample
 from meterd.service import Service
-from meterd.settings import SettingsFile
 
 log = logging.getLogger("ringstack.metering")
 
@@ -31,12 +30,10 @@ class RequestCounter:
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._settings = SettingsFile(service.policy_dir)
-        self._registry = ResourceRegistry(service, self._settings)
+        self._registry = ResourceRegistry(service)
         self._counts = Counter[str]()
-        self._unwritten: list[
-            ResourceSample
-        ] = []  # Unwritten samples, retried with the same timestamp so that they count once.
+        # Unwritten samples, retried with the same timestamp so that they count once.
+        self._unwritten: list[ResourceSample] = []
 
     def count(self, project_id: str) -> None:
         """Count one request, unless it has no project or comes from a service."""
@@ -51,12 +48,10 @@ class RequestCounter:
         """
         await self._write()
         counted, self._counts, now_us = self._counts, Counter(), self._service.now_us()
-        if API_REQUEST in self._settings.current().traffic:
+        if API_REQUEST in self._service.settings().traffic:
             self._unwritten = [
-                ResourceSample(
-                    caller_resource(project_id, now_us), now_us, {API_REQUEST: float(count)}
-                )
-                for project_id, count in counted.items()
+                ResourceSample(caller_resource(project, now_us), now_us, {API_REQUEST: float(n)})
+                for project, n in counted.items()
             ]
             await self._write()
 

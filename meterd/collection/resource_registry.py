@@ -26,7 +26,7 @@ from meterd.metrics import archive_policy, creator, metrics, resources
 from meterd.metrics.defaults import TYPES, attributes_of
 from meterd.metrics.resource_id import resource_id
 from meterd.service import Service
-from meterd.settings import POLICY, SettingsFile
+from meterd.settings import POLICY
 from meterd.tables.metric import AttributeValues, MetricRow, ResourceRow
 
 log = logging.getLogger("ringstack.metering")
@@ -93,23 +93,21 @@ class StoredResource(NamedTuple):
 
     def is_up_to_date(self, resource: MeteredResource) -> bool:
         """Return True if the row already matches the resource."""
-        row = self.row
+        row, attributes = self.row, resource.attributes
         return (
             row["creator_user_id"] == SERVICE.user_id
             and row["ended_us"] is None
             and (row["type"], row["project_id"], row["user_id"])
             == (resource.type, resource.project_id, resource.user_id)
-            and all(
-                row["attributes"].get(name) == value for name, value in resource.attributes.items()
-            )
+            and all(row["attributes"].get(name) == value for name, value in attributes.items())
         )
 
 
 class ResourceRegistry:
     """Writer of samples, with this process's cache of resources and metrics."""
 
-    def __init__(self, service: Service, settings: SettingsFile) -> None:
-        self._service, self._settings = service, settings
+    def __init__(self, service: Service) -> None:
+        self._service = service
         self._cache: dict[str, StoredResource] = {}
         self._retention_s: dict[str, int] = {}  # Retention by archive policy.
         self._retention_loaded_us = 0  # When the retention was last read.
@@ -131,9 +129,8 @@ class ResourceRegistry:
 
         Unlike `write`, this neither creates nor updates resources and metrics.
         """
-        await self._refresh_resources(
-            [sample for sample in samples if sample.resource.id not in self._cache]
-        )
+        uncached = [sample for sample in samples if sample.resource.id not in self._cache]
+        await self._refresh_resources(uncached)
         await self._write(samples)
 
     async def _write(self, samples: Sequence[ResourceSample]) -> None:
@@ -180,9 +177,8 @@ class ResourceRegistry:
             return False
         if not stored.can_be_claimed_by(sample.resource):
             return True
-        return (
-            stored.is_up_to_date(sample.resource) and sample.values.keys() <= stored.metrics.keys()
-        )
+        has_metrics = sample.values.keys() <= stored.metrics.keys()
+        return has_metrics and stored.is_up_to_date(sample.resource)
 
     async def _refresh_resources(self, samples: Sequence[ResourceSample]) -> None:
         if samples:
@@ -196,22 +192,17 @@ class ResourceRegistry:
             self._cache.pop(name, None)
         for row in resource_rows:
             metrics_by_name = {
-                metric_row["name"] or "": Metric(
-                    metric_row["id"], metric_row["archive_policy_name"]
-                )
-                for metric_row in metrics_of.get(row["id"], ())
-                if metric_row["creator_user_id"] == SERVICE.user_id
+                metric["name"] or "": Metric(metric["id"], metric["archive_policy_name"])
+                for metric in metrics_of.get(row["id"], ())
+                if metric["creator_user_id"] == SERVICE.user_id
             }
             self._cache[row["id"]] = StoredResource(row, metrics_by_name, self._service.now_us())
 
     async def _ensure_resources(self, samples: Sequence[ResourceSample]) -> None:
         stale = [sample for sample in samples if not self._is_current(sample)]
         await self._refresh_resources(stale)
-        new = list(
-            {
-                sample.resource.id: sample for sample in stale if not self._is_current(sample)
-            }.values()
-        )
+        by_id = {sample.resource.id: sample for sample in stale if not self._is_current(sample)}
+        new = list(by_id.values())
         for at in range(0, len(new), BATCH_SIZE):
             batch = new[at : at + BATCH_SIZE]
             ids = [sample.resource.id for sample in batch]
@@ -284,8 +275,8 @@ class ResourceRegistry:
         conflicting_ids = await rows.fetch_values(db, sa.select(METRICS.c.id).where(*match))
         if conflicting_ids:
             await rows.delete(db, METRICS, METRICS.c.id.in_(conflicting_ids))
-        settings = self._settings.current()
-        policy_names = set((await db.execute(sa.select(POLICIES.c.name))).scalars())
+        settings = self._service.settings()
+        policy_names = set(await rows.fetch_values(db, sa.select(POLICIES.c.name)))
         if POLICY not in policy_names:
             await rows.insert(db, POLICIES, settings.policy)
             self._retention_loaded_us = 0
@@ -295,22 +286,21 @@ class ResourceRegistry:
             if policy not in policy_names | {POLICY}:
                 log.error("archive policy %s for %s does not exist: using %s", policy, name, POLICY)
                 policy = POLICY
-            new.append(
-                {
-                    **CREATOR_COLUMNS,
-                    "id": self._service.new_id(),
-                    "archive_policy_name": policy,
-                    "resource_id": resource_id,
-                    "name": name,
-                    "unit": UNITS[name],
-                }
-            )
+            row: MetricRow = {
+                **CREATOR_COLUMNS,
+                "id": self._service.new_id(),
+                "archive_policy_name": policy,
+                "resource_id": resource_id,
+                "name": name,
+                "unit": UNITS[name],
+            }
+            new.append(row)
         await rows.insert_all(db, METRICS, new)
         return conflicting_ids
 
     async def sync_policy(self) -> None:
         """Update the archive policy to match the operator's settings file."""
-        desired, match = self._settings.current().policy, POLICIES.c.name == POLICY
+        desired, match = self._service.settings().policy, POLICIES.c.name == POLICY
         async with self._service.database.read() as db:
             row = await rows.fetch_one(db, sa.select(POLICIES).where(match))
         if row is not None and row != desired:
@@ -347,7 +337,7 @@ class ResourceRegistry:
             if not (await db.execute(batch_query)).first():
                 return 0
         async with self._service.database.write() as db:
-            names = list((await db.execute(batch_query)).scalars())
+            names = await rows.fetch_values(db, batch_query)
             deleted_metrics = await resources.delete(db, names)
         await metrics.delete_points(self._service, deleted_metrics)
         return len(names)

@@ -59,9 +59,8 @@ def with_sizes(row: ServerRow, reading: Reading) -> Reading:
         return reading
     flavor = row["flavor"]
     sizes = {"disk.root.size": flavor["disk_gb"], "disk.ephemeral.size": flavor["ephemeral_gb"]}
-    return replace(
-        reading, values={**reading.values, **{name: float(gb) for name, gb in sizes.items()}}
-    )
+    values = {**reading.values, **{name: float(gb) for name, gb in sizes.items()}}
+    return replace(reading, values=values)
 
 
 class HostResources(NamedTuple):
@@ -96,17 +95,13 @@ async def match_readings(
     reported_ids = {reading.server_id for reading in readings}
     parts = await parts_of(db, sorted(reported_ids & host_servers.keys()))
     current = [
-        (
-            to_resource(host_servers[reading.server_id], reading.kind, reading.part),
-            with_sizes(host_servers[reading.server_id], reading),
-        )
+        (to_resource(row, reading.kind, reading.part), with_sizes(row, reading))
         for reading in readings
-        if reading.server_id in host_servers
+        if (row := host_servers.get(reading.server_id))
         and (reading.kind == SERVER or (reading.server_id, reading.kind, reading.part) in parts)
     ]
-    former_servers = await _previously_hosted(
-        db, host, taken_us, sorted(reported_ids - host_servers.keys())
-    )
+    absent_ids = sorted(reported_ids - host_servers.keys())
+    former_servers = await _previously_hosted(db, host, taken_us, absent_ids)
     former = [
         (to_resource(former_servers[reading.server_id], reading.kind, reading.part), reading)
         for reading in readings
@@ -133,8 +128,5 @@ async def _previously_hosted(
 def _was_on(row: ResourceRow, host: str, taken_us: int) -> bool:
     has_started = row["revision"] == 1 or row["revision_start_us"] <= taken_us
     ends = [end_us for end_us in (row["revision_end_us"], row["ended_us"]) if end_us is not None]
-    return (
-        row["attributes"].get("host") == host
-        and has_started
-        and all(taken_us < end_us for end_us in ends)
-    )
+    has_ended = any(end_us <= taken_us for end_us in ends)
+    return row["attributes"].get("host") == host and has_started and not has_ended

@@ -12,7 +12,6 @@ import pytest
 
 from meterd.collection.pollsters import Pollsters
 from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
-from meterd.settings import SettingsFile
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import TelemetryHarness
 
@@ -125,7 +124,7 @@ def test_image_with_id_of_foreign_volume_does_not_hijack_metrics(site: Telemetry
     poll_meters(site)
     formats = {"name": "", "container_format": "bare", "disk_format": "raw"}
     image = MeteredResource("image", name, PROJECTS["other"], None, 1, formats)
-    registry = ResourceRegistry(site.meterd, SettingsFile(None))
+    registry = ResourceRegistry(site.meterd)
     site.run(registry.write([ResourceSample(image, site.meterd.now_us(), {"image.size": 5})]))
     assert site.metric("GET", "/v1/resource/generic", who="other").body == []
     assert site.measures(f"volume/{name}/metric/volume.size") == [1]

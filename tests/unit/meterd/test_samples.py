@@ -15,7 +15,6 @@ import pytest
 from core.timestamps import format_naive_short
 from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
 from meterd.samples.api import Samples
-from meterd.settings import SettingsFile
 from tests.support.compute_harness import PROJECTS
 from tests.support.identity_harness import Reply
 from tests.support.telemetry_harness import TelemetryHarness
@@ -29,7 +28,7 @@ PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-telemetry.md"
 def own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
     """A harness with volumes whose size grows every minute."""
     with contextlib.closing(TelemetryHarness(tmp_path_factory.mktemp("samples"))) as site:
-        registry = ResourceRegistry(site.meterd, SettingsFile(None))
+        registry = ResourceRegistry(site.meterd)
         for name, (project, sizes) in SIZES.items():
             volume = MeteredResource(
                 "volume", name, PROJECTS[project], project, START_US, {"display_name": name * 2}

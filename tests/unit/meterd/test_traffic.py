@@ -19,7 +19,6 @@ from meterd.alarms.evaluator import Evaluator
 from meterd.collection.pollsters import IS_BUCKET, Pollsters
 from meterd.collection.resource_registry import ResourceRegistry
 from meterd.service import Account
-from meterd.settings import SettingsFile
 from proxy.traffic import BUCKET_CONTEXT_KEY, Traffic
 from store.record import Draft, ObjectName
 from tests.support.alarm_definitions import threshold
@@ -166,7 +165,7 @@ def test_only_the_most_recently_deleted_buckets_are_kept(own: TelemetryHarness) 
         own.run(own.objects.delete_container(ACCOUNT, name))
         own.env.advance(600)
     own.run(pollsters.poll())
-    registry = ResourceRegistry(own.meterd, SettingsFile(None))
+    registry = ResourceRegistry(own.meterd)
     assert [own.run(registry.purge_excess(IS_BUCKET, 1)) for _ in range(2)] == [1, 0]
     assert sorted(resources(own)) == ["", "b"]
 
