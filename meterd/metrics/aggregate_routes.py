@@ -20,10 +20,11 @@ from meterd.metrics.fault import InputFault, MetricFault
 from meterd.metrics.operations import OperationsParser, Reference
 from meterd.metrics.reading import MeasuresQuery, ReferencedMetric, build_job, require_result
 from meterd.metrics.validators import body_of, text, typed_fields, unchecked, uuid_text
-from meterd.service import Service
+from meterd.service import Component
 from meterd.tables.metric import ResourceRow
 
 BODY_BYTES_MAX = 1 << 20
+ByResource = dict[str, list[ReferencedMetric]]  # By resource ID.
 
 
 class AggregatesBody(TypedDict):
@@ -48,12 +49,8 @@ class AggregateQuery(NamedTuple):
         return metrics.no_such_metric(sorted({name for name, _ in self.references}))
 
 
-class Aggregates:
+class Aggregates(Component):
     """Handler for operations on the measures of many metrics."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         large = partial(Route, body_bytes_max=BODY_BYTES_MAX)
@@ -72,15 +69,23 @@ class Aggregates:
         body = typed_fields(AggregatesBody)(body_of(call), ())
         reader = OperationsParser()
         operations = reader.operations(body["operations"], ("operations",))
-        groups = sorted(set(arguments.get_all(call, "groupby")))
+        groups = sorted(set(call.query.values("groupby")))
         query = AggregateQuery(operations, list(reader.references), options, groups, details)
         if "resource_type" not in body and "search" not in body:
             return await self._aggregate_by_ids(call, query)
         for name in ("resource_type", "search"):
             if name not in body:
                 raise InputFault("required key not provided", (name,))
-        handler = self._aggregate_history if history and groups else self._aggregate_by_search
-        return await handler(call, query, body)
+        during = options if history and groups else None
+        kind, resource_rows = await selection.search_resources(
+            self._service, call, body["resource_type"], body["search"], groups, during=during
+        )
+        async with self._database.read() as db:
+            views = await resources.render_resources(db, kind, resource_rows)
+            by_resource = await selection.referenced_metrics(db, resource_rows, query.references)
+        if during is None:
+            return await self._aggregate_current(query, views, by_resource)
+        return await self._aggregate_history(query, resource_rows, views, by_resource)
 
     async def _aggregate_by_ids(self, call: ApiRequest, query: AggregateQuery) -> Any:
         references = query.references
@@ -93,9 +98,7 @@ class Aggregates:
             description = {"reason": "Provided metrics don't exists", "detail": missing}
             raise MetricFault(404, {"cause": "Unknown metrics", **description})
         referenced = [
-            ReferencedMetric(
-                selected.metrics[name], selected.policy_of(selected.metrics[name]), key[1], key
-            )
+            selected.reference(selected.metrics[name], key)
             for name, key in zip(names, references, strict=True)
         ]
         (result,) = await self._calculate([build_job(referenced, query.operations, query.options)])
@@ -103,7 +106,7 @@ class Aggregates:
         if query.details:
             body["references"] = [
                 metrics.render_metric(row, selected.policy_of(row))
-                | {"resource": _render_owner(selected.resources.get(row["resource_id"] or ""))}
+                | {"resource": resources.render_owner(selected.owner_of(row))}
                 for row in selected.metrics.values()
             ]
         return body
@@ -112,31 +115,18 @@ class Aggregates:
         results: list[Any] = await self._service.measures.calculate("metric.aggregates", jobs)
         return [require_result(result) for result in results]
 
-    async def _aggregate_by_search(
-        self, call: ApiRequest, query: AggregateQuery, body: AggregatesBody
+    async def _aggregate_current(
+        self, query: AggregateQuery, resource_views: list[JsonObject], by_resource: ByResource
     ) -> Any:
-        kind, resource_rows = await selection.search_resources(
-            self._service, call, body["resource_type"], body["search"], query.groups
-        )
-        async with self._database.read() as db:
-            resource_views = await resources.render_resources(db, kind, resource_rows)
-            by_resource = await selection.referenced_metrics(db, resource_rows, query.references)
         parts: list[tuple[JsonObject, list[ReferencedMetric]]] = []
         for group, members in groupby(resource_views, partial(group_of, query.groups)):
-            referenced = [
-                reference for member in members for reference in by_resource[member["id"]]
-            ]
-            if referenced:
+            if referenced := [metric for view in members for metric in by_resource[view["id"]]]:
                 parts.append((group, referenced))
         if not parts:
             raise query.no_match_error()
         selection.check_size([referenced for _, referenced in parts])
-        results = await self._calculate(
-            [
-                build_job(group_metrics, query.operations, query.options)
-                for _, group_metrics in parts
-            ]
-        )
+        jobs = [build_job(referenced, query.operations, query.options) for _, referenced in parts]
+        results = await self._calculate(jobs)
         bodies = []
         for (group, referenced), result in zip(parts, results, strict=True):
             measures: JsonObject = {"measures": _render_measures(result, referenced)}
@@ -146,53 +136,29 @@ class Aggregates:
         return bodies if query.groups else bodies[0]["measures"]
 
     async def _aggregate_history(
-        self, call: ApiRequest, query: AggregateQuery, body: AggregatesBody
+        self,
+        query: AggregateQuery,
+        revision_rows: list[ResourceRow],
+        resource_views: list[JsonObject],
+        by_resource: ByResource,
     ) -> Any:
         """Aggregate measures by group, using the resources' historical attributes.
 
         If a resource's group-by attributes changed, each measure counts towards the group that the
         resource belonged to at the time of the measure.
         """
-        kind, revision_rows = await selection.search_resources(
-            self._service,
-            call,
-            body["resource_type"],
-            body["search"],
-            query.groups,
-            during=query.options,
-        )
-        async with self._database.read() as db:
-            resource_views = await resources.render_resources(db, kind, revision_rows)
-            metrics_by_resource = await selection.referenced_metrics(
-                db, revision_rows, query.references
-            )
         parts = []
         for group, periods in resource_history.group_intervals(
             revision_rows, resource_views, query.groups, query.options
         ):
-            measured_periods = [
-                period for period in periods if metrics_by_resource[period.resource_id]
-            ]
-            jobs = [
-                build_job(
-                    metrics_by_resource[period.resource_id],
-                    query.operations,
-                    query.options._replace(start=period.start, stop=period.stop),
-                )
-                for period in measured_periods
-            ]
+            jobs, referenced = list[JsonObject](), list[ReferencedMetric]()
+            for period in periods:
+                if period_metrics := by_resource[period.resource_id]:
+                    options = query.options._replace(start=period.start, stop=period.stop)
+                    jobs.append(build_job(period_metrics, query.operations, options))
+                    referenced += period_metrics
             if jobs:
-                parts.append(
-                    (
-                        group,
-                        jobs,
-                        [
-                            reference
-                            for each in measured_periods
-                            for reference in metrics_by_resource[each.resource_id]
-                        ],
-                    )
-                )
+                parts.append((group, jobs, referenced))
         selection.check_size([referenced for _, _, referenced in parts])
         request = [jobs for _, jobs, _ in parts]
         results = await self._service.measures.calculate("metric.history", request)
@@ -214,20 +180,12 @@ def group_of(names: Sequence[str], resource_view: JsonObject) -> JsonObject:
     return {name: resource_view[name] for name in names}
 
 
-def _render_owner(row: ResourceRow | None) -> JsonObject | None:
-    return None if row is None else resources.render_resource(row, {}, None)
-
-
 def _referenced_resources(
     resource_views: Sequence[JsonObject], referenced: Sequence[ReferencedMetric]
 ) -> list[JsonObject]:
     """Return the resources that own the referenced metrics."""
     names = {reference.resource["id"] for reference in referenced if reference.resource is not None}
-    return [
-        resource_view
-        for resource_view in {each["id"]: each for each in resource_views}.values()
-        if resource_view["id"] in names
-    ]
+    return list({view["id"]: view for view in resource_views if view["id"] in names}.values())
 
 
 def _render_measures(result: Any, referenced: Sequence[ReferencedMetric]) -> JsonObject:

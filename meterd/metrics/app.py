@@ -18,10 +18,10 @@ from core.service.definition import ApiDefinition
 from meterd.accounting.routes import Usage
 from meterd.collection.host_calls import HostCalls
 from meterd.collection.traffic import TrafficCalls
+from meterd.metrics import discovery
 from meterd.metrics.aggregate_routes import Aggregates
 from meterd.metrics.archive_policies import ArchivePolicies
 from meterd.metrics.batches import Batches
-from meterd.metrics.discovery import Discovery
 from meterd.metrics.fault import error_response, to_html_response
 from meterd.metrics.legacy_aggregation import LegacyAggregation
 from meterd.metrics.metric_routes import Metrics
@@ -55,20 +55,12 @@ def _allow_not_found(handler: Handler) -> Handler:
 
 def routes_of(service: Service) -> list[Route]:
     """Return all routes of the Metric API."""
-    handlers = (
-        Discovery(),
-        ArchivePolicies(service),
-        ResourceTypes(service),
-        Resources(service),
-        Metrics(service),
-        Batches(service),
-        Aggregates(service),
-        HostCalls(service),
-        TrafficCalls(service),
-        Usage(service),
-        LegacyAggregation(service),
-    )
-    all_routes = [route for handler in handlers for route in handler.routes()]
+    all_routes = discovery.routes()
+    for handlers in (
+        *(ArchivePolicies, ResourceTypes, Resources, Metrics, Batches, Aggregates),
+        *(HostCalls, TrafficCalls, Usage, LegacyAggregation),
+    ):
+        all_routes += handlers(service).routes()
     return [route._replace(handler=_allow_not_found(route.handler)) for route in all_routes]
 
 

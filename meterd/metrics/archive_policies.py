@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
-from typing import Annotated, Any, NotRequired, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 import sqlalchemy as sa
 
@@ -19,9 +19,9 @@ from core.sql.database import Connection
 from core.sql.table import Partial
 from meterd import tables
 from meterd.metrics import archive_policy
-from meterd.metrics.fault import MetricFault, invalid_value
-from meterd.metrics.validators import body_of, integer, list_of, text, typed_fields
-from meterd.service import Service
+from meterd.metrics.fault import MetricFault
+from meterd.metrics.validators import body_of, integer, list_of, one_of, text, typed_fields
+from meterd.service import Component
 from meterd.tables.metric import ArchivePolicyRow, ArchivePolicyRuleRow
 
 POLICIES = tables.archive_policy
@@ -33,12 +33,6 @@ ITEM_PATH, RULE_PATH = f"{COLLECTION_PATH}/{{name}}", f"{RULES_PATH}/{{name}}"
 RULES_MAX = 1000
 
 
-def _method(value: Any, path: tuple[Any, ...]) -> str:
-    if not isinstance(value, str) or value not in archive_policy.CHOICES:
-        raise invalid_value("not a valid value", path)
-    return value
-
-
 NewName = Annotated[str, text(255, 1)]
 
 
@@ -48,7 +42,7 @@ class CreateBody(TypedDict):
     name: NewName
     back_window: NotRequired[Annotated[int, integer(0)]]
     definition: archive_policy.Definition
-    aggregation_methods: NotRequired[Annotated[list[str], list_of(_method)]]
+    aggregation_methods: NotRequired[Annotated[list[str], list_of(one_of(archive_policy.CHOICES))]]
 
 
 class UpdateBody(TypedDict):
@@ -72,9 +66,11 @@ class RenameBody(TypedDict):
     name: NewName
 
 
-async def get_policy(db: Connection, name: str) -> ArchivePolicyRow | None:
-    """Return an archive policy's row by name, or None."""
-    return await rows.fetch_one(db, sa.select(POLICIES).where(POLICIES.c.name == name))
+def _spans_of(specs: list[archive_policy.SpanBody]) -> list[archive_policy.Span]:
+    try:
+        return archive_policy.definition_of(specs)
+    except ValueError as error:
+        raise MetricFault(400, str(error)) from None
 
 
 async def rules_in_order(db: Connection) -> list[ArchivePolicyRuleRow]:
@@ -97,11 +93,8 @@ def no_such_policy(name: str, status: int = 400) -> MetricFault:
     return MetricFault(status, f"Archive policy {name} does not exist")
 
 
-class ArchivePolicies:
+class ArchivePolicies(Component):
     """Handlers for archive policies and archive policy rules."""
-
-    def __init__(self, service: Service) -> None:
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         return [
@@ -129,10 +122,7 @@ class ArchivePolicies:
         call.allow()
         body = typed_fields(CreateBody)(body_of(call), ())
         methods = body.get("aggregation_methods", archive_policy.DEFAULT_METHODS)
-        try:
-            definition = archive_policy.definition_of(body["definition"])
-        except ValueError as error:
-            raise MetricFault(400, str(error)) from None
+        definition = _spans_of(body["definition"])
         row: ArchivePolicyRow = {
             "name": body["name"],
             "back_window": body.get("back_window", 0),
@@ -140,7 +130,7 @@ class ArchivePolicies:
             "aggregation_methods": archive_policy.methods_of(methods),
         }
         async with self._database.write() as db:
-            if await get_policy(db, row["name"]) is not None:
+            if await rows.first_by(db, POLICIES, name=row["name"]) is not None:
                 raise MetricFault(409, f"Archive policy {row['name']} already exists")
             await rows.insert(db, POLICIES, row)
         headers = (("Location", call.url("v1", "archive_policy", row["name"])),)
@@ -154,7 +144,7 @@ class ArchivePolicies:
 
     async def _load_addressed(self, db: Connection, call: ApiRequest) -> ArchivePolicyRow:
         name = call.variables["name"]
-        row = await get_policy(db, name)
+        row = await rows.first_by(db, POLICIES, name=name)
         if row is None:
             raise no_such_policy(name, 404)
         return row
@@ -167,12 +157,9 @@ class ArchivePolicies:
         body = typed_fields(UpdateBody)(body_of(call), ())
         async with self._database.write() as db:
             row = await self._load_addressed(db, call)
+            spans = _spans_of(body["definition"])
             try:
-                new = archive_policy.definition_of(body["definition"])
-            except ValueError as error:
-                raise MetricFault(400, str(error)) from None
-            try:
-                spans = archive_policy.check_same_granularities(row, new)
+                archive_policy.check_same_granularities(row, spans)
             except ValueError as error:
                 message = f"Archive policy {row['name']} does not support change: {error}"
                 raise MetricFault(400, message) from None
@@ -204,10 +191,10 @@ class ArchivePolicies:
         call.allow()
         row = typed_fields(RuleBody)(body_of(call), ())
         async with self._database.write() as db:
-            if await get_policy(db, row["archive_policy_name"]) is None:
+            if await rows.first_by(db, POLICIES, name=row["archive_policy_name"]) is None:
                 cause = "Archive policy does not exist"
                 raise MetricFault(400, {"cause": cause, "detail": row["archive_policy_name"]})
-            if await self._get_rule(db, row["name"]) is not None:
+            if await rows.first_by(db, RULES, name=row["name"]) is not None:
                 raise MetricFault(409, f"Archive policy rule {row['name']} already exists")
             if await rows.count(db, RULES) >= RULES_MAX:
                 raise MetricFault(400, f"The limit of {RULES_MAX} rules has been reached")
@@ -215,13 +202,9 @@ class ArchivePolicies:
         headers = (("Location", call.url("v1", "archive_policy_rule", row["name"])),)
         return ApiResponse(row, headers=headers)
 
-    @staticmethod
-    async def _get_rule(db: Connection, name: str) -> ArchivePolicyRuleRow | None:
-        return await rows.fetch_one(db, sa.select(RULES).where(RULES.c.name == name))
-
     async def _require_rule(self, db: Connection, call: ApiRequest) -> ArchivePolicyRuleRow:
         name = call.variables["name"]
-        row = await self._get_rule(db, name)
+        row = await rows.first_by(db, RULES, name=name)
         if row is None:
             raise MetricFault(404, f"Archive policy rule {name} does not exist")
         return row
@@ -240,12 +223,9 @@ class ArchivePolicies:
         name = typed_fields(RenameBody)(body_of(call), ())["name"]
         async with self._database.write() as db:
             row = await self._require_rule(db, call)
-            if await self._get_rule(db, name) is not None:
-                raise MetricFault(
-                    400,
-                    f"Archive policy rule {row['name']} does not support change: Archive "
-                    f"policy rule {name} already exists.",
-                )
+            if await rows.first_by(db, RULES, name=name) is not None:
+                subject = f"Archive policy rule {row['name']} does not support change"
+                raise MetricFault(400, f"{subject}: Archive policy rule {name} already exists.")
             await rows.update_where(db, RULES, {"name": name}, RULES.c.name == row["name"])
         return row | {"name": name}
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Annotated, NamedTuple, NotRequired, TypedDict
 
 from core.json_types import JsonObject
@@ -140,14 +140,11 @@ def render_policy(row: ArchivePolicyRow) -> JsonObject:
     }
 
 
-def check_same_granularities(row: ArchivePolicyRow, spans: Iterable[Span]) -> list[Span]:
-    """Return the new spans, or raise ValueError if their granularities differ."""
-    new = list(spans)
-    old = sorted(spans_of(row), key=lambda span: span.granularity)
+def check_same_granularities(row: ArchivePolicyRow, spans: Sequence[Span]) -> None:
+    """Raise ValueError if the granularities of the new spans differ from those of the policy."""
+    old, new = (sorted(span.granularity for span in each) for each in (spans_of(row), spans))
     if len(old) != len(new):
         raise ValueError("Cannot add or drop granularities")
-    for before, after in zip(old, sorted(new, key=lambda span: span.granularity), strict=True):
-        if before.granularity != after.granularity:
-            step = seconds_of(before.granularity)
-            raise ValueError(f"{step} granularity interval was changed")
-    return new
+    for before, after in zip(old, new, strict=True):
+        if before != after:
+            raise ValueError(f"{seconds_of(before)} granularity interval was changed")

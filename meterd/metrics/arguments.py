@@ -3,32 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 from core.api.call import ApiRequest
+from core.api.fields import parse_boolean
+from core.api.validation import T
 from meterd.metrics.fault import MetricFault, invalid_argument
 from meterd.metrics.times import parse_timespan, parse_timestamp
 
-TRUE_VALUES = frozenset({"t", "true", "on", "y", "yes", "1"})
-FALSE_VALUES = frozenset({"f", "false", "off", "n", "no", "0"})
 CALENDAR = frozenset("YHQMW")  # Years, half-years, quarters, months and weeks.
 
 
 def flag(call: ApiRequest, name: str, *, default: bool = False) -> bool:
     """Parse a boolean parameter, or raise Fault 400."""
     raw = call.query.get(name)
-    word = "" if raw is None else raw.strip().lower()
-    if raw is None or word in TRUE_VALUES | FALSE_VALUES:
-        return default if raw is None else word in TRUE_VALUES
-    raise MetricFault(400, f"Unable to parse `{name}': Unrecognized value '{raw[:80]}'")
+    if raw is None:
+        return default
+    if (value := parse_boolean(raw)) is None:
+        raise MetricFault(400, f"Unable to parse `{name}': Unrecognized value '{raw[:80]}'")
+    return value
 
 
-def get_all(call: ApiRequest, name: str) -> list[str]:
-    """Return all values of a repeatable parameter."""
-    return [value for field, value in call.query.fields if field == name]
-
-
-def _parse_param(call: ApiRequest, name: str, parse: Callable[[str], Any], reason: str = "") -> Any:
+def _parse(call: ApiRequest, name: str, parse: Callable[[str], T], reason: str = "") -> T | None:
     raw = call.query.get(name)
     if raw is None:
         return None
@@ -40,16 +35,13 @@ def _parse_param(call: ApiRequest, name: str, parse: Callable[[str], Any], reaso
 
 def instant(call: ApiRequest, name: str, now_ns: int) -> int | None:
     """Parse a timestamp parameter in nanoseconds (None if absent), or raise Fault 400."""
-    timestamp_ns: int | None = _parse_param(
-        call, name, lambda raw: parse_timestamp(raw, now_ns), "Must be a datetime or a timestamp"
-    )
-    return timestamp_ns
+    reason = "Must be a datetime or a timestamp"
+    return _parse(call, name, lambda raw: parse_timestamp(raw, now_ns), reason)
 
 
 def granularity(call: ApiRequest) -> int | None:
     """Parse `granularity` in nanoseconds (None if absent), or raise Fault 400."""
-    step_ns: int | None = _parse_param(call, "granularity", parse_timespan)
-    return step_ns
+    return _parse(call, "granularity", parse_timespan)
 
 
 def resampling(call: ApiRequest) -> int | str | None:
@@ -65,8 +57,11 @@ def resampling(call: ApiRequest) -> int | str | None:
         return None
     if not call.query.get("granularity"):
         raise MetricFault(400, "A granularity must be specified to resample")
-    if raw in CALENDAR:
-        return raw
+    return raw if raw in CALENDAR else step(raw)
+
+
+def step(raw: str) -> int:
+    """Parse a timespan in nanoseconds, or raise Fault 400 with a plain message."""
     try:
         return parse_timespan(raw)
     except ValueError as error:

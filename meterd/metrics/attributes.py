@@ -21,8 +21,10 @@ from meterd.metrics.validators import (
     flag,
     identifier,
     integer,
+    one_of,
     optional,
     real,
+    require,
     text,
     unchecked,
 )
@@ -67,12 +69,9 @@ class SpecWithFill(NamedTuple):
 
 def parse_spec(value: Any, path: Path = (), *, options: bool = False) -> SpecWithFill:
     """Parse an attribute definition. Only with `options` may it include a `fill` value."""
-    if not isinstance(value, dict):
-        raise invalid_value("expected a dictionary", path)
-    kind = value.get("type")
-    if not isinstance(kind, str) or kind not in LIMITS:
-        raise invalid_value("not a valid value", (*path, "type"))
-    validators = {"type": text(), "required": flag, **LIMITS[kind]}
+    require(dict, value, path)
+    kind = one_of(LIMITS)(value.get("type"), (*path, "type"))
+    validators: dict[str, Check] = {"type": text(), "required": flag, **LIMITS[kind]}
     if options:
         validators["options"] = fields({"fill": unchecked})
     parsed = fields(validators)(value, path)
@@ -93,10 +92,7 @@ def parse_spec(value: Any, path: Path = (), *, options: bool = False) -> SpecWit
 
 def parse_specs(value: Any, path: Path = ()) -> dict[str, AttributeSpec]:
     """Parse all attribute definitions of a resource type."""
-    if not isinstance(value, dict):
-        raise invalid_value("expected a dictionary", path)
-    if len(value) > ATTRIBUTES_MAX:
-        raise invalid_value(f"length of value must be at most {ATTRIBUTES_MAX}", path)
+    require(dict, value, path, 0, ATTRIBUTES_MAX)
     specs = {name: parse_spec(item, (*path, name)).spec for name, item in value.items()}
     for name in specs:
         check_name(name)

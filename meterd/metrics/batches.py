@@ -8,14 +8,14 @@ from typing import Annotated, Any
 from core.api.call import ApiRequest
 from core.api.route import Route
 from core.sql.database import Connection
-from meterd.metrics import creator, measures, metrics, quota, resources
+from meterd.metrics import creator, measures, metrics, quota, resources, selection
 from meterd.metrics.arguments import flag
 from meterd.metrics.fault import MetricFault, invalid_value
-from meterd.metrics.measures import MeasuresParser, Points
+from meterd.metrics.measures import MeasuresParser
 from meterd.metrics.resource_id import id_validator
 from meterd.metrics.validators import body_of, identifier, mapping, typed_fields, unchecked
-from meterd.service import Service
-from meterd.tables.metric import MetricRow, ResourceRow
+from meterd.service import Component
+from meterd.tables.metric import MetricRow
 
 METRICS_MAX = 10_000
 REPORTED_MAX = 100  # Missing items listed in an error.
@@ -38,12 +38,8 @@ def _metric_entry(value: Any, path: tuple[Any, ...]) -> MetricEntry:
 EntriesByResource = dict[str, dict[str, MetricEntry]]  # By resource ID, then by metric name.
 
 
-class Batches:
+class Batches(Component):
     """Handlers for batch submission of measures."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         large = partial(Route, body_bytes_max=measures.BODY_BYTES_MAX)
@@ -53,39 +49,20 @@ class Batches:
             large("POST", by_name_path, "post measures", self.by_name, 202),
         ]
 
-    async def _owners(self, db: Connection, metric_rows: list[MetricRow]) -> dict[str, ResourceRow]:
-        """Return the resources that own the metrics, by ID."""
-        names = sorted({row["resource_id"] for row in metric_rows if row["resource_id"]})
-        return {row["id"]: row for row in await resources.by_ids(db, names)}
-
-    async def _authorize(
-        self, db: Connection, call: ApiRequest, metric_rows: list[MetricRow]
-    ) -> None:
-        """Raise Fault 403 unless the caller may post measures to every metric."""
-        owners = await self._owners(db, metric_rows)
-        for row in metric_rows:
-            call.allow(None, metrics.policy_target(row, owners.get(row["resource_id"] or "")))
-
     async def by_id(self, call: ApiRequest) -> None:
         """Store measures from a body of the form `{metric ID: [measure, …]}`."""
         body: dict[str, object] = mapping(identifier, unchecked, METRICS_MAX)(body_of(call), ())
         async with self._database.read() as db:
-            metrics_by_id = {
-                row["id"]: row for row in await metrics.fetch_in_batches(db, "id", list(body))
-            }
-            missing = sorted(set(body) - set(metrics_by_id))
-            if missing:
+            metric_rows = await metrics.fetch_in_batches(db, "id", list(body))
+            if missing := sorted(set(body) - {row["id"] for row in metric_rows}):
                 call.not_found_is_public = True
                 raise MetricFault(400, f"Unknown metrics: {', '.join(missing[:REPORTED_MAX])}")
-            await self._authorize(db, call, list(metrics_by_id.values()))
-            policies = await metrics.policies_of(db, metrics_by_id.values())
+            selected = await selection.authorize(db, call, metric_rows)
         if not body:
             call.allowed = True
         reader = MeasuresParser(self._service.now_us() * 1000)
-        points = {
-            name: await reader.parse(raw_measures, (name,)) for name, raw_measures in body.items()
-        }
-        await measures.store_points(self._service, metrics_by_id, policies, points)
+        points = {name: await reader.parse(raw, (name,)) for name, raw in body.items()}
+        await measures.store_points(self._service, selected.metrics, selected.policies, points)
 
     async def by_name(self, call: ApiRequest) -> None:
         """Store measures from `{resource ID: {metric name: [measure, …]}}`.
@@ -101,9 +78,8 @@ class Batches:
             return resolved_id
 
         inner = mapping(metrics.metric_name, _metric_entry, METRICS_MAX)
-        body: EntriesByResource = mapping(resolve_resource_id, inner, METRICS_MAX)(
-            body_of(call), ()
-        )
+        outer = mapping(resolve_resource_id, inner, METRICS_MAX)
+        body: EntriesByResource = outer(body_of(call), ())
         if sum(map(len, body.values())) > METRICS_MAX:
             raise invalid_value(f"more than {METRICS_MAX} metrics in one request", ())
         reader = MeasuresParser(self._service.now_us() * 1000)
@@ -114,15 +90,11 @@ class Batches:
         }
         metrics_by_key = await self._resolve_metrics(call, body, original)
         async with self._database.read() as db:
-            await self._authorize(db, call, list(metrics_by_key.values()))
-            policies = await metrics.policies_of(db, metrics_by_key.values())
+            selected = await selection.authorize(db, call, list(metrics_by_key.values()))
         if not metrics_by_key:
             call.allowed = True
-        by_id = {row["id"]: row for row in metrics_by_key.values()}
-        points_by_id: dict[str, Points] = {
-            row["id"]: points[key] for key, row in metrics_by_key.items()
-        }
-        await measures.store_points(self._service, by_id, policies, points_by_id)
+        by_id = {row["id"]: points[key] for key, row in metrics_by_key.items()}
+        await measures.store_points(self._service, selected.metrics, selected.policies, by_id)
 
     async def _resolve_metrics(
         self, call: ApiRequest, body: EntriesByResource, original: dict[str, str]
@@ -135,10 +107,8 @@ class Batches:
         async with self._database.read() as db:
             metrics_by_key, missing = await self._find_existing(db, body)
         if missing and not flag(call, "create_metrics"):
-            missing_names = ", ".join(
-                sorted(f"{owner}/{name}" for owner, name in missing)[:REPORTED_MAX]
-            )
-            raise MetricFault(400, f"Unknown metrics: {missing_names}")
+            names = sorted(f"{owner}/{name}" for owner, name in missing)
+            raise MetricFault(400, f"Unknown metrics: {', '.join(names[:REPORTED_MAX])}")
         async with self._database.read() as db:
             await self._check_resources(db, call, missing, original)
         for at in range(0, len(missing), CREATE_BATCH_SIZE):
@@ -190,10 +160,5 @@ class Batches:
             for row in metric_rows
             if row["name"] is not None and row["name"] in body[owner]
         }
-        missing = [
-            (o, name)
-            for o, entries in body.items()
-            for name in entries
-            if (o, name) not in existing
-        ]
-        return existing, missing
+        keys = ((owner, name) for owner, entries in body.items() for name in entries)
+        return existing, [key for key in keys if key not in existing]

@@ -44,7 +44,7 @@ def visible(
     call: ApiRequest,
     rule: str,
     table: sa.FromClause,
-    project_of_resource: sa.ColumnElement[bool] | None,
+    project_of_resource: sa.ColumnElement[bool],
     target_key: str = "",
 ) -> sa.ColumnElement[bool]:
     """Return the SQL condition for the rows that the policy rule lets the caller list.
@@ -53,8 +53,7 @@ def visible(
         call: The list request.
         rule: The name of the policy rule.
         table: The table that is listed.
-        project_of_resource: The condition that a row's resource belongs to the caller's project,
-            or None if only the row's creator matters.
+        project_of_resource: The condition that a row's resource belongs to the caller's project.
         target_key: The key under which the resource's `project_id` is nested in the policy
             target. If empty, `project_id` is at the top level.
 
@@ -69,15 +68,12 @@ def visible(
     conditions: list[sa.ColumnElement[bool]] = []
     if call.is_allowed(rule, creator_fields(creator_columns(identity))):
         created_by_project = table.c.creator_project_id == project
-        conditions.append(
-            created_by_project
-            if project
-            else created_by_project & (table.c.creator_user_id == identity.user_id)
-        )
+        if not project:
+            created_by_project &= table.c.creator_user_id == identity.user_id
+        conditions.append(created_by_project)
     owned: JsonObject = {"project_id": project or None}
-    if project_of_resource is not None and call.is_allowed(
-        rule, {target_key: owned} if target_key else owned
-    ):
+    target = {target_key: owned} if target_key else owned
+    if call.is_allowed(rule, target):
         conditions.append(project_of_resource)
     if not conditions:
         raise forbidden()

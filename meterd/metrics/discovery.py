@@ -16,17 +16,14 @@ COLLECTIONS = (
 )
 
 
-class Discovery:
-    """Routes that describe the API itself."""
-
-    @staticmethod
-    def routes() -> list[Route]:
-        return [
-            Route("GET", "/", PUBLIC, versions),
-            Route("GET", "/v1", OWN, parts),
-            Route("GET", "/v1/capabilities", OWN, capabilities),
-            Route("GET", "/v1/status", "get status", status),
-        ]
+def routes() -> list[Route]:
+    """Return the routes that describe the API itself."""
+    return [
+        Route("GET", "/", PUBLIC, versions),
+        Route("GET", "/v1", OWN, parts),
+        Route("GET", "/v1/capabilities", OWN, capabilities),
+        Route("GET", "/v1/status", "get status", status),
+    ]
 
 
 async def versions(call: ApiRequest) -> dict[str, Any]:

@@ -18,25 +18,21 @@ from meterd.metrics import arguments, metrics, reading, resources, selection
 from meterd.metrics.aggregate_routes import BODY_BYTES_MAX, group_of
 from meterd.metrics.fault import MetricFault
 from meterd.metrics.operations import CROSS_METRIC_METHODS
-from meterd.metrics.reading import ReferencedMetric, build_job, require_result
+from meterd.metrics.reading import build_job, require_result
 from meterd.metrics.resource_routes import filter_of
 from meterd.metrics.resource_types import require_type
 from meterd.metrics.selection import SelectedMetrics
-from meterd.metrics.times import parse_timespan, seconds_of
+from meterd.metrics.times import seconds_of
 from meterd.metrics.validators import body_of, identifier, list_of
 from meterd.metrics.value_query import validate_query
-from meterd.service import Service
+from meterd.service import Component
 from meterd.tables.metric import MetricRow
 
 IDS = list_of(identifier, max_items=selection.METRICS_MAX)
 
 
-class LegacyAggregation:
+class LegacyAggregation(Component):
     """Handlers for legacy cross-metric aggregation and value search."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         prefix = "/v1/aggregation"
@@ -51,9 +47,7 @@ class LegacyAggregation:
 
     async def aggregate_by_ids(self, call: ApiRequest) -> Any:
         """Aggregate the measures of metrics, given by ID, into one series."""
-        raw_ids = (
-            arguments.get_all(call, "metric") if call.request.method == "GET" else body_of(call)
-        )
+        raw_ids = call.query.values("metric") if call.request.method == "GET" else body_of(call)
         selected = await self._load_metrics(call, raw_ids)
         return await self._aggregate(call, selected, list(selected.metrics.values()))
 
@@ -69,7 +63,7 @@ class LegacyAggregation:
 
     async def aggregate_by_resources(self, call: ApiRequest) -> Any:
         """Aggregate a named metric across the matching resources, optionally by group."""
-        groups = sorted(set(arguments.get_all(call, "groupby")))
+        groups = sorted(set(call.query.values("groupby")))
         async with self._database.read() as db:
             await require_type(db, call.variables["type"])
         tree = filter_of(call) or {}
@@ -83,31 +77,18 @@ class LegacyAggregation:
             raise
         async with self._database.read() as db:
             resource_views = await resources.render_resources(db, kind, resource_rows)
-            metrics_by_resource = await metrics.of_resources(
-                db, (row["id"] for row in resource_rows)
-            )
-            metric_of_resource = {
-                owner: metric_row
-                for owner, metric_rows in metrics_by_resource.items()
-                for metric_row in metric_rows
-                if metric_row["name"] == call.variables["name"]
-            }
-            policies = await metrics.policies_of(db, metric_of_resource.values())
-        selected = SelectedMetrics(
-            {row["id"]: row for row in metric_of_resource.values()}, policies, {}
-        )
+            resource_ids = [row["id"] for row in resource_rows]
+            owned = await metrics.fetch_in_batches(db, "resource_id", resource_ids)
+            named = {r["resource_id"]: r for r in owned if r["name"] == call.variables["name"]}
+            policies = await metrics.policies_of(db, named.values())
+        selected = SelectedMetrics({row["id"]: row for row in named.values()}, policies, {})
         bodies: list[Any] = []
         for group, members in groupby(resource_views, partial(group_of, groups)):
             if len(bodies) >= selection.GROUPS_MAX:
                 raise MetricFault(400, f"More than {selection.GROUPS_MAX} groups")
-            group_metrics = [
-                metric_of_resource[member["id"]]
-                for member in members
-                if member["id"] in metric_of_resource
-            ]
-            bodies.append(
-                {"group": group, "measures": await self._aggregate(call, selected, group_metrics)}
-            )
+            group_metrics = [named[member["id"]] for member in members if member["id"] in named]
+            measures = await self._aggregate(call, selected, group_metrics)
+            bodies.append({"group": group, "measures": measures})
         if groups:
             return bodies
         return bodies[0]["measures"] if bodies else []
@@ -125,23 +106,17 @@ class LegacyAggregation:
         if not metric_rows:
             return []
         if len(metric_rows) == 1:
-            policy = selected.policy_of(metric_rows[0])
-            return msgspec.Raw(
-                await reading.metric_measures(self._service, call, metric_rows[0], policy)
-            )
+            row, policy = metric_rows[0], selected.policy_of(metric_rows[0])
+            return msgspec.Raw(await reading.metric_measures(self._service, call, row, policy))
         for row in metric_rows:
             steps = list(reading.spans(selected.policy_of(row), options.granularity))
             has_method = method in selected.policy_of(row)["aggregation_methods"]
             if not steps or not has_method:
                 raise reading.no_aggregation(row["id"], method, options.granularity or steps[0])
         if reaggregation not in CROSS_METRIC_METHODS:
-            raise MetricFault(
-                400, f"'{reaggregation[:80]}' cannot be used to aggregate across metrics"
-            )
-        referenced = [
-            ReferencedMetric(row, selected.policy_of(row), method, (row["id"], method))
-            for row in metric_rows
-        ]
+            reason = f"'{reaggregation[:80]}' cannot be used to aggregate across metrics"
+            raise MetricFault(400, reason)
+        referenced = [selected.reference(row, (row["id"], method)) for row in metric_rows]
         selection.check_size([referenced])
         inner: list[Any] = ["metric", *([row["id"], method] for row in metric_rows)]
         if resample is not None:
@@ -152,10 +127,11 @@ class LegacyAggregation:
 
     async def search(self, call: ApiRequest) -> Any:
         """Return the measures whose values match a query."""
-        selected = await self._load_metrics(call, arguments.get_all(call, "metric_id"))
+        selected = await self._load_metrics(call, call.query.values("metric_id"))
         if not call.raw:
             raise MetricFault(400, "No query specified in body")
-        query = validate_query(body_of(call))
+        query = body_of(call)
+        validate_query(query)
         window = {}
         for name in ("start", "stop"):
             try:
@@ -163,7 +139,7 @@ class LegacyAggregation:
             except MetricFault:
                 raise MetricFault(400, f"Invalid value for {name}") from None
         method = call.query.get("aggregation") or "mean"
-        steps = [_step(granularity) for granularity in arguments.get_all(call, "granularity")]
+        steps = [arguments.step(granularity) for granularity in call.query.values("granularity")]
         metric_queries = []
         for row in selected.metrics.values():
             policy = selected.policy_of(row)
@@ -174,17 +150,8 @@ class LegacyAggregation:
                     description = {"cause": "Aggregation does not exist", "detail": detail}
                     raise MetricFault(400, description)
             metric_query = reading.build_metric_query(row, policy, method, None)
-            metric_queries.append(
-                metric_query
-                | {"spans": {step: spans_by_step[step] for step in steps or spans_by_step}}
-            )
+            spans = {step: spans_by_step[step] for step in steps or spans_by_step}
+            metric_queries.append(metric_query | {"spans": spans})
         request = {"metrics": metric_queries, "query": query, **window}
         results = await self._service.measures.calculate("metric.search", request)
         return {name: msgspec.Raw(json) for name, json in results.items()}
-
-
-def _step(raw: str) -> int:
-    try:
-        return parse_timespan(raw)
-    except ValueError as error:
-        raise MetricFault(400, str(error)) from None

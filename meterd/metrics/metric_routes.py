@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, Any, NotRequired
 
 import sqlalchemy as sa
@@ -18,7 +19,7 @@ from meterd.metrics.fault import MetricFault
 from meterd.metrics.paging import next_link, parse_page
 from meterd.metrics.resource_id import id_validator
 from meterd.metrics.validators import body_of, typed_fields, unchecked, uuid_text
-from meterd.service import Service
+from meterd.service import Component
 from meterd.tables.metric import MetricRow, ResourceRow
 
 METRICS = tables.metric
@@ -37,35 +38,24 @@ class CreateBody(metrics.NamedDefinition):
     resource_id: NotRequired[Annotated[str, unchecked]]
 
 
-class Metrics:
+class Metrics(Component):
     """Handlers for metrics and their measures."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
+        large = partial(Route, body_bytes_max=1 << 20)
+        bulk = partial(Route, body_bytes_max=measures.BODY_BYTES_MAX)
         all_routes = [
             Route("GET", COLLECTION_PATH, "list metric", self.index),
             Route("POST", COLLECTION_PATH, "create metric", self.create, 201),
             Route("GET", RESOURCE_METRICS_PATH, "get resource", self.list_for_resource),
-            Route(
-                "POST", RESOURCE_METRICS_PATH, "update resource", self.add, body_bytes_max=1 << 20
-            ),
+            large("POST", RESOURCE_METRICS_PATH, "update resource", self.add),
         ]
         for metric_path in (ITEM_PATH, NAMED_METRIC_PATH):
             all_routes += [
                 Route("GET", metric_path, "get metric", self.show),
                 Route("DELETE", metric_path, "delete metric", self.delete, 204),
                 Route("GET", f"{metric_path}/measures", "get measures", self.get_measures),
-                Route(
-                    "POST",
-                    f"{metric_path}/measures",
-                    "post measures",
-                    self.post_measures,
-                    202,
-                    body_bytes_max=measures.BODY_BYTES_MAX,
-                ),
+                bulk("POST", f"{metric_path}/measures", "post measures", self.post_measures, 202),
             ]
         return all_routes
 
@@ -73,20 +63,15 @@ class Metrics:
         self, db: Connection, call: ApiRequest
     ) -> tuple[MetricRow, ResourceRow | None]:
         """Return the metric in the path and its resource, after checking policy."""
-        metric_id = call.variables.get("metric_id")
-        if metric_id is not None:
-            condition = METRICS.c.id == uuid_text(metric_id)
-            missing = metrics.no_such_metric(metric_id)
+        if (name := call.variables.get("metric_id")) is not None:
+            row = await rows.first_by(db, METRICS, id=uuid_text(name) or "")
         else:
             _, resource = await resources.load_from_path(db, call)
             name = call.variables["name"]
-            condition = (METRICS.c.resource_id == resource["id"]) & (METRICS.c.name == name)
-            missing = metrics.no_such_metric(name)
-        row = await rows.fetch_one(db, sa.select(METRICS).where(condition))
+            row = await rows.first_by(db, METRICS, resource_id=resource["id"], name=name)
         if row is None:
-            raise missing
-        match = (RESOURCES.c.id == row["resource_id"], resources.CURRENT)
-        owner = await rows.fetch_one(db, sa.select(RESOURCES).where(*match))
+            raise metrics.no_such_metric(name)
+        owner = await resources.current(db, row["resource_id"]) if row["resource_id"] else None
         call.allow(None, metrics.policy_target(row, owner))
         return row, owner
 
@@ -114,10 +99,7 @@ class Metrics:
             conditions.append(sa.false())
         async with self._database.read() as db:
             metric_rows = await self._page(db, page, conditions)
-            policies = await metrics.policies_of(db, metric_rows)
-        body = [
-            metrics.render_metric(row, policies[row["archive_policy_name"]]) for row in metric_rows
-        ]
+            body = await _render_metrics(db, metric_rows)
         return ApiResponse(body, headers=next_link(call, page, metric_rows, lambda row: row["id"]))
 
     @staticmethod
@@ -148,35 +130,29 @@ class Metrics:
         async with self._database.write() as db:
             await quota.check(db, call)
             if owner is not None:
-                match = (RESOURCES.c.id == owner, resources.CURRENT)
-                resource = await rows.fetch_one(db, sa.select(RESOURCES).where(*match))
+                resource = await resources.current(db, owner)
                 if resource is None:
                     raise resources.no_such_resource(owner)
                 call.allow("update resource", resources.policy_target(resource))
             created_by = creator.creator_columns(call.identity)
+            new = metrics.NewMetric(name, owner, body)
             try:
-                (row,) = await metrics.create(
-                    self._service, db, created_by, [metrics.NewMetric(name, owner, body)]
-                )
+                (row,) = await metrics.create(self._service, db, created_by, [new])
             except MetricFault as fault:
                 if fault.status != 409:
                     raise
                 cause = "Named metric already exists"
                 raise MetricFault(400, {"cause": cause, "detail": name}) from None
-        return ApiResponse(
-            metrics.render_metric(row), headers=(("Location", call.url("v1", "metric", row["id"])),)
-        )
+        headers = (("Location", call.url("v1", "metric", row["id"])),)
+        return ApiResponse(metrics.render_metric(row), headers=headers)
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Return a metric with its archive policy and resource."""
         async with self._database.read() as db:
             row, owner = await self._load_addressed(db, call)
-            policies = await metrics.policies_of(db, [row])
-        body = metrics.render_metric(row, policies[row["archive_policy_name"]])
+            (body,) = await _render_metrics(db, [row])
         del body["resource_id"]
-        return body | {
-            "resource": None if owner is None else resources.render_resource(owner, {}, None)
-        }
+        return body | {"resource": resources.render_owner(owner)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a metric and its measures."""
@@ -185,34 +161,24 @@ class Metrics:
             await rows.delete(db, METRICS, METRICS.c.id == row["id"])
         await metrics.delete_points(self._service, [row["id"]])
 
-    async def _render_resource_metrics(
-        self, db: Connection, resource: ResourceRow
-    ) -> list[JsonObject]:
-        metric_rows = (await metrics.of_resources(db, [resource["id"]])).get(resource["id"], [])
-        policies = await metrics.policies_of(db, metric_rows)
-        return [
-            metrics.render_metric(row, policies[row["archive_policy_name"]]) for row in metric_rows
-        ]
-
     async def list_for_resource(self, call: ApiRequest) -> list[JsonObject]:
         """List a resource's metrics."""
         async with self._database.read() as db:
-            _, resource = await resources.load_from_path(db, call)
-            call.allow(None, resources.policy_target(resource))
-            return await self._render_resource_metrics(db, resource)
+            _, resource = await resources.load_allowed(db, call)
+            owned = await metrics.fetch_in_batches(db, "resource_id", [resource["id"]])
+            return await _render_metrics(db, owned)
 
     async def add(self, call: ApiRequest) -> list[JsonObject]:
         """Add metrics to a resource."""
         async with self._database.read() as db:
-            _, resource = await resources.load_from_path(db, call)
-            call.allow(None, resources.policy_target(resource))
+            await resources.load_allowed(db, call)
         new_metrics = metrics.BY_NAME(body_of(call), ())
         async with self._database.write() as db:
-            _, resource = await resources.load_from_path(db, call)
-            call.allow(None, resources.policy_target(resource))
+            _, resource = await resources.load_allowed(db, call)
             await quota.check(db, call)
             await metrics.attach(self._service, db, resource, new_metrics)
-            return await self._render_resource_metrics(db, resource)
+            owned = await metrics.fetch_in_batches(db, "resource_id", [resource["id"]])
+            return await _render_metrics(db, owned)
 
     async def post_measures(self, call: ApiRequest) -> None:
         """Store measures for a metric."""
@@ -228,6 +194,10 @@ class Metrics:
         async with self._database.read() as db:
             row, _ = await self._load_addressed(db, call)
             policies = await metrics.policies_of(db, [row])
-        return await reading.metric_measures(
-            self._service, call, row, policies[row["archive_policy_name"]]
-        )
+        policy = policies[row["archive_policy_name"]]
+        return await reading.metric_measures(self._service, call, row, policy)
+
+
+async def _render_metrics(db: Connection, metric_rows: list[MetricRow]) -> list[JsonObject]:
+    policies = await metrics.policies_of(db, metric_rows)
+    return [metrics.render_metric(row, policies[row["archive_policy_name"]]) for row in metric_rows]

@@ -41,7 +41,7 @@ METRICS_MAX = 200  # Per resource in one request.
 
 def metric_name(value: Any, path: Path = ()) -> str:
     """Validate a metric name, or raise Fault 400."""
-    name: str = text(255)(value, path)
+    name = text(255)(value, path)
     if "/" in name:
         raise invalid_value("'/' is not supported in metric name", path)
     return name
@@ -68,9 +68,8 @@ def _metric_spec(value: Any, path: Path) -> str | MetricDefinition:
     if isinstance(value, dict):
         definition = typed_fields(NamedDefinition)(value, path)
         if definition.get("name", path[-1]) != path[-1]:
-            raise invalid_value(
-                "the metric's name must equal its key in `metrics`", (*path, "name")
-            )
+            reason = "the metric's name must equal its key in `metrics`"
+            raise invalid_value(reason, (*path, "name"))
         return definition
     name = uuid_text(value)
     if name is None:
@@ -86,9 +85,9 @@ def no_such_metric(name: object, status: int = 404) -> MetricFault:
     return MetricFault(status, f"Metric {name} does not exist")
 
 
-def duplicate_name(name: str, status: int = 409) -> MetricFault:
+def duplicate_name(name: str) -> MetricFault:
     """Return the error for a duplicate metric name on a resource."""
-    return MetricFault(status, f"Named metric {name} already exists")
+    return MetricFault(409, f"Named metric {name} already exists")
 
 
 class NewMetric(NamedTuple):
@@ -112,17 +111,11 @@ async def create(
     policies = [
         spec.definition.get("archive_policy_name") or policy_for(rules, spec.name) for spec in specs
     ]
-    existing_policies = {
-        row["name"] for row in await rows.filter_in(db, POLICIES, "name", sorted(set(policies)))
-    }
-    metrics_by_resource = await of_resources(
-        db, [spec.resource_id for spec in specs if spec.resource_id]
-    )
-    used_names = {
-        (owner, row["name"])
-        for owner, metric_rows in metrics_by_resource.items()
-        for row in metric_rows
-    }
+    policy_rows = await rows.filter_in(db, POLICIES, "name", sorted(set(policies)))
+    existing_policies = {row["name"] for row in policy_rows}
+    owners = sorted({spec.resource_id for spec in specs if spec.resource_id})
+    siblings = await fetch_in_batches(db, "resource_id", owners)
+    used_names = {(row["resource_id"], row["name"]) for row in siblings}
     new_rows = []
     for spec, policy in zip(specs, policies, strict=True):
         if policy not in existing_policies:
@@ -140,11 +133,6 @@ async def create(
         new_rows.append(row)
     await rows.insert_all(db, METRICS, new_rows)
     return new_rows
-
-
-async def _name_exists(db: Connection, resource_id: str, name: str) -> bool:
-    match = (METRICS.c.resource_id == resource_id, METRICS.c.name == name)
-    return await rows.count(db, METRICS, *match) > 0
 
 
 async def attach(
@@ -171,7 +159,7 @@ async def attach(
             raise no_such_metric(spec, 400)
         if (row["resource_id"], row["name"]) == (resource["id"], name):
             continue
-        if await _name_exists(db, resource["id"], name):
+        if await rows.first_by(db, METRICS, resource_id=resource["id"], name=name):
             raise duplicate_name(name)
         await rows.update(db, METRICS, spec, {"resource_id": resource["id"], "name": name})
 
@@ -190,9 +178,8 @@ async def fetch_in_batches(
     """Return the metrics whose `column` is in `values`, querying in batches."""
     metric_rows: list[MetricRow] = []
     for at in range(0, len(values), BATCH_SIZE):
-        metric_rows += await rows.filter_in(
-            db, METRICS, column, values[at : at + BATCH_SIZE], "name", "id"
-        )
+        batch = values[at : at + BATCH_SIZE]
+        metric_rows += await rows.filter_in(db, METRICS, column, batch, "name", "id")
     return metric_rows
 
 
@@ -234,9 +221,8 @@ async def delete_points(service: Service, metric_ids: Sequence[str]) -> None:
         for at in range(0, len(metric_ids), BATCH_SIZE):
             await service.measures.delete(metric_ids[at : at + BATCH_SIZE])
     except Unavailable as error:
-        log.warning(
-            "deletion of the points of %d removed metrics is deferred: %s", len(metric_ids), error
-        )
+        message = "deletion of the points of %d removed metrics is deferred: %s"
+        log.warning(message, len(metric_ids), error)
 
 
 async def sweep(service: Service) -> int:
@@ -253,9 +239,8 @@ async def sweep(service: Service) -> int:
         after = metric_ids[-1]
         async with service.database.read() as db:
             existing_ids = {row["id"] for row in await fetch_in_batches(db, "id", metric_ids)}
-            existing_ids |= {
-                row["id"] for row in await rows.filter_in(db, tables.series, "id", metric_ids)
-            }
+            series_rows = await rows.filter_in(db, tables.series, "id", metric_ids)
+        existing_ids |= {row["id"] for row in series_rows}
         orphaned = [metric_id for metric_id in metric_ids if metric_id not in existing_ids]
         if orphaned:
             await service.measures.delete(orphaned)

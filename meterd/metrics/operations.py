@@ -22,24 +22,8 @@ CROSS_METRIC_METHODS = frozenset({*PLAIN, *(f"rate:{method}" for method in PLAIN
 BINARY = frozenset(
     {
         *("=", "==", "eq", "<", "lt", ">", "gt", "<=", "≤", "le", ">=", "≥", "ge", "!=", "≠", "ne"),
-        *(
-            "%",
-            "mod",
-            "+",
-            "add",
-            "-",
-            "sub",
-            "*",
-            "\N{MULTIPLICATION SIGN}",
-            "mul",
-            "/",
-            "÷",
-            "div",
-            "**",
-            "^",
-            "pow",
-        ),
-        *("clip_min", "clip_max", "max"),
+        *("%", "mod", "+", "add", "-", "sub", "*", "\N{MULTIPLICATION SIGN}", "mul"),
+        *("/", "÷", "div", "**", "^", "pow", "clip_min", "clip_max", "max"),
     }
 )
 UNARY = frozenset(
@@ -64,9 +48,8 @@ def parse_s_expression(text: str) -> list[Any]:
     As in Gnocchi, extra closing parentheses at the end are ignored.
     """
     text = text.rstrip()
-    text = text[
-        : len(text) - max(0, min(text.count(")") - text.count("("), _count_trailing_parens(text)))
-    ]
+    trailing = len(text) - len(text.rstrip(")"))
+    text = text[: len(text) - max(0, min(text.count(")") - text.count("("), trailing))]
     if len(text) > CHARS_MAX:
         raise unparsable(f"more than {CHARS_MAX} characters")
     top: list[Any] = []
@@ -92,11 +75,6 @@ def parse_s_expression(text: str) -> list[Any]:
     return tree
 
 
-def _count_trailing_parens(text: str) -> int:
-    """Return the number of closing parentheses at the end of the string."""
-    return len(text) - len(text.rstrip(")"))
-
-
 class OperationsParser:
     """Validator of one operation tree that collects its metric references."""
 
@@ -120,10 +98,9 @@ class OperationsParser:
         if isinstance(value, list):
             return self._node(value, path, depth + 1)
         try:
-            number = float(value)
+            return float(value)
         except (TypeError, ValueError, OverflowError):
             raise invalid_value("expected float", path) from None
-        return number
 
     def _node(self, node: list[Any], path: Path, depth: int) -> list[Any]:
         self._nodes += 1
@@ -148,11 +125,9 @@ class OperationsParser:
         method, *arguments, inner = rest
         if not isinstance(method, str) or method not in CROSS_METRIC_METHODS:
             raise invalid_operation
+        check = span if name == "resample" else integer(1, WINDOW_MAX)
         try:
-            parsed_arguments = [
-                (span if name == "resample" else integer(1, WINDOW_MAX))(argument, ())
-                for argument in arguments
-            ]
+            parsed_arguments = [check(argument, ()) for argument in arguments]
         except InputFault:
             raise invalid_operation from None
         return [name, method, *parsed_arguments, self._inner(inner, path, depth)]

@@ -7,11 +7,7 @@ from typing import NamedTuple
 from urllib.parse import urlencode
 
 from core.api.call import ApiRequest
-from core.sql.paging import (
-    Column,
-    PageRequest,
-    SortKey,
-)
+from core.sql.paging import Column, PageRequest, SortKey
 from core.sql.table import R
 from meterd.metrics.fault import MetricFault
 
@@ -75,27 +71,17 @@ def page_request(
 
 
 def next_link(
-    call: ApiRequest,
-    page: Page,
-    page_rows: Sequence[R],
-    marker_of: Callable[[R], str],
+    call: ApiRequest, page: Page, page_rows: Sequence[R], marker_of: Callable[[R], str]
 ) -> tuple[tuple[str, str], ...]:
     """Return the Link header for the next page, or () if this page is not full."""
     if len(page_rows) < page.limit:
         return ()
-    other_params = [
-        param for param in call.query.fields if param[0] not in {"limit", "marker", "sort"}
-    ]
     params = [
-        *other_params,
+        *(param for param in call.query.fields if param[0] not in {"limit", "marker", "sort"}),
         ("limit", str(page.limit)),
         ("marker", marker_of(page_rows[-1])),
         *(("sort", sort) for sort in page.sorts),
     ]
     address = call.base + call.request.path.removeprefix("/metric").rstrip("/")
-    return (
-        (
-            "Link",
-            f'<{address}?{urlencode(sorted(params, key=lambda param: param[0]))}>; rel="next"',
-        ),
-    )
+    query = urlencode(sorted(params, key=lambda param: param[0]))
+    return (("Link", f'<{address}?{query}>; rel="next"'),)

@@ -36,9 +36,13 @@ class ReferencedMetric(NamedTuple):
 
     metric: MetricRow
     policy: ArchivePolicyRow
-    method: str
     key: Reference
     resource: ResourceRow | None = None
+
+    @property
+    def method(self) -> str:
+        """The aggregation method."""
+        return self.key[1]
 
     @property
     def name(self) -> str:
@@ -69,10 +73,8 @@ def _fill(raw: str | None) -> float | str | None:
     try:
         return float(raw)
     except ValueError:
-        message = (
-            "Must be a float, 'dropna', 'null', 'ffill', 'bfill', 'full_ffill' or 'full_bfill'"
-        )
-        raise invalid_argument("fill", message) from None
+        choices = "'dropna', 'null', 'ffill', 'bfill', 'full_ffill' or 'full_bfill'"
+        raise invalid_argument("fill", f"Must be a float, {choices}") from None
 
 
 def spans(policy: ArchivePolicyRow, granularity: int | None) -> dict[int, int | None]:
@@ -148,10 +150,8 @@ def build_job(
     if options.granularity is None:
         common = [step for step in steps[0] if all(step in others for others in steps)]
         if not common:
-            raise incompatible_metrics(
-                "No granularity match",
-                [[reference.name, reference.method] for reference in referenced],
-            )
+            keys = [[reference.name, reference.method] for reference in referenced]
+            raise incompatible_metrics("No granularity match", keys)
     else:
         common = [options.granularity]
     for reference in referenced:

@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Route
 from core.auth.service_token import SERVICE
-from core.sql.database import Connection
+from core.sql import rows
 from meterd import tables
 from meterd.metrics import conditions, filter_parser, metrics, quota, resources
 from meterd.metrics.arguments import flag
@@ -22,7 +22,7 @@ from meterd.metrics.resource_id import id_validator
 from meterd.metrics.resource_types import require_type
 from meterd.metrics.search import Search
 from meterd.metrics.validators import body_of
-from meterd.service import Service
+from meterd.service import Component
 from meterd.tables.metric import ResourceRow, ResourceTypeRow
 
 RESOURCES = tables.resource
@@ -65,12 +65,8 @@ def allow_project(call: ApiRequest, project_id: str | None, resource_type: Resou
     call.allow("create resource", {"project_id": owner, "resource_type": resource_type["name"]})
 
 
-class Resources:
+class Resources(Component):
     """Handlers for resources."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         large = partial(Route, body_bytes_max=BODY_BYTES_MAX)
@@ -89,21 +85,13 @@ class Resources:
     def _now_ns(self) -> int:
         return self._service.now_us() * 1000
 
-    async def _load_addressed(
-        self, db: Connection, call: ApiRequest
-    ) -> tuple[ResourceTypeRow, ResourceRow]:
-        """Return the type and the resource in the path, after checking policy."""
-        resource_type, resource_row = await resources.load_from_path(db, call)
-        call.allow(None, resources.policy_target(resource_row))
-        return resource_type, resource_row
-
     async def _list_page(
         self, call: ApiRequest, tree: Any, *, history_of: str | None = None
     ) -> ApiResponse:
         """Return a page of a type's visible resources, or of one resource's history."""
         history = history_of is not None or flag(call, "history")
         details, page = flag(call, "details"), parse_page(call, *resources.SORTS)
-        only = [value for name, value in call.query.fields if name == "attrs"]
+        only = call.query.values("attrs")
         async with self._service.searches.read(self._database) as db:
             resource_type = await require_type(db, call.variables["type"])
             project = RESOURCES.c.project_id == call.identity.project_id
@@ -114,15 +102,11 @@ class Resources:
             condition = sa.and_(is_visible, resources.of_type(resource_type))
             if tree is not None:
                 condition = sa.and_(condition, Search(field_of).condition(tree))
-            resource_rows = await resources.list_page(
-                db, field_of, condition, page, history=history
-            )
+            found = await resources.list_page(db, field_of, condition, page, history=history)
             body = await resources.render_resources(
-                db, resource_type, resource_rows, details=details, only=only
+                db, resource_type, found, details=details, only=only
             )
-        link = next_link(
-            call, page, resource_rows, lambda row: resources.marker_of(row, history=history)
-        )
+        link = next_link(call, page, found, partial(resources.marker_of, history=history))
         return ApiResponse(body, headers=link)
 
     async def index(self, call: ApiRequest) -> ApiResponse:
@@ -136,7 +120,7 @@ class Resources:
     async def history(self, call: ApiRequest) -> ApiResponse:
         """List the revisions of a resource that are visible to the caller."""
         async with self._database.read() as db:
-            _, row = await self._load_addressed(db, call)
+            _, row = await resources.load_allowed(db, call)
         return await self._list_page(call, None, history_of=row["id"])
 
     async def create(self, call: ApiRequest) -> ApiResponse:
@@ -144,7 +128,7 @@ class Resources:
         async with self._database.read() as db:
             resource_type = await require_type(db, call.variables["type"])
         id_check = id_validator(creator_of(call.identity))
-        values = resources.body_parser(resource_type, self._now_ns(), id_check)(body_of(call))
+        values = resources.parse_body(body_of(call), resource_type, self._now_ns(), id_check)
         allow_project(call, values.get("project_id"), resource_type)
         async with self._database.write() as db:
             await quota.check(db, call)
@@ -159,7 +143,7 @@ class Resources:
     async def show(self, call: ApiRequest) -> ApiResponse:
         """Return a resource with its metrics."""
         async with self._database.read() as db:
-            resource_type, row = await self._load_addressed(db, call)
+            resource_type, row = await resources.load_allowed(db, call)
             conditions.check(call.request, etag_of(row), row["revision_start_us"])
             (body,) = await resources.render_resources(db, resource_type, [row])
         return ApiResponse(body, headers=headers_of(row))
@@ -167,17 +151,16 @@ class Resources:
     async def update(self, call: ApiRequest) -> ApiResponse:
         """Update a resource, keeping the previous revision in its history."""
         async with self._database.read() as db:
-            resource_type, _ = await self._load_addressed(db, call)
-        changes = resources.body_parser(resource_type, self._now_ns())(body_of(call))
+            resource_type, _ = await resources.load_allowed(db, call)
+        changes = resources.parse_body(body_of(call), resource_type, self._now_ns())
         async with self._database.write() as db:
-            resource_type, row = await self._load_addressed(db, call)
+            resource_type, row = await resources.load_allowed(db, call)
             conditions.check(call.request, etag_of(row), row["revision_start_us"])
             await quota.check(db, call)
             is_moved = changes.get("project_id", row["project_id"]) != row["project_id"]
             if is_moved and row["creator_user_id"] == SERVICE.user_id:
-                raise MetricFault(
-                    409, "The owner of a resource managed by the metering service cannot be changed"
-                )
+                reason = "The owner of a resource managed by the metering service cannot be changed"
+                raise MetricFault(409, reason)
             if changes.get("project_id") not in {None, row["project_id"]}:
                 allow_project(call, changes["project_id"], resource_type)
             row = await resources.change(self._service, db, row, changes)
@@ -187,7 +170,7 @@ class Resources:
     async def delete(self, call: ApiRequest) -> None:
         """Delete a resource with its history and metrics."""
         async with self._database.write() as db:
-            _, row = await self._load_addressed(db, call)
+            _, row = await resources.load_allowed(db, call)
             conditions.check(call.request, etag_of(row), row["revision_start_us"])
             removed = await resources.delete(db, [row["id"]])
         await metrics.delete_points(self._service, removed)
@@ -196,29 +179,23 @@ class Resources:
         """Delete all resources that match a query, in batches. An empty query is rejected."""
         tree = filter_of(call)
         if not tree:
-            raise MetricFault(
-                400, "caution: the query can not be empty, or it will delete entire database"
-            )
+            reason = "caution: the query can not be empty, or it will delete entire database"
+            raise MetricFault(400, reason)
         count = 0
         async with self._database.read() as db:
             resource_type = await require_type(db, call.variables["type"])
         project = RESOURCES.c.project_id == call.identity.project_id
         is_visible = visible(call, call.rule, RESOURCES, project)
         field_of = resources.fields_of(resource_type, creator_of(call.identity), self._now_ns())
-        filters = (
-            is_visible,
-            resources.CURRENT,
-            resources.of_type(resource_type),
-            Search(field_of).condition(tree),
-        )
-        matching = sa.select(RESOURCES.c.id).where(*filters)
+        filters = is_visible, resources.CURRENT, resources.of_type(resource_type)
+        matching = sa.select(RESOURCES.c.id).where(*filters, Search(field_of).condition(tree))
         # Scan without holding the write lock. Each batch is rechecked before deletion.
         async with self._service.searches.read(self._database) as db:
-            names = list((await db.execute(matching)).scalars())
+            names = await rows.fetch_values(db, matching)
         for at in range(0, len(names), DELETE_BATCH_SIZE):
             batch_query = matching.where(RESOURCES.c.id.in_(names[at : at + DELETE_BATCH_SIZE]))
             async with self._database.write() as db:
-                batch_ids = list((await db.execute(batch_query)).scalars())
+                batch_ids = await rows.fetch_values(db, batch_query)
                 removed = await resources.delete(db, batch_ids)
             await metrics.delete_points(self._service, removed)
             count += len(batch_ids)

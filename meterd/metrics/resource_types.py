@@ -26,8 +26,8 @@ from meterd.metrics.attributes import (
     parse_specs,
 )
 from meterd.metrics.fault import InputFault, MetricFault, invalid_value
-from meterd.metrics.validators import body_of, list_of, text, typed_fields
-from meterd.service import Service
+from meterd.metrics.validators import body_of, list_of, one_of, text, typed_fields
+from meterd.service import Component
 from meterd.tables.metric import AttributeSpec, AttributeValues, ResourceTypeRow
 
 RESOURCES = tables.resource
@@ -39,12 +39,6 @@ GENERIC = "generic"
 PATCH_TYPE = "application/json-patch+json"
 ATTRIBUTE = "/attributes/"
 BATCH_SIZE = 200
-
-
-def _operation(value: Any, path: tuple[Any, ...]) -> str:
-    if not isinstance(value, str) or value not in {"add", "remove"}:
-        raise invalid_value("not a valid value", path)
-    return value
 
 
 def _attribute(value: Any, path: tuple[Any, ...]) -> str:
@@ -64,7 +58,7 @@ class CreateBody(TypedDict):
 class PatchOperation(TypedDict):
     """A JSON patch operation on a resource type. `path` is reduced to the attribute's name."""
 
-    op: Annotated[str, _operation]
+    op: Annotated[str, one_of({"add", "remove"})]
     path: Annotated[str, _attribute]
     value: NotRequired[Annotated[SpecWithFill, partial(parse_spec, options=True)]]
 
@@ -79,7 +73,7 @@ def render_resource_type(row: ResourceTypeRow) -> JsonObject:
 
 async def require_type(db: Connection, name: str, status: int = 404) -> ResourceTypeRow:
     """Return a resource type's row, or raise a Fault with `status`."""
-    row = await rows.fetch_one(db, sa.select(TYPES).where(TYPES.c.name == name))
+    row = await rows.first_by(db, TYPES, name=name)
     if row is None:
         raise MetricFault(status, f"Resource type {name} does not exist")
     return row
@@ -107,9 +101,8 @@ def apply_patch(
         spec, fill = change["value"]
         before = row["attributes"].get(name)
         if before is not None and before["type"] != spec["type"]:
-            message = (
-                f"Type update is not available yet. Changing {before['type']} to {spec['type']}"
-            )
+            types = f"{before['type']} to {spec['type']}"
+            message = f"Type update is not available yet. Changing {types}"
             raise MetricFault(400, f"{message} for attribute {name} of resource {row['name']}")
         if spec != before:
             fills[name] = fill_of(name, spec, fill, now_ns)
@@ -136,12 +129,8 @@ def apply_fills(
     return values
 
 
-class ResourceTypes:
+class ResourceTypes(Component):
     """Handlers for resource types."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         return [

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, Literal, TypedDict
 
 import sqlalchemy as sa
@@ -60,7 +61,7 @@ class ResourceValues(TypedDict, total=False):
 
 
 def _lifespan(value: Any, path: Path = ()) -> int:
-    return int(span(value, path)) // 1000
+    return span(value, path) // 1000
 
 
 def _attribute(spec: AttributeSpec, name: str, now_ns: int) -> Field:
@@ -112,10 +113,9 @@ def of_type(kind: ResourceTypeRow) -> sa.ColumnElement[bool]:
     return sa.true() if kind["name"] == GENERIC else RESOURCES.c.type == kind["name"]
 
 
-async def current(db: Connection, kind: ResourceTypeRow, resource_id: str) -> ResourceRow | None:
+async def current(db: Connection, resource_id: str) -> ResourceRow | None:
     """Return a resource's current revision, or None."""
-    match = (RESOURCES.c.id == resource_id, CURRENT, of_type(kind))
-    return await rows.fetch_one(db, sa.select(RESOURCES).where(*match))
+    return await rows.first_by(db, RESOURCES, id=resource_id, revision_end_us=None)
 
 
 async def by_ids(db: Connection, resource_ids: Sequence[str]) -> list[ResourceRow]:
@@ -140,9 +140,16 @@ async def load_from_path(db: Connection, call: ApiRequest) -> tuple[ResourceType
         name = resource_id(name, creator.creator_of(call.identity))
     except ValueError:
         raise no_such_resource(name) from None
-    resource_row = await current(db, kind, name)
-    if resource_row is None:
+    resource_row = await current(db, name)
+    if resource_row is None or kind["name"] not in {GENERIC, resource_row["type"]}:
         raise no_such_resource(name)
+    return kind, resource_row
+
+
+async def load_allowed(db: Connection, call: ApiRequest) -> tuple[ResourceTypeRow, ResourceRow]:
+    """Return the type and the resource in the path, after checking policy."""
+    kind, resource_row = await load_from_path(db, call)
+    call.allow(None, policy_target(resource_row))
     return kind, resource_row
 
 
@@ -155,6 +162,14 @@ def marker_of(row: ResourceRow, *, history: bool) -> str:
     return f"{row['id']}@{revision}" if history else row["id"]
 
 
+def sort_column(field_of: FieldOf, name: str) -> sa.ColumnElement[Any]:
+    """Return the SQL expression for a sort key, or raise Fault 400."""
+    try:
+        return field_of(name).column
+    except MetricFault:
+        raise paging.invalid(f"Sort key supplied is invalid: {name[:80]}") from None
+
+
 async def list_page(
     db: Connection,
     field_of: FieldOf,
@@ -164,13 +179,7 @@ async def list_page(
     history: bool = False,
 ) -> list[ResourceRow]:
     """Return a page of resources, or raise Fault 400 for a bad sort key or marker."""
-
-    def column_of(name: str) -> sa.ColumnElement[Any]:
-        try:
-            column: sa.ColumnElement[Any] = field_of(name).column
-        except MetricFault:
-            raise paging.invalid(f"Sort key supplied is invalid: {name[:80]}") from None
-        return column
+    column_of = partial(sort_column, field_of)
 
     request = paging.page_request(page, ("id", "revision") if history else ("id",), column_of)
     name, _, revision = (page.marker or "").partition("@")
@@ -195,14 +204,16 @@ def render_resource(
         "id": row["id"],
         **{name: row[name] for name in STRING_COLUMNS},
         **creator.creator_fields(row),
-        **{
-            name: None if (time_us := row[column]) is None else format_with_offset(time_us)
-            for name, column in TIME_COLUMNS.items()
-        },
+        **{name: format_with_offset(row[column]) for name, column in TIME_COLUMNS.items()},
     }
     if metric_rows is not None:
         body["metrics"] = {metric_row["name"]: metric_row["id"] for metric_row in metric_rows}
     return {name: body[name] for name in body if name in only} if only else body
+
+
+def render_owner(row: ResourceRow | None) -> JsonObject | None:
+    """Render a metric's resource, without the attributes of its type and without metrics."""
+    return None if row is None else render_resource(row, {}, None)
 
 
 async def render_resources(
@@ -242,10 +253,10 @@ def policy_target(row: ResourceRow) -> JsonObject:
     }
 
 
-def body_parser(
-    kind: ResourceTypeRow, now_ns: int, id_check: Check | None = None
-) -> Callable[[Any], ResourceValues]:
-    """Return a parser that converts a resource request body to column values and `metrics`.
+def parse_body(
+    body: object, kind: ResourceTypeRow, now_ns: int, id_check: Check | None = None
+) -> ResourceValues:
+    """Convert a resource request body to column values and `metrics`, or raise Fault 400.
 
     For a create request, pass the ID validator as `id_check`. The body must then contain `id` and
     all required attributes of the type.
@@ -264,18 +275,13 @@ def body_parser(
     if id_check is not None:
         validators["id"] = lambda value, path: (value, id_check(value, path))
         required = ["id", *(name for name, spec in specs.items() if spec["required"])]
-    check = fields(validators, required)
-
-    def read(body: Any) -> ResourceValues:
-        parsed = check(body, ())
-        parsed["attributes"] = {name: parsed.pop(name) for name in list(parsed) if name in specs}
-        for name in ("started_at", "ended_at"):
-            if name in parsed:
-                parsed[TIME_COLUMNS[name]] = parsed.pop(name)
-        values: ResourceValues = parsed
-        return values
-
-    return read
+    parsed = fields(validators, required)(body, ())
+    parsed["attributes"] = {name: parsed.pop(name) for name in list(parsed) if name in specs}
+    for name in ("started_at", "ended_at"):
+        if name in parsed:
+            parsed[TIME_COLUMNS[name]] = parsed.pop(name)
+    values: ResourceValues = parsed
+    return values
 
 
 def check_times(row: ResourceRow) -> None:

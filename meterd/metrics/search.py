@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import sqlalchemy as sa
 
 from meterd.metrics.fault import InputFault, MetricFault, invalid_value
-from meterd.metrics.validators import Check, Path, real, text
+from meterd.metrics.validators import Check, Path, real, require, text
 
 DEPTH_MAX = 20
 PARTS_MAX = 5000  # Conditions and values together.
@@ -29,7 +29,7 @@ def _unequal(column: Any, value: Any) -> Any:
     return column.is_not(None) if value is None else sa.or_(column.is_(None), column != value)
 
 
-COMPARISONS: Mapping[str, Callable[[Any, Any], Any]] = {
+COMPARISONS: Mapping[str, Callable[[Any, Any], Condition]] = {
     **dict.fromkeys(("=", "==", "eq"), _equal),
     **dict.fromkeys(("!=", "≠", "ne"), _unequal),
     **dict.fromkeys(("<", "lt"), lambda column, value: column < value),
@@ -37,7 +37,7 @@ COMPARISONS: Mapping[str, Callable[[Any, Any], Any]] = {
     **dict.fromkeys(("<=", "≤", "le"), lambda column, value: column <= value),
     **dict.fromkeys((">=", "≥", "ge"), lambda column, value: column >= value),
 }
-LOGICAL_OPERATORS: Mapping[str, Callable[..., Any]] = {
+LOGICAL_OPERATORS: Mapping[str, Callable[..., Condition]] = {
     **dict.fromkeys(("and", "∧"), sa.and_),
     **dict.fromkeys(("or", "\N{LOGICAL OR}"), sa.or_),
 }
@@ -46,7 +46,7 @@ LOGICAL_OPERATORS: Mapping[str, Callable[..., Any]] = {
 class Field(NamedTuple):
     """Searchable field: its SQL expression and value parser. `is_text` allows `like`."""
 
-    column: Any
+    column: sa.ColumnElement[Any]
     check: Check
     is_text: bool = False
 
@@ -56,8 +56,7 @@ FieldOf = Callable[[str], Field]  # Raises Fault 400 for an unknown name.
 
 def as_text(value: Any, path: Path = ()) -> str:
     """Convert a search value to a string for comparison."""
-    string: str = text(1000)(value if isinstance(value, str) else str(value), path)
-    return string
+    return text(1000)(str(value), path)
 
 
 def as_number(value: Any, path: Path = ()) -> float | int:
@@ -80,11 +79,9 @@ class Search:
         self._count(path)
         self._conditions += 1
         if self._conditions > CONDITIONS_MAX:
-            raise InputFault(
-                f"more than {CONDITIONS_MAX} conditions: use `in` to match many values", path[:4]
-            )
-        if not isinstance(tree, dict):
-            raise invalid_value("expected a dictionary", path)
+            reason = f"more than {CONDITIONS_MAX} conditions: use `in` to match many values"
+            raise InputFault(reason, path[:4])
+        require(dict, tree, path)
         if len(path) > DEPTH_MAX * 2:
             raise InputFault(f"more than {DEPTH_MAX} levels", path[:4])
         if len(tree) > 1:
@@ -110,29 +107,18 @@ class Search:
             raise InputFault(f"more than {PARTS_MAX} conditions and values", path[:4])
 
     def _logical(self, operator: str, inner: Any, at: Path) -> Condition:
-        if not isinstance(inner, list):
-            raise invalid_value("expected a list", at)
-        if not inner:
-            raise invalid_value("length of value must be at least 1", at)
+        require(list, inner, at, 1)
         parts = [self.condition(child, (*at, number)) for number, child in enumerate(inner)]
-        joined: Condition = LOGICAL_OPERATORS[operator](*parts)
-        return joined
+        return LOGICAL_OPERATORS[operator](*parts)
 
     def _comparison(self, operator: str, inner: Any, at: Path) -> Condition:
-        if not isinstance(inner, dict):
-            raise invalid_value("expected a dictionary", at)
-        if len(inner) != 1:
-            bound = "at least 1" if not inner else "at most 1"
-            raise invalid_value(f"length of value must be {bound}", at)
+        require(dict, inner, at, 1, 1)
         ((name, value),) = inner.items()
         at = (*at, name)
         if operator == "like" and name == "id":
             raise InputFault("value must not be one of ['id']", at)
         operands = value if operator == "in" else [value]
-        if not isinstance(operands, list):
-            raise invalid_value("expected a list", at)
-        if not operands:
-            raise invalid_value("length of value must be at least 1", at)
+        require(list, operands, at, 1)
         self._count(at, len(operands))
         if any(isinstance(operand, (dict, list)) for operand in operands):
             raise invalid_value("expected str", at)
@@ -145,28 +131,24 @@ class Search:
 
     @staticmethod
     def _value(field: Field, name: str, value: Any, at: Path) -> Any:
-        if name == "id":
-            return field.check(value, at)
         try:
             return field.check(value, at)
         except InputFault:
+            if name == "id":
+                raise
             message = f"Invalid value: `{str(value)[:80]}' for field `{name}'"
             raise MetricFault(400, message) from None
 
     @staticmethod
     def _build_clause(operator: str, field: Field, values: Sequence[Any], at: Path) -> Condition:
-        clause: Condition
         if operator == "in":
-            clause = field.column.in_([operand for operand in values if operand is not None])
-            return clause
+            return field.column.in_([operand for operand in values if operand is not None])
         (value,) = values
         if operator == "like":
             if not field.is_text or value is None:
                 raise invalid_value("`like` applies only to strings", at)
-            clause = field.column.like(value)
-            return clause
+            return field.column.like(value)
         has_order = value is not None and not isinstance(value, bool)
         if not has_order and COMPARISONS[operator] not in {_equal, _unequal}:
             raise invalid_value("null, true and false support only equality comparisons", at)
-        clause = COMPARISONS[operator](field.column, value)
-        return clause
+        return COMPARISONS[operator](field.column, value)

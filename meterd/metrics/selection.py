@@ -27,9 +27,7 @@ RESOURCES = tables.resource
 RESOURCES_MAX = METRICS_MAX = 2000
 GROUPS_MAX = 1000
 PATTERNS_MAX = 50
-SEARCH_ONLY_FIELDS = frozenset(
-    {"lifespan", "revision"}
-)  # Searchable, but not included in responses.
+SEARCH_ONLY_FIELDS = frozenset({"lifespan", "revision"})  # Not included in responses.
 
 
 class SelectedMetrics(NamedTuple):
@@ -43,6 +41,14 @@ class SelectedMetrics(NamedTuple):
         """Return the archive policy of one of the metrics."""
         return self.policies[metric["archive_policy_name"]]
 
+    def owner_of(self, metric: MetricRow) -> ResourceRow | None:
+        """Return the resource of one of the metrics, or None."""
+        return self.resources.get(metric["resource_id"] or "")
+
+    def reference(self, metric: MetricRow, key: Reference) -> ReferencedMetric:
+        """Return one of the metrics as the operand that `key` names."""
+        return ReferencedMetric(metric, self.policy_of(metric), key)
+
 
 async def by_ids(service: Service, call: ApiRequest, names: Sequence[str]) -> SelectedMetrics:
     """Load the metrics whose IDs are in `names`, with their archive policies and resources.
@@ -51,13 +57,19 @@ async def by_ids(service: Service, call: ApiRequest, names: Sequence[str]) -> Se
     """
     async with service.database.read() as db:
         metric_rows = await metrics.fetch_in_batches(db, "id", list(dict.fromkeys(names)))
-        owners = sorted({row["resource_id"] for row in metric_rows if row["resource_id"]})
-        resources_by_id = {row["id"]: row for row in await resources.by_ids(db, owners)}
-        for row in metric_rows:
-            owner = resources_by_id.get(row["resource_id"] or "")
-            call.allow(None, metrics.policy_target(row, owner))
-        policies = await metrics.policies_of(db, metric_rows)
-    return SelectedMetrics({row["id"]: row for row in metric_rows}, policies, resources_by_id)
+        return await authorize(db, call, metric_rows)
+
+
+async def authorize(
+    db: Connection, call: ApiRequest, metric_rows: Sequence[MetricRow]
+) -> SelectedMetrics:
+    """Load the metrics' policies and resources. Raise Fault 403 if the route's rule denies one."""
+    owner_ids = sorted({row["resource_id"] for row in metric_rows if row["resource_id"]})
+    owners = {row["id"]: row for row in await resources.by_ids(db, owner_ids)}
+    for row in metric_rows:
+        call.allow(None, metrics.policy_target(row, owners.get(row["resource_id"] or "")))
+    policies = await metrics.policies_of(db, metric_rows)
+    return SelectedMetrics({row["id"]: row for row in metric_rows}, policies, owners)
 
 
 async def search_resources(
@@ -83,17 +95,12 @@ async def search_resources(
         check_groups(groups, field_of)
         if isinstance(tree, str):
             tree = filter_parser.parse_filter(tree)
-        conditions = [
-            is_visible,
-            resources.of_type(kind),
-            Search(field_of).condition(tree, ("search",)),
-        ]
+        matches = Search(field_of).condition(tree, ("search",))
+        conditions = [is_visible, resources.of_type(kind), matches]
         if during is not None:
             # Metrics move with their resource, so a former owner must no longer see them.
-            still_visible = (
-                sa.select(RESOURCES.c.id).where(is_visible, resources.CURRENT).correlate(None)
-            )
-            conditions += [resource_history.condition(during), RESOURCES.c.id.in_(still_visible)]
+            current = sa.select(RESOURCES.c.id).where(is_visible, resources.CURRENT).correlate(None)
+            conditions += [resource_history.condition(during), RESOURCES.c.id.in_(current)]
         page = Page(RESOURCES_MAX + 1, None, [*groups] or list(resources.SORTS))
         history = during is not None
         resource_rows = await resources.list_page(
@@ -115,9 +122,7 @@ async def referenced_metrics(
     if len(references) > PATTERNS_MAX:
         raise MetricFault(400, f"More than {PATTERNS_MAX} metric names")
     metrics_by_resource = await metrics.of_resources(db, (row["id"] for row in resource_rows))
-    all_metrics = [
-        metric_row for metric_rows in metrics_by_resource.values() for metric_row in metric_rows
-    ]
+    all_metrics = [metric for owned in metrics_by_resource.values() for metric in owned]
     policies = await metrics.policies_of(db, all_metrics)
     names = {metric_row["name"] or "" for metric_row in all_metrics}
     names_by_pattern: dict[str, frozenset[str]] = {}
@@ -126,16 +131,10 @@ async def referenced_metrics(
         await asyncio.sleep(0)
     return {
         row["id"]: [
-            ReferencedMetric(
-                metric_row,
-                policies[metric_row["archive_policy_name"]],
-                method,
-                (pattern, method),
-                row,
-            )
-            for pattern, method in references
-            for metric_row in metrics_by_resource.get(row["id"], ())
-            if metric_row["name"] in names_by_pattern[pattern]
+            ReferencedMetric(metric, policies[metric["archive_policy_name"]], (name, method), row)
+            for name, method in references
+            for metric in metrics_by_resource.get(row["id"], ())
+            if metric["name"] in names_by_pattern[name]
         ]
         for row in resource_rows
     }
@@ -144,10 +143,7 @@ async def referenced_metrics(
 def check_groups(names: Sequence[str], field_of: FieldOf) -> None:
     """Raise Fault 400 for a group-by attribute that resources do not expose."""
     for name in names:
-        try:
-            field_of(name)
-        except MetricFault:
-            raise paging.invalid(f"Sort key supplied is invalid: {name[:80]}") from None
+        resources.sort_column(field_of, name)
         if name in SEARCH_ONLY_FIELDS:
             raise paging.invalid(f"Resources cannot be grouped by {name}")
 
@@ -155,7 +151,5 @@ def check_groups(names: Sequence[str], field_of: FieldOf) -> None:
 def check_size(parts: Sequence[Sequence[ReferencedMetric]]) -> None:
     """Raise Fault 400 if there are too many groups or metrics for one response."""
     if len(parts) > GROUPS_MAX or sum(map(len, parts)) > METRICS_MAX:
-        message = (
-            f"More than {METRICS_MAX} metrics or {GROUPS_MAX} groups: search for fewer resources"
-        )
-        raise MetricFault(400, message)
+        limits = f"{METRICS_MAX} metrics or {GROUPS_MAX} groups"
+        raise MetricFault(400, f"More than {limits}: search for fewer resources")

@@ -54,15 +54,8 @@ def _iso_ns(text: str) -> int | None:
         return None
     year, month, day, hour, minute, second, fraction, sign, zone_h, zone_min = match.groups()
     try:
-        moment = datetime(
-            int(year),
-            int(month or 1),
-            int(day or 1),
-            int(hour or 0),
-            int(minute or 0),
-            int(second or 0),
-            tzinfo=UTC,
-        )
+        date = int(year), int(month or 1), int(day or 1)
+        moment = datetime(*date, int(hour or 0), int(minute or 0), int(second or 0), tzinfo=UTC)
     except ValueError:
         raise ValueError("Unable to convert timestamps") from None
     offset_s = int(zone_h or 0) * 3600 + int(zone_min or 0) * 60
@@ -96,17 +89,12 @@ def parse_timestamps(values: Sequence[Any], now_ns: int) -> list[int]:
     Raises:
         ValueError: A value is invalid or uses a different notation than the first value.
     """
-    return [
-        parse_timestamp(value, now_ns)
-        for value in values
-        if _require_same_notation(value, values[0])
-    ]
-
-
-def _require_same_notation(value: Any, first: Any) -> bool:
-    if _notation(value) != _notation(first):
-        raise ValueError("Unable to convert timestamps")
-    return True
+    timestamps = []
+    for value in values:
+        if _notation(value) != _notation(values[0]):
+            raise ValueError("Unable to convert timestamps")
+        timestamps.append(parse_timestamp(value, now_ns))
+    return timestamps
 
 
 def _notation(value: Any) -> str:

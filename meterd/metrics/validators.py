@@ -9,7 +9,7 @@ The messages match those that Gnocchi's clients and tests expect ("extra keys no
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sized
 from functools import cache
 from typing import Any, NotRequired, TypeVar, get_args, get_origin, get_type_hints
 from uuid import UUID
@@ -26,7 +26,7 @@ Path = tuple[Any, ...]
 Check = Callable[[Any, Path], Any]
 
 JSON_TYPE = "application/json"
-DEPTH_MAX = 40
+TYPE_NAMES: Mapping[type, str] = {dict: "a dictionary", list: "a list", str: "str"}
 
 
 def body_of(call: ApiRequest, kind: str = JSON_TYPE) -> Any:
@@ -46,12 +46,23 @@ def body_of(call: ApiRequest, kind: str = JSON_TYPE) -> Any:
         raise MetricFault(400, description) from None
 
 
+def require(
+    kind: type[Sized], value: object, path: Path, min_length: int = 0, max_length: float = math.inf
+) -> None:
+    """Raise Fault 400 unless a value is a `dict`, `list` or `str` with a length in the range."""
+    if not isinstance(value, kind):
+        raise invalid_value(f"expected {TYPE_NAMES[kind]}", path)
+    if len(value) < min_length:
+        raise invalid_value(f"length of value must be at least {min_length}", path)
+    if len(value) > max_length:
+        raise invalid_value(f"length of value must be at most {max_length}", path)
+
+
 def fields(attributes: Mapping[str, Check], required: Collection[str] = ()) -> Check:
     """Return a validator for an object with a fixed set of attributes."""
 
     def check(value: Any, path: Path = ()) -> dict[str, Any]:
-        if not isinstance(value, dict):
-            raise invalid_value("expected a dictionary", path)
+        require(dict, value, path)
         for name in value:
             if name not in attributes:
                 raise InputFault("extra keys not allowed", (*path, name))
@@ -90,7 +101,7 @@ def unchecked(value: Any, path: Path = ()) -> Any:
     return value
 
 
-def mapping(key: Check, inner: Check, max_items: int) -> Check:
+def mapping(key: Check, inner: Check, max_items: int) -> Callable[[Any, Path], dict[Any, Any]]:
     """Return a validator for an object with client-chosen keys.
 
     Two keys that normalise to the same value are rejected, because one of the entries would be
@@ -98,10 +109,7 @@ def mapping(key: Check, inner: Check, max_items: int) -> Check:
     """
 
     def check(value: Any, path: Path = ()) -> dict[Any, Any]:
-        if not isinstance(value, dict):
-            raise invalid_value("expected a dictionary", path)
-        if len(value) > max_items:
-            raise invalid_value(f"length of value must be at most {max_items}", path)
+        require(dict, value, path, 0, max_items)
         validated: dict[Any, Any] = {}
         for name, item in value.items():
             normalised_key = key(name, (*path, name))
@@ -117,39 +125,36 @@ def list_of(inner: Check, *, min_items: int = 0, max_items: int = 1000) -> Check
     """Return a validator for a list of `min_items` to `max_items` items."""
 
     def check(value: Any, path: Path = ()) -> list[Any]:
-        if not isinstance(value, list):
-            raise invalid_value("expected a list", path)
-        if len(value) < min_items:
-            raise invalid_value(f"length of value must be at least {min_items}", path)
-        if len(value) > max_items:
-            raise invalid_value(f"length of value must be at most {max_items}", path)
+        require(list, value, path, min_items, max_items)
         return [inner(item, (*path, number)) for number, item in enumerate(value)]
 
     return check
 
 
-def text(max_length: int = 255, min_length: int = 0) -> Check:
+def text(max_length: int = 255, min_length: int = 0) -> Callable[[Any, Path], str]:
     """Return a validator for a string of `min_length` to `max_length` characters."""
 
     def check(value: Any, path: Path = ()) -> str:
-        if not isinstance(value, str):
-            raise invalid_value("expected str", path)
-        if len(value) < min_length:
-            raise invalid_value(f"length of value must be at least {min_length}", path)
-        if len(value) > max_length:
-            raise invalid_value(f"length of value must be at most {max_length}", path)
+        require(str, value, path, min_length, max_length)
         if "\0" in value or any("\ud800" <= char <= "\udfff" for char in value):
             raise invalid_value("value contains an invalid character", path)
-        return value
+        return str(value)
 
     return check
 
 
 def optional(inner: Check) -> Check:
     """Wrap a validator so that it also accepts null."""
+    return lambda value, path: None if value is None else inner(value, path)
 
-    def check(value: Any, path: Path = ()) -> Any:
-        return None if value is None else inner(value, path)
+
+def one_of(choices: Collection[str]) -> Callable[[Any, Path], str]:
+    """Return a validator for a string in `choices`."""
+
+    def check(value: Any, path: Path = ()) -> str:
+        if not isinstance(value, str) or value not in choices:
+            raise invalid_value("not a valid value", path)
+        return value
 
     return check
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from meterd.metrics.fault import InputFault, invalid_value
 from meterd.metrics.operations import BINARY
-from meterd.metrics.validators import Path
+from meterd.metrics.validators import Path, require
 
 LOGICAL_OPERATORS = frozenset({"and", "∧", "or", "\N{LOGICAL OR}"})
 OPERATORS = BINARY - {"clip_min", "clip_max", "max"}
@@ -15,12 +15,9 @@ DEPTH_MAX = 20
 NODES_MAX = 500
 
 
-def validate_query(query: Any) -> dict[str, Any]:
-    """Validate a value query and return it unchanged. An invalid query raises a 400 error."""
-    if not isinstance(query, dict):
-        raise invalid_value("expected a dictionary", ())
+def validate_query(query: Any) -> None:
+    """Raise Fault 400 if a value query is invalid."""
     _validate_node(query, (), [0])
-    return query
 
 
 def _validate_node(node: Any, path: Path, count: list[int]) -> None:
@@ -31,11 +28,7 @@ def _validate_node(node: Any, path: Path, count: list[int]) -> None:
         if abs(node) >= 1 << 63 or not math.isfinite(node):
             raise invalid_value("expected float", path)
         return
-    if not isinstance(node, dict):
-        raise invalid_value("expected a dictionary", path)
-    if len(node) != 1:
-        bound = "at most 1" if node else "at least 1"
-        raise invalid_value(f"length of value must be {bound}", path)
+    require(dict, node, path, 1, 1)
     ((operator, inner),) = node.items()
     at = (*path, operator)
     if operator in LOGICAL_OPERATORS:
