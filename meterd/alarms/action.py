@@ -70,9 +70,8 @@ def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin
     """
     scheme = url.partition(":")[0].lower()
     if scheme in UNSUPPORTED_SCHEMES:
-        raise not_implemented(
-            f"{scheme}:// actions are not supported: {UNSUPPORTED_SCHEMES[scheme]}."
-        )
+        reason = UNSUPPORTED_SCHEMES[scheme]
+        raise not_implemented(f"{scheme}:// actions are not supported: {reason}.")
     if scheme in LOG_SCHEMES:
         if not is_admin:
             raise Fault(401, f"You are not authorized to create action: {url[:80]}")
@@ -80,9 +79,8 @@ def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin
     if scheme.removeprefix(TRUST_PREFIX) not in WEB_SCHEMES:
         raise bad_request(f"Unsupported action {url[:80]}")
     if NO_VERIFY_OPTION in url:
-        raise not_implemented(
-            f"{NO_VERIFY_OPTION} is not supported: certificates are always verified."
-        )
+        reason = "certificates are always verified"
+        raise not_implemented(f"{NO_VERIFY_OPTION} is not supported: {reason}.")
     try:
         if internal_action(url) is None:
             parsed_url = parse_url(url)

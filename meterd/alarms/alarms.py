@@ -59,10 +59,7 @@ def history_detail(row: AlarmRow) -> JsonObject:
         "project_id": row["project_id"],
         "user_id": row["user_id"],
         "repeat_actions": row["repeat_actions"],
-        **{
-            name: [render_action(url) for url in row["actions"][state]]
-            for state, name in ACTIONS.items()
-        },
+        **{name: list(map(render_action, row["actions"][key])) for key, name in ACTIONS.items()},
         "time_constraints": row["time_constraints"],
         "timestamp": format_naive_short(row["changed_us"]),
         "state_timestamp": format_naive_short(row["state_us"]),
@@ -79,17 +76,10 @@ def render_alarm(row: AlarmRow) -> JsonObject:
 
 def render_change(row: ChangeRow) -> JsonObject:
     """Return the API representation of a history entry."""
-    columns: Final = (
-        "alarm_id",
-        "type",
-        "detail",
-        "project_id",
-        "user_id",
-        "on_behalf_of",
-        "severity",
-    )
+    columns: Final = ("type", "detail", "project_id", "user_id", "on_behalf_of", "severity")
     return {
         "event_id": row["id"],
+        "alarm_id": row["alarm_id"],
         **{name: row[name] for name in columns},
         "timestamp": format_naive_short(row["changed_us"]),
     }
@@ -110,10 +100,9 @@ def due_us(row: AlarmRow, now_us: int) -> int | None:
 def never_fires_reason(row: AlarmRow) -> str:
     """Return why an event or load balancer pool alarm can never fire, or "" if it can."""
     if row["type"] == MEMBER_HEALTH:
-        return (
-            f"{NEVER_FIRES_PREFIX}this cloud has no load balancers, "
-            f"so pool {row['rule']['pool_id']} does not exist"
-        )
+        pool = row["rule"]["pool_id"]
+        reason = f"this cloud has no load balancers, so pool {pool} does not exist"
+        return NEVER_FIRES_PREFIX + reason
     return unmatchable_reason(row["rule"]) if row["type"] == EVENT else ""
 
 
@@ -221,14 +210,9 @@ async def set_state(
     db: Connection, service: Service, row: AlarmRow, state: str, actor: Actor
 ) -> None:
     """Set an alarm's state manually. No actions run; only evaluation triggers them."""
-    columns: Partial[AlarmRow] = {
-        "state": state,
-        "state_reason": SET_MANUALLY,
-        "state_us": service.now_us(),
-    }
-    await rows.update(db, TABLE, row["id"], columns)
-    detail = {"state": state, "state_reason": SET_MANUALLY}
-    await record(db, service, row, TRANSITION, detail, actor)
+    detail: Partial[AlarmRow] = {"state": state, "state_reason": SET_MANUALLY}
+    await rows.update(db, TABLE, row["id"], {**detail, "state_us": service.now_us()})
+    await record(db, service, row, TRANSITION, dict(detail), actor)
 
 
 async def remove(db: Connection, alarm_id: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, NotRequired, TypedDict
 
@@ -19,6 +20,7 @@ from meterd.alarms.attribute import (
     parse_value,
 )
 from meterd.alarms.fault import invalid
+from meterd.metrics.archive_policy import METHODS, SIMPLE
 from meterd.tables.alarm import AlarmRule, EventCondition, TimeConstraint
 
 OK, ALARM, UNKNOWN = "ok", "alarm", "insufficient data"
@@ -44,15 +46,11 @@ MEMBER_HEALTH = "loadbalancer_member_health"
 TYPES = (RESOURCES, BY_METRICS, BY_RESOURCES, PROMETHEUS, EVENT, COMPOSITE, MEMBER_HEALTH)
 NON_METRIC_TYPES = (EVENT, MEMBER_HEALTH)  # Alarm types that do not query metrics.
 
-_BASIC_METHODS = ("mean", "sum", "last", "max", "min", "std", "median", "first", "count")
-_AGGREGATIONS = (*_BASIC_METHODS, *(f"{percent}pct" for percent in range(1, 100)))
-AGGREGATIONS = frozenset(_AGGREGATIONS) | {f"rate:{method}" for method in _AGGREGATIONS}
-
 
 def _check_aggregation(method: str) -> None:
-    if method not in AGGREGATIONS:
+    if method not in METHODS:
         message = (
-            f"aggregation_method should be one of {', '.join(_BASIC_METHODS)}, 1pct to 99pct, "
+            f"aggregation_method should be one of {', '.join(SIMPLE)}, 1pct to 99pct, "
             "optionally prefixed with rate:"
         )
         raise invalid("aggregation_method", method, message)
@@ -191,9 +189,7 @@ THRESHOLDS: Mapping[str, tuple[type, Mapping[str, object]]] = {  # Body type and
 def _condition(value: object) -> EventCondition:
     """Parse one condition of an event rule's query, or raise Fault 400."""
     parsed = parse_attributes(_Condition, value, "query", op="eq", type="")
-    if any(
-        not (char.isascii() and char.isalnum()) and char not in ".',_-" for char in parsed["field"]
-    ):
+    if not re.fullmatch(r"[a-zA-Z0-9.',_-]*", parsed["field"]):
         raise invalid("field", parsed["field"], "Query value or traits invalid.")
     convert_typed(parsed["value"], parsed["type"])
     return parsed
@@ -232,10 +228,8 @@ def _parse_subrule(value: object, depth: int) -> AlarmRule:
         if not kind:
             raise bad_request("type must be set in every rule")
         if not isinstance(kind, str) or kind not in THRESHOLDS:
-            message = f"should be one of: {', '.join(sorted(THRESHOLDS))}"
-            raise bad_request(
-                f"Unsupported sub-rule type :{str(kind)[:80]} in composite rule, {message}"
-            )
+            subject = f"Unsupported sub-rule type :{str(kind)[:80]} in composite rule"
+            raise bad_request(f"{subject}, should be one of: {', '.join(sorted(THRESHOLDS))}")
         rest = {key: item for key, item in value.items() if key != "type"}
         return _parse_rule(kind, rest) | {"type": kind}
     operator, parts = next(iter(value.items()))
@@ -345,12 +339,10 @@ def _event_rule(raw_rule: object) -> AlarmRule:
     rule = parse_attributes(_EventRule, raw_rule, "event_rule", event_type="*", query=[])
     conditions = [_condition(value) for value in rule["query"]]
     event_type = rule["event_type"]
-    if "." in event_type and not any(
-        map(event_types.matching_sources, (event_type, f"{event_type}.end"))
-    ):
-        known_types = sorted(
-            {name for source in event_types.KINDS.values() for name in source.types.values()}
-        )
+    patterns = event_type, f"{event_type}.end"
+    if "." in event_type and not any(map(event_types.matching_sources, patterns)):
+        sources = event_types.KINDS.values()
+        known_types = sorted({name for source in sources for name in source.types.values()})
         message = f"Unknown event type. Supported types: {', '.join(known_types)}"
         raise invalid("event_type", event_type, message)
     return {"event_type": event_type, "query": conditions}

@@ -77,11 +77,9 @@ def decide(alarm: AlarmRow, rule_stats: Sequence[Statistics]) -> Decision | None
     else:
         decision = _decide_threshold(alarm, compare_to_threshold(alarm["rule"], rule_stats[0]))
     is_unchanged = decision.state == alarm["state"]
-    return (
-        None
-        if is_unchanged and decision.state != UNKNOWN and not alarm["repeat_actions"]
-        else decision
-    )
+    if is_unchanged and decision.state != UNKNOWN and not alarm["repeat_actions"]:
+        return None
+    return decision
 
 
 def _decide_threshold(alarm: AlarmRow, result: ThresholdResult) -> Decision:
@@ -101,12 +99,7 @@ def _decide_threshold(alarm: AlarmRow, result: ThresholdResult) -> Decision:
 
 
 def _reason_data(disposition: str, count: int, last: float | None) -> JsonObject:
-    return {
-        "type": "threshold",
-        "disposition": disposition,
-        "count": count,
-        "most_recent": last,
-    }
+    return {"type": "threshold", "disposition": disposition, "count": count, "most_recent": last}
 
 
 def _decide_composite(alarm: AlarmRow, rule_stats: Sequence[Statistics]) -> Decision:
@@ -117,9 +110,7 @@ def _decide_composite(alarm: AlarmRow, rule_stats: Sequence[Statistics]) -> Deci
     alarm currently has insufficient data, the side of the latest value is used instead.
     """
     rules = list(basic_rules(alarm["rule"]))
-    results = [
-        compare_to_threshold(rule, stats) for rule, stats in zip(rules, rule_stats, strict=True)
-    ]
+    results = [compare_to_threshold(*pair) for pair in zip(rules, rule_stats, strict=True)]
     rule_states = [result.state for result in results]
     state = _combine_states(alarm["rule"], iter(rule_states))
     if state == UNKNOWN:
@@ -132,11 +123,7 @@ def _decide_composite(alarm: AlarmRow, rule_stats: Sequence[Statistics]) -> Deci
         state = _combine_states(alarm["rule"], iter(rule_states))
     names = (f"rule{number + 1}" for number in range(len(rules)))
     form = _composition_form(alarm["rule"], names)
-    causes = {
-        f"rule{at + 1}": rules[at]
-        for at, rule_state in enumerate(rule_states)
-        if rule_state == state
-    }
+    causes = {f"rule{at + 1}": rule for at, rule in enumerate(rules) if rule_states[at] == state}
     prefix = "transition to" if alarm["state"] != state else "remaining as"
     reason = (
         f"Composite rule alarm with composition form: {form} {prefix} {state}, due to rules: "

@@ -35,7 +35,7 @@ from meterd.alarms.statistics import (
     rules_of,
     statistics,
 )
-from meterd.service import Service
+from meterd.service import Component, Service
 from meterd.tables.alarm import AlarmRow, AlarmRule
 
 log = logging.getLogger("ringstack.alarms")
@@ -74,12 +74,8 @@ class MetricQueryCache:
             return Statistics((), f"{FAILED_PREFIX}{type(error).__name__}")
 
 
-class Evaluator:
+class Evaluator(Component):
     """Alarm evaluation loop of one process."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     async def repair_schedule(self) -> None:
         """Make alarms due now if their next evaluation is more than two intervals away.
@@ -117,9 +113,7 @@ class Evaluator:
         deferred: list[AlarmRow] = []
         slots, deadline_s = asyncio.Semaphore(CONCURRENT_PROJECTS), _time_s() + PASS_TIME_LIMIT_S
 
-        async def evaluate_project(
-            project_alarms: list[AlarmRow], query_cache: MetricQueryCache
-        ) -> None:
+        async def evaluate_project(project_alarms: list[AlarmRow]) -> None:
             for alarm in project_alarms:
                 async with slots:
                     if _time_s() < deadline_s:
@@ -130,7 +124,7 @@ class Evaluator:
         async with asyncio.TaskGroup() as group:
             query_cache = MetricQueryCache(self._service, group)
             for project_alarms in by_project.values():
-                group.create_task(evaluate_project(project_alarms, query_cache))
+                group.create_task(evaluate_project(project_alarms))
         if deferred:
             await self._release(deferred)
         return len(claimed)
@@ -140,9 +134,8 @@ class Evaluator:
 
         Skip an alarm if another process has claimed it or it has been changed in the meantime.
         """
-        log.warning(
-            "%d alarms deferred: other alarms in their projects are slow to evaluate", len(deferred)
-        )
+        message = "%d alarms deferred: other alarms in their projects are slow to evaluate"
+        log.warning(message, len(deferred))
         async with self._database.write() as db:
             for alarm in deferred:
                 unchanged = (TABLE.c.id == alarm["id"], TABLE.c.due_us == alarm["due_us"])
@@ -160,9 +153,8 @@ class Evaluator:
                 "due_us": now_us + EVALUATION_INTERVAL_US,
                 "evaluated_us": now_us,
             }
-            await rows.update_where(
-                db, TABLE, times, TABLE.c.id.in_([row["id"] for row in claimed])
-            )
+            is_claimed = TABLE.c.id.in_([row["id"] for row in claimed])
+            await rows.update_where(db, TABLE, times, is_claimed)
         return [row | times for row in claimed]
 
     async def _select_due(self, db: Connection) -> list[AlarmRow]:
@@ -171,9 +163,8 @@ class Evaluator:
         due = sa.select(TABLE.c.id, TABLE.c.due_us, rank_in_project.label("place"))
         first = due.where(TABLE.c.due_us <= self._service.now_us()).subquery()
         fair_query = sa.select(TABLE).join(first, first.c.id == TABLE.c.id)
-        return await rows.fetch_all(
-            db, fair_query.order_by(first.c.place, *order).limit(BATCH_SIZE)
-        )
+        statement = fair_query.order_by(first.c.place, *order).limit(BATCH_SIZE)
+        return await rows.fetch_all(db, statement)
 
     async def _evaluate(self, alarm: AlarmRow, query_cache: MetricQueryCache) -> None:
         """Evaluate one alarm. A failure is logged and retried at the next evaluation."""
@@ -203,21 +194,16 @@ class Evaluator:
             "due_us": None,
         }
         unchanged = TABLE.c.id == alarm["id"], TABLE.c.due_us == alarm["due_us"]
+        same_definition = TABLE.c.changed_us == alarm["changed_us"]
         async with self._database.write() as db:
-            await rows.update_where(
-                db, TABLE, columns, *unchanged, TABLE.c.changed_us == alarm["changed_us"]
-            )
+            await rows.update_where(db, TABLE, columns, *unchanged, same_definition)
 
     async def _store_decision(self, alarm: AlarmRow, rule_stats: Sequence[Statistics]) -> None:
         decision = decide(alarm, rule_stats)
         if decision is None:
             return
         has_changed = (decision.state, decision.reason) != (alarm["state"], alarm["state_reason"])
-        if (
-            decision.state == alarm["state"] == UNKNOWN
-            and not alarm["repeat_actions"]
-            and not has_changed
-        ):
+        if decision.state == UNKNOWN and not has_changed and not alarm["repeat_actions"]:
             return
         async with self._database.write() as db:
             current = await rows.by_id(db, TABLE, alarm["id"])

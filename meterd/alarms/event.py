@@ -15,10 +15,9 @@ from meterd.tables.alarm import AlarmRow, AlarmRule, EventCondition
 
 def matches(rule: AlarmRule, event: Event) -> bool:
     """Return True if the event's type matches and all of the rule's conditions hold."""
-    type_matches = fnmatchcase(event["event_type"], rule["event_type"])
-    return type_matches and all(
-        _condition_matches(condition, event) for condition in conditions_of(rule)
-    )
+    if not fnmatchcase(event["event_type"], rule["event_type"]):
+        return False
+    return all(_condition_matches(condition, event) for condition in conditions_of(rule))
 
 
 def _condition_matches(condition: EventCondition, event: Event) -> bool:

@@ -132,8 +132,5 @@ def unmatchable_reason(rule: AlarmRule) -> str:
     missing = min(
         (trait_fields - {TRAIT + name for name in source.traits} for source in sources), key=len
     )
-    return (
-        f"{NEVER_FIRES_PREFIX}events of this type do not include {', '.join(sorted(missing))}"
-        if missing
-        else ""
-    )
+    names = ", ".join(sorted(missing))
+    return f"{NEVER_FIRES_PREFIX}events of this type do not include {names}" if missing else ""

@@ -31,7 +31,7 @@ from meterd.tables.alarm import AlarmRow, alarm_job
 
 KIND = "alarm.event"
 BATCH_SIZE = 20  # Alarms per transaction.
-ENABLED_EVENT_ALARM = (TABLE.c.type == EVENT, TABLE.c.enabled)
+IS_ENABLED = (TABLE.c.type == EVENT, TABLE.c.enabled)  # Matches only event alarms.
 
 
 def subscribe(service: Service) -> None:
@@ -60,9 +60,7 @@ async def queue_events(
         table, _ = billable_resources.KINDS[resource_event.kind]
         row = await rows.by_id(db, table, resource_event.row["id"]) or dict(resource_event.row)
         project_id = row.get(kind.traits["project_id"])
-        alarm_query = sa.select(TABLE.c.id).where(
-            TABLE.c.project_id == project_id, *ENABLED_EVENT_ALARM
-        )
+        alarm_query = sa.select(TABLE.c.id).where(TABLE.c.project_id == project_id, *IS_ENABLED)
         # Most projects have no event alarms.
         if project_id is None or not await rows.fetch_values(db, alarm_query.limit(1)):
             continue
@@ -75,9 +73,8 @@ async def queue_events(
         }
         requester = Requester(project_id, row.get("user_id", ""), f"req-{name}")
         parameters = {"event": event, "after": ""}
-        await JOBS.add(
-            db, Job(name, KIND, row["id"], requester, now_us, notifier.DEADLINE_S, 0, parameters)
-        )
+        job = Job(name, KIND, row["id"], requester, now_us, notifier.DEADLINE_S, 0, parameters)
+        await JOBS.add(db, job)
         after_commit(db, "alarms", service.wake)
 
 
@@ -86,11 +83,7 @@ async def handle_event_job(service: Service, row: JobRow) -> Finish:
     event, after = row["parameters"]["event"], row["parameters"]["after"]
     while True:
         async with service.database.write() as db:
-            conditions = (
-                TABLE.c.project_id == row["project_id"],
-                *ENABLED_EVENT_ALARM,
-                TABLE.c.id > after,
-            )
+            conditions = TABLE.c.project_id == row["project_id"], *IS_ENABLED, TABLE.c.id > after
             batch_query = sa.select(TABLE).where(*conditions).order_by(TABLE.c.id).limit(BATCH_SIZE)
             alarms = await rows.fetch_all(db, batch_query)
             if not alarms:
@@ -111,9 +104,8 @@ async def fire_matching_alarms(
     for alarm in alarms:
         if alarm["state"] == ALARM and not alarm["repeat_actions"]:
             continue
-        if time_constraints.any_open(alarm["time_constraints"], when_us) and matches(
-            alarm["rule"], event
-        ):
+        is_open = time_constraints.any_open(alarm["time_constraints"], when_us)
+        if is_open and matches(alarm["rule"], event):
             await apply_decision(db, service, alarm, event_decision(alarm, event))
 
 

@@ -25,7 +25,6 @@ from meterd.alarms import action, alarms
 from meterd.alarms.definition import EVENT
 from meterd.alarms.evaluation import Decision
 from meterd.service import Service
-from meterd.settings import shared_settings
 from meterd.tables.alarm import AlarmRow, alarm_job
 
 log = logging.getLogger("ringstack.alarms")
@@ -33,10 +32,8 @@ log = logging.getLogger("ringstack.alarms")
 KIND = "alarm.notify"
 DEADLINE_S = 600
 TIMEOUT_S = 20.0
-PENDING_MAX, PROJECT_PENDING_MAX = (
-    100,
-    1000,
-)  # Limits on pending event notifications, per alarm and per project.
+# Limits on pending event notifications, per alarm and per project.
+PENDING_MAX, PROJECT_PENDING_MAX = 100, 1000
 MINUTE_US = 60_000_000
 # The resolved address is omitted, so that tenants cannot probe the operator's internal names.
 NOT_ALLOWED = "the webhook's address is not public, or its port is not allowed"
@@ -128,10 +125,8 @@ async def _on_failure(service: Service, db: Connection, row: JobRow, reason: str
     `reason` is not recorded, because the job worker has already logged it.
     """
     del reason
-    message = (
-        "the target was unreachable or did not accept the notification for "
-        f"{DEADLINE_S // 60} minutes"
-    )
+    minutes = DEADLINE_S // 60
+    message = f"the target was unreachable or did not accept the notification for {minutes} minutes"
     current = await rows.by_id(db, alarm_job, row["id"])
     for url in current["parameters"]["urls"] if current else ():
         await alarms.record_failure(db, service, row["subject_id"], url, message)
@@ -191,10 +186,9 @@ async def post(service: Service, url: str, payload: JsonObject, request_id: str)
     """
     parsed_url, body = parse_url(url), msgspec.json.encode(payload)
     headers = {"Content-Type": "application/json", "x-openstack-request-id": request_id}
-    webhooks = shared_settings(service.policy_dir).current().webhooks
-    async with GuardedClient(webhooks.allow, webhooks.ports).request(
-        "POST", parsed_url, headers, body
-    ) as response:
+    webhooks = service.settings().webhooks
+    client = GuardedClient(webhooks.allow, webhooks.ports)
+    async with client.request("POST", parsed_url, headers, body) as response:
         return response.status
 
 

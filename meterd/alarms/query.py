@@ -86,9 +86,8 @@ def _severity(column: sa.Column[str]) -> Field:
 
 ALARM_FIELDS: Mapping[str, Field] = {
     "alarm_id": Field(alarm.c.id, PARSE_STRING),
-    **_string_fields(
-        alarm.c.name, alarm.c.type, alarm.c.user_id, alarm.c.project_id, alarm.c.state
-    ),
+    **_string_fields(alarm.c.name, alarm.c.type, alarm.c.user_id, alarm.c.project_id),
+    "state": Field(alarm.c.state, PARSE_STRING),
     "enabled": Field(alarm.c.enabled, PARSE_BOOLEAN),
     "repeat_actions": Field(alarm.c.repeat_actions, PARSE_BOOLEAN),
     "severity": _severity(alarm.c.severity),
@@ -96,17 +95,11 @@ ALARM_FIELDS: Mapping[str, Field] = {
     "state_timestamp": Field(alarm.c.state_us, time_us),
 }
 ALARM_QUERY_FIELDS = {**ALARM_FIELDS, **_string_fields(alarm.c.description, alarm.c.state_reason)}
-CHANGE_FIELDS: Mapping[
-    str, Field
-] = {  # `detail` is excluded, because filters could reveal its hidden secrets bit by bit.
+# `detail` is excluded, because filters could reveal its hidden secrets bit by bit.
+CHANGE_FIELDS: Mapping[str, Field] = {
     "event_id": Field(change.c.id, PARSE_STRING),
-    **_string_fields(
-        change.c.alarm_id,
-        change.c.on_behalf_of,
-        change.c.project_id,
-        change.c.user_id,
-        change.c.type,
-    ),
+    **_string_fields(change.c.alarm_id, change.c.on_behalf_of, change.c.project_id),
+    **_string_fields(change.c.user_id, change.c.type),
     "timestamp": Field(change.c.changed_us, time_us),
     "severity": _severity(change.c.severity),
 }
@@ -121,21 +114,17 @@ def parse_filters(query: Query) -> list[QueryFilter]:
             values_by_part[part].append(value)
         elif start == "q":
             raise bad_request(f'Unknown argument: "{name[:80]}"')
-    count = len(values_by_part["field"])
-    if len(values_by_part["value"]) != count or not {
-        len(values_by_part["op"]),
-        len(values_by_part["type"]),
-    } <= {0, count}:
+    fields, ops, values, types = values_by_part.values()
+    count = len(fields)
+    if len(values) != count or not {len(ops), len(types)} <= {0, count}:
         raise bad_request(
             "Each q.field requires a q.value; q.op and q.type must be given for all fields or "
             "for none"
         )
     if count > LEAVES_MAX:
         raise bad_request(f"At most {LEAVES_MAX} q.field parameters are allowed")
-    ops = values_by_part["op"] or ["eq"] * count
     return [
-        QueryFilter(*parts)
-        for parts in zip(values_by_part["field"], ops, values_by_part["value"], strict=True)
+        QueryFilter(*parts) for parts in zip(fields, ops or ["eq"] * count, values, strict=True)
     ]
 
 
@@ -151,7 +140,7 @@ def filter_condition(
     """
     count = 0
 
-    def leaf(compare: Callable[[Any, Any], Any], comparison: Any) -> Condition:
+    def leaf(compare: Callable[[Field, str, Any], Condition], comparison: Any) -> Condition:
         nonlocal count
         count += 1
         if not isinstance(comparison, dict) or len(comparison) != 1 or count > LEAVES_MAX:
@@ -165,11 +154,9 @@ def filter_condition(
             raise _invalid_filter(f"{name[:80]} is not one of {', '.join(fields)}")
         if name == project_field and project_id is not None and value != project_id:
             raise not_authorized("project", str(value))
-        condition: Condition = compare(fields[name], (name, value))
-        return condition
+        return compare(fields[name], name, value)
 
-    def one_of(field: Field, operand: tuple[str, Any]) -> Any:
-        name, values = operand
+    def one_of(field: Field, name: str, values: Any) -> Condition:
         if not isinstance(values, list) or not 1 <= len(values) <= VALUES_MAX:
             raise _invalid_filter(f'"in" takes a list of 1 to {VALUES_MAX} values')
         return field.column.in_([field.read(name, value) for value in values])
@@ -199,10 +186,10 @@ def filter_condition(
     return part(tree, 0)
 
 
-def _comparison(op: str, field: Field, operand: tuple[str, Any]) -> Any:
-    value = field.read(*operand)
+def _comparison(op: str, field: Field, name: str, operand: Any) -> Any:
+    value = field.read(name, operand)
     if isinstance(value, bool) and op not in {"=", "!="}:
-        raise _invalid_filter(f"{operand[0]} supports only equality comparisons")
+        raise _invalid_filter(f"{name} supports only equality comparisons")
     return COMPARISONS[op](field.column, value)
 
 
@@ -223,9 +210,8 @@ def parse_order_by(order_by: Any, fields: Mapping[str, Field]) -> Iterator[tuple
     if not isinstance(order_by, list) or len(order_by) > len(fields):
         raise bad_request("Order-by expression not valid: expected a list of objects")
     for item in order_by:
-        name, direction = (
-            next(iter(item.items())) if isinstance(item, dict) and len(item) == 1 else ("", "")
-        )
+        is_pair = isinstance(item, dict) and len(item) == 1
+        name, direction = next(iter(item.items())) if is_pair else ("", "")
         name = FIELD_ALIASES.get(name, name)
         if name not in fields or str(direction).lower() not in {"asc", "desc"}:
             raise bad_request(f"Order-by expression not valid: {str(item)[:80]}")
@@ -234,17 +220,13 @@ def parse_order_by(order_by: Any, fields: Mapping[str, Field]) -> Iterator[tuple
 
 def parse_sorts(query: Query, fields: Mapping[str, Field]) -> Iterator[tuple[str, bool]]:
     """Yield (field, descending) pairs from `sort=name:asc`, or raise Fault 400."""
-    for field, value in query.fields:
+    expected = "a pair of sort key and sort dir combined with ':', of which 'asc' is the default"
+    for value in query.values("sort"):
         name, _, direction = value.partition(":")
-        if field == "sort" and (name not in fields or direction not in {"", "asc", "desc"}):
-            expected = (
-                "a pair of sort key and sort dir combined with ':', of which 'asc' is the default"
-            )
-            raise invalid(
-                "sort", value, f"It should be {expected}; the keys are: {', '.join(fields)}"
-            )
-        if field == "sort":
-            yield name, direction == "desc"
+        if name not in fields or direction not in {"", "asc", "desc"}:
+            reason = f"It should be {expected}; the keys are: {', '.join(fields)}"
+            raise invalid("sort", value, reason)
+        yield name, direction == "desc"
 
 
 def sort_order(

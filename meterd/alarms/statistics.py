@@ -15,7 +15,7 @@ from urllib.parse import quote, urlencode
 from core.api.body import decode_json
 from core.api.fault import Fault, bad_request
 from core.json_types import JsonObject
-from core.timestamps import format_naive_short
+from core.timestamps import SECOND_US, format_naive_short
 from meterd.alarms.definition import (
     BY_METRICS,
     BY_RESOURCES,
@@ -34,11 +34,9 @@ from meterd.metrics.resource_types import require_type
 from meterd.metrics.resources import fields_of
 from meterd.metrics.search import Search
 from meterd.service import Service
-from meterd.settings import shared_settings
 from meterd.tables.alarm import AlarmRule
 
 METRIC, PROMQL = "/metric/v1", "/prometheus/api/v1/query"
-SECOND_US = 1_000_000
 TIMEOUT_S = 20.0  # For all rules of one alarm together.
 FAILED_PREFIX = "alarm statistics retrieval failed: "
 TIMED_OUT = Statistics((), f"{FAILED_PREFIX}the query timed out")
@@ -71,10 +69,9 @@ async def statistics(
         return Statistics((), not_found_message(rule, _message(response_body)))
     if status >= 300:
         return Statistics((), f"{FAILED_PREFIX}{_message(response_body)} (HTTP {status})")
-    is_traffic = rule.get("metric") in shared_settings(service.policy_dir).current().traffic
-    return parse_response(
-        rule, response_body, now_us if is_traffic and rule["aggregation_method"] == "sum" else None
-    )
+    is_traffic = rule.get("metric") in service.settings().traffic
+    is_counted = is_traffic and rule["aggregation_method"] == "sum"
+    return parse_response(rule, response_body, now_us if is_counted else None)
 
 
 def build_request(rule: AlarmRule, now_us: int) -> tuple[str, str, Any]:
@@ -99,13 +96,8 @@ def build_request(rule: AlarmRule, now_us: int) -> tuple[str, str, Any]:
         # 0.
         values = ["rateofchange", values]
     # The metrics are few and unordered, so last, first and percentiles are combined with the mean.
-    body: JsonObject = {
-        "operations": [
-            "aggregate",
-            base_method if base_method in CROSS_METRIC_METHODS else "mean",
-            values,
-        ]
-    }
+    combine = base_method if base_method in CROSS_METRIC_METHODS else "mean"
+    body: JsonObject = {"operations": ["aggregate", combine, values]}
     if rule["type"] == BY_RESOURCES:
         search = decode_json(str(rule["query"]).encode())
         body |= {"search": search, "resource_type": rule["resource_type"]}
@@ -121,11 +113,8 @@ def parse_response(rule: AlarmRule, body: Any, counted_until_us: int | None = No
     """
     try:
         if rule["type"] == PROMETHEUS:
-            data = body["data"]
-            is_scalar = data["resultType"] == "scalar"
-            pairs = (
-                [data["result"]] if is_scalar else [sample["value"] for sample in data["result"]]
-            )
+            result, is_scalar = body["data"]["result"], body["data"]["resultType"] == "scalar"
+            pairs = [result] if is_scalar else [sample["value"] for sample in result]
             return Statistics(_finite(value for _, value in pairs))
         measures = body["measures"]["aggregated"] if isinstance(body, Mapping) else body
         points = [(time, value) for time, span, value in measures if span == rule["granularity"]]
@@ -178,11 +167,9 @@ def not_found_message(rule: AlarmRule, message: str) -> str:
     if has_method:
         suffix = "" if resource_id is None else f" for resource {resource_id}"
         return f"metric {rule['metric']}{suffix} does not exists"
-    subject = (
-        "at least one metric of the query"
-        if resource_id is None
-        else f"metric {rule['metric']} of resource {resource_id}"
-    )
+    subject = "at least one metric of the query"
+    if resource_id is not None:
+        subject = f"metric {rule['metric']} of resource {resource_id}"
     return f"aggregation {method} does not exist for {subject}"
 
 

@@ -36,7 +36,7 @@ from meterd.samples.messages import (
     StatisticsRequest,
 )
 from meterd.samples.selection import END_US, Selection, limit_of, parse_selection
-from meterd.service import Service
+from meterd.service import Component, Service
 
 PREFIX = "/metering"
 NOT_IMPLEMENTED = ("/v2/query", "/v2/events", "/v2/event_types", "/v2/alarms")
@@ -65,11 +65,8 @@ CAPABILITIES = {
 }
 
 
-class Samples:
+class Samples(Component):
     """Request handlers of the Ceilometer API v2."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
 
     def routes(self) -> list[Route]:
         """Return the routes of the API."""
@@ -109,13 +106,10 @@ class Samples:
     async def resource(self, call: ApiRequest) -> JsonObject:
         """Return one resource by its ID."""
         name = call.variables["resource_id"]
-        conditions = [
-            *_active_in_range(parse_selection(call)),
-            RESOURCES.c.original_resource_id == name,
-        ]
-        return _first_or_404(
-            call, await self._resources(call, conditions, 1, links=True), "Resource", name
-        )
+        conditions = _active_in_range(parse_selection(call))
+        conditions.append(RESOURCES.c.original_resource_id == name)
+        matches = await self._resources(call, conditions, 1, links=True)
+        return _first_or_404(call, matches, "Resource", name)
 
     async def _resources(
         self, call: ApiRequest, conditions: Sequence[Condition], limit: int, *, links: bool
@@ -142,19 +136,16 @@ class Samples:
 
     async def meters(self, call: ApiRequest) -> list[JsonObject]:
         """List the meters of each resource, or each meter name once if `unique` is set."""
-        conditions, limit = (
-            _active_in_range(parse_selection(call, "limit", "unique")),
-            limit_of(call),
-        )
+        conditions = _active_in_range(parse_selection(call, "limit", "unique"))
+        limit = limit_of(call)
         if not call.query.flag("unique"):
             meter_rows = await self._rows(METERS.where(*conditions).order_by(*ORDER).limit(limit))
             return [view.meter(row) for row in meter_rows]
         names = sa.select(METRICS.c.name, METRICS.c.unit).select_from(JOINED).where(*conditions)
         null_owner = dict.fromkeys((*GROUPS, "meter_id"))
+        statement = names.distinct().order_by(METRICS.c.name).limit(limit)
         async with self._service.database.read() as db:
-            units = await rows.fetch_tuples(
-                db, names.distinct().order_by(METRICS.c.name).limit(limit)
-            )
+            units = await rows.fetch_tuples(db, statement)
         return [
             {"name": name, "unit": unit, **null_owner, "type": view.type_of(name or "")}
             for name, unit in units
@@ -174,9 +165,8 @@ class Samples:
 
     async def _newest(self, call: ApiRequest, selected: Selection, limit: int) -> list[JsonObject]:
         meters = await self._select_meters(call, selected)
-        request = NewestRequest(
-            list(meters), selected.start_us * 1000, selected.stop_us * 1000, limit
-        )
+        span_ns = selected.start_us * 1000, selected.stop_us * 1000
+        request = NewestRequest(list(meters), *span_ns, limit)
         newest_points = await self._service.measures.calculate(NEWEST, request)
         return [view.sample(meters[name], time_ns, value) for time_ns, name, value in newest_points]
 
@@ -194,21 +184,15 @@ class Samples:
         parts, matches = SAMPLE.fullmatch(name), list[JsonObject]()
         if parts is not None and (time_us := int(parts[2]) // 1000) < END_US:
             selected = Selection([*conditions, METRICS.c.id == parts[1]], time_us, time_us + 1)
-            matches = [
-                candidate
-                for candidate in await self._newest(call, selected, 1)
-                if candidate["id"] == name
-            ]
+            matches = [each for each in await self._newest(call, selected, 1) if each["id"] == name]
         return _first_or_404(call, matches, "Sample", name)
 
     async def statistics(self, call: ApiRequest) -> list[JsonObject]:
         """Return the statistics of one meter, by group and period."""
         selected = parse_selection(call, "groupby", "period", "aggregate.func")
         period_s = parse_value(Duration, "period", call.query.get("period") or "0")
-        group_by, functions = (
-            _query_values(call, "groupby", GROUPS),
-            _query_values(call, "aggregate.func", view.FUNCTIONS),
-        )
+        group_by = _query_values(call, "groupby", GROUPS)
+        functions = _query_values(call, "aggregate.func", view.FUNCTIONS)
         meters = await self._select_meters(call, selected)
         keys = {
             name: tuple(view.owner(row)[field] for field in group_by)
@@ -220,12 +204,11 @@ class Samples:
         request = StatisticsRequest(numbers, *span_ns, period_s * view.SECOND_NS)
         group_fields = [dict(zip(group_by, key, strict=True)) or None for key in groups]
         unit = next((row["unit"] for row in meters.values()), None)
+        periods = await self._service.measures.calculate(STATISTICS, request)
         return [
             view.statistics(PointStatistics(*stats), start_ns, period_s, functions)
             | {"groupby": group_fields[group], "unit": unit}
-            for group, start_ns, stats in await self._service.measures.calculate(
-                STATISTICS, request
-            )
+            for group, start_ns, stats in periods
         ]
 
 
@@ -241,7 +224,7 @@ def _query_values(call: ApiRequest, name: str, allowed: Sequence[str]) -> list[s
     Raises:
         Fault: 400 if a value is not allowed.
     """
-    values = list(dict.fromkeys(value for field, value in call.query.fields if field == name))
+    values = list(dict.fromkeys(call.query.values(name)))
     for value in values:
         if value not in allowed:
             raise invalid(name, value, f"It should be one of: {', '.join(allowed)}")

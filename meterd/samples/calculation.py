@@ -79,9 +79,8 @@ async def _iter_series(
         series = (await points.read([name], query.start_ns, query.stop_ns)).get(name, EMPTY_SERIES)
         count += len(series.values)
         if count > POINTS_MAX:
-            raise Refused(
-                "TooMany", f"More than {POINTS_MAX} samples: request a shorter time range."
-            )
+            message = f"More than {POINTS_MAX} samples: request a shorter time range."
+            raise Refused("TooMany", message)
         if len(series.values):
             yield group, series
         await asyncio.sleep(0)
@@ -99,15 +98,10 @@ def _periods(
     starts = np.flatnonzero(np.diff(numbers, prepend=-1)).tolist()
     _check_period_count(len(starts))
     for low, high in zip(starts, [*starts[1:], len(times)], strict=True):
-        period_values, span = values[low:high], (int(times[low]), int(times[high - 1]))
-        aggregates = (
-            period_values.sum(),
-            period_values.min(),
-            period_values.max(),
-            period_values.var() * len(period_values),
-        )
+        part, span = values[low:high], (int(times[low]), int(times[high - 1]))
+        aggregates = part.sum(), part.min(), part.max(), part.var() * len(part)
         total, minimum, maximum, squares = map(float, aggregates)
-        stats = PointStatistics(len(period_values), total, minimum, maximum, squares, *span)
+        stats = PointStatistics(len(part), total, minimum, maximum, squares, *span)
         yield origin_ns + int(numbers[low]) * period_ns, stats
 
 
@@ -115,15 +109,8 @@ def _merge_statistics(a: PointStatistics, b: PointStatistics) -> PointStatistics
     """Merge two summaries with the parallel variance formula of Chan, Golub and LeVeque."""
     count = a.samples + b.samples
     mean_delta = a.total / a.samples - b.total / b.samples
-    squares = math.fsum(
-        (a.squares, b.squares, mean_delta * mean_delta * a.samples * b.samples / count)
-    )
+    between = mean_delta * mean_delta * a.samples * b.samples / count
+    squares = math.fsum((a.squares, b.squares, between))
+    extremes = min(a.minimum, b.minimum), max(a.maximum, b.maximum)
     span = min(a.first_ns, b.first_ns), max(a.last_ns, b.last_ns)
-    return PointStatistics(
-        count,
-        a.total + b.total,
-        min(a.minimum, b.minimum),
-        max(a.maximum, b.maximum),
-        squares,
-        *span,
-    )
+    return PointStatistics(count, a.total + b.total, *extremes, squares, *span)

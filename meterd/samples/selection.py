@@ -55,11 +55,8 @@ def parse_selection(call: ApiRequest, *allowed: str) -> Selection:
         call, call.rule, RESOURCES, RESOURCES.c.project_id == caller_project, target_key
     )
     same_creator = METRICS.c.creator_user_id == RESOURCES.c.creator_user_id
-    conditions, start_us, stop_us = (
-        [is_visible, CURRENT, CREATED_BY_SERVICE, same_creator],
-        0,
-        END_US,
-    )
+    conditions = [is_visible, CURRENT, CREATED_BY_SERVICE, same_creator]
+    start_us, stop_us = 0, END_US
     for raw_field, op, value in parse_filters(call.query):
         field = FIELD_ALIASES.get(raw_field, raw_field)
         if field == "timestamp" and op in {"gt", "ge"}:
@@ -87,9 +84,8 @@ def _column(field: str) -> sa.ColumnElement[str]:
         attribute: sa.ColumnElement[str] = RESOURCES.c.attributes[name].as_string()
         return attribute
     if field not in COLUMNS:
-        hint = (
-            f"unrecognized field in query, valid keys: {', '.join(COLUMNS)}, timestamp, {METADATA}…"
-        )
+        valid_keys = f"{', '.join(COLUMNS)}, timestamp, {METADATA}…"
+        hint = f"unrecognized field in query, valid keys: {valid_keys}"
         raise bad_request(f'Unknown argument: "{field[:80]}": {hint}')
     return COLUMNS[field]
 

@@ -62,12 +62,8 @@ def sample(row: MeterRow, time_ns: int, value: float) -> JsonObject:
     """Format one point as a sample."""
     meter_fields = {"meter": row["meter"], "type": type_of(row["meter"]), "unit": row["unit"]}
     times = dict.fromkeys(("timestamp", "recorded_at"), format_naive_short(time_ns // 1000))
-    sample_fields = {
-        "id": f"{row['metric_id']}-{time_ns}",
-        "volume": value,
-        "metadata": metadata(row),
-    }
-    return owner(row) | meter_fields | times | sample_fields
+    point = {"id": f"{row['metric_id']}-{time_ns}", "volume": value, "metadata": metadata(row)}
+    return owner(row) | meter_fields | times | point
 
 
 def legacy_sample(sample_body: JsonObject) -> JsonObject:
@@ -96,11 +92,6 @@ def statistics(
         name: format_naive_short(ns // 1000) for name, ns in zip(names, span + period, strict=True)
     }
     body |= {"period": period_s, "duration": (span[1] - span[0]) / SECOND_NS}
-    body |= {
-        name: aggregates[name]
-        for name in functions or DEFAULT_FUNCTIONS
-        if name in DEFAULT_FUNCTIONS
-    }
-    return body | (
-        {"aggregate": {name: aggregates[name] for name in functions}} if functions else {}
-    )
+    selected = {name: aggregates[name] for name in functions or DEFAULT_FUNCTIONS}
+    body |= {name: value for name, value in selected.items() if name in DEFAULT_FUNCTIONS}
+    return body | {"aggregate": selected} if functions else body

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Literal
 
 import sqlalchemy as sa
@@ -17,8 +18,10 @@ from core.json_types import JsonObject
 from core.sql.database import Connection
 from core.sql.paging import Column, PageRequest, fetch_page
 from meterd.alarms import action, alarms
+from meterd.alarms.alarms import CHANGES
 from meterd.alarms.api.view import (
     ALL_PROJECTS_RULE,
+    alarm_view,
     caller_actor,
     redact_secrets,
     reject_restricted_token,
@@ -40,8 +43,7 @@ from meterd.alarms.query import (
     sort_order,
 )
 from meterd.alarms.statistics import check_rule
-from meterd.service import Service
-from meterd.settings import shared_settings
+from meterd.service import Component
 from meterd.tables.alarm import AlarmRow
 
 COLLECTION_PATH = "/v2/alarms"
@@ -60,25 +62,16 @@ DIALECT = Dialect(
 )
 
 
-class Alarms:
+class Alarms(Component):
     """Handlers for alarms."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
+        with_alarm = partial(Route, body=JsonObject, body_bytes_max=ALARM_BYTES_MAX)
         return [
             Route("GET", COLLECTION_PATH, "telemetry:get_alarms", self.index),
-            Route(
-                *("POST", COLLECTION_PATH, "telemetry:create_alarm", self.create, 201, JsonObject),
-                body_bytes_max=ALARM_BYTES_MAX,
-            ),
+            with_alarm("POST", COLLECTION_PATH, "telemetry:create_alarm", self.create, 201),
             Route("GET", ITEM_PATH, "telemetry:get_alarm", self.show),
-            Route(
-                *("PUT", ITEM_PATH, "telemetry:change_alarm", self.replace, 200, JsonObject),
-                body_bytes_max=ALARM_BYTES_MAX,
-            ),
+            with_alarm("PUT", ITEM_PATH, "telemetry:change_alarm", self.replace),
             Route("DELETE", ITEM_PATH, "telemetry:delete_alarm", self.delete, 204),
             Route("GET", f"{ITEM_PATH}/state", "telemetry:get_alarm_state", self.state),
             Route("PUT", f"{ITEM_PATH}/state", "telemetry:change_alarm_state", self.set_state),
@@ -107,9 +100,7 @@ class Alarms:
             conditions.append(alarms.TABLE.c.project_id == project_id)
         request = _page_request(call, ALARM_FIELDS, alarms.TABLE.c.id)
         page = await fetch_page(self._database, sa.select(alarms.TABLE).where(*conditions), request)
-        return [
-            redact_secrets(call, row["project_id"], alarms.render_alarm(row)) for row in page.rows
-        ]
+        return [alarm_view(call, row) for row in page.rows]
 
     def _conditions(
         self, call: ApiRequest, filters: list[QueryFilter]
@@ -140,10 +131,7 @@ class Alarms:
     async def _parse_definition(self, call: ApiRequest) -> AlarmDefinition:
         """Parse the alarm in the body and validate its action URLs, or raise Fault."""
         reject_restricted_token(call)
-        definition, webhooks = (
-            parse_alarm(call.body),
-            shared_settings(self._service.policy_dir).current().webhooks,
-        )
+        definition, webhooks = parse_alarm(call.body), self._service.settings().webhooks
         for urls in definition["actions"].values():
             for url in urls:
                 is_admin = restricted_project(call) is None
@@ -170,9 +158,7 @@ class Alarms:
     async def show(self, call: ApiRequest) -> JsonObject:
         """Return one alarm."""
         async with self._database.read() as db:
-            row = await self._load_addressed(db, call)
-        body: JsonObject = redact_secrets(call, row["project_id"], alarms.render_alarm(row))
-        return body
+            return alarm_view(call, await self._load_addressed(db, call))
 
     async def replace(self, call: ApiRequest) -> JsonObject:
         """Replace an alarm's definition. A non-administrator caller becomes its owner."""
@@ -189,9 +175,8 @@ class Alarms:
             row = await self._load_addressed(db, call)
             if definition["project_id"] != row["project_id"]:
                 await alarms.check_quota(db, definition)
-            return alarms.render_alarm(
-                await alarms.replace(db, self._service, row, definition, actor)
-            )
+            row = await alarms.replace(db, self._service, row, definition, actor)
+        return alarms.render_alarm(row)
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an alarm with its history and pending notifications."""
@@ -221,16 +206,10 @@ class Alarms:
         """List an alarm's history, newest first by default."""
         async with self._database.read() as db:
             row = await self._load_addressed(db, call)
-            conditions = [
-                alarms.CHANGES.c.alarm_id == row["id"],
-                *_history_conditions(parse_filters(call.query)),
-            ]
-            request = _page_request(call, CHANGE_FIELDS, alarms.CHANGES.c.id)
-            page = await fetch_page(db, sa.select(alarms.CHANGES).where(*conditions), request)
-        body: list[JsonObject] = redact_secrets(
-            call, row["project_id"], [alarms.render_change(change) for change in page.rows]
-        )
-        return body
+            filters = _history_conditions(parse_filters(call.query))
+            statement = sa.select(CHANGES).where(CHANGES.c.alarm_id == row["id"], *filters)
+            page = await fetch_page(db, statement, _page_request(call, CHANGE_FIELDS, CHANGES.c.id))
+        return redact_secrets(call, row["project_id"], list(map(alarms.render_change, page.rows)))
 
 
 def _owner_columns(actor: alarms.Actor) -> list[tuple[Literal["user_id", "project_id"], str]]:
@@ -251,10 +230,8 @@ def _history_conditions(filters: list[QueryFilter]) -> list[Condition]:
         field = FIELD_ALIASES.get(name, name)
         if field not in CHANGE_FILTERS:
             valid_keys = ", ".join(sorted(CHANGE_FILTERS))
-            raise bad_request(
-                f'Unknown argument: "{name[:80]}": unrecognized field in query, valid keys: '
-                f"{valid_keys}"
-            )
+            hint = f"unrecognized field in query, valid keys: {valid_keys}"
+            raise bad_request(f'Unknown argument: "{name[:80]}": {hint}')
         if op not in (RANGE_OPERATORS if field == "timestamp" else ("eq",)):
             raise invalid("op", op, f"unimplemented operator for {field}")
         column, read = CHANGE_FIELDS[field]

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Any, TypedDict
+from functools import partial
+from typing import Annotated, TypedDict
 
 import sqlalchemy as sa
 
@@ -13,8 +14,8 @@ from core.api.validation import between, length
 from core.json_types import JsonObject
 from core.sql.paging import PageRequest, fetch_page
 from core.sql.table import R, Table
-from meterd.alarms import alarms
-from meterd.alarms.api.view import redact_secrets, restricted_project
+from meterd.alarms.alarms import CHANGES, TABLE, render_change
+from meterd.alarms.api.view import alarm_view, redact_secrets, restricted_project
 from meterd.alarms.attribute import WholeNumber, parse_attributes
 from meterd.alarms.query import (
     ALARM_QUERY_FIELDS,
@@ -26,7 +27,7 @@ from meterd.alarms.query import (
     read_json,
     sort_order,
 )
-from meterd.service import Service
+from meterd.service import Component
 
 COLLECTION_PATH = "/v2/query/alarms"
 
@@ -39,19 +40,14 @@ class QueryBody(TypedDict, total=False):
     limit: Annotated[WholeNumber, between(1, ROWS_MAX)]
 
 
-class Queries:
+class Queries(Component):
     """Handlers for complex queries on alarms and their history."""
 
-    def __init__(self, service: Service) -> None:
-        self._database = service.database
-
     def routes(self) -> list[Route]:
+        post = partial(Route, "POST", body=JsonObject)
         return [
-            Route("POST", COLLECTION_PATH, "telemetry:query_alarm", self.alarms, 200, JsonObject),
-            Route(
-                *("POST", f"{COLLECTION_PATH}/history", "telemetry:query_alarm_history"),
-                *(self.history, 200, JsonObject),
-            ),
+            post(COLLECTION_PATH, "telemetry:query_alarm", self.alarms),
+            post(f"{COLLECTION_PATH}/history", "telemetry:query_alarm_history", self.history),
         ]
 
     async def _matching_rows(
@@ -68,26 +64,16 @@ class Queries:
             tree = read_json("Filter", params["filter"])
             conditions.append(filter_condition(tree, fields, project_column.name, project_id))
         sort_keys = parse_order_by(read_json("Order-by", params.get("orderby") or "[]"), fields)
-        request = PageRequest(
-            sort_order(sort_keys, fields, table.c.id), params.get("limit", ROWS_MAX)
-        )
+        order = sort_order(sort_keys, fields, table.c.id)
+        request = PageRequest(order, params.get("limit", ROWS_MAX))
         return (await fetch_page(self._database, sa.select(table).where(*conditions), request)).rows
 
-    async def alarms(self, call: ApiRequest) -> list[Any]:
+    async def alarms(self, call: ApiRequest) -> list[JsonObject]:
         """List the alarms that match the query."""
-        alarm_rows = await self._matching_rows(
-            call, alarms.TABLE, ALARM_QUERY_FIELDS, alarms.TABLE.c.project_id
-        )
-        return [
-            redact_secrets(call, row["project_id"], alarms.render_alarm(row)) for row in alarm_rows
-        ]
+        alarm_rows = await self._matching_rows(call, TABLE, ALARM_QUERY_FIELDS, TABLE.c.project_id)
+        return [alarm_view(call, row) for row in alarm_rows]
 
-    async def history(self, call: ApiRequest) -> list[Any]:
+    async def history(self, call: ApiRequest) -> list[JsonObject]:
         """List the history entries that match the query."""
-        change_rows = await self._matching_rows(
-            call, alarms.CHANGES, CHANGE_FIELDS, alarms.CHANGES.c.on_behalf_of
-        )
-        return [
-            redact_secrets(call, row["on_behalf_of"], alarms.render_change(row))
-            for row in change_rows
-        ]
+        changes = await self._matching_rows(call, CHANGES, CHANGE_FIELDS, CHANGES.c.on_behalf_of)
+        return [redact_secrets(call, row["on_behalf_of"], render_change(row)) for row in changes]

@@ -11,7 +11,7 @@ from core.api.validation import between, length
 from core.json_types import JsonObject
 from meterd.alarms.alarms import QUOTA
 from meterd.alarms.attribute import WholeNumber, one_of, parse_attributes
-from meterd.service import Service
+from meterd.service import Component
 
 COLLECTION_PATH = "/v2/quotas"
 
@@ -30,11 +30,8 @@ class QuotasBody(TypedDict):
     quotas: list[object]
 
 
-class Quotas:
+class Quotas(Component):
     """Handlers for quotas."""
-
-    def __init__(self, service: Service) -> None:
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         project_path = COLLECTION_PATH + "/{project_id}"

@@ -6,13 +6,15 @@ Secrets in signal URLs are shown only to callers that may change alarms.
 from __future__ import annotations
 
 import re
-from typing import Any
 
 import msgspec
 
 from core.api.call import ApiRequest
 from core.api.fault import forbidden
-from meterd.alarms.alarms import Actor
+from core.api.validation import T
+from core.json_types import JsonObject
+from meterd.alarms.alarms import Actor, render_alarm
+from meterd.tables.alarm import AlarmRow
 
 HIDDEN = "******"
 SECRET = re.compile(r"rsw1\.[\w=-]+")
@@ -41,11 +43,17 @@ def restricted_project(call: ApiRequest) -> str | None:
     return None if call.is_allowed(ALL_PROJECTS_RULE) else call.identity.project_id
 
 
-def redact_secrets(call: ApiRequest, project_id: str, value: Any) -> Any:
+def redact_secrets(call: ApiRequest, project_id: str, value: T) -> T:
     """Return `value` with the secrets in stack signal URLs masked.
 
     A caller that may change the project's alarms receives `value` unchanged.
     """
     if call.is_allowed("telemetry:change_alarm", {"project_id": project_id}):
         return value
-    return msgspec.json.decode(SECRET.sub(HIDDEN, msgspec.json.encode(value).decode()))
+    redacted: T = msgspec.json.decode(SECRET.sub(HIDDEN, msgspec.json.encode(value).decode()))
+    return redacted
+
+
+def alarm_view(call: ApiRequest, row: AlarmRow) -> JsonObject:
+    """Return the API representation of an alarm, redacted for the caller."""
+    return redact_secrets(call, row["project_id"], render_alarm(row))
