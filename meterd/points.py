@@ -60,11 +60,8 @@ class Points(Protocol):
 
 def series_of(incoming: Incoming) -> Series:
     """Sort incoming points into a series. For duplicate timestamps, the last point wins."""
-    return merged(
-        EMPTY_SERIES,
-        np.array(incoming.timestamps, np.int64),
-        np.array(incoming.values, np.float64),
-    )
+    timestamps = np.array(incoming.timestamps, np.int64)
+    return merged(EMPTY_SERIES, timestamps, np.array(incoming.values, np.float64))
 
 
 def merged(old: Series, timestamps: NDArray[np.int64], values: NDArray[np.float64]) -> Series:

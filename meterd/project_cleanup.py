@@ -78,17 +78,14 @@ async def _delete_batch(db: Connection, project_id: str) -> list[str] | None:
     async def select_ids(column: sa.Column[str], limit: int, *conditions: Condition) -> list[str]:
         return await rows.fetch_values(db, sa.select(column).where(*conditions).limit(limit))
 
-    if ids := await select_ids(
-        alarms.TABLE.c.id, ALARM_BATCH_SIZE, alarms.TABLE.c.project_id == project_id
-    ):
+    owned_alarm = alarms.TABLE.c.project_id == project_id
+    if ids := await select_ids(alarms.TABLE.c.id, ALARM_BATCH_SIZE, owned_alarm):
         for name in ids:
             await alarms.remove(db, name)
         return []
     in_project = sa.func.coalesce(RESOURCES.c.project_id, project_id) == project_id
-    created_by_project = RESOURCES.c.creator_project_id == project_id
-    if ids := await select_ids(
-        RESOURCES.c.id, BATCH_SIZE, resources.CURRENT, created_by_project, in_project
-    ):
+    owned_resource = resources.CURRENT, RESOURCES.c.creator_project_id == project_id, in_project
+    if ids := await select_ids(RESOURCES.c.id, BATCH_SIZE, *owned_resource):
         return await resources.delete(db, ids)
     of_others = sa.exists().where(
         RESOURCES.c.id == METRICS.c.resource_id, resources.CURRENT, ~in_project

@@ -46,10 +46,7 @@ class RpcServer:
             wire.WRITE: (dict[str, Incoming], lambda batch: open_measures().write(batch)),
             wire.DELETE: (list[str], lambda metric_ids: open_measures().delete(metric_ids)),
             wire.STORE_SIGNED: (SignedBatch, lambda batch: open_measures().store_signed(batch)),
-            wire.METRIC_IDS: (
-                wire.Page,
-                lambda page: open_measures().metric_ids(page.after, page.limit),
-            ),
+            wire.METRIC_IDS: (wire.Page, lambda p: open_measures().metric_ids(p.after, p.limit)),
             wire.CALCULATE: (wire.Request, self._calculate),
         }
 
@@ -96,9 +93,8 @@ class RpcServer:
             self._reply_error(connection, call, Unavailable("TooSlow", "the request timed out"))
         except Exception:
             log.exception("an RPC call failed")
-            self._reply_error(
-                connection, call, Unavailable("Failed", "internal error in the meter daemon")
-            )
+            failure = Unavailable("Failed", "internal error in the meter daemon")
+            self._reply_error(connection, call, failure)
         else:
             self._reply(connection, call, memoryview(reply))
         finally:
@@ -116,16 +112,14 @@ class RpcServer:
         stored, and receives Unavailable.
         """
         if reply is None:
-            self._reply_error(
-                connection, call, Unavailable("Gone", "the remainder of the response has expired")
-            )
+            failure = Unavailable("Gone", "the remainder of the response has expired")
+            self._reply_error(connection, call, failure)
             return
         number = 0
         if len(reply) > FRAME_BYTES_MAX:
             number = next(self._numbers)
             self._continuations[number] = reply[FRAME_BYTES_MAX:]
-            asyncio.get_running_loop().call_later(
-                CONTINUATION_TTL_S, self._continuations.pop, number, None
-            )
+            loop = asyncio.get_running_loop()
+            loop.call_later(CONTINUATION_TTL_S, self._continuations.pop, number, None)
         head = msgspec.msgpack.encode(number)
         connection.reply(call, wire.OK, head, reply[:FRAME_BYTES_MAX])

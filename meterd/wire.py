@@ -23,11 +23,8 @@ METRIC_IDS = 114
 CALCULATE = 115
 CONTINUE = 116
 STORE_SIGNED = 117
-CANCEL = (
-    # Cancels a calculation by its ticket. The calculation replies with a failure once it has
-    # stopped.
-    118
-)
+# Cancels a calculation by its ticket. The calculation replies with a failure once it has stopped.
+CANCEL = 118
 
 # Reply status codes.
 OK = 0

@@ -86,10 +86,8 @@ def _step_for_json(step: Step) -> float | str:
 def check_length(count: int) -> None:
     """Raise Refused if a response would contain too many values."""
     if count > RESPONSE_VALUES_MAX:
-        message = f"More than {RESPONSE_VALUES_MAX} measures"
-        raise Refused(
-            "TooMany", f"{message}: request a shorter time range or a coarser granularity"
-        )
+        advice = "request a shorter time range or a coarser granularity"
+        raise Refused("TooMany", f"More than {RESPONSE_VALUES_MAX} measures: {advice}")
 
 
 async def encode_series(series: Sequence[tuple[Step, NDArray[np.int64], Any]]) -> bytes:
@@ -140,11 +138,8 @@ async def measures(points: Points, request: Any) -> bytes:
     times, values = await run_in_thread(
         len(source_series.timestamps), aggregate_series, source_series, step, query.metric.method
     )
-    in_range = slice(
-        *np.searchsorted(
-            times, (begin or 0, np.iinfo(np.int64).max if query.stop is None else query.stop)
-        )
-    )
+    stop = np.iinfo(np.int64).max if query.stop is None else query.stop
+    in_range = slice(*np.searchsorted(times, (begin or 0, stop)))
     return await encode_series([(step, times[in_range], values[in_range])])
 
 
@@ -212,17 +207,12 @@ async def aggregates(points: Points, request: Any) -> list[dict[str, Any]]:
         try:
             result = await _job_result(points, job)
         except Unaggregable as error:
-            result = {
-                "refused": error.message,
-                "keys": [list(metric.key) for metric in job.metrics],
-            }
-        size += sum(
-            len(encoded) for encoded in result.get("series", [result.get("aggregated", b"")])
-        )
+            keys = [list(metric.key) for metric in job.metrics]
+            result = {"refused": error.message, "keys": keys}
+        size += sum(map(len, result.get("series", [result.get("aggregated", b"")])))
         if size > RESPONSE_VALUES_MAX * 50:
-            raise Refused(
-                "TooMany", "The response is too large: request a shorter time range or fewer groups"
-            )
+            message = "The response is too large: request a shorter time range or fewer groups"
+            raise Refused("TooMany", message)
         results.append(result)
     return results
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import wraps
+from functools import partial, wraps
 from typing import Any
 from urllib.parse import parse_qsl
 
@@ -28,7 +28,6 @@ from meterd.prometheus.scrape import SERIES_MAX, Scrape
 from meterd.prometheus.series import NAME, Labels, Matcher, Series
 from meterd.promql.errors import BAD_DATA, EXECUTION, QueryError
 from meterd.service import Service
-from meterd.settings import shared_settings
 
 API_PREFIX = "/api/v1"
 FORM = "application/x-www-form-urlencoded"
@@ -88,73 +87,49 @@ class Prometheus:
             (("GET",), "/label/{name}/values", "telemetry:label", self.values),
             (("GET",), "/metadata", "telemetry:metadata", self.metadata),
             (("GET",), "/status/buildinfo", "telemetry:status", self.build_info),
+            (("GET",), "/status/runtimeinfo", PUBLIC, self.runtime_info),
         ]
         query_routes = [
             Route(method, API_PREFIX + path, rule, prometheus_response(handler))
             for methods, path, rule, handler in endpoints
             for method in methods
         ]
-        query_routes.append(
-            Route(
-                "GET",
-                f"{API_PREFIX}/status/runtimeinfo",
-                PUBLIC,
-                prometheus_response(self.runtime_info),
-            )
-        )
-        write = Route(
-            "POST",
-            f"{API_PREFIX}/write",
-            "telemetry:write",
-            prometheus_response(self.write),
-            204,
-            body_bytes_max=remote_write.BODY_BYTES_MAX,
-        )
-        node = Route(
-            "POST",
-            "/node/{node}",
-            "ringstack:series:node",
-            prometheus_response(self.store_scrape),
-            204,
-            body_bytes_max=remote_write.BODY_BYTES_MAX,
-        )
-        ready = [Route("GET", f"/-/{name}", PUBLIC, self.ready) for name in ("healthy", "ready")]
-        return [*query_routes, write, node, *ready]
+        post = partial(Route, "POST", success=204, body_bytes_max=remote_write.BODY_BYTES_MAX)
+        return [
+            *query_routes,
+            post(f"{API_PREFIX}/write", "telemetry:write", prometheus_response(self.write)),
+            post("/node/{node}", "ringstack:series:node", prometheus_response(self.store_scrape)),
+            *(Route("GET", f"/-/{name}", PUBLIC, self.ready) for name in ("healthy", "ready")),
+        ]
 
     async def ready(self, call: ApiRequest) -> ApiResponse:
         """Answer a health or readiness probe."""
         del call
-        return ApiResponse(
-            b"Prometheus Server is Ready.\n",
-            headers=(("Content-Type", "text/plain; charset=utf-8"),),
-        )
+        headers = (("Content-Type", "text/plain; charset=utf-8"),)
+        return ApiResponse(b"Prometheus Server is Ready.\n", headers=headers)
 
     def _tenant_scope(self, call: ApiRequest) -> series.TenantScope:
         """Authorise the request and return the scope of series visible to the caller."""
         call.allow()
-        return series.TenantScope(
-            call.identity.project_id, all_projects=call.is_allowed("telemetry:query:all_projects")
-        )
+        all_projects = call.is_allowed("telemetry:query:all_projects")
+        return series.TenantScope(call.identity.project_id, all_projects=all_projects)
 
     async def query(self, call: ApiRequest) -> Any:
         """Evaluate an expression at a single time."""
-        params = _request_params(call)
-        return await self._run_query(
-            call, params, arguments.instant_span(params, self._service.now_us() // 1000)
-        )
+        params = dict(_fields(call))
+        span = arguments.instant_span(params, self._service.now_us() // 1000)
+        return await self._run_query(call, params, span)
 
     async def query_range(self, call: ApiRequest) -> Any:
         """Evaluate an expression at each step of a time range."""
-        params = _request_params(call)
+        params = dict(_fields(call))
         return await self._run_query(call, params, arguments.span(params))
 
     async def _run_query(self, call: ApiRequest, params: Params, span: arguments.Span) -> Any:
         scope, measures = self._tenant_scope(call), self._service.measures
-        timeout_s = (
-            min(QUERY_TIMEOUT_S, arguments.duration_ms("timeout", params["timeout"]) / 1000)
-            if params.get("timeout")
-            else QUERY_TIMEOUT_S
-        )
+        timeout_s = QUERY_TIMEOUT_S
+        if params.get("timeout"):
+            timeout_s = min(timeout_s, arguments.duration_ms("timeout", params["timeout"]) / 1000)
         request: dict[str, Any] = {
             "query": params.get("query", ""),
             **span._asdict(),
@@ -175,7 +150,7 @@ class Prometheus:
         They apply to meters that the cloud polls so rarely that their series would disappear
         between samples.
         """
-        settings = shared_settings(self._service.policy_dir).current()
+        settings = self._service.settings()
         return {
             series.name_of(meter): lookback_ms
             for part in (settings.servers, settings.levels)
@@ -223,13 +198,8 @@ class Prometheus:
 
     async def labels(self, call: ApiRequest) -> list[str]:
         """Return the sorted label names of the selected series."""
-        return sorted(
-            {
-                name
-                for match in await self._select_series(call, _fields(call))
-                for name in match.labels
-            }
-        )
+        matches = await self._select_series(call, _fields(call))
+        return sorted({name for match in matches for name in match.labels})
 
     async def values(self, call: ApiRequest) -> list[str]:
         """Return the sorted values of one label across the selected series."""
@@ -266,14 +236,8 @@ class Prometheus:
     async def build_info(self, call: ApiRequest) -> dict[str, str]:
         """Return the Prometheus version that this API is compatible with."""
         call.allow()
-        return {
-            "version": "2.42.0",
-            "revision": "",
-            "branch": "",
-            "buildUser": "",
-            "buildDate": "",
-            "goVersion": "",
-        }
+        unknown = ("revision", "branch", "buildUser", "buildDate", "goVersion")
+        return {"version": "2.42.0", **dict.fromkeys(unknown, "")}
 
     async def write(self, call: ApiRequest) -> None:
         """Store the samples of a `remote_write` request.
@@ -314,9 +278,8 @@ class Prometheus:
         if batch:
             await self._service.measures.write(batch)
         if problems:
-            raise QueryError(
-                f"{len(problems)} series were not fully stored: {problems[0]}", BAD_DATA
-            )
+            message = f"{len(problems)} series were not fully stored: {problems[0]}"
+            raise QueryError(message, BAD_DATA)
 
     async def store_scrape(self, call: ApiRequest) -> None:
         """Store the metrics scraped from a node's processes, for administrators to query."""
@@ -399,7 +362,3 @@ def _fields(call: ApiRequest) -> list[tuple[str, str]]:
         except ValueError:
             raise QueryError("the form data could not be parsed", BAD_DATA) from None
     return fields
-
-
-def _request_params(call: ApiRequest) -> Params:
-    return dict(_fields(call))

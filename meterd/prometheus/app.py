@@ -12,14 +12,9 @@ from meterd.prometheus.rules import POLICY
 from meterd.service import Service
 
 NOT_IMPLEMENTED = (
-    *(
-        "/api/v1/alertmanagers",
-        "/api/v1/alerts",
-        "/api/v1/rules",
-        "/api/v1/targets",
-        "/api/v1/admin",
-    ),
-    *("/api/v1/query_exemplars", "/api/v1/format_query", "/api/v1/parse_query", "/api/v1/read"),
+    *("/api/v1/alertmanagers", "/api/v1/alerts", "/api/v1/rules", "/api/v1/targets"),
+    *("/api/v1/admin", "/api/v1/query_exemplars", "/api/v1/format_query"),
+    *("/api/v1/parse_query", "/api/v1/read"),
 )
 
 

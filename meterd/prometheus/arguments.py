@@ -52,9 +52,8 @@ def time_ms(name: str, text: str, *, is_bound: bool = False) -> int:
         try:
             parsed = dt.datetime.fromisoformat(text)
         except ValueError:
-            raise _invalid_parameter(
-                name, f'cannot parse "{text[:80]}" to a valid timestamp'
-            ) from None
+            reason = f'cannot parse "{text[:80]}" to a valid timestamp'
+            raise _invalid_parameter(name, reason) from None
         if parsed.tzinfo is None:
             raise _invalid_parameter(name, f'"{text[:80]}" has no time zone') from None
         seconds = parsed.timestamp()
@@ -74,9 +73,8 @@ def duration_ms(name: str, text: str) -> int:
     except ValueError:
         match = DURATION.fullmatch(text[:80])
         if match is None or not text:
-            raise _invalid_parameter(
-                name, f'cannot parse "{text[:80]}" to a valid duration'
-            ) from None
+            reason = f'cannot parse "{text[:80]}" to a valid duration'
+            raise _invalid_parameter(name, reason) from None
         milliseconds = sum(
             int(count or 0) * unit for count, unit in zip(match.groups(), UNITS_MS, strict=True)
         )

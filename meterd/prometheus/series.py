@@ -35,9 +35,8 @@ CLOUD_PREFIX = "ceilometer_"  # Name prefix of the cloud's own metrics.
 RESOURCE_LABELS = ("resource", "instance")  # Labels that identify the resource of a series.
 
 RETENTION_S = 31 * 86_400  # Retention of the series that clients write.
-LAST_SEEN_REFRESH_US = (
-    86_400 * 1_000_000
-)  # Interval at which `seen_us` of an active series is refreshed.
+# Interval at which `seen_us` of an active series is refreshed.
+LAST_SEEN_REFRESH_US = 86_400 * 1_000_000
 SERIES_MAX = 100_000  # Per project.
 MATCHED_MAX = 20_000  # Per selector.
 BATCH_SIZE = 500
@@ -101,9 +100,8 @@ async def resolve_ids(
     async with service.database.read() as db:
         entries = await _load_series(db, project_id, list(labels_by_digest))
         series_count = await rows.count(db, SERIES, SERIES.c.project_id == project_id)
-    new = [digest for digest in labels_by_digest if digest not in entries][
-        : max(0, SERIES_MAX - series_count)
-    ]
+    room = max(0, SERIES_MAX - series_count)
+    new = [digest for digest in labels_by_digest if digest not in entries][:room]
     old = [digest for digest, entry in entries.items() if entry.until_us <= now_us]
     to_upsert = new + old
     for at in range(0, len(to_upsert), BATCH_SIZE):
@@ -124,19 +122,15 @@ async def _upsert_series(
     async with service.database.write() as db:
         # A concurrent request may have created some of the series.
         existing = await _load_series(db, project_id, list(labels_by_digest))
-        missing = [digest for digest in labels_by_digest if digest not in existing]
-        new_rows = [
-            _row(service, project_id, digest, labels_by_digest[digest]) for digest in missing
-        ]
+        missing = [pair for pair in labels_by_digest.items() if pair[0] not in existing]
+        new_rows = [_row(service, project_id, digest, labels) for digest, labels in missing]
         await rows.insert_all(db, SERIES, new_rows)
         if names := [entry.metric_id for entry in existing.values() if entry.until_us <= now_us]:
             await rows.update_where(db, SERIES, {"seen_us": now_us}, SERIES.c.id.in_(names))
     ids_by_digest = {digest: entry.metric_id for digest, entry in existing.items()}
     ids_by_digest |= {row["digest"]: row["id"] for row in new_rows}
-    return {
-        digest: CachedSeries(name, now_us + LAST_SEEN_REFRESH_US)
-        for digest, name in ids_by_digest.items()
-    }
+    until_us = now_us + LAST_SEEN_REFRESH_US
+    return {digest: CachedSeries(name, until_us) for digest, name in ids_by_digest.items()}
 
 
 async def purge_expired(service: Service) -> int:
@@ -151,7 +145,7 @@ async def purge_expired(service: Service) -> int:
         if not (await db.execute(expired_query)).first():
             return 0
     async with service.database.write() as db:
-        names = list((await db.execute(expired_query)).scalars())
+        names = await rows.fetch_values(db, expired_query)
         await rows.delete(db, SERIES, SERIES.c.id.in_(names))
     await metrics.delete_points(service, names)
     return len(names)
@@ -297,14 +291,11 @@ async def find_matching(
         async with database.read() as db:
             ids = await rows.fetch_values(db, source.ids.order_by(source.key))
         for at in range(0, len(ids), BATCH_SIZE):
-            batch_query = source.rows.where(source.key.in_(ids[at : at + BATCH_SIZE]))
+            batch = source.rows.where(source.key.in_(ids[at : at + BATCH_SIZE]))
             async with database.read() as db:
-                batch_rows = await rows.fetch_as(
-                    db, source.row_type, batch_query.order_by(source.key)
-                )
-            async for row in iterate_cooperatively(
-                batch_rows, max(1, 2 * BATCH_SIZE // (1 + len(matchers)))
-            ):
+                batch_rows = await rows.fetch_as(db, source.row_type, batch.order_by(source.key))
+            rows_per_turn = max(1, 2 * BATCH_SIZE // (1 + len(matchers)))
+            async for row in iterate_cooperatively(batch_rows, rows_per_turn):
                 if row["project_id"] not in source.projects and not scope.all_projects:
                     continue  # The row has moved to another project since the ID query.
                 candidate = source.read(row)
@@ -332,27 +323,21 @@ def _remote_write_source(
     ids = sa.select(SERIES.c.id).where(SERIES.c.project_id.in_(visible_projects))
     if name is not None:
         ids = ids.where(SERIES.c.name == name)
-    ids = ids.where(
-        *(SERIES.c.labels[label].as_string() == value for label, value in resource_labels.items())
-    )
+    for label, value in resource_labels.items():
+        ids = ids.where(SERIES.c.labels[label].as_string() == value)
     columns = SERIES.c.id, SERIES.c.id.label("row_id"), SERIES.c.project_id, SERIES.c.labels
     row_query = sa.select(*columns)
-    return Source(
-        ids,
-        row_query,
-        WrittenCandidate,
-        SERIES.c.id,
-        lambda row: Series(row["id"], row["labels"]),
-        visible_projects,
-    )
+    return Source(ids, row_query, WrittenCandidate, SERIES.c.id, _written_series, visible_projects)
+
+
+def _written_series(row: WrittenCandidate) -> Series:
+    return Series(row["id"], row["labels"])
 
 
 def _cloud_source(
     scope: TenantScope, name: str | None, resource_labels: Labels
 ) -> Source[CloudCandidate]:
-    current_revision = (RESOURCES.c.id == METRICS.c.resource_id) & RESOURCES.c.revision_end_us.is_(
-        None
-    )
+    is_current = (RESOURCES.c.id == METRICS.c.resource_id) & RESOURCES.c.revision_end_us.is_(None)
     row_query = sa.select(
         METRICS.c.id,
         METRICS.c.name,
@@ -362,10 +347,8 @@ def _cloud_source(
         RESOURCES.c.user_id,
         RESOURCES.c.original_resource_id,
         RESOURCES.c.attributes,
-    ).join(RESOURCES, current_revision)
-    ids = (
-        sa.select(METRICS.c.id).join(RESOURCES, current_revision).where(METRICS.c.name.is_not(None))
-    )
+    ).join(RESOURCES, is_current)
+    ids = sa.select(METRICS.c.id).join(RESOURCES, is_current).where(METRICS.c.name.is_not(None))
     if not scope.all_projects:
         ids = ids.where(RESOURCES.c.project_id == scope.project_id)
     if name is not None:
@@ -377,11 +360,9 @@ def _cloud_source(
     resource = RESOURCES.c.original_resource_id
     if "resource" in resource_labels:
         ids = ids.where(resource == resource_labels["resource"])
-    if "instance" in resource_labels:
+    if (instance := resource_labels.get("instance")) is not None:
         server = sa.cast(RESOURCES.c.attributes["instance_id"].as_string(), sa.String)
-        ids = ids.where(
-            (resource == resource_labels["instance"]) | (server == resource_labels["instance"])
-        )
+        ids = ids.where((resource == instance) | (server == instance))
     return Source(ids, row_query, CloudCandidate, METRICS.c.id, _cloud_series, {scope.project_id})
 
 
@@ -391,20 +372,15 @@ def name_of(meter: str) -> str:
 
 
 def _cloud_series(row: CloudCandidate) -> Series:
-    return Series(row["id"], _labels(row))
-
-
-def _labels(row: CloudCandidate) -> Labels:
-    """Return the labels that Ceilometer's exporter would give a metric row."""
+    """Return a metric's series, with the labels that Ceilometer's exporter would give it."""
     parts, attributes = row["name"].split("."), row["attributes"]
     resource, server = row["original_resource_id"], attributes.get("instance_id")
     # Databases format non-string values differently, so a lookup would not find them.
     if not isinstance(server, str):
         server = ""
+    first_label = INVALID_START.sub("_", INVALID_CHARACTER.sub("_", parts[0]))
     labels: dict[str, object] = {
-        INVALID_START.sub("_", INVALID_CHARACTER.sub("_", parts[0])): parts[2]
-        if len(parts) > 2
-        else resource,
+        first_label: parts[2] if len(parts) > 2 else resource,
         NAME: name_of(row["name"]),
         "publisher": "ceilometer",
         "type": parts[1] if len(parts) > 1 else parts[0],
@@ -418,4 +394,4 @@ def _labels(row: CloudCandidate) -> Labels:
         "resource_name": attributes.get("display_name") or attributes.get("name"),
         "server_group": attributes.get("server_group"),
     }
-    return {name: str(value) for name, value in labels.items() if value}
+    return Series(row["id"], {name: str(value) for name, value in labels.items() if value})

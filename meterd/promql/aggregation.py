@@ -9,14 +9,7 @@ import numpy as np
 from meterd.promql.errors import QueryError
 from meterd.promql.summation import Extended, corrected_sums, to_doubles
 from meterd.promql.text import format_number
-from meterd.promql.vector import (
-    NAME,
-    Flags,
-    Floats,
-    Labels,
-    VectorRow,
-    key_of,
-)
+from meterd.promql.vector import NAME, Flags, Floats, Labels, VectorRow, key_of
 
 GROUPS_MAX = 10_000  # Maximum number of series that count_values creates.
 CELLS_MAX = 5_000_000  # Maximum number of values in those series, over all steps.

@@ -14,23 +14,9 @@ import promql_parser as parser
 
 from meterd.promql import aggregation, binary_operators, functions, range_functions
 from meterd.promql.errors import QueryError
-from meterd.promql.query import (
-    SUBQUERY_STEP_MS,
-    Selector,
-    fixed_ms,
-    milliseconds,
-    selector_of,
-)
+from meterd.promql.query import SUBQUERY_STEP_MS, Selector, fixed_ms, milliseconds, selector_of
 from meterd.promql.range_functions import STALE_BITS, Samples, Windows
-from meterd.promql.vector import (
-    NAME,
-    Floats,
-    Labels,
-    Times,
-    VectorRow,
-    merge_rows,
-    without_name,
-)
+from meterd.promql.vector import NAME, Floats, Labels, Times, VectorRow, merge_rows, without_name
 
 SUBQUERY_STEPS_MAX = 50_000
 VALUES_MAX = 20_000_000  # Series times steps, totalled over all selectors of a query.

@@ -11,14 +11,7 @@ import numpy as np
 
 from meterd.promql.errors import QueryError
 from meterd.promql.pattern import compile_pattern
-from meterd.promql.vector import (
-    Flags,
-    Floats,
-    Labels,
-    VectorRow,
-    merge_rows,
-    without_name,
-)
+from meterd.promql.vector import Flags, Floats, Labels, VectorRow, merge_rows, without_name
 
 # Without a limit, nested functions could double a label's length repeatedly.
 LABEL_CHARS_MAX = 8192

@@ -105,8 +105,5 @@ class MetricRow(TypedDict):
 
 
 metric = define_table(
-    "meter_metric",
-    metadata,
-    MetricRow,
-    sa.UniqueConstraint("resource_id", "name"),
+    "meter_metric", metadata, MetricRow, sa.UniqueConstraint("resource_id", "name")
 )
