@@ -14,8 +14,9 @@ from computed.agent.paths import DIRECTORY
 from core.errors import Conflict, NotFound, Refused
 from core.installation import Installation
 from core.real import RealEnv
+from core.timestamps import format_with_offset
 from meterd.collection.chain import Chain, Finding
-from meterd.metrics.times import format_timestamp, parse_timestamp
+from meterd.metrics.times import parse_timestamp
 from meterd.settings import FILE, dump_settings, load
 from meterd.store.batches import RingBatches
 from store.cluster import Cluster
@@ -98,7 +99,7 @@ async def _verify_batches(
 
 
 def _print_host_result(host: str, chain: Chain, findings: list[Finding]) -> None:
-    until = "" if chain.last is None else f" until {format_timestamp(chain.last.taken_us)}"
+    until = "" if chain.last is None else f" until {format_with_offset(chain.last.taken_us)}"
     state = f"{len(findings)} problems" if findings else "complete"
     click.echo(f"{host}: {chain.count} batches{until}, {state}; key {chain.key.hex() or 'unknown'}")
     for finding in findings[:SHOWN_MAX]:
