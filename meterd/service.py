@@ -15,7 +15,6 @@ from core.service.base import BaseService
 from core.sql.database import Connection
 from meterd.contract import Measures
 from meterd.query_runner import SearchLimiter
-from meterd.settings import Settings, shared_settings
 
 BUCKETS_MAX = 1000  # Maximum number of buckets per project that are measured individually.
 # Returns the roles of a user in a project.
@@ -56,10 +55,6 @@ class Service(BaseService):
     def context(self, project_id: str, user_id: str) -> RequestContext:
         """Return a context with member rights, for alarm actions on the owner's behalf."""
         return RequestContext(self.alarm_policy, on_behalf(project_id, user_id))
-
-    def settings(self) -> Settings:
-        """Return the operator's current metering settings."""
-        return shared_settings(self.policy_dir).current()
 
 
 class Component:

@@ -35,6 +35,7 @@ from meterd.metrics.validators import (
     typed_fields,
 )
 from meterd.metrics.validators import Path as ValuePath
+from meterd.service import Service
 from meterd.tables.metric import ArchivePolicyRow
 
 log = logging.getLogger("ringstack.metering")
@@ -248,10 +249,12 @@ class SettingsFile:
         return self._settings
 
 
-@cache
-def shared_settings(directory: Path | None) -> SettingsFile:
-    """Return the process's SettingsFile for a directory."""
-    return SettingsFile(directory)
+_shared_file = cache(SettingsFile)
+
+
+def settings_of(service: Service) -> Settings:
+    """Return the operator's current settings, from one SettingsFile per process."""
+    return _shared_file(service.policy_dir).current()
 
 
 def dump_settings(settings: Settings) -> str:

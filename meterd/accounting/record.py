@@ -24,6 +24,7 @@ from meterd.accounting.billable_resources import (
     billable_resources,
 )
 from meterd.service import Component
+from meterd.settings import settings_of
 from meterd.tables.usage import UsageRow, usage
 
 log = logging.getLogger("ringstack.usage")
@@ -130,7 +131,7 @@ class UsageRecorder(Component):
         return count
 
     async def _purge_expired(self) -> None:
-        until_us = self._service.now_us() - self._service.settings().usage_s * SECOND_US
+        until_us = self._service.now_us() - settings_of(self._service).usage_s * SECOND_US
         async with self._database.write() as db:
             await rows.delete(db, usage, usage.c.end_us < until_us)
 

@@ -25,6 +25,7 @@ from meterd.alarms import action, alarms
 from meterd.alarms.definition import EVENT
 from meterd.alarms.evaluation import Decision
 from meterd.service import Service
+from meterd.settings import settings_of
 from meterd.tables.alarm import AlarmRow, alarm_job
 
 log = logging.getLogger("ringstack.alarms")
@@ -186,7 +187,7 @@ async def post(service: Service, url: str, payload: JsonObject, request_id: str)
     """
     parsed_url, body = parse_url(url), msgspec.json.encode(payload)
     headers = {"Content-Type": "application/json", "x-openstack-request-id": request_id}
-    webhooks = service.settings().webhooks
+    webhooks = settings_of(service).webhooks
     client = GuardedClient(webhooks.allow, webhooks.ports)
     async with client.request("POST", parsed_url, headers, body) as response:
         return response.status

@@ -34,6 +34,7 @@ from meterd.metrics.resource_types import require_type
 from meterd.metrics.resources import fields_of
 from meterd.metrics.search import Search
 from meterd.service import Service
+from meterd.settings import settings_of
 from meterd.tables.alarm import AlarmRule
 
 METRIC, PROMQL = "/metric/v1", "/prometheus/api/v1/query"
@@ -69,7 +70,7 @@ async def statistics(
         return Statistics((), not_found_message(rule, _message(response_body)))
     if status >= 300:
         return Statistics((), f"{FAILED_PREFIX}{_message(response_body)} (HTTP {status})")
-    is_traffic = rule.get("metric") in service.settings().traffic
+    is_traffic = rule.get("metric") in settings_of(service).traffic
     is_counted = is_traffic and rule["aggregation_method"] == "sum"
     return parse_response(rule, response_body, now_us if is_counted else None)
 

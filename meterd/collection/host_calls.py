@@ -21,6 +21,7 @@ from meterd.collection import servers
 from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
 from meterd.contract import SignedBatch
 from meterd.service import Service
+from meterd.settings import settings_of
 
 log = logging.getLogger("ringstack.metering")
 
@@ -50,7 +51,7 @@ class HostCalls:
         return self._settings_response()
 
     def _settings_response(self) -> ApiResponse:
-        return ApiResponse(msgspec.json.encode(self._service.settings().servers), headers=(JSON,))
+        return ApiResponse(msgspec.json.encode(settings_of(self._service).servers), headers=(JSON,))
 
     async def store_batch(self, call: ApiRequest) -> ApiResponse:
         """Store a host's signed batch of measurements and return the metering settings.
@@ -70,7 +71,7 @@ class HostCalls:
             await self._registry.write(current_samples)
         if late_samples := self._samples_of(batch, host_resources.former):
             await self._registry.write_late(late_samples)
-        keep_s = self._service.settings().batches_s
+        keep_s = settings_of(self._service).batches_s
         signed = SignedBatch(host, batch.number, batch.taken_us, call.raw, keep_s)
         await self._service.measures.store_signed(signed)
         return self._settings_response()
@@ -94,7 +95,7 @@ class HostCalls:
     def _samples_of(
         self, batch: Batch, readings: Sequence[tuple[MeteredResource, Reading]]
     ) -> list[ResourceSample]:
-        meters = frozenset(self._service.settings().servers.meters)
+        meters = frozenset(settings_of(self._service).servers.meters)
         samples = []
         for resource, reading in readings:
             if values := {name: value for name, value in reading.values.items() if name in meters}:

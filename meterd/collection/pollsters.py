@@ -41,6 +41,7 @@ from meterd.metrics.resource_id import CHARS_MAX
 from meterd.metrics.resources import CURRENT
 from meterd.prometheus import series
 from meterd.service import Account, Service
+from meterd.settings import settings_of
 from meterd.tables.metric import AttributeValues
 from networkd.tables.router import FloatingipRow, floatingip
 
@@ -244,7 +245,7 @@ class Pollsters:
         Raises:
             Unavailable: The database or the meter daemon is unavailable.
         """
-        service, interval_s = self._service, self._service.settings().levels.interval_s
+        service, interval_s = self._service, settings_of(self._service).levels.interval_s
         if self._must_retry or await periodic_lease.try_acquire(service, "levels", interval_s):
             self._must_retry = True
             await self.poll()
@@ -262,7 +263,7 @@ class Pollsters:
         """
         service = self._service
         await self._registry.sync_policy()
-        interval_us = self._service.settings().levels.interval_s * SECOND_US
+        interval_us = settings_of(self._service).levels.interval_s * SECOND_US
         now_us = service.now_us()
         # Aligned, so that another process would write the same timestamp.
         taken_us = now_us // interval_us * interval_us
@@ -289,7 +290,7 @@ class Pollsters:
             pass
 
     async def _store_levels(self, levels: Sequence[Level], taken_us: int) -> None:
-        meters = frozenset(self._service.settings().levels.meters)
+        meters = frozenset(settings_of(self._service).levels.meters)
         for at in range(0, len(levels), BATCH_SIZE):
             samples = []
             for resource, measured in levels[at : at + BATCH_SIZE]:
@@ -304,7 +305,7 @@ class Pollsters:
         Only projects that have containers or were measured before are included.
         """
         fetch_account, now_us = self._service.account_of, self._service.now_us()
-        settings, levels, unreadable = self._service.settings(), list[Level](), set[str]()
+        settings, levels, unreadable = settings_of(self._service), list[Level](), set[str]()
         meters = (*settings.levels.meters, *settings.traffic)
         if fetch_account is None or not any(name.startswith("storage.") for name in meters):
             return levels, unreadable

@@ -18,6 +18,7 @@ from meterd.collection.meters import API_REQUEST
 from meterd.collection.pollsters import BATCH_SIZE, caller_resource
 from meterd.collection.resource_registry import ResourceRegistry, ResourceSample
 from meterd.service import Service
+from meterd.settings import settings_of
 
 log = logging.getLogger("ringstack.metering")
 
@@ -48,7 +49,7 @@ class RequestCounter:
         """
         await self._write()
         counted, self._counts, now_us = self._counts, Counter(), self._service.now_us()
-        if API_REQUEST in self._service.settings().traffic:
+        if API_REQUEST in settings_of(self._service).traffic:
             self._unwritten = [
                 ResourceSample(caller_resource(project, now_us), now_us, {API_REQUEST: float(n)})
                 for project, n in counted.items()

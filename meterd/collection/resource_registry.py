@@ -26,7 +26,7 @@ from meterd.metrics import archive_policy, creator, metrics, resources
 from meterd.metrics.defaults import TYPES, attributes_of
 from meterd.metrics.resource_id import resource_id
 from meterd.service import Service
-from meterd.settings import POLICY
+from meterd.settings import POLICY, settings_of
 from meterd.tables.metric import AttributeValues, MetricRow, ResourceRow
 
 log = logging.getLogger("ringstack.metering")
@@ -275,7 +275,7 @@ class ResourceRegistry:
         conflicting_ids = await rows.fetch_values(db, sa.select(METRICS.c.id).where(*match))
         if conflicting_ids:
             await rows.delete(db, METRICS, METRICS.c.id.in_(conflicting_ids))
-        settings = self._service.settings()
+        settings = settings_of(self._service)
         policy_names = set(await rows.fetch_values(db, sa.select(POLICIES.c.name)))
         if POLICY not in policy_names:
             await rows.insert(db, POLICIES, settings.policy)
@@ -300,7 +300,7 @@ class ResourceRegistry:
 
     async def sync_policy(self) -> None:
         """Update the archive policy to match the operator's settings file."""
-        desired, match = self._service.settings().policy, POLICIES.c.name == POLICY
+        desired, match = settings_of(self._service).policy, POLICIES.c.name == POLICY
         async with self._service.database.read() as db:
             row = await rows.fetch_one(db, sa.select(POLICIES).where(match))
         if row is not None and row != desired:

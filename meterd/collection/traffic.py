@@ -21,6 +21,7 @@ from meterd.collection.meters import ACCOUNT_METERS, BUCKET_METERS
 from meterd.collection.pollsters import BATCH_SIZE, account_resource, bucket_resources
 from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
 from meterd.service import Service
+from meterd.settings import settings_of
 
 
 class TrafficCalls:
@@ -44,7 +45,7 @@ class TrafficCalls:
         if report.taken_us > self._service.now_us() + AHEAD_US_MAX:
             raise bad_request("The report timestamp is in the future.")
         by_project: dict[str, list[BucketTraffic]] = {}
-        for entry in report.used if self._service.settings().traffic else ():
+        for entry in report.used if settings_of(self._service).traffic else ():
             by_project.setdefault(entry.project_id, []).append(entry)
         project_ids, samples = sorted(by_project), list[ResourceSample]()
         for at in range(0, len(project_ids), BATCH_SIZE):
@@ -77,6 +78,6 @@ class TrafficCalls:
     ) -> ResourceSample:
         counts = ((entry.requests, entry.incoming_bytes, entry.outgoing_bytes) for entry in entries)
         values = zip(meters, map(sum, zip(*counts, strict=True)), strict=True)
-        enabled_meters = self._service.settings().traffic
+        enabled_meters = settings_of(self._service).traffic
         enabled_values = {name: float(value) for name, value in values if name in enabled_meters}
         return ResourceSample(resource, resource.started_us, enabled_values)

@@ -28,6 +28,7 @@ from meterd.prometheus.scrape import SERIES_MAX, Scrape
 from meterd.prometheus.series import NAME, Labels, Matcher, Series
 from meterd.promql.errors import BAD_DATA, EXECUTION, QueryError
 from meterd.service import Service
+from meterd.settings import settings_of
 
 API_PREFIX = "/api/v1"
 FORM = "application/x-www-form-urlencoded"
@@ -150,7 +151,7 @@ class Prometheus:
         They apply to meters that the cloud polls so rarely that their series would disappear
         between samples.
         """
-        settings = self._service.settings()
+        settings = settings_of(self._service)
         return {
             series.name_of(meter): lookback_ms
             for part in (settings.servers, settings.levels)

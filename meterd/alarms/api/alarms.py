@@ -44,6 +44,7 @@ from meterd.alarms.query import (
 )
 from meterd.alarms.statistics import check_rule
 from meterd.service import Component
+from meterd.settings import settings_of
 from meterd.tables.alarm import AlarmRow
 
 COLLECTION_PATH = "/v2/alarms"
@@ -131,7 +132,7 @@ class Alarms(Component):
     async def _parse_definition(self, call: ApiRequest) -> AlarmDefinition:
         """Parse the alarm in the body and validate its action URLs, or raise Fault."""
         reject_restricted_token(call)
-        definition, webhooks = parse_alarm(call.body), self._service.settings().webhooks
+        definition, webhooks = parse_alarm(call.body), settings_of(self._service).webhooks
         for urls in definition["actions"].values():
             for url in urls:
                 is_admin = restricted_project(call) is None
