@@ -43,6 +43,12 @@ SUBNET = "AWS::EC2::Subnet"
 NETWORK_TYPES = (VPC, "OS::Neutron::Net", "OS::Neutron::ProviderNet")
 
 
+async def _set_tags(context: ResourceContext, path: str) -> None:
+    """Replace the tags of the Neutron resource at `path` with the `Tags` property."""
+    tags = name_and_tags(context.properties)["tags"]
+    await context.request("PUT", f"{BASE}/{path}/tags", {"tags": tags})
+
+
 class Vpc(ResourceType):
     """AWS::EC2::VPC: a network with its own router."""
 
@@ -71,19 +77,14 @@ class Vpc(ResourceType):
             )
             created_ids[resource_type] = str(response[resource_type]["id"])
             if tags:
-                await context.request(
-                    "PUT",
-                    f"{BASE}/{resource_type}s/{created_ids[resource_type]}/tags",
-                    {"tags": tags},
-                )
+                await _set_tags(context, f"{resource_type}s/{created_ids[resource_type]}")
         context.data["router"] = created_ids["router"]
         return created_ids["network"]
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the network's tags."""
         if "Tags" in changed:
-            tags = {"tags": name_and_tags(context.properties)["tags"]}
-            await context.request("PUT", f"{BASE}/networks/{context.id}/tags", tags)
+            await _set_tags(context, f"networks/{context.id}")
 
     async def remove(self, context: ResourceContext) -> None:
         """Delete the router and the network, which must be empty."""
@@ -130,7 +131,7 @@ class Subnet(ResourceType):
             (await context.request("POST", f"{BASE}/subnets", {"subnet": fields}))["subnet"]["id"]
         )
         if tags:
-            await context.request("PUT", f"{BASE}/subnets/{subnet}/tags", {"tags": tags})
+            await _set_tags(context, f"subnets/{subnet}")
         interface = {"subnet_id": subnet}
         await context.request("PUT", f"{BASE}/routers/{router}/add_router_interface", interface)
         context.data["router"] = router
@@ -139,8 +140,7 @@ class Subnet(ResourceType):
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the subnet's tags."""
         if "Tags" in changed:
-            tags = {"tags": name_and_tags(context.properties)["tags"]}
-            await context.request("PUT", f"{BASE}/subnets/{context.id}/tags", tags)
+            await _set_tags(context, f"subnets/{context.id}")
 
     async def remove(self, context: ResourceContext) -> None:
         """Remove the router interface and delete the subnet."""
@@ -430,14 +430,15 @@ class Eip(ResourceType):
     attributes: ClassVar = {"AllocationId": "", "PublicIp": ""}
 
     async def create(self, context: ResourceContext) -> str:
-        """Allocate a floating IP, associating it with an instance if one is given."""
+        """Allocate and tag a floating IP, associating it with an instance if one is given."""
         body = {"floating_network_id": await external_network(context)}
         if server := context.properties["InstanceId"]:
             body["port_id"] = (await get_port(context, server, None))["id"]
-        request_body = {"floatingip": body}
-        return str(
-            (await context.request("POST", f"{BASE}/floatingips", request_body))["floatingip"]["id"]
-        )
+        response = await context.request("POST", f"{BASE}/floatingips", {"floatingip": body})
+        floating_ip_id = str(response["floatingip"]["id"])
+        if context.properties["Tags"]:
+            await _set_tags(context, f"floatingips/{floating_ip_id}")
+        return floating_ip_id
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the floating IP's association and tags."""
@@ -447,8 +448,7 @@ class Eip(ResourceType):
             body = {"floatingip": {"port_id": port}}
             await context.request("PUT", f"{BASE}/floatingips/{context.id}", body)
         if "Tags" in changed:
-            tags = {"tags": name_and_tags(context.properties)["tags"]}
-            await context.request("PUT", f"{BASE}/floatingips/{context.id}/tags", tags)
+            await _set_tags(context, f"floatingips/{context.id}")
 
     async def remove(self, context: ResourceContext) -> None:
         """Release the floating IP."""

@@ -232,6 +232,24 @@ def test_instance_with_vpc_and_volume_lifecycle(site: OrchestrationHarness) -> N
         ] == []
 
 
+def test_elastic_ip_gets_its_tags_at_creation_and_update(site: OrchestrationHarness) -> None:
+    external = {"name": "outer", "router:external": True}
+    network = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0").body
+    subnet = {"network_id": network["network"]["id"], "cidr": "203.0.113.0/24", "ip_version": 4}
+    site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
+    for action, team in (("CreateStack", "web"), ("UpdateStack", "mail")):
+        address = {
+            "Type": "AWS::EC2::EIP",
+            "Properties": {"Tags": [{"Key": "team", "Value": team}]},
+        }
+        site.aws(action, StackName="one", TemplateBody=json.dumps({"Resources": {"Ip": address}}))
+        site.finish()
+        response = site.call("GET", "/floatingips", prefix="/network/v2.0").body
+        assert [floating_ip["tags"] for floating_ip in response["floatingips"]] == [
+            [f"team={team}"]
+        ]
+
+
 def test_scaling_policy_grows_instance_group(site: OrchestrationHarness) -> None:
     """Instances use the VPC's subnets in turn, and security groups are given by ID."""
     template = f"""
