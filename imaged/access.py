@@ -7,7 +7,7 @@ operation gets 403.
 from __future__ import annotations
 
 from core.api.context import RequestContext
-from core.api.fault import Fault, forbidden
+from core.api.fault import forbidden
 from core.api.visibility import is_admin
 from core.sql.database import Connection
 from imaged import protection
@@ -87,8 +87,3 @@ def check_visibility(
     )
     if rule is not None and not context.is_allowed(rule, target):
         raise forbidden(f"You are not authorized to complete {rule} action.")
-
-
-def status_conflict(message: str) -> Fault:
-    """Return a 409 Fault for an operation that the image's status forbids."""
-    return Fault(409, message)

@@ -25,9 +25,8 @@ NUMBER_MAX = 2**31 - 1
 TAG_COUNT_MAX = 128
 PROPERTY_COUNT_MAX = 128
 PROPERTY_CHARS_MAX = 65_535
-PROPERTIES_CHARS_MAX = (
-    2 * PROPERTY_CHARS_MAX
-)  # Total over an image's properties, since a listing holds up to 1,000 images.
+# Total over an image's properties, since a listing holds up to 1,000 images.
+PROPERTIES_CHARS_MAX = 2 * PROPERTY_CHARS_MAX
 NAME_CHARS_MAX = 255
 
 UUID = r"[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}"
@@ -52,35 +51,13 @@ class ImageAttributes(TypedDict, total=False):
 
 
 WRITABLE = frozenset(ImageAttributes.__annotations__)
-# Every image has these attributes, so a patch can replace but not remove them.
-BASE = WRITABLE - {"tags"} | {
-    "status",
-    "checksum",
-    "size",
-    "virtual_size",
-    "created_at",
-    "updated_at",
-    "os_hash_algo",
-    "os_hash_value",
-}
-READ_ONLY = frozenset(
-    {
-        "created_at",
-        "updated_at",
-        "status",
-        "checksum",
-        "size",
-        "virtual_size",
-        "os_hash_algo",
-        "os_hash_value",
-        "direct_url",
-        "self",
-        "file",
-        "schema",
-        "stores",
-        "id",
-    }
+COMPUTED = frozenset(
+    {"status", "created_at", "updated_at"}
+    | {"size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value"}
 )
+# Every image has these attributes, so a patch can replace but not remove them.
+BASE = WRITABLE - {"tags"} | COMPUTED
+READ_ONLY = COMPUTED | {"id", "direct_url", "self", "file", "schema", "stores"}
 RESERVED = frozenset({"location", "deleted", "deleted_at"})
 RESERVED_PREFIX = "os_glance_"
 

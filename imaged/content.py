@@ -154,10 +154,8 @@ class ImageStore:
                 raise too_large(size_max)
             if offset + len(piece) > disk.size:
                 await disk.resize(round_up_to_block(offset + len(piece)))
-            runs = await self._service.env.offload(lambda piece=piece: data_runs(piece))  # type: ignore[misc]
-            digesting = asyncio.ensure_future(
-                self._service.env.offload(lambda piece=piece: hasher.add(piece))  # type: ignore[misc]
-            )
+            runs = await self._service.env.offload(partial(data_runs, piece))
+            digesting = asyncio.ensure_future(self._service.env.offload(partial(hasher.add, piece)))
             try:
                 for begin, length in runs:
                     await disk.write(offset + begin, memoryview(piece)[begin : begin + length])

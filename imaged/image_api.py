@@ -131,7 +131,7 @@ class ImageAPI:
             Conflict: The image is not queued.
         """
         with faults_as_errors():
-            row = await self._row(db, image_id)
+            row = await images.require(db, image_id)
             owner_identity = on_behalf(row["owner"] or PROJECT_ID, USER_ID)
             await locations.start_clone(db, self._service, row, location, identity=owner_identity)
 
@@ -143,7 +143,7 @@ class ImageAPI:
             Conflict: The image is not queued or is being imported.
         """
         with faults_as_errors():
-            row = await self._row(db, image_id)
+            row = await images.require(db, image_id)
             if row["status"] != states.QUEUED or row["task_id"]:
                 raise Conflict(
                     "NotQueued", f"Image {image_id} already has data, or an upload is in progress."
@@ -152,12 +152,6 @@ class ImageAPI:
             await images.transition(
                 db, row, states.ACTIVE, self._service.now_us(), **content_columns
             )
-
-    async def _row(self, db: Connection, image_id: str) -> ImageRow:
-        row = await images.get(db, image_id)
-        if row is None:
-            raise images.image_not_found(image_id)
-        return row
 
     async def update(
         self, db: Connection, context: RequestContext, image_id: str, properties: Mapping[str, str]

@@ -54,17 +54,25 @@ def create_job(
     )
 
 
-async def add(db: Connection, service: Service, new_job: Job) -> None:
-    """Queue a job unless one of the same kind exists for the same subject."""
-    if not await JOBS.has(db, new_job.subject_id, new_job.kind):
-        await JOBS.add(db, new_job)
+async def add(
+    db: Connection,
+    service: Service,
+    kind: str,
+    subject_id: str,
+    project_id: str | None,
+    **parameters: Any,
+) -> None:
+    """Queue a job unless one of the same kind exists for the same subject; see `create_job`."""
+    job = create_job(service, kind, subject_id, project_id, **parameters)
+    if not await JOBS.has(db, subject_id, kind):
+        await JOBS.add(db, job)
     after_commit(db, "image", service.wake)
 
 
 async def queue_discard(db: Connection, service: Service, volume_id: str) -> None:
     """Queue the deletion of a volume that no image refers to. Do nothing for ""."""
     if volume_id:
-        await add(db, service, create_job(service, DISCARD, volume_id, None))
+        await add(db, service, DISCARD, volume_id, None)
 
 
 @contextlib.asynccontextmanager

@@ -14,12 +14,7 @@ from core.api.fault import bad_request
 from core.api.paging import ColumnMap, Dialect, by_name, page_url
 from core.api.query import Query
 from core.json_types import JsonObject
-from core.sql.paging import (
-    Column,
-    Page,
-    PageRequest,
-    RowFilter,
-)
+from core.sql.paging import Column, Page, PageRequest, RowFilter
 from core.sql.rows import Condition
 from core.sql.table import R
 from core.timestamps import SECOND_US, parse_time

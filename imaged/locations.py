@@ -85,28 +85,16 @@ async def start_clone(
         raise bad_request(
             "An image created from a volume must have container format bare and disk format raw."
         )
-    now_us = service.now_us()
     task_input: TaskInput = {
         "image_id": row["id"],
         "loc_url": source.url,
         "validation_data": validation,
     }
-    task = tasks.new_row(
-        service.new_id(),
-        tasks.LOCATION,
-        task_input,
-        identity=identity,
-        now_us=now_us,
-        request_id=request_id,
-    )
+    task = tasks.new_row(service, tasks.LOCATION, task_input, identity, request_id)
     await rows.insert(db, tasks.TABLE, {**task, "image_id": row["id"]})
-    await images.transition(db, row, states.IMPORTING, now_us, task_id=task["id"])
+    await images.transition(db, row, states.IMPORTING, task["created_us"], task_id=task["id"])
     parameters = {"task_id": task["id"], "url": source.url, "waits": validation is not None}
-    await job_queue.add(
-        db,
-        service,
-        job_queue.create_job(service, job_queue.CLONE, row["id"], row["owner"], **parameters),
-    )
+    await job_queue.add(db, service, job_queue.CLONE, row["id"], row["owner"], **parameters)
 
 
 async def clone_location(service: Service, job: JobRow) -> Finish:
@@ -122,9 +110,7 @@ async def clone_location(service: Service, job: JobRow) -> Finish:
     source = parse_location(params["url"])
     assert source is not None, "the URL was validated when the job was created"
     async with service.database.write() as db:
-        row = await images.get(db, job["subject_id"])
-        if row is None:
-            raise images.image_not_found(job["subject_id"])
+        row = await images.require(db, job["subject_id"])
         # Delete the volume of an earlier attempt, if any.
         await job_queue.queue_discard(db, service, row["volume_id"])
         volume_id = service.new_volume_id()
@@ -146,9 +132,7 @@ async def clone_location(service: Service, job: JobRow) -> Finish:
         changes |= {"virtual_size": size, "os_hash_algo": HASH_ALGORITHM}
         await images.update(db, current, service.now_us(), **changes)
         await rows.update(db, tasks.TABLE, params["task_id"], {"status": states.PROCESSING})
-        await job_queue.add(
-            db, service, job_queue.create_job(service, job_queue.HASH, row["id"], row["owner"])
-        )
+        await job_queue.add(db, service, job_queue.HASH, row["id"], row["owner"])
         await service.callbacks.notify(db, "image", Event.AFTER_UPDATE, [row["id"]])
 
     return finish
@@ -170,9 +154,7 @@ async def on_clone_failure(service: Service, db: Connection, job: JobRow, reason
 async def request_boot_form(db: Connection, service: Service, row: ImageRow) -> None:
     """Queue a job that converts an active image to raw format (its boot form)."""
     await rows.update(db, images.TABLE, row["id"], {"boot_form": states.REQUESTED})
-    await job_queue.add(
-        db, service, job_queue.create_job(service, job_queue.CONVERT, row["id"], row["owner"])
-    )
+    await job_queue.add(db, service, job_queue.CONVERT, row["id"], row["owner"])
 
 
 async def wait_for_boot_form(service: Service, row: ImageRow) -> ImageRow:
@@ -220,10 +202,8 @@ def boot_form_state(row: ImageRow, *, retry_failed: bool = False) -> str:
 
 
 def _no_boot_form_reason(row: ImageRow) -> str:
-    if (
-        boot_source_format(row["disk_format"], row["container_format"]) in CONVERTIBLE_FORMATS
-        and not is_installed()
-    ):
+    source_format = boot_source_format(row["disk_format"], row["container_format"])
+    if source_format in CONVERTIBLE_FORMATS and not is_installed():
         return INSTALL_HINT
     return "The image cannot be converted to raw format, so no volume can be created from it."
 

@@ -32,7 +32,6 @@ ADMIN_OR_READER_OR_SHARED = (
 )
 GET_IMAGE = f"{SERVICE} or (role:reader and {VISIBLE})"
 DOWNLOAD_IMAGE = f"{SERVICE} or (role:member and {VISIBLE})"
-SERVICE_OR_OWNER = f"{SERVICE} or ({MEMBER} and project_id:%(owner)s)"
 GET_NAMESPACE = (
     f"{ADMIN} or (role:reader and (project_id:%(project_id)s or 'public':%(visibility)s))"
 )
@@ -59,7 +58,7 @@ IMAGES = (
     Rule("delete_image_location", ADMIN, PROJECT),
     Rule("get_image_location", ADMIN_OR_READER, PROJECT),
     Rule("set_image_location", ADMIN_OR_MEMBER, PROJECT),
-    Rule("add_image_location", SERVICE_OR_OWNER, PROJECT),
+    Rule("add_image_location", ADMIN_OR_OWNER, PROJECT),
     Rule("fetch_image_location", "rule:service_api", PROJECT),
     Rule("add_member", ADMIN_OR_MEMBER, PROJECT),
     Rule("delete_member", ADMIN_OR_MEMBER, PROJECT),

@@ -79,10 +79,7 @@ IMAGE: Schema = {
     "direct_url": _with_description(
         READ_ONLY_TEXT, "URL to access the image file kept in external store"
     ),
-    "min_ram": {
-        "type": "integer",
-        "description": "Amount of ram (in MB) required to boot image.",
-    },
+    "min_ram": {"type": "integer", "description": "Amount of ram (in MB) required to boot image."},
     "min_disk": {
         "type": "integer",
         "description": "Amount of disk space (in GB) required to boot image.",

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from core.api.app import uuid_text
 from core.service.base import BaseService
 from core.sql.callbacks import Callbacks
 from imaged.settings import Settings
@@ -30,4 +29,11 @@ class Service(BaseService):
 
     def new_volume_id(self) -> str:
         """Return a new name for an image's volume, unrelated to any client-visible ID."""
-        return f"image-{uuid_text(self.env)}"
+        return f"image-{self.new_id()}"
+
+
+class Handlers:
+    """Base class of the groups of API handlers."""
+
+    def __init__(self, service: Service) -> None:
+        self._service, self._database = service, service.database

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from core.errors import Refused
 from core.http.download import Fetcher
 from core.http.external_client import GuardedClient
@@ -36,14 +38,11 @@ def create_worker(service: Service) -> tuple[Worker[Service], Uploader]:
     importer = Importer(service, uploader, Fetcher(http_client))
     converter = Converter(service, image_store)
 
-    async def convert(_: Service, job: JobRow) -> Finish:
-        return await _convert(service, converter, job)
-
     handlers |= {
         job_queue.UPLOAD: JobHandler(upload.roll_back_abandoned),
         job_queue.IMPORT: JobHandler(importer.perform, import_jobs.on_failure),
         job_queue.CLONE: JobHandler(locations.clone_location, locations.on_clone_failure),
-        job_queue.CONVERT: JobHandler(convert, on_convert_failure),
+        job_queue.CONVERT: JobHandler(partial(_convert, converter), on_convert_failure),
         job_queue.HASH: JobHandler(hashing.hash_contents, hashing.on_failure),
         job_queue.REMOVE: JobHandler(removal.remove),
         job_queue.DISCARD: JobHandler(removal.discard),
@@ -51,7 +50,7 @@ def create_worker(service: Service) -> tuple[Worker[Service], Uploader]:
     return worker, uploader
 
 
-async def _convert(service: Service, converter: Converter, job: JobRow) -> Finish:
+async def _convert(converter: Converter, service: Service, job: JobRow) -> Finish:
     """Job handler that converts an image to raw format, so that volumes can be cloned from it.
 
     Raises:

@@ -232,10 +232,9 @@ async def recover_image(services: Services, finding: Finding) -> None:
         if row is None or row["status"] != finding["status"]:
             return
         kind = imaged.job_queue.REMOVE if row["status"] == "deleted" else imaged.job_queue.UPLOAD
-        job = imaged.job_queue.create_job(
-            services.images, kind, row["id"], row["owner"], volume_id=row["volume_id"]
+        await imaged.job_queue.add(
+            db, services.images, kind, row["id"], row["owner"], volume_id=row["volume_id"]
         )
-        await imaged.job_queue.add(db, services.images, job)
 
 
 async def sync_interface(services: Services, finding: Finding) -> None:

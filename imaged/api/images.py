@@ -14,16 +14,12 @@ from imaged.db import images, registry, tasks
 from imaged.db.images import VisibleImage
 from imaged.ingest.importer import METHODS
 from imaged.patch import parse
-from imaged.service import STORE, Service
+from imaged.service import STORE, Handlers
 from imaged.tables.image import ImageRow
 
 
-class Images:
+class Images(Handlers):
     """Handlers for image records."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, image_path = "/v2/images", "/v2/images/{image_id}"

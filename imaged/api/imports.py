@@ -12,25 +12,23 @@ from contextlib import suppress
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 from urllib.parse import urlsplit
 
-from core.api.app import uuid_text
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
 from core.api.validation import closed, matches, validate
-from core.errors import NotFound, Refused
-from core.http.ssrf import check_literal, parse_url
+from core.errors import NotFound
 from core.json_types import JsonObject
 from core.sql import rows
 from imaged import access, job_queue, limits, locations, quota, states
-from imaged.api.body import json_object
+from imaged.api.body import check_download_url, json_object
 from imaged.content import SCHEME
 from imaged.db import images, tasks
 from imaged.db.images import VisibleImage
 from imaged.ingest.importer import COPY, DIRECT, METHODS, WEB
 from imaged.locations import Location
-from imaged.service import STORE, Service
+from imaged.service import STORE, Handlers
 from imaged.tables.image import ImageRow
-from imaged.tables.task import ImportRequest, TaskInput, TaskRow
+from imaged.tables.task import ImportRequest, TaskInput
 from volume.contract import BLOCK_STORAGE
 
 REQUIRED_STATUS = {DIRECT: states.UPLOADING, WEB: states.QUEUED, COPY: states.ACTIVE}
@@ -51,15 +49,11 @@ class LocationBody(TypedDict):
     validation_data: NotRequired[JsonObject | None]  # Empty, or an `ExpectedHash`.
 
 
-class Imports:
+class Imports(Handlers):
     """Handlers for image imports and locations."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
-
     def routes(self) -> list[Route]:
-        image_path = "/v2/images/{image_id}"
+        image_path, store_path = "/v2/images/{image_id}", "/v2/stores/{store_id}/{image_id}"
         return [
             Route("POST", f"{image_path}/import", "modify_image", self.start, 202),
             Route("GET", f"{image_path}/locations", "fetch_image_location", self.locations),
@@ -67,12 +61,7 @@ class Imports:
             Route(
                 "POST", f"{image_path}/actions/boot-form", "prepare_boot_form", self.boot_form, 202
             ),
-            Route(
-                "DELETE",
-                "/v2/stores/{store_id}/{image_id}",
-                "delete_image_location",
-                self.delete_from_store,
-            ),
+            Route("DELETE", store_path, "delete_image_location", self.delete_from_store),
         ]
 
     async def start(self, call: ApiRequest) -> ApiResponse:
@@ -90,54 +79,28 @@ class Imports:
                 await rows.update(db, images.TABLE, image.row["id"], {"failed_import": ""})
             return ApiResponse(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
         if method == WEB:
-            self._check_url(body["method"].get("uri", ""))
+            check_download_url(self._service, body["method"].get("uri", ""), "web-download")
         await self._queue_import(call, image, body)
         return ApiResponse(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
-
-    def _check_url(self, url: str) -> None:
-        settings = self._service.settings
-        try:
-            check_literal(parse_url(url), settings.networks(), settings.download_ports)
-        except Refused as error:
-            raise bad_request(
-                f"URI for web-download does not pass filtering: {url[:500]} ({error.message})"
-            ) from None
 
     async def _queue_import(
         self, call: ApiRequest, image: VisibleImage, body: ImportRequest
     ) -> None:
-        task = self._new_task_row(call, tasks.IMAGE_IMPORT, image.row["id"], body)
+        service, image_id = self._service, image.row["id"]
+        task_input: TaskInput = {"image_id": image_id, "import_req": body, "backend": [STORE]}
+        task = tasks.new_row(
+            service, tasks.IMAGE_IMPORT, task_input, call.identity, call.request_id
+        )
+        task["image_id"] = image_id
         async with self._database.write() as db:
-            row = await images.get(db, image.row["id"])
-            if row is None:
-                raise images.image_not_found(image.row["id"])
+            row = await images.require(db, image_id)
             _check_importable(row, body["method"]["name"])
             await limits.check(db, call, row["owner"], {quota.SIZE: quota.mib(row["size"] or 1)})
             await rows.insert(db, tasks.TABLE, task)
-            await images.update(
-                db, row, self._service.now_us(), task_id=task["id"], failed_import=""
+            await images.update(db, row, service.now_us(), task_id=task["id"], failed_import="")
+            await job_queue.add(
+                db, service, job_queue.IMPORT, image_id, row["owner"], task_id=task["id"]
             )
-            service, task_id = self._service, task["id"]
-            job = job_queue.create_job(
-                service, job_queue.IMPORT, row["id"], row["owner"], task_id=task_id
-            )
-            await job_queue.add(db, service, job)
-
-    def _new_task_row(
-        self, call: ApiRequest, kind: str, image_id: str, body: ImportRequest
-    ) -> TaskRow:
-        task_input: TaskInput = {"image_id": image_id, "import_req": body, "backend": [STORE]}
-        return {
-            **tasks.new_row(
-                uuid_text(self._service.env),
-                kind,
-                task_input,
-                identity=call.identity,
-                now_us=self._service.now_us(),
-                request_id=str(call.request.context.get("id", "")),
-            ),
-            "image_id": image_id,
-        }
 
     async def locations(self, call: ApiRequest) -> list[dict[str, Any]]:
         """Return the image's locations. The last one holds the data in raw format.

@@ -4,46 +4,36 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.api.call import ApiRequest, ApiResponse
+from core.api.call import ApiRequest
 from core.api.route import OWN, PUBLIC, Route
 from imaged import limits, quota
 from imaged.db import images
 from imaged.ingest.importer import METHODS
-from imaged.service import STORE, Service
+from imaged.service import STORE, Handlers
 
 CURRENT = "v2.17"
 SUPPORTED = tuple(f"v2.{minor}" for minor in (15, 13, 12, 11, 10, 9, 8, 7, 6, 5, 4, 3, 2, 1, 0))
 
 
-class Info:
+class Info(Handlers):
     """Handlers for discovering import methods, stores, usage and API versions."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
 
     def routes(self) -> list[Route]:
         return [
-            Route("GET", "/", PUBLIC, self.choices, 300),
+            Route("GET", "/", PUBLIC, self.versions, 300),
             Route("GET", "/versions", PUBLIC, self.versions),
-            Route("GET", "/v2", PUBLIC, self.choices, 300),
+            Route("GET", "/v2", PUBLIC, self.versions, 300),
             Route("GET", "/v2/info/import", OWN, self.methods),
             Route("GET", "/v2/info/stores", OWN, self.stores),
             Route("GET", "/v2/info/stores/detail", "stores_info_detail", self.stores_detail),
             Route("GET", "/v2/info/usage", OWN, self.usage),
         ]
 
-    def _versions(self, call: ApiRequest) -> dict[str, Any]:
+    async def versions(self, call: ApiRequest) -> dict[str, Any]:
+        """List the API versions."""
         links = [{"rel": "self", "href": call.url("v2") + "/"}]
         rows = [(CURRENT, "CURRENT"), *((name, "SUPPORTED") for name in SUPPORTED)]
         return {"versions": [{"id": name, "status": state, "links": links} for name, state in rows]}
-
-    async def choices(self, call: ApiRequest) -> ApiResponse:
-        """List the API versions with status 300 Multiple Choices."""
-        return ApiResponse(self._versions(call), 300)
-
-    async def versions(self, call: ApiRequest) -> dict[str, Any]:
-        """List the API versions."""
-        return self._versions(call)
 
     async def methods(self, call: ApiRequest) -> dict[str, Any]:
         """List the import methods."""

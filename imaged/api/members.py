@@ -18,18 +18,14 @@ from imaged.api.body import json_object
 from imaged.attributes import NAME_CHARS_MAX, TAG_COUNT_MAX, unique_tags
 from imaged.db import images
 from imaged.db.images import MEMBERS, VisibleImage
-from imaged.service import Service
+from imaged.service import Handlers
 from imaged.tables.member import MemberRow
 
 STATUSES = ("pending", "accepted", "rejected")
 
 
-class Members:
+class Members(Handlers):
     """Handlers for image members."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path = "/v2/images/{image_id}/members"
@@ -119,9 +115,8 @@ class Members:
         async with self._database.write() as db:
             row = await self._get_member(call, db)
             # The owner may also be a member, but must not set other members' status.
-            if row["member_id"] != call.identity.project_id and not access.can_see_all_projects(
-                call
-            ):
+            is_own_entry = row["member_id"] == call.identity.project_id
+            if not is_own_entry and not access.can_see_all_projects(call):
                 raise forbidden("Only the member project can change its membership status.")
             await rows.update(db, MEMBERS, row["id"], changes)
         return view.render_member({**row, **changes})
@@ -133,12 +128,8 @@ class Members:
             await rows.delete(db, MEMBERS, MEMBERS.c.id == row["id"])
 
 
-class Tags:
+class Tags(Handlers):
     """Handlers for adding and removing single image tags."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         tag_path = "/v2/images/{image_id}/tags/{tag_value}"

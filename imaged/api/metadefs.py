@@ -18,17 +18,14 @@ from core.api.validation import T, validate
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.paging import (
-    RowFilter,
-    fetch_page,
-)
+from core.sql.paging import RowFilter, fetch_page
 from core.timestamps import format_seconds
 from imaged import listing
 from imaged.api.body import json_object
 from imaged.metadefs import db as metadefs_db
 from imaged.metadefs.bodies import AssociationBody, NamespaceBody
 from imaged.metadefs.db import COLUMNS, NAMESPACES, OBJECT, PROPERTY, TAG
-from imaged.service import Service
+from imaged.service import Handlers
 from imaged.tables.metadef import AssociationRow, DefinitionRow, NamespaceRow
 
 READ_ONLY = ("self", "schema", "created_at", "updated_at")
@@ -73,6 +70,20 @@ async def get_authorized_namespace(
     return row
 
 
+def check_unprotected(row: NamespaceRow, outcome: str = "changed") -> None:
+    """Raise Fault 403 if a namespace is protected."""
+    if row["protected"]:
+        raise forbidden(
+            f"Metadata definition namespace {row['namespace']} is protected and "
+            f"cannot be {outcome}."
+        )
+
+
+def prefix_for(associations: Sequence[AssociationRow], resource_type: str | None) -> str | None:
+    """Return the prefix of property names for a resource type, or None if there is none."""
+    return next((row["prefix"] for row in associations if row["name"] == resource_type), None)
+
+
 def render_namespace(row: NamespaceRow) -> dict[str, Any]:
     """Return the API representation of a namespace, without its contents."""
     attributes = {name: row[name] for name in COLUMNS if row[name] is not None}
@@ -109,12 +120,8 @@ def render_object(namespace: str, row: DefinitionRow) -> dict[str, Any]:
     }
 
 
-class Namespaces:
+class Namespaces(Handlers):
     """Handlers for namespaces and their resource type associations."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, namespace_path = "/v2/metadefs/namespaces", "/v2/metadefs/namespaces/{namespace}"
@@ -157,18 +164,14 @@ class Namespaces:
                 and (not requested_types or not types.isdisjoint(requested_types))
             )
 
-        row_filter, is_marker = (
-            RowFilter(accepts, read_associations),
-            NAMESPACES.c.namespace == request.marker,
-        )
+        row_filter = RowFilter(accepts, read_associations)
+        is_marker = NAMESPACES.c.namespace == request.marker
         page = await fetch_page(
             self._database, sa.select(NAMESPACES), request, row_filter, is_marker=is_marker
         )
         items = []
         for row in page.rows:
-            types = [
-                render_association(association) for association in associations_by_id[row["id"]]
-            ]
+            types = list(map(render_association, associations_by_id[row["id"]]))
             extra = {"resource_type_associations": types} if types else {}
             items.append({**render_namespace(row), **extra})
         return {"namespaces": items} | listing.page_links(
@@ -199,18 +202,7 @@ class Namespaces:
             objects = await metadefs_db.list_definitions(db, row["id"], OBJECT)
             properties = await metadefs_db.list_definitions(db, row["id"], PROPERTY)
             tags = await metadefs_db.list_definitions(db, row["id"], TAG)
-        resource_type = call.query.get("resource_type")
-        prefix = (
-            next(
-                (
-                    association["prefix"]
-                    for association in types
-                    if association["name"] == resource_type
-                ),
-                None,
-            )
-            or ""
-        )
+        prefix = prefix_for(types, call.query.get("resource_type")) or ""
         body = render_namespace(row)
         if objects:
             body["objects"] = [
@@ -222,9 +214,7 @@ class Namespaces:
                 prefix + property_row["name"]: property_row["body"] for property_row in properties
             }
         if types:
-            body["resource_type_associations"] = [
-                render_association(association) for association in types
-            ]
+            body["resource_type_associations"] = list(map(render_association, types))
         if tags:
             body["tags"] = [{"name": tag["name"]} for tag in tags]
         return body
@@ -241,11 +231,7 @@ class Namespaces:
         """Delete a namespace and its contents."""
         async with self._database.write() as db:
             row = await get_authorized_namespace(call, db)
-            if row["protected"]:
-                raise forbidden(
-                    f"Metadata definition namespace {row['namespace']} is protected and "
-                    "cannot be deleted."
-                )
+            check_unprotected(row, "deleted")
             await rows.delete(db, metadefs_db.NAMESPACES, metadefs_db.NAMESPACES.c.id == row["id"])
 
     async def types(self, call: ApiRequest) -> dict[str, Any]:
@@ -265,32 +251,23 @@ class Namespaces:
         async with self._database.read() as db:
             row = await get_authorized_namespace(call, db)
             association_rows = await metadefs_db.list_associations(db, row["id"])
-        return {
-            "resource_type_associations": [
-                render_association(association) for association in association_rows
-            ]
-        }
+        return {"resource_type_associations": list(map(render_association, association_rows))}
 
     async def associate(self, call: ApiRequest) -> dict[str, Any]:
         """Associate a namespace with a resource type."""
         body = validated_body(call, AssociationBody)
         async with self._database.write() as db:
             row = await get_authorized_namespace(call, db)
-            association = metadefs_db.new_association(
-                self._service.new_id(), row, body, self._service.now_us()
+            association = await metadefs_db.associate(
+                db, self._service, row, body, self._service.now_us()
             )
-            await metadefs_db.associate(db, row, association)
         return render_association(association)
 
     async def dissociate(self, call: ApiRequest) -> None:
         """Remove a namespace's association with a resource type."""
         async with self._database.write() as db:
             row = await get_authorized_namespace(call, db)
-            if row["protected"]:
-                raise forbidden(
-                    f"Metadata definition namespace {row['namespace']} is protected and "
-                    "cannot be changed."
-                )
+            check_unprotected(row)
             if not await metadefs_db.dissociate(db, row["id"], call.variables["name"]):
                 raise Fault(404, f"Failed to find resource type {call.variables['name']} to delete")
 

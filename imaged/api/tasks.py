@@ -16,19 +16,15 @@ from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import validate
 from core.api.visibility import is_admin, is_visible, visible_rows
-from core.errors import Refused
-from core.http.ssrf import check_literal, parse_url
 from core.json_types import JsonObject
 from core.sql import rows
-from core.sql.paging import (
-    fetch_page,
-)
+from core.sql.paging import fetch_page
 from imaged import job_queue, limits, listing, quota
 from imaged.api import view
-from imaged.api.body import json_object
+from imaged.api.body import check_download_url, json_object
 from imaged.attributes import DISK_FORMATS, UUID, split_attributes
 from imaged.db import tasks
-from imaged.service import Service
+from imaged.service import Handlers
 from imaged.tables.task import TaskInput
 
 STATUSES = ("pending", "processing", "success", "failure")
@@ -43,12 +39,8 @@ SORT_KEYS = by_name(
 REQUIRED_INPUT = ("import_from", "import_from_format", "image_properties")
 
 
-class Tasks:
+class Tasks(Handlers):
     """Handlers for tasks."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         rule = "tasks_api_access"
@@ -78,24 +70,14 @@ class Tasks:
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create a task that imports a new image from a URL."""
         call.allow()
-        body = json_object(call)
-        task_input = self._validate_input(body)
-        row = tasks.new_row(
-            self._service.new_id(),
-            tasks.LEGACY,
-            task_input,
-            identity=call.identity,
-            now_us=self._service.now_us(),
-            request_id=str(call.request.context.get("id", "")),
-        )
+        task_input = self._validate_input(json_object(call))
+        row = tasks.new_row(self._service, tasks.LEGACY, task_input, call.identity, call.request_id)
         async with self._database.write() as db:
             await limits.check(db, call, row["owner"], {quota.COUNT: 1, quota.SIZE: 1})
             await rows.insert(db, tasks.TABLE, row)
-            service, task_id = self._service, row["id"]
-            job = job_queue.create_job(
-                service, job_queue.IMPORT, task_id, row["owner"], task_id=task_id
+            await job_queue.add(
+                db, self._service, job_queue.IMPORT, row["id"], row["owner"], task_id=row["id"]
             )
-            await job_queue.add(db, service, job)
         return ApiResponse(view.render_task(row), headers=(("Location", f"/v2/tasks/{row['id']}"),))
 
     def _validate_input(self, body: JsonObject) -> TaskInput:
@@ -111,13 +93,7 @@ class Tasks:
         if task_input["import_from_format"] not in DISK_FORMATS:
             raise bad_request("'import_from_format' is not a valid disk format")
         split_attributes(task_input["image_properties"])
-        settings, url = self._service.settings, task_input["import_from"]
-        try:
-            check_literal(parse_url(url), settings.networks(), settings.download_ports)
-        except Refused as error:
-            raise bad_request(
-                f"URI for legacy import task does not pass filtering: {url[:500]} ({error.message})"
-            ) from None
+        check_download_url(self._service, task_input["import_from"], "legacy import task")
         return task_input
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:

@@ -11,10 +11,7 @@ from core.api.visibility import visible_rows
 from core.auth.identity import Identity
 from core.sql import rows
 from core.sql.database import Connection, Database, changed, record_event
-from core.sql.paging import (
-    Page,
-    fetch_page,
-)
+from core.sql.paging import Page, fetch_page
 from core.sql.table import Partial, WholeRow
 from imaged import states
 from imaged.db import visibility
@@ -79,13 +76,19 @@ async def get(db: Connection, image_id: str) -> ImageRow | None:
     return None if row is None or row["status"] == states.DELETED else row
 
 
+async def require(db: Connection, image_id: str) -> ImageRow:
+    """Return an image's row, or raise Fault 404 if it is missing or deleted."""
+    row = await get(db, image_id)
+    if row is None:
+        raise image_not_found(image_id)
+    return row
+
+
 async def find(
     db: Connection, identity: Identity, image_id: str, *, all_projects: bool
 ) -> VisibleImage:
     """Return an image that is visible to the caller, or raise Fault 404."""
-    row = await get(db, image_id)
-    if row is None:
-        raise image_not_found(image_id)
+    row = await require(db, image_id)
     shared = await membership(db, image_id, identity.project_id) is not None
     if not visibility.is_visible(row, identity, member=shared, all_projects=all_projects):
         raise image_not_found(image_id)
@@ -140,10 +143,7 @@ async def membership(db: Connection, image_id: str, project_id: str) -> MemberRo
     """Return a project's member row for an image, or None if it is not a member."""
     if not project_id:
         return None
-    return await rows.fetch_one(
-        db,
-        sa.select(MEMBERS).where(MEMBERS.c.image_id == image_id, MEMBERS.c.member_id == project_id),
-    )
+    return await rows.first_by(db, MEMBERS, image_id=image_id, member_id=project_id)
 
 
 async def list_visible(

@@ -125,9 +125,7 @@ async def delete(db: Connection, service: Service, row: ImageRow) -> None:
     changes: Partial[ImageRow] = {"boot_form": states.NOT_REQUESTED} if conversion_pending else {}
     await images.transition(db, row, states.DELETED, service.now_us(), **changes)
     await job_queue.JOBS.end_for(db, row["id"], *job_queue.DATA_JOBS)
-    await job_queue.add(
-        db, service, job_queue.create_job(service, job_queue.REMOVE, row["id"], row["owner"])
-    )
+    await job_queue.add(db, service, job_queue.REMOVE, row["id"], row["owner"])
 
 
 async def check_not_in_use(service: Service, image_id: str) -> None:

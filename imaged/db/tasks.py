@@ -9,6 +9,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
 from imaged import states
+from imaged.service import Service
 from imaged.tables import task
 from imaged.tables.task import TaskInput, TaskResult, TaskRow
 
@@ -19,17 +20,12 @@ UNFINISHED = (states.PENDING, states.PROCESSING)
 
 
 def new_row(
-    task_id: str,
-    kind: str,
-    task_input: TaskInput,
-    *,
-    identity: Identity,
-    now_us: int,
-    request_id: str,
+    service: Service, kind: str, task_input: TaskInput, identity: Identity, request_id: str
 ) -> TaskRow:
     """Return the row of a pending task."""
+    now_us = service.now_us()
     return {
-        "id": task_id,
+        "id": service.new_id(),
         "type": kind,
         "status": states.PENDING,
         "owner": identity.project_id,

@@ -7,6 +7,8 @@ the holes, and frozen.
 
 from __future__ import annotations
 
+from functools import partial
+
 from core.errors import NotFound, Refused, Unavailable
 from core.fair_lock import FairLock
 from core.jobs.attempt import confirm
@@ -91,9 +93,7 @@ class Converter:
     async def _copy_to_scratch(self, volume_id: str, size: int, source: ScratchFile) -> None:
         offset = 0
         async for chunk in self._image_store.read(volume_id, 0, size):
-            await self._service.env.offload(
-                lambda chunk=chunk, offset=offset: source.write(offset, chunk)  # type: ignore[misc]
-            )
+            await self._service.env.offload(partial(source.write, offset, chunk))
             offset += len(chunk)
 
     async def _run_qemu_img(
@@ -101,18 +101,9 @@ class Converter:
     ) -> None:
         target.grant_write_access()
         reader = source.read_only_fd()
-        command = [
-            TOOL,
-            "convert",
-            "-f",
-            CONVERTIBLE_FORMATS[str(row["disk_format"])],
-            "-O",
-            "raw",
-            "-S",
-            "4k",
-            f"/proc/self/fd/{reader}",
-            f"/proc/self/fd/{target.fd}",
-        ]
+        source_format = CONVERTIBLE_FORMATS[str(row["disk_format"])]
+        command = [TOOL, "convert", "-f", source_format, "-O", "raw", "-S", "4k"]
+        command += [f"/proc/self/fd/{reader}", f"/proc/self/fd/{target.fd}"]
         seconds = TIMEOUT_MIN_S + ((row["size"] or 0) + virtual_size) / BYTES_PER_SECOND
         bounds = sandbox.ResourceLimits(
             seconds, int(seconds), MEMORY_BYTES, virtual_size + (1 << 20)
@@ -133,9 +124,7 @@ class Converter:
             for begin, length in await self._service.env.offload(lambda: list(target.data_runs())):
                 for offset in range(begin, begin + length, CHUNK_BYTES):
                     count = min(CHUNK_BYTES, begin + length - offset)
-                    chunk = await self._service.env.offload(
-                        lambda offset=offset, count=count: target.read(offset, count)  # type: ignore[misc]
-                    )
+                    chunk = await self._service.env.offload(partial(target.read, offset, count))
                     for start, run in data_runs(chunk):
                         await disk.write(offset + start, memoryview(chunk)[start : start + run])
             await disk.flush()

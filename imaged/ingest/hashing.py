@@ -24,10 +24,8 @@ async def hash_contents(service: Service, job: JobRow) -> Finish:
     """Job handler that hashes an image's data. Raises NotFound if the data is gone."""
     image_id = job["subject_id"]
     async with service.database.read() as db:
-        row = await images.get(db, image_id)
+        row = await images.require(db, image_id)
         expected = expected_hash_of(await tasks.list_pending_location_tasks(db, image_id))
-    if row is None:
-        raise images.image_not_found(image_id)
     stored = await ImageStore(service).digest(row["volume_id"], row["size"] or 0)
     mismatch = hash_mismatch_message(expected, stored.hash_value)
 

@@ -117,11 +117,7 @@ class Importer:
             changes |= {"task_id": None, "failed_import": ""}
             await images.update(db, row, now_us, **changes)
             if changes["boot_form"] == states.REQUESTED:
-                await job_queue.add(
-                    db,
-                    service,
-                    job_queue.create_job(service, job_queue.CONVERT, image_id, row["owner"]),
-                )
+                await job_queue.add(db, service, job_queue.CONVERT, image_id, row["owner"])
             await tasks.finish(db, task_id, now_us, result={"image_id": image_id})
 
         return finish
@@ -133,9 +129,7 @@ class Importer:
         fits in the project's image size quota.
         """
         async with self._service.database.write() as db:
-            row = await images.get(db, image_id)
-            if row is None:
-                raise images.image_not_found(image_id)
+            row = await images.require(db, image_id)
             if is_download and row["status"] != states.QUEUED:
                 raise conflict(f"Image {image_id} has received data from another request.")
             if not is_download:

@@ -33,7 +33,7 @@ RESOURCE_TYPES = (
 
 async def get_namespace(db: Connection, name: str) -> NamespaceRow:
     """Return a namespace by name, or raise Fault 404."""
-    row = await rows.fetch_one(db, sa.select(NAMESPACES).where(NAMESPACES.c.namespace == name))
+    row = await rows.first_by(db, NAMESPACES, namespace=name)
     if row is None:
         raise namespace_not_found(name)
     return row
@@ -53,7 +53,7 @@ async def create(
     await _check_name_unused(db, row["namespace"])
     await rows.insert(db, NAMESPACES, row)
     for spec in body.get("resource_type_associations", []):
-        await associate(db, row, new_association(service.new_id(), row, spec, now_us))
+        await associate(db, service, row, spec, now_us)
     definitions: list[tuple[str, Named]] = [(OBJECT, spec) for spec in body.get("objects", [])]
     definitions += [(TAG, tag_spec) for tag_spec in body.get("tags", [])]
     definitions += [
@@ -61,7 +61,7 @@ async def create(
         for name, property_spec in body.get("properties", {}).items()
     ]
     for kind, named in definitions:
-        await create_definition(db, row, new_definition(service.new_id(), row, kind, named, now_us))
+        await create_definition(db, service, row, kind, named, now_us)
     return row
 
 
@@ -106,22 +106,12 @@ async def list_definitions(db: Connection, namespace_id: str, kind: str) -> list
     )
 
 
-async def _find_definition(
-    db: Connection, namespace_id: str, kind: str, name: str
-) -> DefinitionRow | None:
-    statement = sa.select(DEFINITIONS).where(
-        DEFINITIONS.c.namespace_id == namespace_id,
-        DEFINITIONS.c.kind == kind,
-        DEFINITIONS.c.name == name,
-    )
-    return await rows.fetch_one(db, statement)
-
-
 async def get_definition(
     db: Connection, namespace_row: NamespaceRow, kind: str, name: str
 ) -> DefinitionRow:
     """Return a definition by kind and name, or raise Fault 404."""
-    row = await _find_definition(db, namespace_row["id"], kind, name)
+    namespace_id = namespace_row["id"]
+    row = await rows.first_by(db, DEFINITIONS, namespace_id=namespace_id, kind=kind, name=name)
     if row is None:
         raise Fault(
             404,
@@ -131,12 +121,18 @@ async def get_definition(
     return row
 
 
-def new_definition(
-    row_id: str, namespace_row: NamespaceRow, kind: str, body: Named, now_us: int
+async def create_definition(
+    db: Connection,
+    service: Service,
+    namespace_row: NamespaceRow,
+    kind: str,
+    body: Named,
+    now_us: int,
 ) -> DefinitionRow:
-    """Return the row for a new definition."""
-    return {
-        "id": row_id,
+    """Insert and return a definition, or raise Fault 409 if its name is in use."""
+    await _check_definition_unused(db, namespace_row, kind, body["name"])
+    row: DefinitionRow = {
+        "id": service.new_id(),
         "namespace_id": namespace_row["id"],
         "kind": kind,
         "name": body["name"],
@@ -144,23 +140,18 @@ def new_definition(
         "created_us": now_us,
         "updated_us": now_us,
     }
-
-
-async def create_definition(
-    db: Connection, namespace_row: NamespaceRow, row: DefinitionRow
-) -> None:
-    """Insert a definition, or raise Fault 409 if its name is in use."""
-    if await _find_definition(db, namespace_row["id"], row["kind"], row["name"]) is not None:
-        raise duplicate_error(namespace_row, row["kind"], row["name"])
     await rows.insert(db, DEFINITIONS, row)
+    return row
 
 
-def duplicate_error(namespace_row: NamespaceRow, kind: str, name: str) -> Fault:
-    """Return the 409 Fault for a duplicate definition."""
-    return conflict(
-        f"A metadata definition {kind} with name={name} already exists in "
-        f"namespace={namespace_row['namespace']}."
-    )
+async def _check_definition_unused(
+    db: Connection, namespace_row: NamespaceRow, kind: str, name: str
+) -> None:
+    if await rows.first_by(db, DEFINITIONS, namespace_id=namespace_row["id"], kind=kind, name=name):
+        raise conflict(
+            f"A metadata definition {kind} with name={name} already exists in "
+            f"namespace={namespace_row['namespace']}."
+        )
 
 
 async def replace_definition(
@@ -168,11 +159,8 @@ async def replace_definition(
 ) -> DefinitionRow:
     """Replace and possibly rename a definition; raise Fault 409 if the name is used."""
     name = body["name"]
-    if (
-        name != old["name"]
-        and await _find_definition(db, namespace_row["id"], old["kind"], name) is not None
-    ):
-        raise duplicate_error(namespace_row, old["kind"], name)
+    if name != old["name"]:
+        await _check_definition_unused(db, namespace_row, old["kind"], name)
     changes: Partial[DefinitionRow] = {
         "name": name,
         "body": {key: value for key, value in body.items() if key != "name"},
@@ -182,15 +170,10 @@ async def replace_definition(
     return {**old, **changes}
 
 
-async def delete_definitions(db: Connection, *conditions: sa.ColumnElement[bool]) -> int:
-    """Delete the matching definitions and return their number."""
-    return await rows.delete(db, DEFINITIONS, *conditions)
-
-
 async def delete_all_definitions(db: Connection, namespace_id: str, kind: str) -> int:
     """Delete a namespace's definitions of one kind and return their number."""
-    return await delete_definitions(
-        db, DEFINITIONS.c.namespace_id == namespace_id, DEFINITIONS.c.kind == kind
+    return await rows.delete(
+        db, DEFINITIONS, DEFINITIONS.c.namespace_id == namespace_id, DEFINITIONS.c.kind == kind
     )
 
 
@@ -200,24 +183,22 @@ async def list_associations(db: Connection, namespace_id: str) -> list[Associati
     return await rows.fetch_all(db, statement.order_by(ASSOCIATIONS.c.name))
 
 
-async def associate(db: Connection, namespace_row: NamespaceRow, row: AssociationRow) -> None:
-    """Associate a namespace with a resource type, or raise Fault 409 if it already is."""
-    for other in await list_associations(db, namespace_row["id"]):
-        if other["name"] == row["name"]:
-            raise conflict(
-                "The metadata definition resource-type association of "
-                f"resource-type={row['name']} to namespace={namespace_row['namespace']} already "
-                "exists."
-            )
-    await rows.insert(db, ASSOCIATIONS, row)
-
-
-def new_association(
-    row_id: str, namespace_row: NamespaceRow, body: AssociationSpec, now_us: int
+async def associate(
+    db: Connection,
+    service: Service,
+    namespace_row: NamespaceRow,
+    body: AssociationSpec,
+    now_us: int,
 ) -> AssociationRow:
-    """Return the row for a new resource type association."""
-    return {
-        "id": row_id,
+    """Associate a namespace with a resource type, or raise Fault 409 if it already is."""
+    if await rows.first_by(db, ASSOCIATIONS, namespace_id=namespace_row["id"], name=body["name"]):
+        raise conflict(
+            "The metadata definition resource-type association of "
+            f"resource-type={body['name']} to namespace={namespace_row['namespace']} already "
+            "exists."
+        )
+    row: AssociationRow = {
+        "id": service.new_id(),
         "namespace_id": namespace_row["id"],
         "name": body["name"],
         "prefix": body.get("prefix"),
@@ -225,15 +206,14 @@ def new_association(
         "created_us": now_us,
         "updated_us": now_us,
     }
+    await rows.insert(db, ASSOCIATIONS, row)
+    return row
 
 
 async def dissociate(db: Connection, namespace_id: str, name: str) -> int:
     """Delete a resource type association and return the number of deleted rows."""
     return await rows.delete(
-        db,
-        ASSOCIATIONS,
-        ASSOCIATIONS.c.namespace_id == namespace_id,
-        ASSOCIATIONS.c.name == name,
+        db, ASSOCIATIONS, ASSOCIATIONS.c.namespace_id == namespace_id, ASSOCIATIONS.c.name == name
     )
 
 

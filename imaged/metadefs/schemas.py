@@ -71,11 +71,7 @@ OBJECT: Schema = {
     "created_at": TIME,
     "updated_at": TIME,
 }
-TAG: Schema = {
-    "name": {"type": "string", "maxLength": 80},
-    "created_at": TIME,
-    "updated_at": TIME,
-}
+TAG: Schema = {"name": {"type": "string", "maxLength": 80}, "created_at": TIME, "updated_at": TIME}
 NAMESPACE: Schema = {
     "namespace": {"type": "string", "maxLength": 80},
     "display_name": {"type": "string", "maxLength": 80},

@@ -44,9 +44,5 @@ class ImageRow(TypedDict):
 
 
 image = define_table(
-    "image_image",
-    metadata,
-    ImageRow,
-    sa.Index(None, "owner"),
-    sa.Index(None, "visibility"),
+    "image_image", metadata, ImageRow, sa.Index(None, "owner"), sa.Index(None, "visibility")
 )

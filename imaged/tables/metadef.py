@@ -29,10 +29,7 @@ class NamespaceRow(TypedDict):
 
 
 namespace = define_table(
-    "image_metadef_namespace",
-    metadata,
-    NamespaceRow,
-    sa.UniqueConstraint("namespace"),
+    "image_metadef_namespace", metadata, NamespaceRow, sa.UniqueConstraint("namespace")
 )
 
 

@@ -68,9 +68,5 @@ class TaskRow(TypedDict):
 
 
 task = define_table(
-    "image_task",
-    metadata,
-    TaskRow,
-    sa.Index(None, "image_id"),
-    sa.Index(None, "status"),
+    "image_task", metadata, TaskRow, sa.Index(None, "image_id"), sa.Index(None, "status")
 )
