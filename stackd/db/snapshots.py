@@ -47,19 +47,15 @@ class SnapshotResource(TypedDict):
 
 async def list_for_stack(db: Connection, stack_id: str) -> list[SnapshotListing]:
     """Return a stack's snapshots, oldest first, without their possibly large data."""
-    columns = [TABLE.c[name] for name in SnapshotListing.__annotations__]
-    statement = sa.select(*columns).where(TABLE.c.stack_id == stack_id)
-    return await rows.fetch_as(
-        db, SnapshotListing, statement.order_by(TABLE.c.created_us, TABLE.c.id)
-    )
+    statement = rows.select_as(TABLE, SnapshotListing).where(TABLE.c.stack_id == stack_id)
+    return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
 
 
 async def tree_resources(db: Connection, stack_id: str) -> list[SnapshotResource]:
     """Return the snapshot-related columns of all resources, including nested ones."""
-    columns = stacks.RESOURCES.c
-    statement = sa.select(*(columns[name] for name in SnapshotResource.__annotations__))
-    in_tree = columns.stack_id.in_(stacks.tree(stack_id))
-    return await rows.fetch_as(db, SnapshotResource, statement.where(in_tree))
+    statement = rows.select_as(stacks.RESOURCES, SnapshotResource)
+    in_tree = stacks.RESOURCES.c.stack_id.in_(stacks.tree(stack_id))
+    return await rows.fetch_all(db, statement.where(in_tree))
 
 
 async def begin(db: Connection, service: Service, stack: StackRow, name: str) -> SnapshotRow:

@@ -36,6 +36,19 @@ def new_row(service: Service, project_id: str, name: str) -> ConfigRow:
     }
 
 
+async def find(db: Connection, project_id: str, config_id: str) -> ConfigRow | None:
+    """Return a project's software config, or None."""
+    return await rows.first_by(db, TABLE, id=config_id, project_id=project_id)
+
+
+async def get(db: Connection, project_id: str, config_id: str) -> ConfigRow:
+    """Return a project's software config, or raise Fault 404."""
+    row = await find(db, project_id, config_id)
+    if row is None:
+        raise StackFault(404, "NotFound", f"Software config with id {config_id[:80]} not found")
+    return row
+
+
 async def insert(db: Connection, row: ConfigRow) -> None:
     """Insert a software config. Raises Fault 403 if it is too long or over the limit."""
     if len(row["config"]) > CONFIG_BYTES_MAX:

@@ -50,24 +50,14 @@ async def agent_configs(
         config_row["id"]: config_row
         for config_row in await rows.filter_in(db, software_configs.TABLE, "id", config_ids)
     }
-    return [
-        {
-            **(
-                software_configs.render_config(configs_by_id[row["config_id"]])
-                if row["config_id"] in configs_by_id
-                else {}
-            ),
-            "id": row["config_id"],
-            "deployment_id": row["id"],
-            "inputs": with_values(
-                configs_by_id[row["config_id"]]["inputs"]
-                if row["config_id"] in configs_by_id
-                else (),
-                row["input_values"],
-            ),
-        }
-        for row in deployment_rows
-    ]
+    documents = []
+    for row in deployment_rows:
+        config_row = configs_by_id.get(row["config_id"])
+        document = software_configs.render_config(config_row) if config_row else {}
+        inputs = with_values(document.get("inputs", ()), row["input_values"])
+        document |= {"id": row["config_id"], "deployment_id": row["id"], "inputs": inputs}
+        documents.append(document)
+    return documents
 
 
 def with_values(inputs: Iterable[JsonObject], values: Mapping[str, Any]) -> list[JsonObject]:
@@ -131,11 +121,9 @@ def substitute_inputs(value: Any, key: str, values: Mapping[str, Any]) -> Any:
         if value.keys() == {key} and isinstance(value[key], str):
             return values.get(value[key])
         return {name: substitute_inputs(item, key, values) for name, item in value.items()}
-    return (
-        [substitute_inputs(item, key, values) for item in value]
-        if isinstance(value, list)
-        else value
-    )
+    if isinstance(value, list):
+        return [substitute_inputs(item, key, values) for item in value]
+    return value
 
 
 def serialize_config(config: Any) -> str:

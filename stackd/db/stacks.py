@@ -19,6 +19,7 @@ from stackd.service import Service
 from stackd.tables import deployment, event, job, resource, stack
 from stackd.tables.deployment import DeploymentRow
 from stackd.tables.documents import StoredDefinition
+from stackd.tables.event import EventRow
 from stackd.tables.resource import ResourceRow
 from stackd.tables.stack import StackRef, StackRow, StackSummary
 from stackd.template import masking
@@ -46,16 +47,14 @@ INTERRUPTED_REASONS = (INTERRUPTED, "it was broken off")
 ADOPT = "ADOPT"  # Takes over existing resources.
 # Action of a stack that has only a change set, or of a resource not yet created or adopted.
 INIT = "INIT"
-REPLACED_EARLIER = (
-    "past"  # Resource data key: the resource was replaced before the last update began.
-)
+# Resource data key: the resource was replaced before the last update began.
+REPLACED_EARLIER = "past"
 # Resource data key: the resource was healthy when its deletion was rejected.
 DELETE_REJECTED = "untouched"
 # Other resource data keys:
 REMOVED_BEFORE_UPDATE = "gone_before"  # A group's removed member names when the update began.
-RETIRED_DEPENDENCIES = (
-    "former_needs"  # Dependencies that only a nested stack's retired resources have.
-)
+# Dependencies that only a nested stack's retired resources have.
+RETIRED_DEPENDENCIES = "former_needs"
 NEEDS_UPDATE = "needs_update"  # A rollback has exchanged resources inside this nested stack.
 PORTS_RELEASED = "released"  # The resource has detached its ports for a replacement.
 UPDATE_REJECTED = "rejected"  # [revision, reason] of an update that was rejected before it began.
@@ -200,11 +199,8 @@ async def insert(db: Connection, service: Service, row: StackRow) -> None:
 def require_root_stack(row: StackRow) -> None:
     """Raise Fault 409 for a nested stack. Only root stacks have jobs and accept changes."""
     if row["owner_id"] is not None:
-        raise StackFault(
-            409,
-            "ActionInProgress",
-            f"{row['name']} is a nested stack: change the root stack instead",
-        )
+        message = f"{row['name']} is a nested stack: change the root stack instead"
+        raise StackFault(409, "ActionInProgress", message)
 
 
 async def enqueue(db: Connection, service: Service, row: StackRow, *, force: bool = False) -> None:
@@ -215,16 +211,29 @@ async def enqueue(db: Connection, service: Service, row: StackRow, *, force: boo
     require_root_stack(row)
     if force or not await JOBS.has(db, row["root_id"], "stack.advance"):
         requester = Requester(row["project_id"], row["user_id"])
-        job = Job(
-            service.new_id(),
-            "stack.advance",
-            row["root_id"],
-            requester,
-            service.now_us(),
-            NO_DEADLINE_S,
-        )
+        job_id, now_us = service.new_id(), service.now_us()
+        job = Job(job_id, "stack.advance", row["root_id"], requester, now_us, NO_DEADLINE_S)
         await JOBS.add(db, job)
     await wake_worker(db, service, row["root_id"])
+
+
+def start_columns(service: Service, row: StackRow, action: str) -> Partial[StackRow]:
+    """Return the column changes that start an action on a stack."""
+    return {
+        "action": action,
+        "status": IN_PROGRESS,
+        "reason": f"Stack {action} started",
+        "revision": row["revision"] + 1,
+        "started_us": service.now_us(),
+    }
+
+
+async def start_action(
+    db: Connection, service: Service, row: StackRow, action: str, columns: Partial[StackRow]
+) -> None:
+    """Start an action, also changing `columns`. Raises Fault 409 for a nested stack."""
+    row = await update_stack(db, service, row, **start_columns(service, row, action) | columns)
+    await enqueue(db, service, row)
 
 
 async def wake_worker(db: Connection, service: Service, root_id: str) -> None:
@@ -267,12 +276,8 @@ async def set_rollback_point(db: Connection, stack_id: str) -> None:
         RESOURCES.c.stack_id.in_(tree(stack_id)), RESOURCES.c.replaced
     )
     for resource_row in await rows.fetch_all(db, retired):
-        await rows.update(
-            db,
-            RESOURCES,
-            resource_row["id"],
-            {"data": {**resource_row["data"], REPLACED_EARLIER: True}},
-        )
+        data = {**resource_row["data"], REPLACED_EARLIER: True}
+        await rows.update(db, RESOURCES, resource_row["id"], {"data": data})
 
 
 async def groups_with_removals(db: Connection, stack_id: str) -> list[tuple[str, JsonObject]]:
@@ -303,9 +308,8 @@ async def interrupt(db: Connection, service: Service, owner_id: str) -> None:
     await rows.update_where(
         db, table, columns, table.c.id.in_(waiting), table.c.status == IN_PROGRESS
     )
-    in_stack_action = RESOURCES.c.action.in_(
-        STACK_ACTIONS
-    )  # Nothing polls these resources any more, and the next action must query them again.
+    # Nothing polls these resources any more, and the next action must query them again.
+    in_stack_action = RESOURCES.c.action.in_(STACK_ACTIONS)
     interrupted: Partial[ResourceRow] = {"status": FAILED, "reason": INTERRUPTED}
     await rows.update_where(db, RESOURCES, interrupted, *in_progress, in_stack_action)
     for nested in await rows.filter_in(db, TABLE, "owner_id", [owner_id], "created_us"):
@@ -322,22 +326,19 @@ async def record_event(
     """Record an event for a stack, or for one of its resources."""
     number = int((await db.execute(LAST_EVENT, {"stack": stack_row["id"]})).scalar() or 0) + 1
     subject = resource_row or stack_row
-    await rows.insert(
-        db,
-        EVENTS,
-        {
-            "id": service.new_id(),
-            "stack_id": stack_row["id"],
-            "number": number,
-            "resource_name": subject["name"],
-            "resource_type": "OS::Heat::Stack" if resource_row is None else resource_row["type"],
-            "physical_id": stack_row["id"] if resource_row is None else resource_row["physical_id"],
-            "action": subject["action"],
-            "status": subject["status"],
-            "reason": subject["reason"],
-            "created_us": service.now_us(),
-        },
-    )
+    event_row: EventRow = {
+        "id": service.new_id(),
+        "stack_id": stack_row["id"],
+        "number": number,
+        "resource_name": subject["name"],
+        "resource_type": "OS::Heat::Stack" if resource_row is None else resource_row["type"],
+        "physical_id": stack_row["id"] if resource_row is None else resource_row["physical_id"],
+        "action": subject["action"],
+        "status": subject["status"],
+        "reason": subject["reason"],
+        "created_us": service.now_us(),
+    }
+    await rows.insert(db, EVENTS, event_row)
     if number % 100 == 0:
         await rows.delete(
             db, EVENTS, EVENTS.c.stack_id == stack_row["id"], EVENTS.c.number <= number - EVENTS_MAX

@@ -77,12 +77,13 @@ class Alarm(RestResource):
 
     async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return the current values of the properties that the template sets."""
-        alarm = await self.show(context)
-        live = {**alarm[f"{self.alarm_type}_rule"], **alarm}
-        template_values = context.properties
+        live = self._as_properties(await self.show(context))
         return {
-            name: live[name] for name in self.properties if template_values.get(name) is not None
+            name: live[name] for name in self.properties if context.properties.get(name) is not None
         }
+
+    def _as_properties(self, alarm: Mapping[str, Any]) -> dict[str, Any]:
+        return {**alarm[f"{self.alarm_type}_rule"], **alarm}
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Replace the alarm's definition, preserving its state."""
@@ -127,15 +128,10 @@ class Composite(Alarm):
         rule = values["composite_rule"]
         return {str(rule["operator"]): rule["rules"]}
 
-    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
-        """Return the current property values, with the rule in the template's format."""
-        alarm = await self.show(context)
+    def _as_properties(self, alarm: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the alarm's fields, with the rule in the template's format."""
         operator, rules = next(iter(alarm["composite_rule"].items()))
-        live = {**alarm, "composite_rule": {"operator": operator, "rules": rules}}
-        template_values = context.properties
-        return {
-            name: live[name] for name in self.properties if template_values.get(name) is not None
-        }
+        return {**alarm, "composite_rule": {"operator": operator, "rules": rules}}
 
 
 class EventAlarm(Alarm):

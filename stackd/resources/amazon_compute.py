@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import itertools
 from collections.abc import Mapping, Sequence
+from operator import itemgetter
 from typing import Any, ClassVar
 
 from core.errors import Conflict, NotFound, Refused
@@ -39,6 +41,7 @@ from stackd.resources.network import BASE as NETWORKS
 from stackd.resources.network import resolve_security_group
 from stackd.resources.nova_api import BASE
 from stackd.resources.server import Server, launch
+from stackd.resources.server_interfaces import attached_interfaces
 from stackd.resources.server_properties import NetworkSpec
 from stackd.template import user_data as user_data_format
 from stackd.template.hot import section
@@ -92,12 +95,7 @@ def matching_flavor(flavors: Sequence[Mapping[str, Any]], instance_type: str) ->
         raise Refused(
             "NoFlavor", f"there is no flavor {instance_type[:80]} and no equivalent flavor"
         )
-    return str(
-        min(
-            large_enough,
-            key=lambda flavor: (flavor["ram"], flavor["vcpus"], flavor["disk"], flavor["id"]),
-        )["id"]
-    )
+    return str(min(large_enough, key=itemgetter("ram", "vcpus", "disk", "id"))["id"])
 
 
 class Instance(ResourceType):
@@ -196,7 +194,7 @@ class Instance(ResourceType):
     async def create(self, context: ResourceContext) -> str:
         """Create the server with its ports and, if requested, a floating IP."""
         values = context.properties
-        flavors = (await context.request("GET", f"{BASE}/flavors/detail"))["flavors"]
+        flavors = await context.get(f"{BASE}/flavors/detail", "flavors")
         image = await volume.resolve_image(context, values["ImageId"])
         server: dict[str, Any] = {
             "name": tags_of(values).get("Name") or context.generated_name(),
@@ -242,20 +240,17 @@ class Instance(ResourceType):
             port["security_groups"] = [
                 await resolve_security_group(context, name) for name in interface["GroupSet"]
             ]
-        port_id = (await context.request("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"]
+        port_id = await context.create(f"{NETWORKS}/ports", "port", port)
         context.data["ports"].append(port_id)
         public = interface.get("AssociatePublicIpAddress")
         if public is None:
             with contextlib.suppress(NotFound):
-                public = (await find_stack_resource(context, subnet, SUBNET))["properties"][
-                    "MapPublicIpOnLaunch"
-                ]
+                subnet_row = await find_stack_resource(context, subnet, SUBNET)
+                public = subnet_row["properties"]["MapPublicIpOnLaunch"]
         if public in {True, "true"}:
             body = {"floating_network_id": await external_network(context), "port_id": port_id}
-            response = await context.request(
-                "POST", f"{NETWORKS}/floatingips", {"floatingip": body}
-            )
-            context.data["addresses"].append(response["floatingip"]["id"])
+            floating_ip_id = await context.create(f"{NETWORKS}/floatingips", "floatingip", body)
+            context.data["addresses"].append(floating_ip_id)
         return {"port": port_id}
 
     async def check_create_complete(self, context: ResourceContext) -> bool:
@@ -292,7 +287,7 @@ class Instance(ResourceType):
             if tags.get("Name"):
                 await context.request("PUT", path, {"server": {"name": tags["Name"]}})
         if "InstanceType" in changed:  # Last, because a resizing server rejects other changes.
-            flavors = (await context.request("GET", f"{BASE}/flavors/detail"))["flavors"]
+            flavors = await context.get(f"{BASE}/flavors/detail", "flavors")
             flavor_id = matching_flavor(flavors, changed["InstanceType"])
             if flavor_id != (await self._server.show(context))["flavor"]["id"]:
                 await context.request(
@@ -304,7 +299,7 @@ class Instance(ResourceType):
         requested = _interfaces(context.properties) or await _default_interfaces(context)
         previous = _interfaces(context.row["properties"])
         supplied = {interface.get("NetworkInterfaceId") for interface in previous}
-        attached = await instance_updates.attached_interfaces(context)
+        attached = await attached_interfaces(context)
         # Without interfaces in the previous template, Nova created the first port.
         owned = set(context.data["ports"]) if previous else {nic["port_id"] for nic in attached[:1]}
         reusable = [nic for nic in attached if nic["port_id"] in owned]
@@ -338,10 +333,7 @@ class Instance(ResourceType):
         if any(interface.get("PrivateIpAddress") for interface in interfaces):
             exclusive_ports |= set(context.data["ports"])
         path = f"{BASE}/servers/{context.id}/os-interface"
-        ports = [
-            attachment["port_id"]
-            for attachment in (await context.request("GET", path))["interfaceAttachments"]
-        ]
+        ports = [interface["port_id"] for interface in await attached_interfaces(context)]
         attached = [port_id for port_id in ports if port_id in exclusive_ports]
         if attached:
             with contextlib.suppress(Conflict):  # The server is busy.
@@ -380,29 +372,17 @@ class Instance(ResourceType):
 
         Without a floating IP, the public address is the fixed IP.
         """
-        server = (await context.request("GET", f"{BASE}/servers/{context.id}"))["server"]
-        addresses = [
-            address
-            for network_addresses in server["addresses"].values()
-            for address in network_addresses
-        ]
-        first = {
-            address_type: next(
-                (
-                    address["addr"]
-                    for address in addresses
-                    if address["OS-EXT-IPS:type"] == address_type
-                ),
-                "",
-            )
-            for address_type in ("fixed", "floating")
-        }
-        public = first["floating"] or first["fixed"]
+        server = await context.get(f"{BASE}/servers/{context.id}", "server")
+        first: dict[str, str] = {}  # The first address of each type.
+        for address in itertools.chain(*server["addresses"].values()):
+            first.setdefault(address["OS-EXT-IPS:type"], address["addr"])
+        private = first.get("fixed", "")
+        public = first.get("floating") or private
         return {
             "InstanceId": context.id,
-            "PrivateIp": first["fixed"],
+            "PrivateIp": private,
             "PublicIp": public,
-            "PrivateDnsName": first["fixed"],
+            "PrivateDnsName": private,
             "PublicDnsName": public,
             "AvailabilityZone": server.get("OS-EXT-AZ:availability_zone") or "",
         }
@@ -460,7 +440,7 @@ async def _default_interfaces(context: ResourceContext) -> list[Mapping[str, Any
     network_id = await default_network(context)
     if network_id is None:
         return []
-    network = (await context.request("GET", f"{NETWORKS}/networks/{network_id}"))["network"]
+    network = await context.get(f"{NETWORKS}/networks/{network_id}", "network")
     groups = context.properties["SecurityGroupIds"] or context.properties["SecurityGroups"]
     return [{"SubnetId": network["subnets"][0], "GroupSet": groups}]
 

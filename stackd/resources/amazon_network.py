@@ -28,13 +28,7 @@ from stackd.resources.amazon_security_group import (
     SecurityGroupEgress,
     SecurityGroupIngress,
 )
-from stackd.resources.base import (
-    IN_PLACE,
-    REPLACE,
-    Property,
-    ResourceContext,
-    ResourceType,
-)
+from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, ResourceType
 from stackd.resources.network import BASE
 from stackd.tables.resource import ResourceRow
 
@@ -72,10 +66,9 @@ class Vpc(ResourceType):
         fields = {"name": context.generated_name(), **name_and_tags(context.properties)}
         tags, created_ids = fields.pop("tags"), {}
         for resource_type in ("network", "router"):
-            response = await context.request(
-                "POST", f"{BASE}/{resource_type}s", {resource_type: fields}
+            created_ids[resource_type] = await context.create(
+                f"{BASE}/{resource_type}s", resource_type, fields
             )
-            created_ids[resource_type] = str(response[resource_type]["id"])
             if tags:
                 await _set_tags(context, f"{resource_type}s/{created_ids[resource_type]}")
         context.data["router"] = created_ids["router"]
@@ -127,9 +120,7 @@ class Subnet(ResourceType):
         tags = fields.pop("tags")
         router = await get_vpc_router(context, values["VpcId"])
         fields |= {"network_id": values["VpcId"], "cidr": values["CidrBlock"], "ip_version": 4}
-        subnet = str(
-            (await context.request("POST", f"{BASE}/subnets", {"subnet": fields}))["subnet"]["id"]
-        )
+        subnet = await context.create(f"{BASE}/subnets", "subnet", fields)
         if tags:
             await _set_tags(context, f"subnets/{subnet}")
         interface = {"subnet_id": subnet}
@@ -208,7 +199,7 @@ class VpcGatewayAttachment(ResourceType):
 
 async def external_network(context: ResourceContext) -> str:
     """Return the ID of the external network. Raises Refused if there is none."""
-    networks = (await context.request("GET", f"{BASE}/networks?router:external=true"))["networks"]
+    networks = await context.get(f"{BASE}/networks?router:external=true", "networks")
     if not networks:
         raise Refused("NoOuterNetwork", "the cloud has no external network")
     return str(networks[0]["id"])
@@ -226,8 +217,7 @@ async def default_network(context: ResourceContext) -> str | None:
     for owner_filter in (f"project_id={context.stack['project_id']}", "shared=true"):
         path = f"{BASE}/networks?{owner_filter}&router:external=false&admin_state_up=true"
         networks |= {
-            candidate["id"]: candidate
-            for candidate in (await context.request("GET", path))["networks"]
+            candidate["id"]: candidate for candidate in await context.get(path, "networks")
         }
     columns, stack_columns = stacks.RESOURCES.c, stacks.TABLE.c
     project_stacks = sa.select(stack_columns.id).where(
@@ -316,9 +306,8 @@ class Route(ResourceType):
     async def create(self, context: ResourceContext) -> str:
         """Add an extra route to the router. A route to the internet gateway needs none."""
         values = context.properties
-        router = (await find_stack_resource(context, values["RouteTableId"], ROUTE_TABLE))["data"][
-            "router"
-        ]
+        table = await find_stack_resource(context, values["RouteTableId"], ROUTE_TABLE)
+        router = table["data"]["router"]
         if values["GatewayId"]:
             await find_stack_resource(context, values["GatewayId"], GATEWAY)
             if values["DestinationCidrBlock"] not in {"0.0.0.0/0", "::/0"}:
@@ -354,13 +343,10 @@ class Route(ResourceType):
 async def get_port(context: ResourceContext, server: str | None, port: str | None) -> JsonObject:
     """Return a port by ID, or else the server's first port. Raises NotFound."""
     if port:
-        port_body: JsonObject = (
-            await context.request("GET", f"{BASE}/ports/{quote(port, safe='')}")
-        )["port"]
-        return port_body
-    server_ports = (
-        await context.request("GET", f"{BASE}/ports?device_id={quote(str(server), safe='')}")
-    )["ports"]
+        return dict(await context.get(f"{BASE}/ports/{quote(port, safe='')}", "port"))
+    server_ports = await context.get(
+        f"{BASE}/ports?device_id={quote(str(server), safe='')}", "ports"
+    )
     if not server_ports:
         raise NotFound("NotFound", f"the instance {str(server)[:80]} has no port")
     return dict(server_ports[0])
@@ -434,8 +420,7 @@ class Eip(ResourceType):
         body = {"floating_network_id": await external_network(context)}
         if server := context.properties["InstanceId"]:
             body["port_id"] = (await get_port(context, server, None))["id"]
-        response = await context.request("POST", f"{BASE}/floatingips", {"floatingip": body})
-        floating_ip_id = str(response["floatingip"]["id"])
+        floating_ip_id = await context.create(f"{BASE}/floatingips", "floatingip", body)
         if context.properties["Tags"]:
             await _set_tags(context, f"floatingips/{floating_ip_id}")
         return floating_ip_id
@@ -491,7 +476,7 @@ class EipAssociation(ResourceType):
     async def _floating_ip_id(self, context: ResourceContext) -> str:
         address = context.properties["EIP"]
         path = f"{BASE}/floatingips?floating_ip_address={quote(str(address), safe='')}"
-        matches = (await context.request("GET", path))["floatingips"] if address else []
+        matches = await context.get(path, "floatingips") if address else []
         if not matches:
             raise NotFound("NotFound", f"there is no address {str(address)[:80]}")
         return str(matches[0]["id"])
@@ -506,7 +491,7 @@ class EipAssociation(ResourceType):
     async def remove(self, context: ResourceContext) -> None:
         """Disassociate the floating IP if it still points to this port."""
         path = f"{BASE}/floatingips/{context.data['address']}"
-        if (await context.request("GET", path))["floatingip"]["port_id"] == context.data["port"]:
+        if (await context.get(path, "floatingip"))["port_id"] == context.data["port"]:
             await context.request("PUT", path, {"floatingip": {"port_id": None}})
 
 

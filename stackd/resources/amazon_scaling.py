@@ -29,15 +29,10 @@ from stackd.template.definition import MEMBERS
 from stackd.template.environment import Environment
 from stackd.template.hot import section
 from stackd.template.resolver import has_unknown
-from stackd.template.value_checks import (
-    as_integer,
-    check_required,
-)
+from stackd.template.value_checks import as_integer, check_required
 
-LAUNCH_CONFIGURATION, MEMBER_TYPE = (
-    "AWS::AutoScaling::LaunchConfiguration",
-    "AWS::AutoScaling::Instance",
-)
+LAUNCH_CONFIGURATION = "AWS::AutoScaling::LaunchConfiguration"
+MEMBER_TYPE = "AWS::AutoScaling::Instance"
 INSTANCE, SCALED_RESOURCE = "AWS::EC2::Instance", "OS::Heat::ScaledResource"
 LAUNCH_ONLY = frozenset({"LaunchConfigurationName", "SubnetIds"})
 ADJUSTMENTS = {

@@ -68,15 +68,9 @@ class SecurityGroup(Translated):
             ("ingress", "SecurityGroupIngress"),
             ("egress", "SecurityGroupEgress"),
         ):
+            keys = (*RULE_KEYS, *REMOTE_GROUP_KEYS["ingress"], *REMOTE_GROUP_KEYS[direction])
             for aws_rule in values[name] or ():
-                rule = to_native_rule(
-                    validate_map(
-                        aws_rule,
-                        (*RULE_KEYS, *REMOTE_GROUP_KEYS["ingress"], *REMOTE_GROUP_KEYS[direction]),
-                        name,
-                    ),
-                    direction,
-                )
+                rule = to_native_rule(validate_map(aws_rule, keys, name), direction)
                 if remote_group := rule.pop("remote_group", None):
                     rule |= {"remote_mode": "remote_group_id", "remote_group_id": remote_group}
                 rules.append(rule)

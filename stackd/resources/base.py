@@ -169,6 +169,14 @@ class ResourceContext:
             raise Unavailable("Neighbour", message)
         raise Refused("Refused", message)
 
+    async def get(self, target: str, key: str) -> Any:
+        """Send a GET with `request`, and return the value of `key` in the response."""
+        return (await self.request("GET", target))[key]
+
+    async def create(self, target: str, key: str, fields: Any, *, version: str = "") -> str:
+        """POST `{key: fields}` with `request`, and return the new object's ID."""
+        return str((await self.request("POST", target, {key: fields}, version=version))[key]["id"])
+
     async def require_admin_rights(self) -> None:
         """Raise NeedsAdmin unless the stack may use administrator rights."""
         if not await self._has_admin_rights():
@@ -245,9 +253,8 @@ class ResourceType:
     any_property: ClassVar[bool] = False  # Any property is accepted.
     # Only administrators may create and delete the resource.
     admin_only: ClassVar[bool] = False
-    only_waits: ClassVar[bool] = (
-        False  # An unfinished operation is only a wait, so a new update may supersede it.
-    )
+    # An unfinished operation is only a wait, so a new update may supersede it.
+    only_waits: ClassVar[bool] = False
     is_association: ClassVar[bool] = False  # It only connects other resources and holds no data.
     # Properties to apply again if the resource returns to service after `release_for_replacement`
     # detached something from it. If empty, such a resource cannot return and is created again.
@@ -435,12 +442,7 @@ def _is_same(schema: Property | None, stored: Any, requested: Any) -> bool:
 
     An earlier schema may have stored the value's parts without coercion.
     """
-    if (
-        schema is not None
-        and schema.change != IN_PLACE
-        and is_empty(stored)
-        and is_empty(requested)
-    ):
+    if schema and schema.change != IN_PLACE and is_empty(stored) and is_empty(requested):
         return True
     if stored != requested and stored is not None and schema is not None and schema.parts:
         # A value that no longer validates counts as different.

@@ -123,8 +123,8 @@ class Deployment(Handle):
         name = context.properties["config"]
         if not name:
             return software_configs.new_row(context.service, context.stack["project_id"], "")
-        config_row = await rows.by_id(db, software_configs.TABLE, name)
-        if config_row is None or config_row["project_id"] != context.stack["project_id"]:
+        config_row = await software_configs.find(db, context.stack["project_id"], name)
+        if config_row is None:
             raise NotFound("NotFound", f"Software config with id {name[:80]} not found")
         return config_row
 

@@ -9,7 +9,6 @@ import string
 from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
-from core.env import Env
 from core.errors import NotFound, Refused
 from core.json_types import JsonObject
 from core.sql import rows
@@ -31,9 +30,7 @@ from stackd.template import user_data
 from stackd.template.hot import section
 from stackd.template.parameters import TYPES, convert_value
 from stackd.template.resolver import UNKNOWN, has_unknown
-from stackd.template.value_checks import (
-    check_scalar_list,
-)
+from stackd.template.value_checks import check_scalar_list
 
 CHARACTER_CLASSES = {
     "lettersdigits": string.ascii_letters + string.digits,
@@ -110,24 +107,12 @@ class RandomString(ResourceType):
                 "Refused", "length must not be smaller than the sum of the character class minimums"
             )
         random = context.service.env
-        chosen = [
-            character
-            for letters, minimum in requirements
-            for _ in range(minimum)
-            for character in self._random_character(random, letters)
-        ]
-        alphabet = "".join(letters for letters, _ in requirements)
-        chosen += [
-            character
-            for _ in range(size - len(chosen))
-            for character in self._random_character(random, alphabet)
-        ]
+        pools = [letters for letters, minimum in requirements for _ in range(minimum)]
+        pools += ["".join(letters for letters, _ in requirements)] * (size - len(pools))
+        chosen = [pool[int.from_bytes(random.random_bytes(8), "big") % len(pool)] for pool in pools]
         order = sorted(range(size), key=lambda _: random.random_bytes(8))
         context.data["value"] = "".join(chosen[index] for index in order)
         return context.generated_name()
-
-    def _random_character(self, env: Env, letters: str) -> str:
-        return letters[int.from_bytes(env.random_bytes(8), "big") % len(letters)]
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the generated string as `value`."""
@@ -310,17 +295,11 @@ class MultipartMime(SoftwareConfig):
         """Assemble the MIME message, resolving parts that reference software configs."""
         parts = []
         for part in context.properties["parts"]:
-            config = str(part.get("config") or "")
-            async with context.service.database.read() as db:
-                config_row = (
-                    await rows.by_id(db, software_configs.TABLE, config)
-                    if len(config) == 36
-                    else None
-                )
-            is_in_project = (
-                config_row is not None and config_row["project_id"] == context.stack["project_id"]
-            )
-            text = config_row["config"] if config_row is not None and is_in_project else config
+            text = str(part.get("config") or "")
+            if len(text) == 36:  # It may be the ID of a software config.
+                async with context.service.database.read() as db:
+                    config_row = await software_configs.find(db, context.stack["project_id"], text)
+                text = text if config_row is None else config_row["config"]
             subtype, name = str(part.get("subtype") or ""), str(part.get("filename") or "")
             parts.append(user_data.Part(text, subtype, name))
         context.data["text"] = user_data.multipart_message(

@@ -189,10 +189,8 @@ class RoleAssignee(IdentityResource):
 
         Remove those that this resource added earlier and no longer lists.
         """
-        before, after = (
-            set(context.data.get("links", ())),
-            await self.assignment_paths(context, assignee_id, values),
-        )
+        before = set(context.data.get("links", ()))
+        after = await self.assignment_paths(context, assignee_id, values)
         for path in sorted(after - before):
             await self.request(context, "PUT", f"{BASE}/{path}")
         for path in sorted(before - after):
@@ -250,6 +248,7 @@ class UserRoles(RoleAssignee):
     """OS::Keystone::UserRoleAssignment: role assignments for an existing user."""
 
     path, singular = f"{BASE}/users", "user"
+    removes_immediately = True
     properties: ClassVar = {
         "user": Property(required=True, change=REPLACE, refers="user"),
         "roles": ROLES,
@@ -271,11 +270,6 @@ class UserRoles(RoleAssignee):
     async def remove(self, context: ResourceContext) -> None:
         """Remove all role assignments, leaving the user or group in place."""
         await self.sync_assignments(context, context.id, {})
-
-    async def is_deleted(self, context: ResourceContext) -> bool:
-        """Return True, because assignments are removed immediately."""
-        del context
-        return True
 
 
 class GroupRoles(UserRoles):

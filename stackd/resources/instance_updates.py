@@ -72,9 +72,7 @@ async def sync_volumes(context: ResourceContext) -> bool:
     if plan is None:
         return True
     path = f"{SERVERS}/{context.id}/os-volume_attachments"
-    attached = {
-        entry["volumeId"] for entry in (await context.request("GET", path))["volumeAttachments"]
-    }
+    attached = {entry["volumeId"] for entry in await context.get(path, "volumeAttachments")}
     for volume_id in attached.intersection(plan["detach"]):
         if (await _volume(context, volume_id))["status"] == "in-use":
             with contextlib.suppress(Conflict):  # The server is busy; the next pass retries.
@@ -98,26 +96,18 @@ async def sync_volumes(context: ResourceContext) -> bool:
 
 
 async def _volume(context: ResourceContext, volume_id: str) -> JsonObject:
-    return dict(
-        (await context.request("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"]
-    )
+    return dict(await context.get(f"{Volume.path}/{quote(volume_id, safe='')}", "volume"))
 
 
 async def set_security_groups(context: ResourceContext, names: Sequence[str]) -> None:
     """Give all ports of the instance exactly these security groups (names or IDs)."""
     requested = {await resolve_security_group(context, name) for name in names}
-    ports = (await context.request("GET", f"{NETWORKS}/ports?device_id={context.id}"))["ports"]
+    ports = await context.get(f"{NETWORKS}/ports?device_id={context.id}", "ports")
     current = {group_id for port in ports for group_id in port["security_groups"]}
     for action, group_ids in (("add", requested), ("remove", current - requested)):
         for group_id in sorted(group_ids):
             body = {f"{action}SecurityGroup": {"name": group_id}}
             await context.request("POST", f"{SERVERS}/{context.id}/action", body)
-
-
-async def attached_interfaces(context: ResourceContext) -> list[JsonObject]:
-    """Return the instance's interface attachments as the Compute API lists them."""
-    reply = await context.request("GET", f"{SERVERS}/{context.id}/os-interface")
-    return list(reply["interfaceAttachments"])
 
 
 async def update_port(context: ResourceContext, port_id: str, interface: Mapping[str, Any]) -> None:
@@ -133,8 +123,8 @@ async def update_port(context: ResourceContext, port_id: str, interface: Mapping
     addresses = await _floating_ips(context, port_id)
     if is_public == "true" and not addresses:
         body = {"floating_network_id": await external_network(context), "port_id": port_id}
-        reply = await context.request("POST", f"{NETWORKS}/floatingips", {"floatingip": body})
-        context.data["addresses"] = [*context.data["addresses"], reply["floatingip"]["id"]]
+        address = await context.create(f"{NETWORKS}/floatingips", "floatingip", body)
+        context.data["addresses"] = [*context.data["addresses"], address]
     elif is_public == "false":
         await _release_instance_addresses(context, addresses)
 

@@ -8,12 +8,7 @@ from typing import Any, ClassVar
 
 from computed.guest import keypairs
 from core.errors import NotFound
-from stackd.resources.base import (
-    REPLACE,
-    Property,
-    ResourceContext,
-    not_implemented,
-)
+from stackd.resources.base import REPLACE, Property, ResourceContext, not_implemented
 from stackd.resources.nova_api import BASE, KEY_TYPE_MICROVERSION
 from stackd.resources.rest_resource import RestResource
 

@@ -19,13 +19,7 @@ from core.sql.table import Partial
 from stackd import abandon_adopt, admin_rights, custom_constraints, quota
 from stackd.db import stacks
 from stackd.fault import TemplateFault
-from stackd.resources.base import (
-    IN_PLACE,
-    REQUIRED_STRING,
-    Property,
-    ResourceContext,
-    ResourceType,
-)
+from stackd.resources.base import IN_PLACE, REQUIRED_STRING, Property, ResourceContext, ResourceType
 from stackd.resources.nested_members import (
     apply_snapshot_membership,
     member_attributes,
@@ -146,9 +140,8 @@ class NestedStack(ResourceType):
         self, context: ResourceContext, nested: StackRow, action: str, columns: Partial[StackRow]
     ) -> None:
         """Start an action on the nested stack."""
-        columns |= {"action": action, "status": stacks.IN_PROGRESS}
-        columns |= {"revision": nested["revision"] + 1, "started_us": context.service.now_us()}
-        columns |= {"reason": f"Stack {action} started", "timeout_min": self.timeout_min(context)}
+        columns |= stacks.start_columns(context.service, nested, action)
+        columns["timeout_min"] = self.timeout_min(context)
         async with context.service.database.write() as db:
             await stacks.update_stack(db, context.service, nested, **columns)
 
@@ -405,10 +398,8 @@ class TemplateResource(NestedStack):
 
         As in Heat, null means the parameter's default, or else its type's empty value.
         """
-        template, values = (
-            load_document(self.template_text(context)),
-            self.parameter_values(context),
-        )
+        template = load_document(self.template_text(context))
+        values = self.parameter_values(context)
         if nulls := [key for key, value in context.properties.items() if value is None]:
             declared = parse_template(template).parameters
             defaults = stacks.load_definition(

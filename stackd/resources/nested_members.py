@@ -6,16 +6,11 @@ from typing import Any
 
 from stackd import restore
 from stackd.db import stacks
-from stackd.resources.base import (
-    ResourceContext,
-)
+from stackd.resources.base import ResourceContext
 from stackd.restore import MEMBERSHIP
 from stackd.tables.documents import RestoreOrder
 from stackd.tables.resource import ResourceRow
-from stackd.template.definition import (
-    REFERENCE,
-    ResolvedTemplate,
-)
+from stackd.template.definition import REFERENCE, ResolvedTemplate
 from stackd.template.functions import attributes_in
 from stackd.template.resolver import UNKNOWN
 

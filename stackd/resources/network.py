@@ -104,13 +104,8 @@ class NeutronResource(RestResource):
     async def create(self, context: ResourceContext) -> str:
         """Create the resource, then set its tags with a separate request."""
         resource_id = await super().create(context)
-        if context.properties.get("tags"):
-            await self.request(
-                context,
-                "PUT",
-                f"{self.path}/{resource_id}/tags",
-                {"tags": context.properties["tags"]},
-            )
+        if tags := context.properties.get("tags"):
+            await self.request(context, "PUT", f"{self.path}/{resource_id}/tags", {"tags": tags})
         return resource_id
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
@@ -389,7 +384,7 @@ class Port(NeutronResource):
         subnets = [
             await context.request("GET", f"{BASE}/subnets/{subnet_id}") for subnet_id in subnet_ids
         ]
-        network = (await context.request("GET", f"{BASE}/networks/{port['network_id']}"))["network"]
+        network = await context.get(f"{BASE}/networks/{port['network_id']}", "network")
         return {**port, "network": network, "subnets": [response["subnet"] for response in subnets]}
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
@@ -461,9 +456,7 @@ class SecurityGroup(NeutronResource):
     ) -> None:
         """Replace all ingress rules, and the egress rules only if `rules` has any."""
         path = f"{BASE}/security-group-rules"
-        existing = (await context.request("GET", f"{path}?security_group_id={group_id}"))[
-            "security_group_rules"
-        ]
+        existing = await context.get(f"{path}?security_group_id={group_id}", "security_group_rules")
         directions = {"ingress"} | {entry.get("direction", "ingress") for entry in rules}
         for rule in existing:
             if rule["direction"] in directions:

@@ -132,7 +132,4 @@ class HostAggregate(RestResource):
         await super().remove(context)
 
 
-RESOURCE_TYPES = {
-    "OS::Nova::Flavor": Flavor(),
-    "OS::Nova::HostAggregate": HostAggregate(),
-}
+RESOURCE_TYPES = {"OS::Nova::Flavor": Flavor(), "OS::Nova::HostAggregate": HostAggregate()}

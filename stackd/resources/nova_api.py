@@ -4,16 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from stackd.resources.base import (
-    ResourceContext,
-)
+from stackd.resources.base import ResourceContext
 
 BASE = "/compute/v2.1"
-TAGS_MICROVERSION, KEY_TYPE_MICROVERSION, GROUP_RULES_MICROVERSION = (
-    "compute 2.26",
-    "compute 2.2",
-    "compute 2.64",
-)
+TAGS_MICROVERSION = "compute 2.26"
+KEY_TYPE_MICROVERSION = "compute 2.2"
+GROUP_RULES_MICROVERSION = "compute 2.64"
 # Supports interface tags, multiattach volumes, volume types and new user data on rebuild, but not
 # personality files.
 EXTENDED_MICROVERSION = "compute 2.67"

@@ -29,7 +29,7 @@ class Quota(RestResource):
     defaults.
     """
 
-    admin_only = True
+    admin_only = removes_immediately = True
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties, requiring at least one limit."""
@@ -59,11 +59,6 @@ class Quota(RestResource):
         """Reset the quotas and set the new limits."""
         del changed
         await self._set_limits(context, context.id)
-
-    async def is_deleted(self, context: ResourceContext) -> bool:
-        """Return True, because quotas are reset immediately."""
-        del context
-        return True
 
 
 class ServerQuota(Quota):

@@ -86,12 +86,8 @@ class External(ResourceType):
     async def create(self, context: ResourceContext) -> str:
         """Verify that the external resource exists and return its ID."""
         physical_id = str(context.properties["id"])
-        external_context = ResourceContext(
-            context.service,
-            context.stack,
-            {**context.row, "physical_id": physical_id},
-            context.properties,
-        )
+        row: ResourceRow = {**context.row, "physical_id": physical_id}
+        external_context = ResourceContext(context.service, context.stack, row, context.properties)
         await self._underlying_type(context).live_properties(external_context)
         return physical_id
 
@@ -140,11 +136,8 @@ def resolve_resource(
         if not isinstance(resource_type, (RestResource, heat.TestResource)):
             text = f"external_id is not supported for {target}"
             raise TemplateFault(text, location, kind="NotSupported")
-        return (
-            EXTERNAL_TYPE,
-            EXTERNAL,
-            {"id": resolved.value(definition.external_id, location), "kind": target},
-        )
+        external_id = resolved.value(definition.external_id, location)
+        return EXTERNAL_TYPE, EXTERNAL, {"id": external_id, "kind": target}
     values = _resolved_properties(resolved, name)
     if values is None:
         return target, resource_type, dict.fromkeys(resource_type.properties, UNKNOWN)
@@ -157,9 +150,8 @@ def resolve_resource(
         raise TemplateFault(text, f"{location}.deletion_policy")
     if isinstance(resource_type, nested.InlineStack):
         resource_type.check(validated, resolved.region)
-    if isinstance(
-        resource_type, nested.NestedStack
-    ):  # A nested stack also changes when its sources do.
+    # A nested stack also changes when its sources do.
+    if isinstance(resource_type, nested.NestedStack):
         validated[nested.SOURCES] = resolved.sources_digest
         if referenced := resolved.nested_references.get(name):
             validated[nested.REFERENCED_MEMBERS] = sorted(referenced)
@@ -305,12 +297,8 @@ def plan_update(
         changes[nested.TEMPLATE_PATH] = IN_PLACE
     # Treat the restore as a change of the resource's source.
     if is_pending(restored, row) and SNAPSHOT_KEY in restored:
-        changes = (
-            resource_type.update_behaviours(
-                after, {**after, restored[SNAPSHOT_KEY]["property"]: restored[SNAPSHOT_KEY]["id"]}
-            )
-            | changes
-        )
+        source = {restored[SNAPSHOT_KEY]["property"]: restored[SNAPSHOT_KEY]["id"]}
+        changes = resource_type.update_behaviours(after, {**after, **source}) | changes
         # Restoring a snapshot is an explicit request to discard the current contents.
         changes |= {name: REPLACE for name in changes if changes[name] == UNSUPPORTED}
     elif is_pending(restored, row):
@@ -365,11 +353,14 @@ def is_broken(row: ResourceRow) -> bool:
         return False
     if row["action"] == "DELETE" and row["data"].get(DELETE_REJECTED):
         return False
-    is_stack = row["physical_id"] and isinstance(
-        resource_type_of(row["resolved_type"], row["name"]), nested.NestedStack
-    )
+    is_stack = row["physical_id"] and isinstance(stored_type(row), nested.NestedStack)
     was_interrupted = row["action"] == CHECK and row["reason"] in INTERRUPTED_REASONS
     return not (is_stack or was_interrupted) or bool(row["data"].get("marked"))
+
+
+def stored_type(row: ResourceRow) -> ResourceType:
+    """Return the type that implements a stored resource. Raises TemplateFault."""
+    return resource_type_of(row["resolved_type"], row["name"])
 
 
 def resource_type_of(name: str, location: str) -> ResourceType:

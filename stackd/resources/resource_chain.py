@@ -4,12 +4,7 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
-from stackd.resources.base import (
-    IN_PLACE,
-    Property,
-    ResourceContext,
-    ResourceType,
-)
+from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceType
 from stackd.resources.nested import ResourceGroup
 from stackd.template.resolver import RESULT_CHARS_MAX, UNKNOWN, json_size
 

@@ -38,6 +38,8 @@ class RestResource(ResourceType):
     # Statuses in which the resource cannot be deleted yet.
     undeletable: ClassVar[frozenset[str]] = frozenset()
     update_method: ClassVar[str] = "PUT"
+    # `remove` takes effect immediately, and `show` would still find the object that it changed.
+    removes_immediately: ClassVar[bool] = False
     # Lowest API microversion that supports all of the properties.
     microversion: ClassVar[str] = ""
     # Heat attribute name -> API field name, where they differ.
@@ -135,6 +137,8 @@ class RestResource(ResourceType):
 
     async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True once the service no longer finds the resource."""
+        if self.removes_immediately:
+            return True
         try:
             await self.show(context)
         except NotFound:
@@ -173,3 +177,17 @@ class RestResource(ResourceType):
             name: current.get(field_name) for name, field_name in self.attribute_fields.items()
         }
         return {**current, **renamed, "show": current}
+
+
+class Link(RestResource):
+    """Base class for types that only connect two objects. Subclasses override `check_health`."""
+
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
+        """Return no properties, or raise NotFound if the connection is missing."""
+        await self.check_health(context)
+        return {}
+
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
+        """Return no attributes."""
+        del context
+        return {}

@@ -27,7 +27,7 @@ from stackd.resources.network import (
     TEXT,
     NeutronResource,
 )
-from stackd.resources.rest_resource import service_attributes
+from stackd.resources.rest_resource import Link, service_attributes
 
 GATEWAY = {
     **optional_strings("network", "network_id"),
@@ -75,10 +75,10 @@ class Router(NeutronResource):
         return body
 
 
-class RouterInterface(NeutronResource):
+class RouterInterface(Link, NeutronResource):
     """OS::Neutron::RouterInterface: the attachment of a subnet or port to a router."""
 
-    path, singular = f"{BASE}/routers", "router"
+    path, singular, removes_immediately = f"{BASE}/routers", "router", True
     required_alternatives = (("router", "router_id"), ("subnet", "subnet_id", "port", "port_id"))
     properties: ClassVar = {
         "router": Property(change=REPLACE, refers="router"),
@@ -98,11 +98,8 @@ class RouterInterface(NeutronResource):
         if port := properties["port"] or properties["port_id"]:
             interface = {"port_id": await context.find(f"{BASE}/ports", "ports", port)}
         else:
-            interface = {
-                "subnet_id": await self.resolve_subnet(
-                    context, properties["subnet"] or properties["subnet_id"]
-                )
-            }
+            subnet = properties["subnet"] or properties["subnet_id"]
+            interface = {"subnet_id": await self.resolve_subnet(context, subnet)}
         await context.request("PUT", f"{BASE}/routers/{router}/add_router_interface", interface)
         context.data |= {"router": router, "leg": interface}
         return f"{router}:{next(iter(interface))}={next(iter(interface.values()))}"
@@ -116,33 +113,18 @@ class RouterInterface(NeutronResource):
     async def check_health(self, context: ResourceContext) -> None:
         """Raise NotFound if the router lacks the interface."""
         (name, value), router = next(iter(context.data["leg"].items())), context.data["router"]
-        router_ports = (await context.request("GET", f"{BASE}/ports?device_id={router}"))["ports"]
+        router_ports = await context.get(f"{BASE}/ports?device_id={router}", "ports")
         attached_ids = {port["id"] for port in router_ports} | {
             address["subnet_id"] for port in router_ports for address in port["fixed_ips"]
         }
         if value not in attached_ids:
             raise NotFound("NotFound", f"the router has no interface with {name} {value}")
 
-    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
-        """Return no properties, or raise NotFound if the interface is missing."""
-        await self.check_health(context)
-        return {}
-
-    async def is_deleted(self, context: ResourceContext) -> bool:
-        """Return True, because removal is synchronous."""
-        del context
-        return True
-
-    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
-        """Return no attributes."""
-        del context
-        return {}
-
 
 class ExtraRouteSet(NeutronResource):
     """OS::Neutron::ExtraRouteSet: routes added to a router's existing routes."""
 
-    path, singular = f"{BASE}/routers", "router"
+    path, singular, removes_immediately = f"{BASE}/routers", "router", True
     properties: ClassVar = {
         "router": Property(required=True, change=REPLACE, refers="router"),
         "routes": Property("list", default=[], change=IN_PLACE, parts=ROUTE),
@@ -186,11 +168,6 @@ class ExtraRouteSet(NeutronResource):
         """Remove the routes from the router."""
         await self._change_routes(context, "remove", context.data["routes"])
 
-    async def is_deleted(self, context: ResourceContext) -> bool:
-        """Return True, because removal is synchronous."""
-        del context
-        return True
-
 
 class ExtraRoute(ExtraRouteSet):
     """OS::Neutron::ExtraRoute: a route set that contains a single route."""
@@ -206,10 +183,10 @@ class ExtraRoute(ExtraRouteSet):
         return {"router": route.pop("router_id"), "routes": [route]}
 
 
-class RouterGateway(NeutronResource):
+class RouterGateway(Link, NeutronResource):
     """OS::Neutron::RouterGateway: the external gateway of a router."""
 
-    path, singular = f"{BASE}/routers", "router"
+    path, singular, removes_immediately = f"{BASE}/routers", "router", True
     required_alternatives = (("network", "network_id"),)
     properties: ClassVar = {
         "router_id": Property(required=True, change=REPLACE, refers="router"),
@@ -230,7 +207,7 @@ class RouterGateway(NeutronResource):
         return f"{router}:{network_id}"
 
     async def _has_gateway(self, context: ResourceContext) -> bool:
-        router = (await context.request("GET", f"{self.path}/{context.data['router']}"))["router"]
+        router = await context.get(f"{self.path}/{context.data['router']}", "router")
         return bool(
             (router["external_gateway_info"] or {}).get("network_id") == context.data["network"]
         )
@@ -245,21 +222,6 @@ class RouterGateway(NeutronResource):
         """Raise NotFound if the router has a different gateway or none."""
         if not await self._has_gateway(context):
             raise NotFound("NotFound", "the router has a different external gateway or none")
-
-    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
-        """Return no properties, or raise NotFound if the gateway is missing."""
-        await self.check_health(context)
-        return {}
-
-    async def is_deleted(self, context: ResourceContext) -> bool:
-        """Return True, because removal is synchronous."""
-        del context
-        return True
-
-    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
-        """Return no attributes."""
-        del context
-        return {}
 
 
 class FloatingIP(NeutronResource):
@@ -307,7 +269,7 @@ class FloatingIPAssociation(NeutronResource):
     """OS::Neutron::FloatingIPAssociation: maps a floating IP to a port."""
 
     path, singular = f"{BASE}/floatingips", "floatingip"
-    is_association = True
+    is_association = removes_immediately = True
     properties: ClassVar = {
         "floatingip_id": Property(required=True, change=REPLACE),
         "port_id": Property(required=True, change=IN_PLACE),
@@ -347,11 +309,6 @@ class FloatingIPAssociation(NeutronResource):
         """Return the port that the floating IP currently maps to."""
         return {"port_id": (await self.show(context))["port_id"]}
 
-    async def is_deleted(self, context: ResourceContext) -> bool:
-        """Return True, because disassociation is synchronous."""
-        del context
-        return True
-
 
 class PortForward(NeutronResource):
     """OS::Neutron::FloatingIPPortForward: forwards one TCP or UDP port to a server."""
@@ -378,23 +335,17 @@ class PortForward(NeutronResource):
         copied_names = ("internal_ip_address", "external_port", "protocol")
         number = properties["internal_port_number"] or properties["external_port"]
         fields = {name: properties[name] for name in copied_names}
-        return {self.singular: {**fields, "internal_port_id": port, "internal_port": number}}
+        return {**fields, "internal_port_id": port, "internal_port": number}
 
     async def create(self, context: ResourceContext) -> str:
         """Create the port forwarding under its floating IP."""
         context.data["address"] = quote(context.properties["floating_ip"], safe="")
-        response = await context.request(
-            "POST",
-            self._collection_path(context),
-            await self.request_body(context, context.properties),
-        )
-        return str(response[self.singular]["id"])
+        fields = await self.request_body(context, context.properties)
+        return await context.create(self._collection_path(context), self.singular, fields)
 
     async def show(self, context: ResourceContext) -> dict[str, Any]:
         return dict(
-            (await context.request("GET", f"{self._collection_path(context)}/{context.id}"))[
-                self.singular
-            ]
+            await context.get(f"{self._collection_path(context)}/{context.id}", self.singular)
         )
 
     async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
@@ -405,11 +356,8 @@ class PortForward(NeutronResource):
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Send all properties again, regardless of which ones changed."""
         del changed
-        await context.request(
-            "PUT",
-            f"{self._collection_path(context)}/{context.id}",
-            await self.request_body(context, context.properties),
-        )
+        body = {self.singular: await self.request_body(context, context.properties)}
+        await context.request("PUT", f"{self._collection_path(context)}/{context.id}", body)
 
     async def remove(self, context: ResourceContext) -> None:
         await context.request("DELETE", f"{self._collection_path(context)}/{context.id}")
@@ -448,9 +396,7 @@ class ServerFloatingIPAssociation(FloatingIPAssociation):
     async def create(self, context: ResourceContext) -> str:
         """Associate the floating IP with the server's oldest port."""
         properties = context.properties
-        ports = (await context.request("GET", f"{BASE}/ports?device_id={properties['server_id']}"))[
-            "ports"
-        ]
+        ports = await context.get(f"{BASE}/ports?device_id={properties['server_id']}", "ports")
         if not ports:
             raise NotFound("NotFound", f"the server {properties['server_id']} has no port")
         port = min(ports, key=lambda candidate: (candidate["created_at"], candidate["id"]))["id"]

@@ -282,7 +282,7 @@ class Server(RestResource):
         if len(value) != 36 or " " in value:
             return value
         try:
-            return str((await context.request("GET", path))["software_config"]["config"])
+            return str((await context.get(path, "software_config"))["config"])
         except NotFound:
             return value
 
@@ -292,17 +292,14 @@ class Server(RestResource):
         Return True when all are detached. A failed server cannot detach ports, so it is deleted
         instead. If its deletion policy forbids that, Refused is raised.
         """
-        template_ports = {entry.get("port") for entry in context.properties["networks"] or ()} - {
-            None
-        }
+        networks = context.properties["networks"] or ()
+        template_ports = {entry.get("port") for entry in networks} - {None}
         if not template_ports:
             return True
         if (await self.show(context))["status"] in self.failed_statuses:
             policy = context.row["deletion_policy"]
-            if policy != "Delete" and (context.row["action"], context.row["status"]) != (
-                CREATE,
-                FAILED,
-            ):
+            is_failed_create = (context.row["action"], context.row["status"]) == (CREATE, FAILED)
+            if policy != "Delete" and not is_failed_create:
                 text = (
                     "the failed server still holds its ports and its deletion policy is "
                     f"{policy}; repair or delete the server manually"
@@ -312,10 +309,7 @@ class Server(RestResource):
                 await self.remove(context)
             return False
         path = f"{self.path}/{context.id}/os-interface"
-        ports = [
-            interface["port_id"]
-            for interface in (await context.request("GET", path))["interfaceAttachments"]
-        ]
+        ports = [interface["port_id"] for interface in await attached_interfaces(context)]
         attached_ports = [port_id for port_id in ports if port_id in template_ports]
         if attached_ports:
             with contextlib.suppress(Conflict):  # The server is busy.
@@ -329,28 +323,25 @@ class Server(RestResource):
         """
         server = await self.show(context)
         if server["status"] == "VERIFY_RESIZE":
-            await context.request(
-                "POST", f"{self.path}/{context.id}/action", {"confirmResize": None}
-            )
+            await self._act(context, {"confirmResize": None})
             return False
         flavor_id = context.data.get("flavor", server["flavor"]["id"])
         if (
             server["status"] not in {*self.busy_statuses, *self.failed_statuses}
             and server["flavor"]["id"] != flavor_id
         ):
-            await self._resize(context, flavor_id)
+            await self._act(context, {"resize": {"flavorRef": flavor_id}})
             return False
         if not (await super().check_create_complete(context) and await sync_interfaces(context)):
             return False
         # A password change calls the host, so it runs after everything else.
         if context.data.get("password"):
             body = {"changePassword": {"adminPass": context.properties["admin_pass"]}}
-            await context.request("POST", f"{self.path}/{context.id}/action", body)
+            await self._act(context, body)
         return True
 
-    async def _resize(self, context: ResourceContext, flavor_id: str) -> None:
-        body = {"resize": {"flavorRef": flavor_id}}
-        await context.request("POST", f"{self.path}/{context.id}/action", body)
+    async def _act(self, context: ResourceContext, body: JsonObject, version: str = "") -> None:
+        await context.request("POST", f"{self.path}/{context.id}/action", body, version=version)
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the name, metadata, tags, interfaces, image and flavor."""
@@ -374,17 +365,14 @@ class Server(RestResource):
             rebuild["imageRef"] = await resolve_image(context, properties["image"])
             if properties["image_update_policy"] == REBUILD_PRESERVE_EPHEMERAL:
                 rebuild["preserve_ephemeral"] = True
-            path, version = (
-                f"{self.path}/{context.id}/action",
-                EXTENDED_MICROVERSION if "user_data" in rebuild else "",
-            )
-            await context.request("POST", path, {"rebuild": rebuild}, version=version)
+            version = EXTENDED_MICROVERSION if "user_data" in rebuild else ""
+            await self._act(context, {"rebuild": rebuild}, version)
         if "flavor" in changed:
             flavor_id = await resolve_flavor(context, changed["flavor"])
             if rebuild:
                 context.data["flavor"] = flavor_id
             else:
-                await self._resize(context, flavor_id)
+                await self._act(context, {"resize": {"flavorRef": flavor_id}})
 
     async def guest_document(self, db: Connection, context: ResourceContext) -> dict[str, Any]:
         """Return the metadata and deployments for the guest agent.
@@ -419,25 +407,18 @@ class Server(RestResource):
         if action == SNAPSHOT:
             await self._snapshot(context)
         elif server["status"] != STATUS_AFTER_ACTION[action]:
-            await context.request(
-                "POST", f"{self.path}/{context.id}/action", {action.lower(): None}
-            )
+            await self._act(context, {action.lower(): None})
 
     async def _snapshot(self, context: ResourceContext) -> None:
         """Create an image of the server, unless it boots from a volume."""
         context.data.pop("snapshot", None)
         if context.properties["image"]:
             name = f"{context.generated_name()}-{context.stack['revision']}"
-            await context.request(
-                "POST", f"{self.path}/{context.id}/action", {"createImage": {"name": name}}
-            )
-            snapshot = {
+            await self._act(context, {"createImage": {"name": name}})
+            context.data["snapshot"] = {
                 "path": IMAGES,
                 "id": await resolve_image(context, name),
                 "property": "image",
-            }
-            context.data["snapshot"] = {
-                **snapshot,
                 "instead_of": {"image": context.properties["image"]},
             }
 
@@ -447,7 +428,7 @@ class Server(RestResource):
             snapshot = context.data.get("snapshot")
             if snapshot is None:
                 return True
-            status = (await context.request("GET", f"{IMAGES}/{snapshot['id']}"))["status"]
+            status = await context.get(f"{IMAGES}/{snapshot['id']}", "status")
             if status in {"killed", "deleted"}:
                 raise Refused("Failed", f"its image is in status {status}")
             return bool(status == "active")
@@ -511,13 +492,9 @@ async def launch(context: ResourceContext, request: Mapping[str, Any]) -> str:
     )
     if networks or needs_microversion:
         body["networks"] = networks or "auto"
-    final_request, version = (
-        {**request, "server": body},
-        EXTENDED_MICROVERSION if needs_microversion else "",
-    )
-    return str(
-        (await context.request("POST", Server.path, final_request, version=version))["server"]["id"]
-    )
+    version = EXTENDED_MICROVERSION if needs_microversion else ""
+    reply = await context.request("POST", Server.path, {**request, "server": body}, version=version)
+    return str(reply["server"]["id"])
 
 
 RESOURCE_TYPES = {

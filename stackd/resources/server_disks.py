@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from stackd.resources.base import (
-    ResourceContext,
-)
+from stackd.resources.base import ResourceContext
 from stackd.resources.volume import resolve_image
 
 

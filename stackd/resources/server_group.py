@@ -5,11 +5,7 @@ from __future__ import annotations
 from typing import ClassVar
 
 from core.errors import Refused
-from stackd.resources.base import (
-    REPLACE,
-    Property,
-    ResourceContext,
-)
+from stackd.resources.base import REPLACE, Property, ResourceContext
 from stackd.resources.nova_api import BASE, GROUP_RULES_MICROVERSION
 from stackd.resources.rest_resource import RestResource
 
@@ -41,7 +37,6 @@ class ServerGroup(RestResource):
             "policy": properties["policies"][0],
         }
         body |= {"rules": properties["rules"]} if properties["rules"] else {}
-        response = await context.request(
-            "POST", self.path, {self.singular: body}, version=GROUP_RULES_MICROVERSION
+        return await context.create(
+            self.path, self.singular, body, version=GROUP_RULES_MICROVERSION
         )
-        return str(response[self.singular]["id"])

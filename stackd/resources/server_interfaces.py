@@ -8,16 +8,11 @@ from typing import Any
 
 from core.errors import Conflict, NotFound
 from core.json_types import JsonObject
-from stackd.resources.base import (
-    ResourceContext,
-)
+from stackd.resources.base import ResourceContext
 from stackd.resources.network import BASE as NETWORKS
 from stackd.resources.network import Port, resolve_security_group
 from stackd.resources.nova_api import BASE
-from stackd.resources.server_properties import (
-    NetworkSpec,
-    resolve_network_spec,
-)
+from stackd.resources.server_properties import NetworkSpec, resolve_network_spec
 
 
 async def network_request(context: ResourceContext, entry: Mapping[str, Any]) -> dict[str, Any]:
@@ -26,10 +21,8 @@ async def network_request(context: ResourceContext, entry: Mapping[str, Any]) ->
     If the entry has a port, subnet, floating IP or extra port properties, the result names a port.
     That port is created if necessary, and a created port is deleted with the server.
     """
-    spec, tag = (
-        await resolve_network_spec(context, entry),
-        {"tag": entry["tag"]} if entry.get("tag") else {},
-    )
+    spec = await resolve_network_spec(context, entry)
+    tag = {"tag": entry["tag"]} if entry.get("tag") else {}
     if spec.port or spec.subnet or entry.get("floating_ip") or entry.get("port_extra_properties"):
         return {"port": await _port(context, spec, entry), **tag}
     return {"uuid": spec.network, **tag} | ({"fixed_ip": spec.address} if spec.address else {})
@@ -57,9 +50,7 @@ async def _create_port(
         port["security_groups"] = [
             await resolve_security_group(context, group_name) for group_name in groups
         ]
-    port_id = str(
-        (await context.request("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"]
-    )
+    port_id = await context.create(f"{NETWORKS}/ports", "port", port)
     context.data["ports"] = [*context.data.get("ports", []), port_id]
     return port_id
 
@@ -67,7 +58,7 @@ async def _create_port(
 async def attached_interfaces(context: ResourceContext) -> list[JsonObject]:
     """Return the server's current interface attachments."""
     path = f"{BASE}/servers/{context.id}/os-interface"
-    attachments: list[JsonObject] = (await context.request("GET", path))["interfaceAttachments"]
+    attachments: list[JsonObject] = await context.get(path, "interfaceAttachments")
     return attachments
 
 

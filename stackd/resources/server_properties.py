@@ -9,12 +9,7 @@ from typing import Any, NamedTuple
 
 from core.errors import Refused
 from core.json_types import JsonObject
-from stackd.resources.base import (
-    REQUIRED_STRING,
-    Property,
-    ResourceContext,
-    optional_strings,
-)
+from stackd.resources.base import REQUIRED_STRING, Property, ResourceContext, optional_strings
 from stackd.resources.network import BASE as NETWORKS
 from stackd.resources.network import PORT_PROPERTIES
 from stackd.template.resolver import UNKNOWN

@@ -7,11 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from stackd.fault import TemplateFault
-from stackd.resources.base import (
-    IN_PLACE,
-    Property,
-    coerce_property,
-)
+from stackd.resources.base import IN_PLACE, Property, coerce_property
 from stackd.template.hot import section
 from stackd.template.resolver import UNKNOWN
 

@@ -19,7 +19,7 @@ from stackd.resources.base import (
     not_implemented,
 )
 from stackd.resources.identity import PROJECTS
-from stackd.resources.rest_resource import RestResource, service_attributes
+from stackd.resources.rest_resource import Link, RestResource, service_attributes
 
 BASE = "/volume/v3"
 ONLINE_EXTEND_VERSION = "volume 3.42"
@@ -129,9 +129,7 @@ class Volume(RestResource):
         for attachment in volume["attachments"]:
             if await _is_server_deleting(context, attachment["server_id"]):
                 raise Conflict("Busy", f"server {attachment['server_id']} is still being deleted")
-        snapshots = (await context.request("GET", f"{BASE}/snapshots?volume_id={context.id}"))[
-            "snapshots"
-        ]
+        snapshots = await context.get(f"{BASE}/snapshots?volume_id={context.id}", "snapshots")
         if snapshots and all(snapshot["status"] == "deleting" for snapshot in snapshots):
             raise Conflict("Busy", "its snapshots are still being deleted")
         await super().remove(context)
@@ -151,7 +149,7 @@ class Volume(RestResource):
     async def _retype(self, context: ResourceContext, name: str) -> None:
         """Retype the volume without migrating data, unless `name` is its current type."""
         type_id = await context.find(f"{BASE}/types", "volume_types", name)
-        type_name = (await context.request("GET", f"{BASE}/types/{type_id}"))["volume_type"]["name"]
+        type_name = (await context.get(f"{BASE}/types/{type_id}", "volume_type"))["name"]
         if type_name != (await self.show(context))["volume_type"]:
             body = {"os-retype": {"new_type": type_name, "migration_policy": "never"}}
             await context.request("POST", f"{self.path}/{context.id}/action", body)
@@ -171,8 +169,8 @@ class Volume(RestResource):
         if volume["status"] == "backing-up":
             raise Unavailable("Busy", "the volume is in status backing-up")
         body = {"volume_id": context.id, "name": context.generated_name(), "force": True}
-        backup_id = (await context.request("POST", BACKUPS, {"backup": body}))["backup"]["id"]
-        snapshot = {"path": BACKUPS, "id": backup_id, "property": "backup_id"}
+        backup_id = await context.create(BACKUPS, "backup", body)
+        snapshot: dict[str, Any] = {"path": BACKUPS, "id": backup_id, "property": "backup_id"}
         sources = ("image", "imageRef", "snapshot_id", "backup_id")
         snapshot["instead_of"] = {name: context.properties[name] for name in sources}
         context.data["snapshot"] = {**snapshot, "size": volume["size"]}
@@ -185,7 +183,7 @@ class Volume(RestResource):
         if action != SNAPSHOT:
             return await super().check_action_complete(context, action)
         path = f"{BACKUPS}/{context.data['snapshot']['id']}"
-        backup = (await context.request("GET", path))["backup"]
+        backup = await context.get(path, "backup")
         if backup["status"] == "error":
             raise Refused("Failed", str(backup.get("fail_reason") or "its backup has failed"))
         return bool(backup["status"] == "available")
@@ -208,7 +206,7 @@ class Volume(RestResource):
         )
 
 
-class VolumeAttachment(RestResource):
+class VolumeAttachment(Link):
     """OS::Cinder::VolumeAttachment."""
 
     path, singular = f"{BASE}/volumes", "volume"
@@ -229,10 +227,9 @@ class VolumeAttachment(RestResource):
             body["device"] = context.properties["mountpoint"]
         # Raises Unavailable while another server is attaching or detaching.
         await is_multiattach(context, body["volumeId"])
-        response = await context.request(
-            "POST", self._path(context), {"volumeAttachment": body}, version=MULTIATTACH_VERSION
+        return await context.create(
+            self._path(context), "volumeAttachment", body, version=MULTIATTACH_VERSION
         )
-        return str(response["volumeAttachment"]["id"])
 
     async def check_create_complete(self, context: ResourceContext) -> bool:
         """Return True if the volume is in use by this server."""
@@ -289,16 +286,6 @@ class VolumeAttachment(RestResource):
     async def check_health(self, context: ResourceContext) -> None:
         """Raise NotFound if the server lacks the attachment."""
         await context.request("GET", f"{self._path(context)}/{context.properties['volume_id']}")
-
-    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
-        """Return no properties, or raise NotFound if the attachment is missing."""
-        await self.check_health(context)
-        return {}
-
-    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
-        """Return no attributes."""
-        del context
-        return {}
 
 
 class VolumeType(RestResource):
@@ -408,7 +395,7 @@ async def _is_server_deleting(context: ResourceContext, server_id: str | None) -
     if not server_id:
         return False
     try:
-        server = (await context.request("GET", f"{SERVERS}/{server_id}"))["server"]
+        server = await context.get(f"{SERVERS}/{server_id}", "server")
     except NotFound:  # Attached by another project or by hand: Cinder decides.
         return False
     return bool(server["OS-EXT-STS:task_state"] == "deleting")
@@ -421,7 +408,7 @@ async def is_multiattach(context: ResourceContext, volume_id: str) -> bool:
         Unavailable: Another attach or detach is in progress. Servers must attach a multiattach
             volume one at a time.
     """
-    volume = (await context.request("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"]
+    volume = await context.get(f"{Volume.path}/{quote(volume_id, safe='')}", "volume")
     if volume["multiattach"] and volume["status"] in {"reserved", "attaching", "detaching"}:
         raise Unavailable("Busy", f"volume {volume_id} is in status {volume['status']}")
     return bool(volume["multiattach"])

@@ -25,13 +25,8 @@ SIGNAL_URL = "http://169.254.169.254/signal"
 PREFIX = "rsw1."  # Lets log redaction recognise the secret (core/observability/redaction.py).
 SECRET_BYTES = 24
 SUCCESS, FAILURE = "SUCCESS", "FAILURE"
-TRANSPORTS = (
-    "TOKEN_SIGNAL",
-    "CFN_SIGNAL",
-    "TEMP_URL_SIGNAL",
-    "HEAT_SIGNAL",
-    "NO_SIGNAL",
-)  # All are accepted, and all use the signal URL.
+# All are accepted, and all use the signal URL.
+TRANSPORTS = ("TOKEN_SIGNAL", "CFN_SIGNAL", "TEMP_URL_SIGNAL", "HEAT_SIGNAL", "NO_SIGNAL")
 SIGNALS_MAX = 1000
 DATA_CHARS_MAX = 64 * 1024
 
@@ -99,9 +94,8 @@ class Handle(ResourceType):
         stored_signals: JsonObject = data.get("signals") or {}
         name = str(payload.get("id") or payload.get("UniqueId") or len(stored_signals) + 1)[:255]
         signal_data = payload.get("data", payload.get("Data"))
-        reason = str(payload.get("reason") or payload.get("Reason") or f"Signal {name} received")[
-            :1000
-        ]
+        reason = str(payload.get("reason") or payload.get("Reason") or f"Signal {name} received")
+        reason = reason[:1000]
         size = (
             len(msgspec.json.encode(signal_data)) + len(msgspec.json.encode(stored_signals)) // 16
         )
