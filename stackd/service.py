@@ -61,3 +61,10 @@ class Service(BaseService):
         It has member rights unless `is_admin` is set.
         """
         return RequestContext(self.policy, on_behalf(project_id, user_id, is_admin=is_admin))
+
+
+class Handlers:
+    """Base class of the groups of API handlers."""
+
+    def __init__(self, service: Service) -> None:
+        self._service, self._database = service, service.database

@@ -55,12 +55,10 @@ async def fetch_text(service: Service, owner: Owner, url: str) -> str:
         return content.decode()
     except (Refused, Unavailable) as error:
         reason = error.message
-    except (TimeoutError, UnicodeError) as error:
-        reason = (
-            "the file is not valid text"
-            if isinstance(error, UnicodeError)
-            else "the request timed out"
-        )
+    except UnicodeError:
+        reason = "the file is not valid text"
+    except TimeoutError:
+        reason = "the request timed out"
     raise TemplateFault(f"Could not fetch remote template {_redacted_url(url)}: {reason}")
 
 

@@ -27,9 +27,8 @@ async def reconcile_job(service: Service, job_row: JobRow) -> Finish:
 
     async def finish(db: Connection) -> None:
         root = await rows.by_id(db, stacks.TABLE, job_row["subject_id"])
-        if (
-            root is not None and root["status"] == stacks.IN_PROGRESS
-        ):  # A new operation has just been requested.
+        # A new operation may just have been requested.
+        if root is not None and root["status"] == stacks.IN_PROGRESS:
             await stacks.enqueue(db, service, root, force=True)
 
     for _ in range(PASSES_MAX):

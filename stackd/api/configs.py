@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Annotated, Any, TypedDict
 
-import sqlalchemy as sa
-
 from core.api.call import ApiRequest
 from core.api.route import Route
 from core.api.validation import length
@@ -15,8 +13,7 @@ from core.sql.database import Connection
 from stackd.api import hidden_parameters
 from stackd.api.lookup import require_own_project
 from stackd.db import software_configs
-from stackd.fault import StackFault
-from stackd.service import Service
+from stackd.service import Handlers
 from stackd.tables.config import ConfigListing, ConfigRow
 
 TABLE = software_configs.TABLE
@@ -34,12 +31,8 @@ class ConfigBody(TypedDict, total=False):
     options: JsonObject
 
 
-class Configs:
+class Configs(Handlers):
     """Operations on software configurations."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         """Return the software config routes."""
@@ -61,21 +54,15 @@ class Configs:
 
     async def _load_from_path(self, db: Connection, call: ApiRequest) -> ConfigRow:
         require_own_project(call)
-        row = await rows.by_id(db, TABLE, call.variables["config_id"])
-        if row is None or row["project_id"] != call.identity.project_id:
-            message = f"Software config with id {call.variables['config_id'][:80]} not found"
-            raise StackFault(404, "NotFound", message)
-        return row
+        return await software_configs.get(db, call.identity.project_id, call.variables["config_id"])
 
     async def index(self, call: ApiRequest) -> dict[str, Any]:
         """List the project's software configs."""
         require_own_project(call)
-        columns = [TABLE.c[name] for name in ConfigListing.__annotations__]
-        statement = sa.select(*columns).where(TABLE.c.project_id == call.identity.project_id)
+        statement = rows.select_as(TABLE, ConfigListing).order_by(TABLE.c.created_us, TABLE.c.id)
+        in_project = TABLE.c.project_id == call.identity.project_id
         async with self._database.read() as db:
-            config_rows = await rows.fetch_as(
-                db, ConfigListing, statement.order_by(TABLE.c.created_us, TABLE.c.id)
-            )
+            config_rows = await rows.fetch_all(db, statement.where(in_project))
         return {"software_configs": [software_configs.render_summary(row) for row in config_rows]}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
@@ -96,11 +83,8 @@ class Configs:
         """Return a software config, including its content."""
         async with self._database.read() as db:
             row = await self._load_from_path(db, call)
-        return {
-            "software_config": hidden_parameters.masked_config(
-                call, software_configs.render_config(row)
-            )
-        }
+        document = software_configs.render_config(row)
+        return {"software_config": hidden_parameters.masked_config(call, document)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a software config."""

@@ -30,14 +30,9 @@ async def with_console_urls(
     requested = {name for name, attribute in attributes_in(values) if attribute == CONSOLE_URLS}
     results: list[ResourceRow] = []
     for row in resource_rows:
-        resource_type, console_attributes = (
-            RESOURCE_TYPES.get(
-                row["properties"].get("kind", "")
-                if row["resolved_type"] == EXTERNAL_TYPE
-                else row["resolved_type"]
-            ),
-            dict[str, Any](),
-        )
+        is_external = row["resolved_type"] == EXTERNAL_TYPE
+        type_name = row["properties"].get("kind", "") if is_external else row["resolved_type"]
+        resource_type, console_attributes = RESOURCE_TYPES.get(type_name), dict[str, Any]()
         if row["name"] in requested and row["physical_id"] and isinstance(resource_type, Server):
             console_attributes[CONSOLE_URLS] = {
                 name: await _url(service, call, row, name) for name in PROTOCOLS

@@ -22,7 +22,7 @@ from stackd.api.lookup import require_own_project
 from stackd.db import software_configs, software_deployments
 from stackd.db.software_configs import time_text
 from stackd.fault import StackFault
-from stackd.service import Service
+from stackd.service import Handlers
 from stackd.tables.deployment import DeploymentRow
 
 TABLE = software_deployments.TABLE
@@ -44,37 +44,20 @@ class DeploymentBody(TypedDict, total=False):
     output_values: JsonObject | None
 
 
-class Deployments:
+class Deployments(Handlers):
     """Operations on software deployments."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         """Return the software deployment routes."""
         item_path = DEPLOYMENTS_PATH + "/{deployment_id}"
+        metadata_path, rule = DEPLOYMENTS_PATH + "/metadata/{server_id}", "software_deployments"
         return [
-            Route("GET", DEPLOYMENTS_PATH, "software_deployments:index", self.index),
-            Route(
-                "POST",
-                DEPLOYMENTS_PATH,
-                "software_deployments:create",
-                self.create,
-                200,
-                DeploymentBody,
-            ),
-            Route(
-                "GET",
-                f"{DEPLOYMENTS_PATH}/metadata/{{server_id}}",
-                "software_deployments:metadata",
-                self.metadata,
-            ),
-            Route("GET", item_path, "software_deployments:show", self.show),
-            Route(
-                "PUT", item_path, "software_deployments:update", self.update, 200, DeploymentBody
-            ),
-            Route("DELETE", item_path, "software_deployments:delete", self.delete, 204),
+            Route("GET", DEPLOYMENTS_PATH, f"{rule}:index", self.index),
+            Route("POST", DEPLOYMENTS_PATH, f"{rule}:create", self.create, 200, DeploymentBody),
+            Route("GET", metadata_path, f"{rule}:metadata", self.metadata),
+            Route("GET", item_path, f"{rule}:show", self.show),
+            Route("PUT", item_path, f"{rule}:update", self.update, 200, DeploymentBody),
+            Route("DELETE", item_path, f"{rule}:delete", self.delete, 204),
         ]
 
     async def _load_from_path(self, db: Connection, call: ApiRequest) -> DeploymentRow:
@@ -102,10 +85,7 @@ class Deployments:
         if fields.get("status") and fields["status"] not in STATUSES:
             raise StackFault(400, "ValueError", f"Invalid status {fields['status'][:40]}")
         if "config_id" in fields:
-            config_row = await rows.by_id(db, software_configs.TABLE, fields["config_id"])
-            if config_row is None or config_row["project_id"] != call.identity.project_id:
-                name = fields["config_id"][:80]
-                raise StackFault(404, "NotFound", f"Software config with id {name} not found")
+            await software_configs.get(db, call.identity.project_id, fields["config_id"])
         return fields
 
     async def _server_deployments(

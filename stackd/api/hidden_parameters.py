@@ -136,10 +136,8 @@ def export_for_member(exported: StackExport) -> StackExport:
 
     This can be slow for large inputs.
     """
-    secrets, nested_hidden = (
-        secrets_of(stacks.load_definition(exported)),
-        nested_hidden_defaults(exported),
-    )
+    secrets = secrets_of(stacks.load_definition(exported))
+    nested_hidden = nested_hidden_defaults(exported)
     if not secrets and not nested_hidden and not hidden_in(exported["template"]):
         return exported
     resources = _mask_resources(exported["resources"], masking.SecretMatcher(secrets))
@@ -189,8 +187,5 @@ def masked_deployment(call: ApiRequest, document: JsonObject) -> JsonObject:
     if not is_read_only(call):
         return document
     values = {name: mask_values(document[name]) for name in ("input_values", "output_values")}
-    return (
-        document
-        | values
-        | ({"status_reason": HIDDEN} if document["status"] == stacks.FAILED else {})
-    )
+    reason = {"status_reason": HIDDEN} if document["status"] == stacks.FAILED else {}
+    return document | values | reason

@@ -18,12 +18,7 @@ from core.fair_lock import REQUESTER
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.paging import (
-    Column,
-    SortKey,
-    after_row,
-    fetch_page,
-)
+from core.sql.paging import Column, SortKey, after_row, fetch_page
 from core.sql.table import Partial
 from stackd.admin_rights import admins_of, contributing_admins
 from stackd.api import hidden_parameters, view
@@ -36,9 +31,9 @@ from stackd.engine import retirement, rollback
 from stackd.fault import StackFault
 from stackd.resources import wait_conditions
 from stackd.resources.base import ResourceContext
-from stackd.resources.registry import resource_type_of
+from stackd.resources.registry import stored_type
 from stackd.resources.server_properties import SOFTWARE_CONFIG
-from stackd.service import Service
+from stackd.service import Handlers
 from stackd.tables.resource import ResourceRow
 from stackd.tables.stack import StackRef, StackRow
 
@@ -66,12 +61,8 @@ class MarkBody(TypedDict, total=False):
     resource_status_reason: Any
 
 
-class Resources:
+class Resources(Handlers):
     """Operations on a stack's resources, events and actions."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         """Return the resource, signal, event and action routes."""
@@ -182,19 +173,15 @@ class Resources:
             resource_metadata = row["metadata"]
             if row["properties"].get("user_data_format") == SOFTWARE_CONFIG:
                 context = ResourceContext(self._service, stack, row, row["properties"])
-                resource_metadata = await resource_type_of(
-                    row["resolved_type"], row["name"]
-                ).guest_document(db, context)
+                resource_metadata = await stored_type(row).guest_document(db, context)
                 resource_metadata["deployments"] = [
                     hidden_parameters.masked_config(call, config)
                     for config in resource_metadata["deployments"]
                 ]
             is_withheld = await hidden_parameters.must_withhold(db, call, stack)
-        return {
-            "metadata": hidden_parameters.mask_values(resource_metadata)
-            if is_withheld
-            else resource_metadata
-        }
+        if is_withheld:
+            resource_metadata = hidden_parameters.mask_values(resource_metadata)
+        return {"metadata": resource_metadata}
 
     async def mark_unhealthy(self, call: ApiRequest) -> None:
         """Mark a resource as unhealthy, so that the next update replaces it, or unmark it."""
@@ -207,9 +194,7 @@ class Resources:
                 raise StackFault(
                     409, "ActionInProgress", f"{row['name']} has an action in progress."
                 )
-            needs_admin = resource_type_of(
-                row["resolved_type"], row["name"]
-            ).admin_only and admins_of(stack)
+            needs_admin = stored_type(row).admin_only and admins_of(stack)
             if needs_admin and not contributing_admins(call.identity, stack["project_id"]):
                 text = (
                     f"{row['name']} can only be marked by an administrator, because marking "
@@ -287,9 +272,7 @@ class Resources:
         async with self._database.read() as db:
             stack = await stacks.get(db, row["stack_id"])
             context = ResourceContext(self._service, stack, row, row["properties"])
-            return await resource_type_of(row["resolved_type"], row["name"]).guest_document(
-                db, context
-            )
+            return await stored_type(row).guest_document(db, context)
 
     async def signal_by_secret(self, call: ApiRequest) -> None:
         """Send a signal to a resource, authorized by the secret in the URL."""
@@ -306,9 +289,7 @@ class Resources:
         """
         async with self._database.read() as db:
             stack = await stacks.get(db, resource["stack_id"])
-        _, reason = resource_type_of(resource["resolved_type"], resource["name"]).handle_signal(
-            resource["data"], payload
-        )
+        _, reason = stored_type(resource).handle_signal(resource["data"], payload)
         masked_reason = await self._service.offload(stacks.without_hidden, stack, reason)
         async with self._database.shared_transaction() as db:
             row = await rows.by_id(db, stacks.RESOURCES, resource["id"])
@@ -327,7 +308,7 @@ class Resources:
         signal.
         """
         stack = await stacks.get(db, row["stack_id"])
-        resource_type = resource_type_of(row["resolved_type"], row["name"])
+        resource_type = stored_type(row)
         data, reason = resource_type.handle_signal(row["data"], payload)
         await rows.update(db, stacks.RESOURCES, row["id"], {"data": data})
         await resource_type.apply_signal(
@@ -368,18 +349,15 @@ class Resources:
                     return {"events": []}
             statement = in_tree.where(*conditions)
             event_rows = (await fetch_page(db, statement, request._replace(marker=None))).rows
-            names = sa.select(*stacks.TABLE.c["id", "name", "project_id"])
-            stack_rows = await rows.fetch_as(db, StackRef, names.where(stacks.TABLE.c.id.in_(tree)))
+            names = rows.select_as(stacks.TABLE, StackRef)
+            stack_rows = await rows.fetch_all(db, names.where(stacks.TABLE.c.id.in_(tree)))
         by_id = {stack["id"]: stack for stack in stack_rows}
         # Heat's client builds the path of a nested stack from the name in this field.
         for row in event_rows:
             is_create_start = (row["action"], row["status"]) == (stacks.CREATE, stacks.IN_PROGRESS)
-            if (
-                is_create_start
-                and row["physical_id"] != row["stack_id"]
-                and row["physical_id"] in by_id
-            ):
-                row["physical_id"] = by_id[row["physical_id"]]["name"]
+            physical_id = row["physical_id"]
+            if is_create_start and physical_id != row["stack_id"] and physical_id in by_id:
+                row["physical_id"] = by_id[physical_id]["name"]
         extra_links = [{"href": view.url(call, root), "rel": "root_stack"}] if depth else []
         return {
             "events": [
@@ -449,7 +427,7 @@ class Resources:
         continue.
         """
         interrupted: Partial[ResourceRow] = {"status": stacks.FAILED, "reason": stacks.INTERRUPTED}
-        resource_columns, table = stacks.RESOURCES.c, stacks.TABLE.c
+        resource_columns = stacks.RESOURCES.c
         being_deleted = (
             resource_columns.action == stacks.DELETE,
             resource_columns.status == stacks.IN_PROGRESS,
@@ -458,24 +436,15 @@ class Resources:
             resource_columns.stack_id.in_(stacks.tree(stack_id)), *being_deleted
         )
         for resource in await rows.fetch_all(db, deleting):
-            is_nested_stack = (
-                table.id == resource["physical_id"],
-                table.owner_id == resource["stack_id"],
+            nested = await rows.first_by(
+                db, stacks.TABLE, id=resource["physical_id"] or "", owner_id=resource["stack_id"]
             )
-            nested = await rows.fetch_one(db, stacks.TABLE.select().where(*is_nested_stack))
-            if resource_type_of(resource["resolved_type"], resource["name"]).only_waits and not (
-                nested and nested["deleted_us"]
-            ):
+            if stored_type(resource).only_waits and not (nested and nested["deleted_us"]):
                 await rows.update(db, stacks.RESOURCES, resource["id"], interrupted)
             if nested is not None and nested["status"] == stacks.IN_PROGRESS:
-                await stacks.update_stack(
-                    db,
-                    self._service,
-                    nested,
-                    status=stacks.FAILED,
-                    reason=stacks.INTERRUPTED,
-                    revision=nested["revision"] + 1,
-                )
+                changes: Partial[StackRow] = {"status": stacks.FAILED, "reason": stacks.INTERRUPTED}
+                changes["revision"] = nested["revision"] + 1
+                await stacks.update_stack(db, self._service, nested, **changes)
                 await stacks.interrupt(db, self._service, nested["id"])
 
     def _action_columns(self, row: StackRow, action: str) -> Partial[StackRow]:

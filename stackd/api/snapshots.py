@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, TypedDict, Unpack
+from typing import Any, TypedDict
 
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fields import ShortText
@@ -25,7 +25,7 @@ from stackd.db.software_configs import time_text
 from stackd.engine import rollback
 from stackd.fault import StackFault, TemplateFault, invalid
 from stackd.resources.server_properties import creates_volumes
-from stackd.service import Service
+from stackd.service import Handlers
 from stackd.tables.documents import StackExport, StoredDefinition
 from stackd.tables.snapshot import SnapshotListing, SnapshotRow
 from stackd.tables.stack import StackRow
@@ -41,28 +41,19 @@ class SnapshotBody(TypedDict, total=False):
     name: ShortText | None
 
 
-class Snapshots:
+class Snapshots(Handlers):
     """Operations on stack snapshots."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         """Return the snapshot routes."""
         list_path, item_path = f"{STACK_PATH}/snapshots", f"{STACK_PATH}/snapshots/{{snapshot_id}}"
+        restore_handler = reject_deep_nesting(self.restore)
         return [
             Route("GET", list_path, "stacks:list_snapshots", self.index),
             Route("POST", list_path, "stacks:snapshot", self.create, 200, SnapshotBody),
             Route("GET", item_path, "stacks:show_snapshot", self.show),
             Route("DELETE", item_path, "stacks:delete_snapshot", self.delete, 204),
-            Route(
-                "POST",
-                f"{item_path}/restore",
-                "stacks:restore_snapshot",
-                reject_deep_nesting(self.restore),
-                202,
-            ),
+            Route("POST", f"{item_path}/restore", "stacks:restore_snapshot", restore_handler, 202),
         ]
 
     async def _load_from_path(
@@ -102,16 +93,8 @@ class Snapshots:
             await _check_snapshot_supported(db, stack)
             name = call.body_as(SnapshotBody).get("name") or f"snapshot-{stack['name']}"[:255]
             row = await snapshots.begin(db, self._service, stack, name)
-            await self._start_action(db, stack, action=stacks.SNAPSHOT)
+            await stacks.start_action(db, self._service, stack, stacks.SNAPSHOT, {})
         return render_snapshot(row, row["data"])
-
-    async def _start_action(
-        self, db: Connection, stack: StackRow, **columns: Unpack[Partial[StackRow]]
-    ) -> None:
-        columns |= {"status": stacks.IN_PROGRESS, "reason": f"Stack {columns['action']} started"}
-        columns |= {"revision": stack["revision"] + 1, "started_us": self._service.now_us()}
-        stack = await stacks.update_stack(db, self._service, stack, **columns)
-        await stacks.enqueue(db, self._service, stack)
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a snapshot with its images and backups."""
@@ -164,13 +147,8 @@ class Snapshots:
                 raise StackFault(400, "NotSupported", message)
             await change_owner(self._service, db, call, stack)
             previous = restore.without_mark(stack["definition"])
-            await self._start_action(
-                db,
-                stack,
-                action=stacks.RESTORE,
-                definition=definition,
-                previous_definition=previous,
-            )
+            columns: Partial[StackRow] = {"definition": definition, "previous_definition": previous}
+            await stacks.start_action(db, self._service, stack, stacks.RESTORE, columns)
         return ApiResponse(None)
 
 

@@ -11,15 +11,11 @@ from core.sql.table import Partial
 from stackd.admin_rights import hides_values_from
 from stackd.api import hidden_parameters, view
 from stackd.db import stacks
-from stackd.fault import (
-    StackFault,
-)
+from stackd.fault import StackFault
 from stackd.service import Service
 from stackd.tables.documents import StackExport
 from stackd.tables.stack import StackRow
-from stackd.template.definition import (
-    secrets_of,
-)
+from stackd.template.definition import secrets_of
 from stackd.template.hidden_values import without_secrets
 
 SUPERSEDABLE_ACTIONS = (stacks.CREATE, stacks.UPDATE)

@@ -10,12 +10,7 @@ from core.api.query import TAG_FILTERS, matches_tags
 from core.api.visibility import visible_rows
 from core.sql import rows
 from core.sql.database import Database
-from core.sql.paging import (
-    Page,
-    RowFilter,
-    SortKey,
-    fetch_page,
-)
+from core.sql.paging import Page, RowFilter, SortKey, fetch_page
 from stackd.db import stacks
 from stackd.tables.stack import StackListing
 

@@ -6,10 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from core.api.call import ApiRequest
-from stackd.fault import (
-    TOO_DEEP,
-    StackFault,
-)
+from stackd.fault import TOO_DEEP, StackFault
 
 T = TypeVar("T")
 STACKS_PATH = "/v1/{project_id}/stacks"

@@ -11,10 +11,7 @@ from stackd.db import stacks
 from stackd.service import Service
 from stackd.tables.documents import StoredDefinition
 from stackd.tables.stack import StackRow
-from stackd.template.definition import (
-    ResolvedTemplate,
-    StackDefinition,
-)
+from stackd.template.definition import ResolvedTemplate, StackDefinition
 from stackd.validation.nested import validate_tree
 
 

@@ -45,21 +45,14 @@ from stackd.api.stack_routing import (
 )
 from stackd.api.stack_validation import parse_tags, validate_stack
 from stackd.db import exports, snapshots, stacks
-from stackd.fault import (
-    StackFault,
-    TemplateFault,
-    invalid,
-)
+from stackd.fault import StackFault, TemplateFault, invalid
 from stackd.request_bodies import StackBody
 from stackd.resources.base import ResourceContext
-from stackd.service import Service
+from stackd.service import Handlers
 from stackd.tables.documents import StoredDefinition
 from stackd.tables.resource import ResourceRow, blank_resource
 from stackd.tables.stack import StackRow
-from stackd.template.definition import (
-    ResolvedTemplate,
-    secrets_of,
-)
+from stackd.template.definition import ResolvedTemplate, secrets_of
 from stackd.template.masking import HIDDEN
 from stackd.template.parameters import check_immutable
 from stackd.validation import preview
@@ -85,36 +78,20 @@ class _Change(NamedTuple):
     exported: dict[str, Any]
 
 
-class Stacks:
+class Stacks(Handlers):
     """Operations on stacks."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         """Return the stack routes."""
 
         def route(method: str, path: str, rule: str, handler: Any, success: int = 200) -> Route:
             body = StackBody if method in {"POST", "PUT", "PATCH"} else None
-            return Route(
-                method,
-                path,
-                f"stacks:{rule}",
-                reject_deep_nesting(handler),
-                success,
-                body,
-                body_bytes_max=BODY_BYTES_MAX,
-            )
+            rule, handler = f"stacks:{rule}", reject_deep_nesting(handler)
+            return Route(method, path, rule, handler, success, body, body_bytes_max=BODY_BYTES_MAX)
 
+        named_path = STACKS_PATH + "/{stack_name}"
         redirects = [
-            Route(
-                method,
-                f"{STACKS_PATH}/{{stack_name}}{subpath}",
-                redirect_rule(method),
-                self.redirect,
-                302,
-            )
+            Route(method, named_path + subpath, redirect_rule(method), self.redirect, 302)
             for subpath, methods in REDIRECTED_SUBPATHS.items()
             for method in methods.split()
         ]
@@ -254,11 +231,8 @@ class Stacks:
             stored, call.identity, row["project_id"]
         ):
             # A member's template could output the hidden values.
-            stored = await self._service.offload(
-                view.masked,
-                row["definition"],
-                await self._service.offload(hidden_parameters.definition_for_member, stored),
-            )
+            stored = await self._service.offload(hidden_parameters.definition_for_member, stored)
+            stored = await self._service.offload(view.masked, row["definition"], stored)
         previous = stacks.load_definition(stored)
         patch = call.request.method == "PATCH" or body.get("existing")
         if not patch and not (body.get("template") or body.get("template_url")):
@@ -377,19 +351,14 @@ class Stacks:
                     409, "ActionInProgress", f"Stack {row['name']} was modified concurrently."
                 )
             await exports.check_not_imported(db, row, change.exported)
-            now_us, body = self._service.now_us(), call.body_as(StackBody)
+            body = call.body_as(StackBody)
             # A stack in INIT has only a change set, so its first update creates it.
             is_new = row["action"] == stacks.INIT
             action = stacks.CREATE if is_new else stacks.UPDATE
             columns: Partial[StackRow] = {
                 "definition": change.definition,
                 "previous_definition": None if is_new else restore.without_mark(previous),
-                "action": action,
-                "status": stacks.IN_PROGRESS,
-                "reason": f"Stack {action} started",
-                "revision": row["revision"] + 1,
-                "updated_us": now_us,
-                "started_us": now_us,
+                "updated_us": self._service.now_us(),
             }
             if "tags" in body:
                 columns["tags"] = parse_tags(body["tags"])
@@ -401,9 +370,7 @@ class Stacks:
             if grown_bytes > 0:
                 await quota.check(db, row["project_id"], grown_bytes)
             await change_owner(self._service, db, call, row)
-            await stacks.enqueue(
-                db, self._service, await stacks.update_stack(db, self._service, row, **columns)
-            )
+            await stacks.start_action(db, self._service, row, action, columns)
         return ApiResponse(None)
 
     async def delete(self, call: ApiRequest) -> None:
@@ -416,23 +383,15 @@ class Stacks:
             if row["action"] == stacks.DELETE and row["status"] == stacks.IN_PROGRESS:
                 return
             await exports.check_not_imported(db, row)
-            columns: Partial[StackRow] = {
-                "action": stacks.DELETE,
-                "status": stacks.IN_PROGRESS,
-                "reason": "Stack DELETE started",
-            }
-            columns |= {"started_us": self._service.now_us(), "revision": row["revision"] + 1}
             removers = contributing_admins(call.identity, row["project_id"])
-            columns["definition"] = {**row["definition"], "removers": removers}
+            columns: Partial[StackRow] = {"definition": {**row["definition"], "removers": removers}}
             # The snapshot row tracks the images and backups already started.
             if row["action"] == stacks.SNAPSHOT:
                 await snapshots.end(
                     db, self._service, row, stacks.FAILED, "the stack is being deleted"
                 )
             await change_owner(self._service, db, call, row)
-            await stacks.enqueue(
-                db, self._service, await stacks.update_stack(db, self._service, row, **columns)
-            )
+            await stacks.start_action(db, self._service, row, stacks.DELETE, columns)
 
     async def export(self, call: ApiRequest) -> JsonObject:
         """Return the data that another cloud or stack needs to adopt this stack."""
@@ -482,12 +441,8 @@ class Stacks:
                 else set()
             )
             if hides_values_from(row["definition"], call.identity, row["project_id"]):
-                also_hidden = {
-                    *also_hidden,
-                    *await self._service.offload(
-                        hidden_parameters.nested_hidden_defaults, row["definition"]
-                    ),
-                }
+                nested_defaults = hidden_parameters.nested_hidden_defaults
+                also_hidden.update(await self._service.offload(nested_defaults, row["definition"]))
             hidden = view.hidden_in(resolved).union(also_hidden)
         for part in ("parameters", "parameter_defaults"):
             document[part] = {

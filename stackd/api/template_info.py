@@ -30,7 +30,7 @@ from stackd.resources.base import (
     ResourceType,
 )
 from stackd.resources.registry import RESOURCE_TYPES
-from stackd.service import Service
+from stackd.service import Handlers
 from stackd.tables.resource import blank_resource
 from stackd.tables.stack import StackRow
 from stackd.template.definition import ResolvedTemplate, StackDefinition
@@ -58,15 +58,15 @@ PARAMETER_TYPES = {
 }
 
 
-class TemplateInfo:
+class TemplateInfo(Handlers):
     """Read-only operations on the template language."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
 
     def routes(self) -> list[Route]:
         """Return the template information routes."""
         base_path = "/v1/{project_id}"
+        type_path = f"{base_path}/resource_types/{{type_name}}"
+        versions_path = f"{base_path}/template_versions"
+        functions_path = f"{versions_path}/{{version}}/functions"
         return [
             Route(
                 "POST",
@@ -78,30 +78,12 @@ class TemplateInfo:
                 body_bytes_max=BODY_BYTES_MAX,
             ),
             Route("GET", f"{base_path}/resource_types", "stacks:list_resource_types", self.types),
+            Route("GET", type_path, "stacks:resource_schema", self.schema),
             Route(
-                "GET",
-                f"{base_path}/resource_types/{{type_name}}",
-                "stacks:resource_schema",
-                self.schema,
+                "GET", f"{type_path}/template", "stacks:generate_template", self.generate_template
             ),
-            Route(
-                "GET",
-                f"{base_path}/resource_types/{{type_name}}/template",
-                "stacks:generate_template",
-                self.generate_template,
-            ),
-            Route(
-                "GET",
-                f"{base_path}/template_versions",
-                "stacks:list_template_versions",
-                self.versions,
-            ),
-            Route(
-                "GET",
-                f"{base_path}/template_versions/{{version}}/functions",
-                "stacks:list_template_functions",
-                self.functions,
-            ),
+            Route("GET", versions_path, "stacks:list_template_versions", self.versions),
+            Route("GET", functions_path, "stacks:list_template_functions", self.functions),
             Route("GET", f"{base_path}/services", "service:index", self.services),
             Route("GET", f"{base_path}/build_info", "build_info:build_info", self.build_info),
         ]
@@ -146,31 +128,22 @@ class TemplateInfo:
     def _validate(
         self, call: ApiRequest, definition: StackDefinition, warning_codes: Collection[str]
     ) -> tuple[dict[str, Any], ResolvedTemplate]:
-        try:
-            definition = msgspec.structs.replace(definition, region=self._service.region)
-            template = parse_template(definition.template)
-            supplied = {
-                **definition.environment.parameter_defaults,
-                **definition.environment.parameters,
-            }
-            unknown = [
-                name
-                for name, schema in template.parameters.items()
-                if is_missing(schema, supplied.get(name, schema.get("default")))
-            ]
-            stack = stacks.placeholder(
-                name="validated", id=PLACEHOLDER_ID, project_id=call.identity.project_id
-            )
-            resolved = ResolvedTemplate(
-                definition,
-                stacks.pseudo_parameters(stack),
-                evaluate=YaqlEvaluator(),
-                unknown=unknown,
-            )
-            stack["definition"] = msgspec.to_builtins(definition)
-            warnings = nested_validation.validate(self._service, stack, resolved, warning_codes)
-        except TemplateFault as error:
-            raise invalid(error) from None
+        definition = msgspec.structs.replace(definition, region=self._service.region)
+        template = parse_template(definition.template)
+        supplied = definition.environment.parameter_defaults | definition.environment.parameters
+        unknown = [
+            name
+            for name, schema in template.parameters.items()
+            if is_missing(schema, supplied.get(name, schema.get("default")))
+        ]
+        stack = stacks.placeholder(
+            name="validated", id=PLACEHOLDER_ID, project_id=call.identity.project_id
+        )
+        resolved = ResolvedTemplate(
+            definition, stacks.pseudo_parameters(stack), evaluate=YaqlEvaluator(), unknown=unknown
+        )
+        stack["definition"] = msgspec.to_builtins(definition)
+        warnings = nested_validation.validate(self._service, stack, resolved, warning_codes)
         environment = definition.environment
         registry = {
             name: target
@@ -185,12 +158,9 @@ class TemplateInfo:
         if warnings:
             result["Warnings"] = list(warnings.values())
         if call.query.flag("show_nested"):
-            try:
-                nested = self._nested_parameters(
-                    stack, resolved, ResourceBudget(), stacks.DEPTH_MAX, warning_codes
-                )
-            except TemplateFault as error:
-                raise invalid(error) from None
+            nested = self._nested_parameters(
+                stack, resolved, ResourceBudget(), stacks.DEPTH_MAX, warning_codes
+            )
             if nested:
                 result["NestedParameters"] = nested
         result["Environment"] = {
@@ -246,10 +216,7 @@ class TemplateInfo:
             names = []
         if call.query.flag("with_description"):
             entries = [
-                {
-                    "resource_type": name,
-                    "description": (RESOURCE_TYPES[name].__doc__ or "").split("\n")[0],
-                }
+                {"resource_type": name, "description": _summary(RESOURCE_TYPES[name])}
                 for name in names
             ]
             return {"resource_types": entries}
@@ -289,13 +256,8 @@ class TemplateInfo:
         """Generate a template with one resource whose properties are parameters."""
         resource_type, name = self._resource_type(call), call.variables["type_name"]
         short_name = name.rpartition(":")[2]
-        parameter_types = {
-            "list": "comma_delimited_list",
-            "map": "json",
-            "integer": "number",
-            "text": "string",
-            "any": "string",
-        }
+        parameter_types = {"list": "comma_delimited_list", "map": "json", "integer": "number"}
+        parameter_types |= PROPERTY_TYPES
         parameters: dict[str, dict[str, Any]] = {}
         for key, schema in (resource_type.template_properties or resource_type.properties).items():
             if schema is NOT_IMPLEMENTED:
@@ -361,7 +323,7 @@ class TemplateInfo:
             available = {**language.conditions, **available}
         return {
             "template_functions": [
-                {"functions": name, "description": _function_description(function)}
+                {"functions": name, "description": _summary(function)}
                 for name, function in sorted(available.items())
             ]
         }
@@ -370,17 +332,8 @@ class TemplateInfo:
         """List the orchestration engines. The API process itself is the engine."""
         require_own_project(call)
         now = time_text(self._service.now_us())
-        engine: dict[str, Any] = {
-            "id": self._service.node,
-            "binary": "stackd",
-            "topic": "engine",
-            "status": "up",
-        }
-        engine |= {
-            "engine_id": self._service.node,
-            "hostname": self._service.node,
-            "host": self._service.node,
-        }
+        engine: dict[str, Any] = {"binary": "stackd", "topic": "engine", "status": "up"}
+        engine |= dict.fromkeys(("id", "engine_id", "hostname", "host"), self._service.node)
         engine |= {"created_at": now, "updated_at": now, "deleted_at": None, "report_interval": 60}
         return {"services": [engine]}
 
@@ -409,9 +362,9 @@ def _matching_types(pattern: str) -> list[str]:
     )
 
 
-def _function_description(function: Function) -> str:
-    """Return the first line of a template function's docstring."""
-    return (function.__doc__ or "").split("\n")[0]
+def _summary(documented: Function | ResourceType) -> str:
+    """Return the first line of a template function's or resource type's docstring."""
+    return (documented.__doc__ or "").split("\n")[0]
 
 
 def _describe_parameters(template: Template, supplied: Mapping[str, Any]) -> dict[str, Any]:

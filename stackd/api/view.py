@@ -19,7 +19,7 @@ from stackd.fault import TemplateFault
 from stackd.resources.amazon_user import ACCESS_KEY
 from stackd.resources.base import physical_resource_name
 from stackd.resources.nested import NestedStack
-from stackd.resources.registry import resource_type_of
+from stackd.resources.registry import stored_type
 from stackd.service import Service
 from stackd.tables.documents import StoredDefinition
 from stackd.tables.event import EventRow
@@ -203,9 +203,7 @@ def resource(
             {"href": url(call, stack), "rel": "stack"},
         ],
     }
-    if row["physical_id"] and isinstance(
-        resource_type_of(row["resolved_type"], row["name"]), NestedStack
-    ):
+    if row["physical_id"] and isinstance(stored_type(row), NestedStack):
         nested: StackRef = {
             "project_id": stack["project_id"],
             "name": physical_resource_name(stack["name"], row),

@@ -42,18 +42,13 @@ from stackd.cloudformation.params import (
 )
 from stackd.containers import Owner
 from stackd.db import exports, stacks
-from stackd.fault import (
-    TOO_DEEP,
-    TemplateFault,
-)
+from stackd.fault import TOO_DEEP, TemplateFault
 from stackd.service import Service
 from stackd.tables.resource import ResourceRow
 from stackd.tables.stack import StackRef, StackRow
 from stackd.template.hot import load_document
 from stackd.template.languages import parse_template
-from stackd.template.value_checks import (
-    as_integer,
-)
+from stackd.template.value_checks import as_integer
 
 FORM_BYTES_MAX = 2 << 20
 NAMESPACE = "http://cloudformation.amazonaws.com/doc/2010-05-15/"
@@ -412,11 +407,8 @@ class CloudFormation:
             raw = (
                 await self._service.offload(load_document, body) if isinstance(body, str) else body
             )
-            body = (
-                body
-                if (without_defaults := hidden_parameters.without_defaults(raw)) == raw
-                else without_defaults
-            )
+            if (without_defaults := hidden_parameters.without_defaults(raw)) != raw:
+                body = without_defaults
         text = body if isinstance(body, str) else msgspec.json.encode(body).decode()
         return {"TemplateBody": text, "StagesAvailable": ["Original", "Processed"]}
 
@@ -469,10 +461,8 @@ class CloudFormation:
         async with self._database.read() as db:
             export_rows = await exports.list_for_project(db, call.identity.project_id)
             stack_ids = {export_row["stack_id"] for export_row in export_rows}
-            statement = sa.select(*stacks.TABLE.c["id", "name", "project_id"])
-            exporters = await rows.fetch_as(
-                db, StackRef, statement.where(stacks.TABLE.c.id.in_(stack_ids))
-            )
+            statement = rows.select_as(stacks.TABLE, StackRef)
+            exporters = await rows.fetch_all(db, statement.where(stacks.TABLE.c.id.in_(stack_ids)))
         stacks_by_id = {row["id"]: row for row in exporters}
         return {
             "Exports": [

@@ -53,9 +53,8 @@ async def find_stack(db: Connection, call: ApiRequest, name: Any) -> StackRow:
     statement = sa.select(table).where(
         table.c.project_id == call.identity.project_id, sa.or_(by_name, table.c.id == stack_id)
     )
-    row = await rows.fetch_one(
-        db, statement.order_by(table.c.id != stack_id)
-    )  # An ID match takes precedence over a name match.
+    # An ID match takes precedence over a name match.
+    row = await rows.fetch_one(db, statement.order_by(table.c.id != stack_id))
     if row is None:
         raise invalid(f"Stack with id {name[:500]} does not exist")
     return row

@@ -44,10 +44,8 @@ class ChangeSetActions:
 
     async def create_change_set(self, call: ApiRequest, params: Params) -> Params:
         """Handle CreateChangeSet, which previews an update or a new stack."""
-        name, change_set_type = (
-            str(params.get("ChangeSetName")),
-            params.get("ChangeSetType") or "UPDATE",
-        )
+        name = str(params.get("ChangeSetName"))
+        change_set_type = params.get("ChangeSetType") or "UPDATE"
         if CHANGE_SET_NAME.fullmatch(name) is None:
             raise invalid(
                 "ChangeSetName must start with a letter and contain only letters, digits and "
@@ -68,10 +66,8 @@ class ChangeSetActions:
         body["hiders"] = contributing_admins(call.identity, call.identity.project_id)
         definition = await self._service.offload(build_definition, body)
         if row is None:
-            preview_body, project_id = (
-                {**body, "stack_name": params["StackName"]},
-                call.identity.project_id,
-            )
+            project_id = call.identity.project_id
+            preview_body = {**body, "stack_name": params["StackName"]}
             await call_orchestration(self._service, call, "POST", "stacks/preview", preview_body)
             with_imports = await exports.with_imports_and_region(
                 self._service, project_id, definition
@@ -81,11 +77,8 @@ class ChangeSetActions:
             )
         else:
             path = f"stacks/{row['id']}/{row['id']}/preview"
-            changes = view.changes(
-                (await call_orchestration(self._service, call, "PUT", path, body))[
-                    "resource_changes"
-                ]
-            )
+            response = await call_orchestration(self._service, call, "PUT", path, body)
+            changes = view.changes(response["resource_changes"])
             if not changes and not await self._service.offload(changes_nothing, row, body):
                 changes = [{"Type": "Resource"}]  # Only the outputs change.
         description = str(params.get("Description") or "")

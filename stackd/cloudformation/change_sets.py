@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TypedDict, Unpack
 
-import sqlalchemy as sa
-
 from core.api.query_protocol import QueryFault
 from core.json_types import JsonObject
 from core.sql import rows
@@ -39,11 +37,8 @@ async def list_for_stack(db: Connection, stack_id: str) -> list[ChangeSetListing
 
     The request and the changes are omitted, because they can be megabytes.
     """
-    columns = [TABLE.c[name] for name in ChangeSetListing.__annotations__]
-    statement = sa.select(*columns).where(TABLE.c.stack_id == stack_id)
-    return await rows.fetch_as(
-        db, ChangeSetListing, statement.order_by(TABLE.c.created_us, TABLE.c.id)
-    )
+    statement = rows.select_as(TABLE, ChangeSetListing).where(TABLE.c.stack_id == stack_id)
+    return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
 
 
 async def insert(
@@ -98,8 +93,7 @@ async def get(db: Connection, name: str, stack_id: str | None) -> ChangeSetRow:
     if name.startswith("arn:"):
         row = await rows.by_id(db, TABLE, id_in(name))
     else:
-        matches = await rows.filter_by(db, TABLE, stack_id=stack_id or "", name=name)
-        row = matches[0] if matches else None
+        row = await rows.first_by(db, TABLE, stack_id=stack_id or "", name=name)
     if row is None or (stack_id is not None and row["stack_id"] != stack_id):
         raise QueryFault("ChangeSetNotFound", f"ChangeSet [{name[:500]}] does not exist", 404)
     return row

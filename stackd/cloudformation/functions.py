@@ -9,7 +9,7 @@ import base64
 import ipaddress
 import itertools
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -26,9 +26,7 @@ from stackd.template.resolver import (
     as_text,
     has_unknown,
 )
-from stackd.template.value_checks import (
-    as_integer,
-)
+from stackd.template.value_checks import as_integer
 
 VARIABLE = re.compile(r"\$\{(!?)([^{}]*)\}")
 NO_VALUE = "AWS::NoValue"
@@ -64,16 +62,10 @@ def get_att(resolver: Resolver, raw: Any, location: str) -> Any:
     if not isinstance(path, list) or len(path) < 2:
         raise TemplateFault("expected a resource name and an attribute name", location)
     rest = [resolver.value(part, location) for part in path[1:]]
-    return (
-        UNKNOWN
-        if UNKNOWN in rest
-        else resolver.scope.attribute(str(path[0]), _join_attribute_path(rest))
-    )
-
-
-def _join_attribute_path(path: Sequence[Any]) -> list[Any]:
-    """Join a path with dots, because `Outputs.Name` is a single attribute."""
-    return [".".join(map(str, path))]
+    if UNKNOWN in rest:
+        return UNKNOWN
+    # The rest is joined with dots, because `Outputs.Name` is a single attribute.
+    return resolver.scope.attribute(str(path[0]), [".".join(map(str, rest))])
 
 
 def join(resolver: Resolver, raw: Any, location: str) -> Any:

@@ -25,10 +25,8 @@ def id_in(name: str) -> str:
 
 def aws_pseudo_parameters(pseudo_parameters: Mapping[str, Any], region: str) -> dict[str, Any]:
     """Return the `AWS::` pseudo parameters. The account ID is the project ID."""
-    name, stack_id = (
-        str(pseudo_parameters["OS::stack_name"]),
-        str(pseudo_parameters.get("OS::stack_id", "")),
-    )
+    name = str(pseudo_parameters["OS::stack_name"])
+    stack_id = str(pseudo_parameters.get("OS::stack_id", ""))
     project_id = str(pseudo_parameters.get("OS::project_id", ""))
     return {
         "AWS::AccountId": project_id,

@@ -13,10 +13,8 @@ from stackd.tables.stack import StackRow
 from stackd.template.hidden_values import without_hidden
 from stackd.template.hot import load_document
 
-DISABLE_ROLLBACK_BY_ON_FAILURE = {
-    "DO_NOTHING": True,
-    "ROLLBACK": False,
-}  # Maps OnFailure to `disable_rollback`.
+# Maps OnFailure to `disable_rollback`.
+DISABLE_ROLLBACK_BY_ON_FAILURE = {"DO_NOTHING": True, "ROLLBACK": False}
 
 # List parameters whose members are structures, each with its required field.
 STRUCTURE_LISTS = {"Parameters": "ParameterKey", "Tags": "Key"}

@@ -24,16 +24,8 @@ from stackd.template.hot import (
 AWS_VERSION_KEY, HEAT_VERSION_KEY = "AWSTemplateFormatVersion", "HeatTemplateFormatVersion"
 VERSIONS = {AWS_VERSION_KEY: "2010-09-09", HEAT_VERSION_KEY: "2012-12-12"}
 SECTIONS = frozenset(
-    {
-        AWS_VERSION_KEY,
-        HEAT_VERSION_KEY,
-        "Conditions",
-        "Description",
-        "Mappings",
-        "Metadata",
-        "Outputs",
-    }
-    | {"Parameters", "Resources"}
+    {AWS_VERSION_KEY, HEAT_VERSION_KEY, "Conditions", "Description", "Mappings", "Metadata"}
+    | {"Outputs", "Parameters", "Resources"}
 )
 UNSUPPORTED_SECTIONS = frozenset({"Hooks", "Rules", "Transform"})
 NAME = re.compile(r"[A-Za-z0-9]{1,255}")
@@ -209,16 +201,11 @@ def _policy(raw: Mapping[str, Any], location: str) -> str:
     deletion_policy = str(raw.get("DeletionPolicy") or "Delete")
     replace_policy = str(raw.get("UpdateReplacePolicy") or deletion_policy)
     for policy in (deletion_policy, replace_policy):
+        if policy == "RetainExceptOnCreate":
+            raise TemplateFault(f"{policy} is not supported", location, kind="NotSupported")
         if policy not in DELETION_POLICIES.values():
-            is_aws_policy = policy == "RetainExceptOnCreate"
-            text = (
-                f"{policy} is not supported"
-                if is_aws_policy
-                else f'"{policy[:40]}" is not one of Delete, Retain, Snapshot'
-            )
-            raise TemplateFault(
-                text, location, kind="NotSupported" if is_aws_policy else "ValidationError"
-            )
+            text = f'"{policy[:40]}" is not one of Delete, Retain, Snapshot'
+            raise TemplateFault(text, location, kind="ValidationError")
     if replace_policy != deletion_policy:
         text = "an UpdateReplacePolicy that differs from the DeletionPolicy is not supported"
         raise TemplateFault(text, location, kind="NotSupported")

@@ -58,7 +58,7 @@ from stackd.fault import PROGRAMMING_ERRORS, TemplateFault, report_internal_erro
 from stackd.purge import retained_definition
 from stackd.resources.base import NeedsAdmin, ResourceType
 from stackd.resources.nested import NestedStack
-from stackd.resources.registry import is_broken, resource_type_of
+from stackd.resources.registry import is_broken, stored_type
 from stackd.service import Service
 from stackd.tables.resource import ResourceRow
 from stackd.tables.stack import StackRow
@@ -177,7 +177,7 @@ class ConvergePass(ReconcilePass):
             if row["replaced"] or row["name"] in dropped:
                 if not self.survives_rollback(row):
                     to_delete.append(row)
-            elif isinstance(resource_type_of(row["resolved_type"], row["name"]), NestedStack) and (
+            elif isinstance(stored_type(row), NestedStack) and (
                 row["physical_id"] in pending or RETIRED_DEPENDENCIES in row["data"]
             ):
                 to_delete.append({**row, "action": CLEAN_UP})
@@ -205,7 +205,7 @@ class ConvergePass(ReconcilePass):
 
     async def commit_if_irreversible(self, db: Connection, row: ResourceRow) -> None:
         """Disable rollback of the current update if deleting resource `row` may lose data."""
-        resource_type = resource_type_of(row["resolved_type"], row["name"])
+        resource_type = stored_type(row)
         if isinstance(resource_type, NestedStack) or not resource_type.only_waits:
             await retirement.commit_update(db, self.stack)
 
@@ -274,7 +274,7 @@ class ConvergePass(ReconcilePass):
 
     async def _poll_resource(self, row: ResourceRow) -> None:
         """Poll a resource and record whether it is now ready, deleted or failed."""
-        resource_type = resource_type_of(row["resolved_type"], row["name"])
+        resource_type = stored_type(row)
         context = self.context_for(row)
         try:
             if row["action"] == DELETE:
@@ -286,10 +286,8 @@ class ConvergePass(ReconcilePass):
             if not await resource_type.check_create_complete(context):
                 return
             attributes = await resource_type.get_attributes(context)
-            reference, hook = (
-                resource_type.reference({**row, "attributes": attributes}),
-                f"post-{row['action'].lower()}",
-            )
+            reference = resource_type.reference({**row, "attributes": attributes})
+            hook = f"post-{row['action'].lower()}"
             data = {} if reference is None else {"reference": reference}
             if is_hooked := has_hook(self.stack, row["name"], hook):
                 data |= {"hook": [hook, self.stack["revision"]], "cleared": None}
@@ -347,7 +345,7 @@ class ConvergePass(ReconcilePass):
             elif await is_paused_by_hook(self, "pre-delete", row, row):
                 reason = "the pre-delete hook was not cleared in time"
             else:
-                await self._request_delete(resource_type_of(row["resolved_type"], row["name"]), row)
+                await self._request_delete(stored_type(row), row)
         except NotFound:
             await self._delete_row(row)
         # The resource is still in use, possibly only briefly.
@@ -434,9 +432,7 @@ class ConvergePass(ReconcilePass):
         async with self.transaction() as db:
             if is_retained:
                 with contextlib.suppress(NotFound):
-                    await resource_type_of(row["resolved_type"], row["name"]).prepare_retain(
-                        self.context_for(row)
-                    )
+                    await stored_type(row).prepare_retain(self.context_for(row))
                 await self.commit_if_irreversible(db, row)
             await rows.delete(db, RESOURCES, RESOURCES.c.id == row["id"])
             await stacks.record_event(db, self.service, self.stack, event_row)
@@ -485,9 +481,7 @@ class ConvergePass(ReconcilePass):
         for name in sorted(resolved.output_resources & current.keys()):
             row = current[name]
             try:
-                attributes = await resource_type_of(row["resolved_type"], name).get_attributes(
-                    self.context_for(row)
-                )
+                attributes = await stored_type(row).get_attributes(self.context_for(row))
                 if attributes != row["attributes"]:
                     row["attributes"] = attributes
                     async with self.transaction() as db:

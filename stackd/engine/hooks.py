@@ -4,15 +4,9 @@ from __future__ import annotations
 
 from core.sql import rows
 from stackd.db import stacks
-from stackd.db.stacks import (
-    COMPLETE,
-    INIT,
-    RESOURCES,
-)
+from stackd.db.stacks import COMPLETE, INIT, RESOURCES
 from stackd.engine.reconcile_pass import ReconcilePass
-from stackd.engine.resource_state import (
-    pause_reason,
-)
+from stackd.engine.resource_state import pause_reason
 from stackd.tables.resource import ResourceRow
 from stackd.tables.stack import StackRow
 

@@ -19,11 +19,7 @@ from core.sql.database import Connection
 from core.sql.table import Partial
 from stackd.db import stacks
 from stackd.db.stacks import FAILED, RESOURCES
-from stackd.fault import (
-    PROGRAMMING_ERRORS,
-    TemplateFault,
-    report_internal_error,
-)
+from stackd.fault import PROGRAMMING_ERRORS, TemplateFault, report_internal_error
 from stackd.resources.base import ResourceContext
 from stackd.service import Service
 from stackd.tables.resource import ResourceRow
@@ -33,9 +29,8 @@ from stackd.template.hidden_values import without_secrets
 log = logging.getLogger("ringstack.stacks")
 
 DEFAULT_TIMEOUT_MINUTES = 60
-TIME_SLICE_US = (
-    1_000_000  # After this time, a pass starts no further batch, because its data is stale.
-)
+# After this time, a pass starts no further batch, because its data is stale.
+TIME_SLICE_US = 1_000_000
 OWNER_HAS_NO_ROLE = (
     "The stack owner no longer has a role in this project. Update or delete the stack as a "
     "project member to take ownership."

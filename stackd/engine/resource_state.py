@@ -13,9 +13,7 @@ from stackd.db.stacks import (
     UPDATE,
     UPDATE_REJECTED,
 )
-from stackd.resources.registry import (
-    resource_type_of,
-)
+from stackd.resources.registry import stored_type
 from stackd.tables.resource import ResourceRow
 
 
@@ -40,7 +38,7 @@ def unused_associations(
     return [
         row
         for row in dropped
-        if resource_type_of(row["resolved_type"], row["name"]).is_association
+        if stored_type(row).is_association
         and row["deletion_policy"] == "Delete"
         and row["name"] not in needed
     ]
@@ -107,7 +105,4 @@ def is_in_progress(row: ResourceRow | None, revision: int) -> bool:
         return False
     if row["action"] == DELETE:
         return True
-    return (
-        row["revision"] == revision
-        or not resource_type_of(row["resolved_type"], row["name"]).only_waits
-    )
+    return row["revision"] == revision or not stored_type(row).only_waits

@@ -34,16 +34,9 @@ from stackd.db.stacks import (
 from stackd.engine import retirement
 from stackd.engine.hooks import is_paused_by_hook
 from stackd.engine.reconcile_pass import ReconcilePass
-from stackd.engine.resource_state import (
-    dependencies_of,
-    is_partly_updated,
-)
+from stackd.engine.resource_state import dependencies_of, is_partly_updated
 from stackd.engine.stack_actions import drifted_properties, exists
-from stackd.fault import (
-    PROGRAMMING_ERRORS,
-    TemplateFault,
-    report_internal_error,
-)
+from stackd.fault import PROGRAMMING_ERRORS, TemplateFault, report_internal_error
 from stackd.resources import ignored_changes, references
 from stackd.resources.base import IN_PLACE, ResourceContext, ResourceType
 from stackd.resources.nested import NestedStack
@@ -54,7 +47,7 @@ from stackd.resources.registry import (
     is_broken,
     plan_update,
     resolve_resource,
-    resource_type_of,
+    stored_type,
 )
 from stackd.restore import MARK
 from stackd.tables.documents import RestoreOrder
@@ -148,11 +141,8 @@ class ResourceUpdater:
         row: ResourceRow | None,
     ) -> None:
         """Start the action that turns the current resource `row` into the definition `desired`."""
-        name, type_name, properties = (
-            desired["name"],
-            desired["resolved_type"],
-            desired["properties"],
-        )
+        name, type_name = desired["name"], desired["resolved_type"]
+        properties = desired["properties"]
         restored = resolved.restore_entry(name)
         if row is None or row["physical_id"] is None:
             if not await is_paused_by_hook(self._pass, "pre-create", desired, row):
@@ -213,12 +203,8 @@ class ResourceUpdater:
             return
         if row is None or await self._prepare_for_replace(row):
             desired["data"] = {MARK: resolved.restoring["mark"]} if resolved.restoring else {}
-            await self._create(
-                resource_type,
-                desired,
-                row,
-                restore.restore_properties(restored, desired["properties"]),
-            )
+            properties = restore.restore_properties(restored, desired["properties"])
+            await self._create(resource_type, desired, row, properties)
 
     async def _reinstate(
         self,
@@ -269,9 +255,7 @@ class ResourceUpdater:
         if not exists(row) and not is_partly_updated(row):
             return False
         try:
-            await resource_type_of(row["resolved_type"], row["name"]).live_properties(
-                self._pass.context_for(row)
-            )
+            await stored_type(row).live_properties(self._pass.context_for(row))
         except NotFound as error:
             await self._pass.set_resource_status(
                 row, action=CHECK, status=FAILED, reason=error.message
@@ -309,7 +293,7 @@ class ResourceUpdater:
         """
         if row["physical_id"] is None:
             return True
-        resource_type = resource_type_of(row["resolved_type"], row["name"])
+        resource_type = stored_type(row)
         try:
             async with self._pass.transaction() as db:
                 if await resource_type.release_for_replacement(self._pass.context_for(row)):

@@ -18,7 +18,7 @@ from stackd.db import stacks
 from stackd.db.stacks import DELETE, REPLACED_EARLIER, RESOURCES
 from stackd.resources import references
 from stackd.resources.base import UNSUPPORTED, NeedsAdmin, ResourceContext
-from stackd.resources.registry import is_broken, plan_update, resource_type_of
+from stackd.resources.registry import is_broken, plan_update, stored_type
 from stackd.resources.rest_resource import RestResource
 from stackd.tables.documents import RestoreOrder
 from stackd.tables.resource import ResourceRow
@@ -40,7 +40,7 @@ async def health_problem(context: ResourceContext) -> str:
     Raises:
         NeedsAdmin, Unavailable: The health of the resource cannot be determined.
     """
-    resource_type = resource_type_of(context.row["resolved_type"], context.row["name"])
+    resource_type = stored_type(context.row)
     try:
         if isinstance(resource_type, RestResource):
             await resource_type.check_health(context)

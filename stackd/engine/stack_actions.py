@@ -22,12 +22,9 @@ from stackd.db.stacks import (
     SUSPEND,
 )
 from stackd.engine.reconcile_pass import ReconcilePass, failure_message
-from stackd.fault import (
-    PROGRAMMING_ERRORS,
-    report_internal_error,
-)
+from stackd.fault import PROGRAMMING_ERRORS, report_internal_error
 from stackd.resources.base import NeedsAdmin, ResourceContext
-from stackd.resources.registry import is_broken, is_same_type, resource_type_of
+from stackd.resources.registry import is_broken, is_same_type, resource_type_of, stored_type
 from stackd.tables.resource import ResourceRow
 from stackd.tables.stack import StackRow
 from stackd.template.definition import ResolvedTemplate
@@ -109,9 +106,7 @@ class StackActionPass(ReconcilePass):
         try:
             async with self.transaction() as db:
                 context = self.context_for(await self.reload(db, row))
-                await resource_type_of(row["resolved_type"], row["name"]).start_action(
-                    context, columns["action"]
-                )
+                await stored_type(row).start_action(context, columns["action"])
                 columns["data"] = context.data
                 await rows.update(db, RESOURCES, row["id"], columns)
                 await stacks.record_event(db, self.service, self.stack, {**row, **columns})
@@ -127,9 +122,7 @@ class StackActionPass(ReconcilePass):
 
     async def _poll_action(self, row: ResourceRow) -> None:
         try:
-            if await resource_type_of(row["resolved_type"], row["name"]).check_action_complete(
-                self.context_for(row), row["action"]
-            ):
+            if await stored_type(row).check_action_complete(self.context_for(row), row["action"]):
                 unmarked = {"marked": False} if row["data"].get("marked") else None
                 await self.set_resource_status(row, status=COMPLETE, extra_data=unmarked)
         except Refused as error:

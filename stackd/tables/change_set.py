@@ -60,8 +60,5 @@ class ChangeSetRow(TypedDict):
 
 
 change_set = define_table(
-    "stack_change_set",
-    metadata,
-    ChangeSetRow,
-    sa.Index(None, "stack_id", "name", unique=True),
+    "stack_change_set", metadata, ChangeSetRow, sa.Index(None, "stack_id", "name", unique=True)
 )

@@ -24,8 +24,5 @@ class ExportRow(TypedDict):
 
 
 export = define_table(
-    "stack_export",
-    metadata,
-    ExportRow,
-    sa.Index(None, "project_id", "name", unique=True),
+    "stack_export", metadata, ExportRow, sa.Index(None, "project_id", "name", unique=True)
 )

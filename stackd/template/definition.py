@@ -16,10 +16,7 @@ import msgspec
 
 from stackd import restore
 from stackd.admin_rights import Admins
-from stackd.fault import (
-    TOO_DEEP,
-    TemplateFault,
-)
+from stackd.fault import TOO_DEEP, TemplateFault
 from stackd.tables.documents import RestoreOrder
 from stackd.tables.resource import ResourceRow
 from stackd.template import parameters
@@ -32,6 +29,7 @@ from stackd.template.hidden_values import (
     without_secrets,
 )
 from stackd.template.hot import (
+    Output,
     ResourceDefinition,
     check_limits,
     did_you_mean,
@@ -51,10 +49,8 @@ from stackd.template.resolver import (
 from stackd.template.structure import structure_of
 
 EXPORT_CHARS_MAX = 255
-OUTPUT_ERRORS = (
-    # Nested stack attribute: the errors of outputs that failed to resolve.
-    "OS::output_errors"
-)
+# Nested stack attribute: the errors of outputs that failed to resolve.
+OUTPUT_ERRORS = "OS::output_errors"
 MEMBERS = "OS::members"  # Nested stack attribute: each member's attributes, by name.
 REFERENCE = "OS::reference"  # Key in a member's attributes: its reference.
 # In a preview, marks a resource that may gain attributes after the update.
@@ -89,10 +85,8 @@ class StackDefinition(msgspec.Struct, frozen=True):
     hiders: Admins = ()  # An administrator whose hidden values the definition may contain.
     # Hidden parameter values of enclosing stacks, already substituted here.
     secrets: tuple[str, ...] = ()
-    pause_s: float = (
-        # For groups: delay between creating or updating a member and starting its dependents.
-        0
-    )
+    # For groups: delay between creating or updating a member and starting its dependents.
+    pause_s: float = 0
     # Values for `resource_facade`: settings of the parent resource that this stack implements.
     facade: dict[str, Any] = {}
     # Restore order, kept until the stack is complete. See `stackd.restore`.
@@ -145,9 +139,8 @@ def build_definition(
     if previous_definition is not None:
         cleared = set(body.get("clear_parameters") or ())
         previous = previous_definition.environment
-        if (
-            new_template
-        ):  # As in Heat, stored values of parameters that the template dropped are unset.
+        # As in Heat, stored values of parameters that the template dropped are unset.
+        if new_template:
             cleared |= previous.parameters.keys() - parse_template(new_template).parameters.keys()
         values = {
             name: value for name, value in previous.parameters.items() if name not in cleared
@@ -182,9 +175,8 @@ def _parameter_types(
     schemas: dict[str, dict[str, Any]] = {}
     for name, text in files.items():
         if is_template(name) and name not in environment_files:
-            with contextlib.suppress(
-                TemplateFault
-            ):  # The file is meant for a guest, or the error is reported where it is used.
+            # The file is meant for a guest, or the error is reported where it is used.
+            with contextlib.suppress(TemplateFault):
                 schemas |= parse_template(load_document(text)).parameters
     return {
         name: str(schema.get("type"))
@@ -245,10 +237,7 @@ class ResolvedTemplate:
         self.region, self.restoring = definition.region, definition.restoring
         self.resource_data: dict[str, ResourceData] = {}
         self._files, self._facade = definition.files, definition.facade
-        values, defaults = (
-            definition.environment.parameters,
-            definition.environment.parameter_defaults,
-        )
+        values, defaults = self.environment.parameters, self.environment.parameter_defaults
         parameters.check_declarations(self.template, defaults)
         self.parameters = parameters.values(self.template, values, defaults, unknown)
         self._pseudo_parameters = pseudo_parameters_in(
@@ -306,6 +295,10 @@ class ResolvedTemplate:
                 members.setdefault(name, set()).add(attribute.split(".")[1])
         return members
 
+    def _is_enabled(self, output: Output) -> bool:
+        path = f"outputs.{output.name}.condition"
+        return output.condition is None or self.condition_is_true(output.condition, path)
+
     def check_outputs(self) -> None:
         """Raise TemplateFault if an output reads an attribute of an undefined resource."""
         for name, output in self.template.outputs.items():
@@ -315,9 +308,7 @@ class ResolvedTemplate:
                 for resource_name, _ in attributes_in(output.value)
             ):
                 continue
-            if output.condition is None or self.condition_is_true(
-                output.condition, f"{path}.condition"
-            ):
+            if self._is_enabled(output):
                 try:
                     # The reference may be in a branch that is not taken.
                     self.value(output.value, path)
@@ -368,11 +359,8 @@ class ResolvedTemplate:
         is allowed.
         """
         action = ("update" if changes else "") if in_place else "replace"
-        return (
-            action
-            if action in self.environment.resource_setting(name, "restricted_actions")
-            else ""
-        )
+        restricted = self.environment.resource_setting(name, "restricted_actions")
+        return action if action in restricted else ""
 
     def restore_entry(self, name: str) -> RestoreOrder:
         """Return a resource's part of the plan for an unfinished snapshot restore, or {}."""
@@ -463,11 +451,7 @@ class ResolvedTemplate:
             )
         if path and MEMBERS in resource.attributes:
             return self._member_attribute(resource.attributes, *path)
-        return (
-            value_at_path(resource.attributes, path, self._resolver.charge)
-            if path
-            else resource.attributes
-        )
+        return value_at_path(resource.attributes, path, self._resolver.charge)
 
     def _member_attribute(self, attributes: Mapping[str, Any], first: Any, *path: Any) -> Any:
         """Resolve an attribute of a nested stack or of one of its members.
@@ -527,10 +511,7 @@ class ResolvedTemplate:
         """
         exports = {}
         for name, output in self.template.outputs.items():
-            if output.export is None or (
-                output.condition is not None
-                and not self.condition_is_true(output.condition, f"outputs.{name}.condition")
-            ):
+            if output.export is None or not self._is_enabled(output):
                 continue
             export = self.value(output.export, f"outputs.{name}.export")
             if not isinstance(export, str) or not 0 < len(export) <= EXPORT_CHARS_MAX:
@@ -555,9 +536,7 @@ class ResolvedTemplate:
     def predict_output(self, name: str) -> Any:
         """Return an output's value, with UNKNOWN for parts that are not known yet."""
         output = self.template.outputs[name]
-        if output.condition is not None and not self.condition_is_true(
-            output.condition, f"outputs.{name}.condition"
-        ):
+        if not self._is_enabled(output):
             return None
         try:
             value = self.value(output.value, f"outputs.{name}")

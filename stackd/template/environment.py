@@ -40,15 +40,16 @@ class Environment(msgspec.Struct, frozen=True):
     resource_registry: dict[str, Any] = {}
     encrypted_param_names: list[str] = []
 
+    def _by_resource(self) -> dict[str, Any]:
+        return section(self.resource_registry.get("resources"), "resource_registry.resources")
+
     def type_of(self, name: str, type_name: str) -> str:
         """Return the type or template name that `type_name` maps to for resource `name`.
 
         Raises:
             TemplateFault: The mapping is circular or its chain is too long.
         """
-        by_resource = section(
-            self.resource_registry.get("resources"), "resource_registry.resources"
-        )
+        by_resource = self._by_resource()
         registries = [
             section(entry, f"resource_registry.resources.{pattern}")
             for pattern, entry in by_resource.items()
@@ -72,9 +73,7 @@ class Environment(msgspec.Struct, frozen=True):
 
         A stack pauses at a hook until a user clears it.
         """
-        by_resource = section(
-            self.resource_registry.get("resources"), "resource_registry.resources"
-        )
+        by_resource = self._by_resource()
         return {
             hook
             for pattern, entry in by_resource.items()
@@ -89,9 +88,7 @@ class Environment(msgspec.Struct, frozen=True):
         If `target` is a template file, mappings to that file are removed. The template can then use
         the original type without including itself.
         """
-        by_resource = section(
-            self.resource_registry.get("resources"), "resource_registry.resources"
-        )
+        by_resource = self._by_resource()
         nested_entries: dict[str, Any] = {}
         for pattern, entry in by_resource.items():
             if fnmatch.fnmatchcase(name, pattern) and isinstance(entry, dict):
@@ -232,9 +229,8 @@ def merge_environments(
         TemplateFault: An environment is missing or invalid.
     """
     environments = []
-    for name in reversed(
-        dict.fromkeys(reversed(names))
-    ):  # A repeated file applies at its last position.
+    # A repeated file applies at its last position.
+    for name in reversed(dict.fromkeys(reversed(names))):
         if name not in files:
             raise TemplateFault(f'the environment "{name}" is not among the files')
         environments.append(load_document(files[name], f'environment "{name}"', may_be_empty=True))

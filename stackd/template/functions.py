@@ -24,11 +24,7 @@ from stackd.template.resolver import (
     json_size,
     value_at_path,
 )
-from stackd.template.value_checks import (
-    as_integer,
-    check_map_key,
-    check_scalar,
-)
+from stackd.template.value_checks import as_integer, check_map_key, check_scalar
 
 SCANNED_CHARS = 16  # Scanning this many characters costs as much as generating one.
 SPLIT_CHARS = 7  # Cost, in characters, of searching one split piece for another name.

@@ -68,9 +68,8 @@ def with_implicit_dependencies(
     """
     dependencies = {name: set(direct) for name, direct in explicit.items()}
     bits = {name: 1 << number for number, name in enumerate(dependencies)}
-    transitive = dict.fromkeys(
-        dependencies, 0
-    )  # Transitive dependencies of each resource, as a bit set.
+    # Transitive dependencies of each resource, as a bit set.
+    transitive = dict.fromkeys(dependencies, 0)
     for name in graphlib.TopologicalSorter(dependencies).static_order():
         for other in dependencies[name]:
             transitive[name] |= bits[other] | transitive[other]

@@ -42,10 +42,8 @@ def without_hidden(definition: Definition, also_hidden: Iterable[str] = ()) -> D
 
     Parameters named in `also_hidden` are removed too.
     """
-    hidden, environment = (
-        {*hidden_in(definition["template"]), *also_hidden},
-        definition["environment"].copy(),
-    )
+    hidden = {*hidden_in(definition["template"]), *also_hidden}
+    environment = definition["environment"].copy()
     for part in ("parameters", "parameter_defaults"):
         values = environment[part]
         environment[part] = {name: value for name, value in values.items() if name not in hidden}

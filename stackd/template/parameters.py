@@ -27,7 +27,6 @@ CONSTRAINTS = {  # Each constraint with the parameter types that allow it.
     "modulo": ("number",),
     **dict.fromkeys(("custom_constraint", "description"), TYPES),
 }
-PSEUDO = ("OS::stack_name", "OS::stack_id", "OS::project_id")
 TRUE, FALSE = ("t", "true", "on", "y", "yes", "1"), ("f", "false", "off", "n", "no", "0")
 
 

@@ -37,9 +37,8 @@ def has_unknown(value: Any) -> bool:
     return any(map(has_unknown, value)) if isinstance(value, list) else value is UNKNOWN
 
 
-Evaluate = Callable[
-    [str, Any, str], Any
-]  # Takes an expression, its data and its template path. See `stackd.template.yaql_client`.
+# Takes an expression, its data and its template path. See `stackd.template.yaql_client`.
+Evaluate = Callable[[str, Any, str], Any]
 
 
 class Scope(Protocol):
@@ -151,9 +150,8 @@ class Resolver:
                 f'the function "{name}" is not available in template version {self.scope.version}'
             )
             raise TemplateFault(text, location)
-        return self._version.functions.get(
-            name
-        )  # A function of a later version is plain data in earlier versions.
+        # A function of a later version is plain data in earlier versions.
+        return self._version.functions.get(name)
 
     def charge_result(self, result: Any, location: str) -> Any:
         """Charge `result` to the size budget and return it.

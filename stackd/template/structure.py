@@ -69,10 +69,8 @@ def structure_of(
     resources = raw.get("resources", raw.get("Resources"))
     if not isinstance(resources, dict) or len(resources) < LARGE_RESOURCES:
         return Structure(raw, environment, pseudo_parameters)
-    types, names = (
-        Environment(resource_registry=environment.resource_registry),
-        sorted(pseudo_parameters),
-    )
+    types = Environment(resource_registry=environment.resource_registry)
+    names = sorted(pseudo_parameters)
     return _cached_structure(_Source(repr((raw, types, names)), (raw, types, names)))
 
 

@@ -34,9 +34,8 @@ STRUCTURAL_PROPERTIES = (
     "servers",
 )
 PLACEHOLDER_ID = "None"  # Placeholder ID of a stack that does not exist.
-CHARS_MAX = (
-    4 * RESULT_CHARS_MAX
-)  # Limit on the resolved properties of a stack and its nested stacks in one request.
+# Limit on the resolved properties of a stack and its nested stacks in one request.
+CHARS_MAX = 4 * RESULT_CHARS_MAX
 
 
 class ResourceBudget:

@@ -14,20 +14,15 @@ from stackd.resources.registry import (
     check_supported,
     plan_update,
     resolve_resource,
-    resource_type_of,
+    stored_type,
 )
 from stackd.tables.resource import ResourceRow
 from stackd.template.definition import MORE_ATTRIBUTES_LATER, ResolvedTemplate
 from stackd.template.resolver import UNKNOWN
 
 Changes = dict[str, list[dict[str, Any]]]  # Resources grouped by the kind of change.
-UNCHANGED, UPDATED, REPLACED, ADDED, DELETED = (
-    "unchanged",
-    "updated",
-    "replaced",
-    "added",
-    "deleted",
-)
+UNCHANGED, UPDATED, REPLACED = "unchanged", "updated", "replaced"
+ADDED, DELETED = "added", "deleted"
 
 
 def to_preview_value(value: Any) -> Any:
@@ -56,7 +51,7 @@ def record_prediction(resolved: ResolvedTemplate, row: ResourceRow, attributes: 
 
     The reference of a nested stack may come from one of its outputs.
     """
-    resource_type = resource_type_of(row["resolved_type"], row["name"])
+    resource_type = stored_type(row)
     after: ResourceRow = {**row, "attributes": attributes}
     data = (
         {"reference": resource_type.reference(after)}
@@ -101,14 +96,9 @@ def steps(
             action := resolved.restricted_action(name, property_changes, in_place=in_place)
         ):
             entry["restricted"] = action  # The update would fail at this resource.
+        entry |= {"properties": to_preview_value(after), "because": sorted(property_changes)}
         if not in_place:
-            result[REPLACED].append(
-                {
-                    **entry,
-                    "properties": to_preview_value(after),
-                    "because": sorted(property_changes),
-                }
-            )
+            result[REPLACED].append(entry)
             continue
         row = {**row, "resolved_type": type_name, "type": resolved.resources[name].type}
         needs_update = (
@@ -117,24 +107,13 @@ def steps(
         attributes = row["attributes"] or (
             {} if row["status"] == COMPLETE else {MORE_ATTRIBUTES_LATER: True}
         )
-        record_prediction(
-            resolved,
-            row,
-            resource_type.preview_attributes(attributes, after, property_changes)
-            if needs_update
-            else attributes,
-        )
-        result[UPDATED if needs_update else UNCHANGED].append(
-            {**entry, "properties": to_preview_value(after), "because": sorted(property_changes)}
-        )
+        if needs_update:
+            attributes = resource_type.preview_attributes(attributes, after, property_changes)
+        record_prediction(resolved, row, attributes)
+        result[UPDATED if needs_update else UNCHANGED].append(entry)
         if needs_update and isinstance(resource_type, NestedStack):
             yield row, resource_type, after
     for name in current.keys() - resolved.resources.keys():
         row = current[name]
-        result[DELETED].append(
-            {
-                "resource_name": name,
-                "resource_type": row["type"],
-                "physical_resource_id": row["physical_id"],
-            }
-        )
+        entry = {"resource_name": name, "resource_type": row["type"]}
+        result[DELETED].append({**entry, "physical_resource_id": row["physical_id"]})

@@ -14,7 +14,7 @@ from stackd.engine.stack_actions import drifted_properties
 from stackd.resources import references
 from stackd.resources.amazon_stack import AmazonStack
 from stackd.resources.base import ResourceContext
-from stackd.resources.registry import UnsupportedUpdate, resolve_resource, resource_type_of
+from stackd.resources.registry import UnsupportedUpdate, resolve_resource, stored_type
 from stackd.service import Service
 from stackd.tables.resource import ResourceRow
 from stackd.tables.stack import StackRow
@@ -122,7 +122,7 @@ async def _unchanged_references(
         name = row["name"]
         if row["replaced"] or row["physical_id"] is None or name not in resolved.resources:
             continue
-        if references.has_references(resource_type_of(row["resolved_type"], name).properties):
+        if references.has_references(stored_type(row).properties):
             type_name, _, properties = await service.offload(resolve_resource, resolved, name)
             context = ResourceContext(service, stack, row, row["properties"])
             result[row["id"]] = await references.equivalent_properties(
