@@ -296,7 +296,11 @@ class Database:
 
 
 class Schema(NamedTuple):
-    """A service's current tables and the Alembic scripts that lead to revision `head`."""
+    """A service's current tables and the Alembic revisions that lead to revision `head`.
+
+    `scripts` is the directory that contains `versions/`. `version_table` is `PREFIX_version`, where
+    `PREFIX_` starts the name of each of the service's tables.
+    """
 
     metadata: sa.MetaData
     scripts: str

@@ -14,47 +14,36 @@ import asyncio
 import importlib
 import sys
 import tempfile
+from pathlib import Path
 
 import sqlalchemy as sa
-from alembic import command, context
+from alembic import command
 from alembic.config import Config
+from alembic.script import ScriptDirectory
 
 from core.sql.database import Database, Schema
+
+SCRIPTS = Path(__file__).with_name("alembic_scripts")
 
 
 def config_of(connection: sa.Connection, schema: Schema) -> Config:
     """Return the Alembic configuration for a service's schema and a connection."""
-    config = Config()
-    config.set_main_option("script_location", schema.scripts)
+    config = Config(attributes={"connection": connection, "schema": schema})
+    config.set_main_option("script_location", str(SCRIPTS))
+    config.set_main_option("path_separator", "newline")
+    config.set_main_option("version_locations", f"{schema.scripts}/versions")
     config.set_main_option("file_template", "%%(rev)s_%%(slug)s")
-    config.attributes["connection"] = connection
-    config.attributes["version_table"] = schema.version_table
     return config
+
+
+def revisions_of(schema: Schema) -> ScriptDirectory:
+    """Return a service's revision scripts."""
+    return ScriptDirectory(SCRIPTS, version_locations=[f"{schema.scripts}/versions"])
 
 
 def upgrade(connection: sa.Connection, schema: Schema) -> None:
     """Apply all pending revisions in order."""
     command.upgrade(config_of(connection, schema), "head")
-
-
-def run_revisions(metadata: sa.MetaData) -> None:
-    """Run migrations in the caller's transaction, on behalf of a service's `env.py`.
-
-    Tables with another service's prefix are ignored.
-    """
-    attributes = context.config.attributes
-    table_prefix = str(attributes["version_table"]).removesuffix("version")
-    context.configure(
-        connection=attributes["connection"],
-        target_metadata=metadata,
-        version_table=attributes["version_table"],
-        include_name=lambda name, kind, _parents: (
-            kind != "table" or (name or "").startswith(table_prefix)
-        ),
-        render_as_batch=True,
-        transactional_ddl=True,
-    )
-    context.run_migrations()
 
 
 async def migrate_fully(database: Database, schema: Schema) -> None:
@@ -67,9 +56,8 @@ async def draft(schema: Schema, message: str) -> None:
     """Generate the next revision script, using a temporary SQLite database."""
     with tempfile.TemporaryDirectory() as directory:
         database = Database(f"sqlite:///{directory}/draft.db")
-        if schema.head:
-            await migrate_fully(database, schema)
-        number = f"{int(schema.head or 0) + 1:04}"
+        await migrate_fully(database, schema)
+        number = f"{int(revisions_of(schema).get_current_head() or 0) + 1:04}"
 
         def write(connection: sa.Connection) -> None:
             config = config_of(connection, schema)

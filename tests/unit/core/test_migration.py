@@ -11,13 +11,12 @@ import sqlalchemy as sa
 from alembic import command
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
-from alembic.script import ScriptDirectory
 
 from apid.services import SERVICES
 from blockd.migrations import SCHEMA as BLOCK
 from core.errors import Refused
 from core.sql.database import Database, Schema
-from core.sql.migration import config_of, draft, migrate_fully
+from core.sql.migration import config_of, draft, migrate_fully, revisions_of
 from core.sql.schema_upgrade import migrate
 from core.sql.table import ROW_TYPES
 
@@ -28,7 +27,7 @@ SCHEMAS = pytest.mark.parametrize("schema", SCHEMA_BY_SERVICE.values(), ids=SCHE
 @SCHEMAS
 def test_the_newest_revision_is_the_head(schema: Schema) -> None:
     """The revisions form a single chain that ends at the head named in the code."""
-    assert ScriptDirectory(schema.scripts).get_heads() == [schema.head]
+    assert revisions_of(schema).get_heads() == [schema.head]
 
 
 @SCHEMAS
@@ -108,7 +107,7 @@ def test_an_upgrade_loses_no_row(schema: Schema, tmp_path: Path) -> None:
 
     SQLite recreates altered tables, which must not cascade to referencing rows.
     """
-    revisions = [script.revision for script in ScriptDirectory(schema.scripts).walk_revisions()]
+    revisions = [script.revision for script in revisions_of(schema).walk_revisions()]
 
     async def upgraded(revision: str) -> tuple[dict[str, int], dict[str, int]]:
         database = Database(f"sqlite:///{tmp_path}/{revision}.db")
@@ -128,12 +127,8 @@ def test_an_upgrade_loses_no_row(schema: Schema, tmp_path: Path) -> None:
 
 
 def test_draft_of_the_first_revision_has_the_services_tables(tmp_path: Path) -> None:
-    """A new service needs only Alembic's own files."""
-    scripts = Path(BLOCK.scripts)
-    for name in ("env.py", "script.py.mako"):
-        (tmp_path / name).write_bytes((scripts / name).read_bytes())
     (tmp_path / "versions").mkdir()
-    asyncio.run(draft(BLOCK._replace(scripts=str(tmp_path), head=""), "start"))
+    asyncio.run(draft(BLOCK._replace(scripts=str(tmp_path)), "start"))
     (written,) = (tmp_path / "versions").glob("*.py")
     assert written.name == "0001_start.py"
     assert "block_volume" in written.read_text()

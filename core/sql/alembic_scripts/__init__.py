@@ -1,0 +1,1 @@
+"""The Alembic environment and the revision template that all services share."""
