@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Protocol
 
 import msgspec
@@ -21,7 +21,7 @@ from core.api.app import Authenticate
 from core.auth.key_cache import KeyLookup
 from core.auth.service_token import ServiceIdentity, on_behalf
 from core.sql import rows
-from core.sql.database import Connection
+from core.sql.database import Changes, Connection, Database
 
 NONE, MEMBER = frozenset[str](), frozenset({"member"})
 
@@ -87,6 +87,22 @@ class IdentityAPI:
                 project_domain_id=project["domain_id"] or project["id"],
             )
         return self.tokens.issue(identity)
+
+
+def on_project_deleted(
+    database: Database, clean_up: Callable[[Connection, str], Awaitable[None]]
+) -> None:
+    """Call `clean_up(db, project_id)` in each transaction that deletes a project or its domain.
+
+    If `clean_up` fails, its changes are rolled back and the project is still deleted.
+    """
+
+    async def on_changes(db: Connection, changes: Changes) -> None:
+        for project_id in sorted(changes.get("project", ())):
+            if await rows.by_id(db, projects.TABLE, project_id) is None:
+                await clean_up(db, project_id)
+
+    database.accounting_hooks.append(on_changes)
 
 
 async def roles_of(db: Connection, project_id: str, user_id: str) -> frozenset[str]:

@@ -8,14 +8,16 @@ remain.
 
 from __future__ import annotations
 
+from functools import partial
+
 import sqlalchemy as sa
 
-from authd.tables import project as identity
+from authd.identity_api import on_project_deleted
 from core.auth.service_token import SERVICE
 from core.jobs.queue import POSTPONED_DEADLINE_S, Job, JobRow, Requester
 from core.jobs.worker import Finish, JobHandler
 from core.sql import rows
-from core.sql.database import Changes, Connection, after_commit
+from core.sql.database import Connection, after_commit
 from core.sql.rows import Condition
 from core.sql.table import Partial
 from meterd import tables
@@ -33,13 +35,7 @@ RESOURCES, METRICS, SERIES = tables.resource, tables.metric, tables.series
 
 def subscribe(service: Service) -> None:
     """Register a hook that starts the cleanup when a project is deleted."""
-
-    async def on_changes(db: Connection, changes: Changes) -> None:
-        for project_id in sorted(changes.get("project", ())):
-            if await rows.by_id(db, identity.project, project_id) is None:
-                await _start_cleanup(service, db, project_id)
-
-    service.database.accounting_hooks.append(on_changes)
+    on_project_deleted(service.database, partial(_start_cleanup, service))
 
 
 async def _start_cleanup(service: Service, db: Connection, project_id: str) -> None:
