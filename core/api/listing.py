@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
-from core.api.paging import page_url
+from core.api.paging import next_page_url
 from core.api.query import LIMIT_MAX, Query
 from core.json_types import JsonObject
 from core.sql.database import Database
@@ -76,7 +76,7 @@ def page_of(rows: Iterable[R], query: Query, *inexact: str, limit_max: int = LIM
 def _response(call: ApiRequest, name: str, page: Page[R], render: Render[R]) -> JsonObject:
     url = call.base + call.route.path.format(**call.variables)
     links = {
-        "next": page_url(url, call.query, page.rows[-1]["id"]) if page.has_more else None,
+        "next": next_page_url(url, call.query, page),
         "self": url + (f"?{call.request.query}" if call.request.query else ""),
         "previous": None,
     }

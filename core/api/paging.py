@@ -14,7 +14,7 @@ import sqlalchemy as sa
 
 from core.api.fault import Fault, bad_request
 from core.api.query import Query
-from core.sql.paging import Column, PageRequest, SortKey
+from core.sql.paging import Column, Page, PageRequest, SortKey
 
 ColumnMap = Mapping[str, Column]  # Columns by their name in the API.
 
@@ -109,3 +109,8 @@ def page_url(url: str, query: Query, marker: object = None, **replaced: str | No
     fields = [field for field in query.fields if field[0] not in changes]
     fields += [(name, str(value)) for name, value in changes.items() if value is not None]
     return f"{url}?{urlencode(fields)}" if fields else url
+
+
+def next_page_url(url: str, query: Query, page: Page[Any]) -> str | None:
+    """Return the URL of the page after `page`, whose rows have an `id`; None for the last page."""
+    return page_url(url, query, page.rows[-1]["id"]) if page.has_more and page.rows else None
