@@ -60,7 +60,7 @@ lint: $(DEV_STAMP) ## Check format and style
 	@$(BIN)/ruff check . && $(BIN)/ruff format --check .
 
 types: $(DEV_STAMP) ## Check types (mypy strict)
-	@$(BIN)/mypy -n 2
+	@$(BIN)/mypy -n 2 && $(BIN)/mypy examples
 
 imports: $(DEV_STAMP) ## Check the direction of imports
 	@$(BIN)/lint-imports

@@ -69,7 +69,7 @@ def test_links_lead_to_existing_files_and_headings() -> None:
 
 def test_named_source_files_exist() -> None:
     """A document may shorten a path by omitting its leading directories."""
-    roots = (ROOT / name for name in ("docs", "tests", *PACKAGES))
+    roots = (ROOT / name for name in ("docs", "examples", "tests", *PACKAGES))
     paths = [*ROOT.glob("*.md"), *(path for root in roots for path in root.rglob("*"))]
     listing = "".join(f"/{path.relative_to(ROOT)}{'/' * path.is_dir()}\n" for path in paths)
     missing = [
@@ -101,3 +101,14 @@ def test_symbols_exist_in_the_files_that_are_named_with_them() -> None:
         if (ROOT / path).exists() and symbol.split(".")[-1] not in definitions_in(ROOT / path)
     ]
     assert missing == []
+
+
+def test_service_guide_shows_the_files_of_its_example() -> None:
+    """Only the generated revision and the files with nothing but a docstring are omitted."""
+    guide, examples = ROOT / "docs/internals/adding-a-service.md", ROOT / "examples"
+    shown = dict(re.findall(r"(?ms)^`(noted/\S+)`:\n\n```\w+\n(.*?)^```", guide.read_text()))
+    assert shown == {
+        str(path.relative_to(examples)): path.read_text()
+        for path in files_below(examples / "noted", (".py", ".yaml"))
+        if path.parent.name != "versions" and len(path.read_text().splitlines()) > 1
+    }

@@ -9,6 +9,7 @@ import sys
 import tomllib
 from pathlib import Path
 
+from apid.services import SERVICES
 from tests.tidy.source import PACKAGES, ROOT, modules
 
 
@@ -29,6 +30,13 @@ def test_every_package_is_listed_in_pyproject() -> None:
     )
     on_disk = {".".join(init_file.parent.relative_to(ROOT).parts) for init_file in files}
     assert {name for name in on_disk if not name.startswith("tests")} <= set(listed)
+
+
+def test_every_service_is_covered_by_the_static_checks() -> None:
+    """The checks of mypy, the import linter and this directory skip an unlisted package."""
+    typed = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["mypy"]["packages"]
+    packages = {entry.package.partition(".")[0] for entry in SERVICES}
+    assert packages <= set(PACKAGES) & set(typed), "add the package to the lists in pyproject.toml"
 
 
 def test_every_internal_import_resolves_to_a_file() -> None:

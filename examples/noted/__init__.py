@@ -1,0 +1,1 @@
+"""The notes service, which stores texts and counts their words in the background."""

@@ -1,0 +1,25 @@
+"""The tables of the notes service, with its quota and its job queue."""
+
+from typing import TypedDict
+
+from core.jobs.queue import JobQueue, job_table
+from core.sql.quota import Quota, quota_table
+from core.sql.table import Id, Indexed, Text, define_table, new_metadata
+
+
+class NoteRow(TypedDict):
+    """A note. Its status changes from `creating` to `available` or `error`."""
+
+    id: Id
+    project_id: Indexed
+    text: Text
+    status: str
+    status_reason: Text | None
+    word_count: int | None
+    created_us: int
+
+
+metadata = new_metadata()
+note = define_table("note_note", metadata, NoteRow)
+QUOTA = Quota(quota_table("note_quota", metadata), defaults={"notes": 100}, usage={"notes": note})
+JOBS = JobQueue(job_table("note_job", metadata))
