@@ -75,6 +75,5 @@ def without_option(command: Command) -> Command:
         multiple=True,
         type=click.Choice([COMPUTE, *OPTIONAL]),
         metavar="NAME",
-        help=f"Disable a service: {', '.join(OPTIONAL)}. `compute` keeps the APIs, but runs no "
-        "guests on this machine. May be repeated.",
+        help="Disable a service, or guests (`compute`).",
     )(command)

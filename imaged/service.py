@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from core.service.base import BaseService
+from core.service.base import BaseService, Component
 from core.sql.callbacks import Callbacks
 from imaged.settings import Settings
 from volume.contract import Volumes
@@ -32,8 +32,4 @@ class Service(BaseService):
         return f"image-{self.new_id()}"
 
 
-class Handlers:
-    """Base class of the groups of API handlers."""
-
-    def __init__(self, service: Service) -> None:
-        self._service, self._database = service, service.database
+Handlers = Component[Service]

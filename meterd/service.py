@@ -11,7 +11,7 @@ from core.api.context import RequestContext
 from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.auth.service_token import on_behalf
-from core.service.base import BaseService
+from core.service import base
 from core.sql.database import Connection
 from meterd.contract import Measures
 from meterd.query_runner import SearchLimiter
@@ -36,7 +36,7 @@ AccountOf = Callable[[str], Awaitable[Account]]
 
 
 @dataclass(frozen=True)
-class Service(BaseService):
+class Service(base.BaseService):
     """The dependencies and shared state of the telemetry service.
 
     `policy` is the policy of the Metric API.
@@ -57,8 +57,4 @@ class Service(BaseService):
         return RequestContext(self.alarm_policy, on_behalf(project_id, user_id))
 
 
-class Component:
-    """Base of the request handlers and background loops whose only state is the service."""
-
-    def __init__(self, service: Service) -> None:
-        self._service, self._database = service, service.database
+Component = base.Component[Service]

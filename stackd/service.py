@@ -18,7 +18,7 @@ from core.api.in_process_client import InProcessClient
 from core.auth.service_token import on_behalf
 from core.fair_lock import REQUESTER
 from core.http.ssrf import Network
-from core.service.base import BaseService
+from core.service.base import BaseService, Component
 from core.sql.database import Connection
 from stackd.containers import Containers
 
@@ -63,8 +63,4 @@ class Service(BaseService):
         return RequestContext(self.policy, on_behalf(project_id, user_id, is_admin=is_admin))
 
 
-class Handlers:
-    """Base class of the groups of API handlers."""
-
-    def __init__(self, service: Service) -> None:
-        self._service, self._database = service, service.database
+Handlers = Component[Service]

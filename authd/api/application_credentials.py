@@ -6,6 +6,7 @@ The paths are `/v3/users/{user_id}/application_credentials` and `/v3/users/{user
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import itemgetter
 from typing import Annotated, Literal, Required, TypedDict
 
 from authd.api.attributes import RequiredText, RoleList, RoleReference
@@ -320,7 +321,8 @@ class AccessRules(Resource):
                 table, call.query, "service", "path", "method", user_id=user_id
             )
             rule_rows = await rows.fetch_all(db, statement)
-        rule_rows.sort(key=application_credentials.RULE_SORT_KEY)
+        is_paged = "limit" in call.query or "marker" in call.query  # Markers are compared by ID.
+        rule_rows.sort(key=itemgetter("id") if is_paged else application_credentials.RULE_SORT_KEY)
         return collection(call, "access_rules", rule_rows, render_rule, "service", "path", "method")
 
     async def _get(self, db: Connection, call: ApiRequest) -> AccessRuleRow:

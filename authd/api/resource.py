@@ -8,14 +8,11 @@ from authd.service import Service
 from core.api.call import ApiRequest
 from core.api.route import Route
 from core.json_types import JsonObject
+from core.service.base import Component
 
 
-class Resource:
+class Resource(Component[Service]):
     """The base of each class that handles the operations on one resource type."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         raise NotImplementedError

@@ -8,17 +8,12 @@ from blockd.service import Service
 from blockd.tables.volume import VolumeRow
 from blockd.tables.volume_type import VolumeTypeRow
 from core.api.call import ApiRequest
+from core.service.base import Component
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
 
-
-class Handlers:
-    """A group of request handlers. `blockd.app.routes_of` adds the prefixes to their paths."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
+Handlers = Component[Service]
 
 
 class VolumeHandlers(Handlers):

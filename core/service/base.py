@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field
+from typing import Generic, TypeVar
 
 from core.api.app import uuid_text
 from core.auth.policy import Policy
@@ -37,3 +38,14 @@ class BaseService:
     def wake(self) -> None:
         """Wake the job worker. Call this after the commit of a transaction that queued a job."""
         self.woken.set()
+
+
+S_co = TypeVar("S_co", bound=BaseService, covariant=True)
+
+
+class Component(Generic[S_co]):
+    """The base of a service's groups of request handlers, and of its background loops."""
+
+    def __init__(self, service: S_co) -> None:
+        self._service = service
+        self._database = service.database

@@ -42,6 +42,7 @@ ALLOWED_VALUES = {
     "core.sql.paging.SortKey",
     "core.sql.paging.slice_page",  # Only slices a list.
     "core.sql.rows.Condition",
+    "core.sql.table.Partial",
     "core.sql.table.R",
     "imaged.tables.image.image",  # A table definition, for building conditions.
     "meterd.metrics.reading.MeasuresQuery",
