@@ -94,7 +94,9 @@ def on_project_deleted(
 ) -> None:
     """Call `clean_up(db, project_id)` in each transaction that deletes a project or its domain.
 
-    If `clean_up` fails, its changes are rolled back and the project is still deleted.
+    If `clean_up` fails, its changes are rolled back and the project is still deleted. For a project
+    that was deleted while a service was disabled, `clean_up` runs when that service starts again.
+    It may therefore be called more than once.
     """
 
     async def on_changes(db: Connection, changes: Changes) -> None:

@@ -246,7 +246,7 @@ class ApplicationCredentials(Resource):
             return sorted(allowed)
         requested_ids: set[str] = set()
         for role_ref in requested_roles:
-            requested_ids |= await roles.implied_closure(db, (await get_role(db, role_ref))["id"])
+            requested_ids |= await implied_closure(db, (await get_role(db, role_ref))["id"])
         if not requested_ids <= allowed:
             raise bad_request("Cannot create an application credential with unassigned role.")
         return sorted(requested_ids)

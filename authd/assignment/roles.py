@@ -6,6 +6,7 @@ import sqlalchemy as sa
 
 from authd import revocations
 from authd.credential import trusts
+from authd.implied_roles import implied_closure, revoke_role
 from authd.lookup import get_or_404
 from authd.tables import role
 from authd.tables.role import RoleRow
@@ -57,8 +58,8 @@ async def update(db: Connection, old: RoleRow, changes: Partial[RoleRow], now_us
 async def delete(db: Connection, row: RoleRow, now_us: int) -> None:
     """Delete a role with its grants and trusts, and revoke the tokens that carry it."""
     await trusts.delete_for_role(db, row["id"], now_us)
+    await revoke_role(db, row, now_us)
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-    await revocations.add(db, ROLE, row["name"], now_us)
 
 
 async def get_implied(db: Connection, prior_id: str) -> list[RoleRow]:
@@ -90,16 +91,6 @@ async def add_inference(db: Connection, prior: RoleRow, implied: RoleRow) -> Non
         )
 
 
-async def implied_closure(db: Connection, role_id: str) -> set[str]:
-    """Return the IDs of a role and of all roles that it implies transitively."""
-    role_ids, level = {role_id}, {role_id}
-    while level:
-        inferences = await rows.filter_in(db, IMPLIED, "prior_role_id", level)
-        level = {row["implied_role_id"] for row in inferences} - role_ids
-        role_ids |= level
-    return role_ids
-
-
 async def delete_inference(db: Connection, prior: RoleRow, implied: RoleRow, now_us: int) -> None:
     """Delete an inference rule and revoke the tokens that carry the implied role.
 
@@ -114,4 +105,4 @@ async def delete_inference(db: Connection, prior: RoleRow, implied: RoleRow, now
     )
     if not deleted:
         raise not_found("role inference", f"{prior['id']} implies {implied['id']}")
-    await revocations.add(db, ROLE, implied["name"], now_us)
+    await revoke_role(db, implied, now_us)

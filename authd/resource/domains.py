@@ -6,6 +6,8 @@ import sqlalchemy as sa
 
 from authd import revocations
 from authd.credential import trusts as trust_store
+from authd.identity.groups import revoke_members
+from authd.implied_roles import revoke_role
 from authd.tables import assignment, credential, group, limit, project, role, trust, user
 from authd.tables.project import ProjectRow
 from core.api.fault import conflict, forbidden, not_found
@@ -83,6 +85,11 @@ async def delete(db: Connection, row: ProjectRow, now_us: int) -> None:
     )
     users = sa.select(user.user.c.id).where(user.user.c.domain_id == domain_id)
     groups = sa.select(group.group.c.id).where(group.group.c.domain_id == domain_id)
+    # Users of other domains lose the roles that they had through this domain's groups and roles.
+    for group_id in await rows.fetch_values(db, groups):
+        await revoke_members(db, group_id, now_us)
+    for role_row in await rows.filter_by(db, role.role, domain_id=domain_id):
+        await revoke_role(db, role_row, now_us)
     credentials, trusts = credential.credential, trust.trust
     await rows.delete(
         db,

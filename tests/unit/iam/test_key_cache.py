@@ -169,3 +169,32 @@ def test_key_is_looked_up_again(pair: TwoProcesses, cause: str) -> None:
     assert pair.site.run(cache.get("KEY", "")) is not None
     now_us = 200 if cause == "expiry" else 101
     assert pair.site.run(cache.get("KEY", "")) is None
+
+
+@pytest.mark.parametrize("removed", ["role", "inference", "group"])
+def test_role_from_a_domain_is_lost_at_once(pair: TwoProcesses, removed: str) -> None:
+    """The key carries only a global role, and belongs to neither the domain nor its roles."""
+    key, ids = pair.member()
+    site = pair.site
+    ids["domain"] = site.make("domain", name=pair.name())["id"]
+    ids["group"] = site.make("group", name=pair.name(), domain_id=ids["domain"])["id"]
+    for name in ("first", "second"):
+        ids[name] = site.make("role", name=pair.name(), domain_id="default")["id"]
+    by_role = [
+        "/v3/roles/{first}/implies/{second}",
+        "/v3/roles/{second}/implies/{role}",
+        "/v3/projects/{project}/users/{user}/roles/{first}",
+    ]
+    by_group = [
+        "/v3/groups/{group}/users/{user}",
+        "/v3/projects/{project}/groups/{group}/roles/{role}",
+    ]
+    for path in by_group if removed == "group" else by_role:
+        assert site.admin("PUT", path.format(**ids)).status < 300
+    assert site.admin("DELETE", GRANT.format(**ids)).status == 204
+    disabled = {"domain": {"enabled": False}}
+    assert site.admin("PATCH", f"/v3/domains/{ids['domain']}", disabled).status == 200
+    assert pair.lookup(key) is pair.lookup(key) is not None
+    paths = {"role": "/v3/roles/{first}", "inference": by_role[0], "group": "/v3/domains/{domain}"}
+    assert site.admin("DELETE", paths[removed].format(**ids)).status == 204
+    assert pair.lookup(key) is None
