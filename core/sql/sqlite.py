@@ -259,6 +259,40 @@ class SqliteConnection(Connection):
         self.control("RELEASE nested")
 
 
+class _Transaction(Connection):
+    """Access to a pooled connection that ends with the transaction.
+
+    A caller that kept the connection itself could run statements in another task's transaction.
+    """
+
+    def __init__(self, connection: SqliteConnection) -> None:
+        super().__init__()
+        self.connection: SqliteConnection | None = connection
+
+    def _open(self) -> SqliteConnection:
+        assert self.connection is not None, "the transaction has ended"
+        return self.connection
+
+    async def execute(
+        self, statement: sa.Executable, values: Parameters | Sequence[Parameters] | None = None
+    ) -> Result[*tuple[Any, ...]]:
+        return await self._open().execute(statement, values)
+
+    async def exec_driver_sql(
+        self, sql: str, values: Sequence[object] = ()
+    ) -> Result[*tuple[Any, ...]]:
+        return await self._open().exec_driver_sql(sql, values)
+
+    async def run_sync(self, function: Callable[..., T], *arguments: object) -> T:
+        return await self._open().run_sync(function, *arguments)
+
+    def begin_nested(self) -> AbstractAsyncContextManager[object]:
+        return self._open().begin_nested()
+
+    def check_open(self) -> None:
+        self._open().check_open()
+
+
 def _column_names(cursor: sqlite3.Cursor) -> tuple[str, ...]:
     return tuple([column[0] for column in cursor.description or ()])
 
@@ -292,7 +326,11 @@ class SqliteBackend:
                 await connection.begin_write()
             else:
                 connection.control("BEGIN")
-            yield connection
+            transaction = _Transaction(connection)
+            try:
+                yield transaction
+            finally:
+                transaction.connection = None
             if write:
                 await connection.commit()
         finally:

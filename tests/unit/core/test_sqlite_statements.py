@@ -78,14 +78,15 @@ def test_statement_gives_the_results_of_the_engine(tmp_path: Path, name: str) ->
 
 
 def test_connection_cannot_be_used_after_its_transaction(tmp_path: Path) -> None:
-    """The statement would otherwise be committed on its own, without the write lock."""
+    """The statement would otherwise run in the next transaction on the pooled connection."""
 
     async def work() -> None:
         database = open_database(tmp_path)
         async with database.write() as db:
             await db.run_sync(METADATA.create_all)
-        with pytest.raises(Unavailable):
-            await rows.insert(db, ITEM, ITEMS[0])
+        async with database.write():
+            with pytest.raises(AssertionError, match="has ended"):
+                await rows.insert(db, ITEM, ITEMS[0])
         await database.close()
 
     asyncio.run(work())
