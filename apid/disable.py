@@ -12,16 +12,24 @@ import sys
 from collections.abc import Collection
 from pathlib import Path
 
+import sqlalchemy as sa
+
+from apid import missed_deletions
 from apid.services import SERVICES
 from authd.bootstrap import suspend_services
+from authd.resource import projects
 from core.errors import Conflict, RingstackError
 from core.installation import Installation, database_url
+from core.sql import rows
 from core.sql.database import Database
 from core.sql.schema_upgrade import migrate
 
 
-async def disable_services(database: Database, names: Collection[str]) -> None:
+async def disable_services(database: Database, names: Collection[str]) -> list[str]:
     """Remove services from the catalog. Their tables and their stored data stay unchanged.
+
+    Returns:
+        The IDs of the existing projects.
 
     Raises:
         Conflict: A service protects resources of other services. No service is disabled.
@@ -38,6 +46,7 @@ async def disable_services(database: Database, names: Collection[str]) -> None:
                 raise Conflict("InUse", f"cannot disable {name}, because {reason}")
             types = [entry.type for api in definition.apis for entry in api.catalog]
             await suspend_services(db, types)
+        return await rows.fetch_values(db, sa.select(projects.TABLE.c.id))
 
 
 def main() -> None:
@@ -51,7 +60,8 @@ def main() -> None:
     async def run() -> None:
         database = Database(database_url(installation, installation.config()))
         try:
-            await disable_services(database, arguments.services)
+            project_ids = await disable_services(database, arguments.services)
+            missed_deletions.record_projects(installation, arguments.services, project_ids)
         finally:
             await database.close()
 

@@ -44,6 +44,14 @@ def _check_changeable(installation: Installation, config: Config, without: Colle
             "--without compute was not set when the cloud was created and cannot change: omit "
             "it, or create another cloud with --data",
         )
+    has_database = config.database or installation.database_file.exists()
+    in_use = {"compute-api", "block-storage"}.intersection(without).difference(config.without)
+    if in_use and config.cluster_listen and not has_database:
+        raise Conflict(
+            "NotPrimary",
+            f"this node cannot check whether {min(in_use)} is in use: disable it on the primary "
+            "node first, then add it to `without` in this node's config.json",
+        )
     if installation.supervisor_pid() is not None:
         raise Conflict("Running", "stop the cloud first (`ringstack down`) to change its services")
     if config.database and config.cluster_listen:

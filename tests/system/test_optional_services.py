@@ -83,6 +83,9 @@ def test_disabled_services_keep_their_data_and_catalog_ids(running: RunningCloud
     admin = Admin(running)
     catalog = admin.catalog
     network = admin.call("/network/v2.0/networks", {"network": {"name": "kept"}})["network"]
+    doomed = admin.call("/identity/v3/projects", {"project": {"name": "doomed"}})["project"]["id"]
+    alarm = {"name": "orphan", "type": "event", "event_rule": {}, "project_id": doomed}
+    admin.call("/alarming/v2/alarms", alarm)
     disabled_by_operator = f"/identity/v3/services/{catalog.pop('volumev3')}"
     admin.call(disabled_by_operator, {"service": {"enabled": False}}, "PATCH")
     assert "stop the cloud first" in run_command(running, "up", *ALL_OFF).stderr
@@ -95,11 +98,14 @@ def test_disabled_services_keep_their_data_and_catalog_ids(running: RunningCloud
     with pytest.raises(HTTPError, match="404") as error:
         admin.call("/network/v2.0/networks")
     error.value.close()
+    admin.call(f"/identity/v3/projects/{doomed}", method="DELETE")
     running.down()
 
     running.up(*ALL_ON)
     admin = Admin(running)
     assert admin.catalog == catalog
+    alarms = admin.call("/alarming/v2/alarms?q.field=all_projects&q.op=eq&q.value=true")
+    assert not any(alarm["enabled"] for alarm in alarms)
     assert admin.call(f"/network/v2.0/networks/{network['id']}")["network"]["name"] == "kept"
 
 
@@ -114,3 +120,4 @@ def test_a_joining_node_inherits_disabled_services(running: RunningCloud, tmp_pa
         *("--without", "orchestration"),
     )
     assert Installation(other.data).config().without == ("orchestration", "telemetry")
+    assert "on the primary node" in run_command(other, "up", "--without", "compute-api").stderr
