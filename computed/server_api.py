@@ -28,7 +28,9 @@ from computed.db.servers import DISKS, TABLE, ActionStart
 from computed.errors import forbidden, invalid, resource_not_found
 from computed.jobs import build, devices, hotplug, images, power
 from computed.scheduler import select_host
+from computed.schemas import Tag
 from computed.server_request import ServerRequest
+from computed.server_schemas import check_argument, check_server_request
 from computed.service import Service
 from computed.tables.host import MigrationRow
 from computed.tables.server import ServerRow
@@ -117,8 +119,10 @@ class ServerAPI:
         """Create as many servers, from `min_count` to `max_count`, as the quotas allow.
 
         A server for which no host or address is available is returned with the status ERROR. An
-        unknown flavor, image, network, volume or key pair raises Refused, not NotFound.
+        unknown flavor, image, network, volume or key pair raises Refused, not NotFound. So does a
+        value whose length or format the Compute API would reject.
         """
+        check_server_request(request)
         caller = self._caller(context)
         resolved = await transaction.resolve_request(db, self._service, caller, request)
         return await _to_servers(db, await transaction.create(db, self._service, caller, resolved))
@@ -317,6 +321,7 @@ class ServerAPI:
 
         `allow_multiattach` accepts a multiattach volume that is already in use.
         """
+        check_argument(tag, Tag | None, "tag")
         service, rule = self._service, "os-volumes-attachments:create"
         row = await self._for_action(db, context, server_id, rule, "attach_volume")
         disks = await servers.get_disks(db, server_id)

@@ -6,6 +6,7 @@ import ipaddress
 from functools import partial
 from typing import Annotated, Any, Literal, Required, TypedDict, cast
 
+from computed.errors import invalid
 from computed.fault import not_implemented
 from computed.schemas import (
     TAG_COUNT_MAX,
@@ -21,7 +22,7 @@ from computed.schemas import (
 )
 from computed.server_request import BlockDevice, NetworkRequest, ServerRequest
 from computed.tables.server_json import SchedulerHints
-from core.api.fault import bad_request
+from core.api.fault import Fault, bad_request
 from core.api.fields import BASE64, UNIQUE, Flag, IpAddress, ShortText, Uuid
 from core.api.microversion import Version
 from core.api.validation import (
@@ -368,3 +369,60 @@ def server_request_of(
         disk_config=fields.get("OS-DCF:diskConfig", "MANUAL"),
         allow_multiattach=version >= (2, 60),
     )
+
+
+def check_argument(value: object, field_type: Any, name: str) -> None:
+    """Raise Refused if an argument from another service does not match a request field's type."""
+    try:
+        validate(value, field_type, name)
+    except Fault as fault:
+        raise invalid(fault.message) from None
+
+
+def check_server_request(request: ServerRequest) -> None:
+    """Raise Refused if the Compute API would reject a value. Errors use Nova's field names."""
+    devices = [
+        _without_unset(
+            uuid=device.source_id,
+            boot_index=device.boot_index,
+            volume_size=device.size,
+            device_name=device.device_name,
+            device_type=device.device_type,
+            disk_bus=device.bus,
+            guest_format=device.guest_format,
+            volume_type=device.volume_type,
+            tag=device.tag,
+        )
+        for device in request.block_devices
+    ]
+    networks = [
+        _without_unset(uuid=nic.network_id, port=nic.port_id, fixed_ip=nic.fixed_ip, tag=nic.tag)
+        for nic in request.networks or ()
+    ]
+    fields = _without_unset(
+        name=request.name,
+        flavorRef=request.flavor_id,
+        imageRef=request.image_id,
+        block_device_mapping_v2=devices,
+        networks=networks,
+        security_groups=[{"name": name} for name in request.security_groups],
+        key_name=request.key_name,
+        user_data=request.user_data,
+        metadata=dict(request.metadata),
+        tags=list(request.tags),
+        availability_zone=request.availability_zone,
+        host=request.host,
+        hostname=request.hostname,
+        description=request.description,
+        adminPass=request.admin_password,
+        accessIPv4=request.access_ipv4,
+        accessIPv6=request.access_ipv6,
+    )
+    check_argument(fields, CreateFields, "server")
+    files = [{"path": path, "contents": contents} for path, contents in request.files.items()]
+    check_argument(files, list[InjectedFile], "server.personality")
+    check_argument(request.hints or {}, RequestedHints, "os:scheduler_hints")
+
+
+def _without_unset(**fields: object) -> dict[str, object]:
+    return {name: value for name, value in fields.items() if value not in (None, "")}

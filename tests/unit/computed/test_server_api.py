@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -106,6 +107,33 @@ def test_errors_are_domain_errors(small: ComputeHarness) -> None:
     assert stranger.call(api.list, [server.id]) == []
     small.volumes.do(lambda db: servers.update(db, small.service, server.id, locked=True))
     assert_raises_exactly(Conflict, "is locked", lambda: owner.call(api.delete, server.id))
+
+
+def test_values_that_the_compute_api_rejects_are_refused(small: ComputeHarness) -> None:
+    client = Client(small)
+    cases: list[tuple[str, dict[str, Any]]] = [
+        ("name", {"name": ""}),
+        ("name", {"name": "x" * 256}),
+        ("name", {"name": " db"}),
+        ("metadata", {"metadata": {"a/b": "x"}}),
+        ("metadata", {"metadata": {"role": "x" * 256}}),
+        ("NUL", {"metadata": {"role": "\0"}}),
+        ("tags", {"tags": ("a,b",)}),
+        ("tags", {"tags": ("a", "a")}),
+        ("user_data", {"user_data": "#cloud-config"}),
+        ("user_data", {"user_data": "A" * 65536}),
+        ("hostname", {"hostname": "a_b"}),
+        ("description", {"description": "x" * 256}),
+        ("personality", {"files": {"/etc/motd": "not Base64"}}),
+        ("tag", {"networks": [NetworkRequest(NETWORK, tag="x" * 61)]}),
+        ("tag", {"block_devices": [BlockDevice("blank", size=1, tag="x" * 61)]}),
+    ]
+    for text, fields in cases:
+        assert_raises_exactly(Refused, text, partial(client.create, **fields))
+    assert client.call(client.api.list) == []
+    [server] = client.create(name="x" * 255, tags=("x" * 60,), user_data="A" * 65532)
+    attach = partial(client.call, client.api.attach_volume, server.id, small.volumes.add().id)
+    assert_raises_exactly(Refused, "tag", partial(attach, tag="x" * 61))
 
 
 def test_rollback_leaves_nothing(site: ComputeHarness) -> None:
