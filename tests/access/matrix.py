@@ -4,7 +4,7 @@ A service may keep its part in `access.yaml` in its own package, with three opti
 
 - `rows`: the operations of each API, by URL prefix without the slash, as in `tests/access/*.yaml`.
 - `resources`: the arguments of a `ResourceSpec` for each new `<kind>` placeholder.
-- `allowed`: further entries for `tests/access/allowed.yaml`.
+- `allowed`: further entries for `tests/access/allowed.yaml`, for the package's own `rows` only.
 """
 
 from __future__ import annotations
@@ -29,8 +29,11 @@ RESOURCE_SPECS = dict(victim_resources.RESOURCE_SPECS)
 for entry in SERVICES:
     if (file := resources.files(entry.package) / "access.yaml").is_file():
         part = yaml.safe_load(file.read_text())
-        ROWS |= part.get("rows", {})
-        ALLOWED |= part.get("allowed", {})
-        for kind, spec in part.get("resources", {}).items():
-            assert kind not in RESOURCE_SPECS, f"{file} redefines <{kind}>"
-            RESOURCE_SPECS[kind] = ResourceSpec(**spec)
+        specs = {kind: ResourceSpec(**spec) for kind, spec in part.get("resources", {}).items()}
+        rows, allowed = part.get("rows", {}), part.get("allowed", {})
+        for merged, added in ((ROWS, rows), (ALLOWED, allowed), (RESOURCE_SPECS, specs)):
+            duplicates = sorted(merged.keys() & added.keys())
+            assert not duplicates, f"{file} redefines {duplicates}"
+            merged.update(added)
+        foreign = [key for key in allowed if key.split()[0] not in rows]
+        assert not foreign, f"{file} allows callers for another service's routes: {foreign}"
