@@ -17,6 +17,8 @@ from core.api.query import Query
 from core.sql.paging import Column, Page, PageRequest, SortKey
 
 ColumnMap = Mapping[str, Column]  # Columns by their name in the API.
+# The query parameters that `sorted_page` reads in the default dialect.
+PAGE_PARAMETERS = ("limit", "marker", "sort", "sort_key", "sort_dir")
 
 
 def by_name(*columns: sa.Column[Any], **renamed: Column) -> dict[str, Column]:

@@ -80,6 +80,12 @@ class Query:
     def __contains__(self, name: str) -> bool:
         return name in self._last
 
+    def reject_unknown(self, *known: str) -> None:
+        """Raise Fault 400 if the query has a field that is not in `known`."""
+        if unknown := self._last.keys() - known:
+            names = ", ".join(known)
+            raise bad_request(f"Unknown query parameter '{min(unknown)[:80]}'. Use: {names}.")
+
     def flag(self, name: str) -> bool:
         """Return True if a field is present with any value except a false one.
 

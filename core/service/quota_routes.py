@@ -24,7 +24,10 @@ class QuotaBody(TypedDict):
 
 @dataclass(frozen=True)
 class QuotaRoutes:
-    """Handlers that show, change and reset a project's limits."""
+    """Handlers that show, change and reset a project's limits.
+
+    As in Nova and Cinder, the project need not exist: limits are stored for any well-formed ID.
+    """
 
     database: Database
     quota: Quota

@@ -1,1 +1,1 @@
-"""The notes service, which stores texts and counts their words in the background."""
+"""The journal service, which stores notes and counts their words in the background."""

@@ -1,4 +1,4 @@
-"""The routes and handlers of the Notes API."""
+"""The routes and handlers of the Journal API."""
 
 from dataclasses import dataclass
 from functools import partial
@@ -8,10 +8,10 @@ import sqlalchemy as sa
 
 from core.api.call import ApiRequest
 from core.api.fault import not_found
-from core.api.paging import Dialect, by_name, next_page_url
+from core.api.paging import PAGE_PARAMETERS, Dialect, by_name, next_page_url
 from core.api.route import Route
 from core.api.validation import closed, length, wrapped
-from core.api.visibility import get_visible, visible_rows
+from core.api.visibility import ADMIN_RULE, get_visible, visible_rows
 from core.jobs.queue import Job, Requester
 from core.json_types import JsonObject
 from core.service.base import BaseService
@@ -68,10 +68,17 @@ class Notes:
         return {"note": _view(row)}
 
     async def index(self, call: ApiRequest) -> JsonObject:
-        call.allow(of={"project_id": call.identity.project_id})
-        visible = sa.select(note).where(visible_rows(call.identity.project_id, note.c.project_id))
+        project_id = call.identity.project_id
+        call.allow(of={"project_id": project_id})
+        call.query.reject_unknown("status", "all_projects", *PAGE_PARAMETERS)
+        if all_projects := call.query.flag("all_projects"):
+            call.allow(ADMIN_RULE)
+        visible = visible_rows(project_id, note.c.project_id, all_projects=all_projects)
+        query = sa.select(note).where(visible)
+        if (status := call.query.get("status")) is not None:
+            query = query.where(note.c.status == status)
         request = Dialect().sorted_page(call.query, SORTS, note.c.id)
-        page = await fetch_page(self.service.database, visible, request)
+        page = await fetch_page(self.service.database, query, request)
         next_url = next_page_url(call.url("v1/notes"), call.query, page)
         return {"notes": [_view(row) for row in page.rows], "next": next_url}
 

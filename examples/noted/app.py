@@ -1,6 +1,7 @@
-"""The definition of the notes service."""
+"""The definition of the journal service."""
 
 from authd.identity_api import on_project_deleted
+from core.api.discovery import discovery_routes
 from core.api.route import Route
 from core.service.base import BaseService
 from core.service.context import CatalogEntry, ServiceContext
@@ -29,10 +30,10 @@ async def delete_project_data(db: Connection, project_id: str) -> None:
 
 
 def routes_of(service: BaseService) -> list[Route]:
-    """Return all routes of the Notes API."""
+    """Return all routes of the Journal API."""
     quotas = QuotaRoutes(service.database, QUOTA).routes("/v1/quotas", "quota:get", "quota:update")
-    return Notes(service).routes() + quotas
+    return discovery_routes("v1") + Notes(service).routes() + quotas
 
 
-API = ApiDefinition("/notes", POLICY, routes_of, [CatalogEntry("notes", "noted", "/v1")])
+API = ApiDefinition("/journal", POLICY, routes_of, [CatalogEntry("journal", "noted", "/v1")])
 DEFINITION = ServiceDefinition(open_service, [API], SCHEMA, create_worker)

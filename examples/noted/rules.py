@@ -1,4 +1,4 @@
-"""The default policy rules of the notes service."""
+"""The default policy rules of the journal service."""
 
 from core.auth.policy import PolicyFile, Rule
 
@@ -15,4 +15,4 @@ RULES = (
     Rule("quota:get", READER, PROJECT),
     Rule("quota:update", ADMIN, PROJECT),
 )
-POLICY = PolicyFile("notes.yaml", RULES)
+POLICY = PolicyFile("journal.yaml", RULES)

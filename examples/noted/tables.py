@@ -1,4 +1,4 @@
-"""The tables of the notes service, with its quota and its job queue."""
+"""The tables of the journal service, with its quota and its job queue."""
 
 from typing import TypedDict
 
@@ -20,6 +20,7 @@ class NoteRow(TypedDict):
 
 
 metadata = new_metadata()
-note = define_table("note_note", metadata, NoteRow)
-QUOTA = Quota(quota_table("note_quota", metadata), defaults={"notes": 100}, usage={"notes": note})
-JOBS = JobQueue(job_table("note_job", metadata))
+note = define_table("journal_note", metadata, NoteRow)
+limits = quota_table("journal_quota", metadata)
+QUOTA = Quota(limits, defaults={"notes": 100}, usage={"notes": note})
+JOBS = JobQueue(job_table("journal_job", metadata))

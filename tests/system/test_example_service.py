@@ -18,13 +18,17 @@ from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
+from keystoneauth1.adapter import Adapter
+from keystoneauth1.discover import Discover
+from keystoneauth1.identity.v3 import Token
+from keystoneauth1.session import Session
 
 from tests.support.doc_page import DOCS, run_page
 from tests.support.running_cloud import RunningCloud
 
 ROOT = DOCS.parent
 GUIDE = "internals/adding-a-service.md"
-NOTES, QUOTAS = "/notes/v1/notes", "/notes/v1/quotas"
+NOTES, QUOTAS = "/journal/v1/notes", "/journal/v1/quotas"
 PASSWORD = "correct horse battery"
 DOMAIN = {"id": "default"}
 JOB_TIMEOUT_S = 30
@@ -128,7 +132,7 @@ def test_note_is_created_counted_and_deleted(admin: Client) -> None:
     member = admin.add_user("lifecycle")
     note = member.create_note("one two three")
     assert (note["status"], note["word_count"]) == ("available", 3)
-    assert member.expect(200, "GET", member.catalog["notes"] + "/notes")["notes"] == [note]
+    assert member.expect(200, "GET", member.catalog["journal"] + "/notes")["notes"] == [note]
     member.expect(204, "DELETE", f"{NOTES}/{note['id']}")
     member.expect(404, "GET", f"{NOTES}/{note['id']}")
 
@@ -180,6 +184,33 @@ def test_list_is_sorted_and_paged(admin: Client) -> None:
     assert member.expect(200, "GET", f"{NOTES}?limit=0") == {"notes": [], "next": None}
 
 
+def test_list_is_filtered_and_rejects_unknown_parameters(admin: Client) -> None:
+    member = admin.add_user("filters")
+    member.create_note("counted")
+    failed = member.create_note(" ")
+    assert member.expect(200, "GET", f"{NOTES}?status=error")["notes"] == [failed]
+    error = member.expect(400, "GET", f"{NOTES}?status=error&bogus=1")["error"]
+    assert "'bogus'" in error["message"]
+
+
+def test_only_administrators_list_all_projects(admin: Client) -> None:
+    member = admin.add_user("listed")
+    note = member.create_note("x")
+    member.expect(403, "GET", f"{NOTES}?all_projects=true")
+    assert note in admin.expect(200, "GET", f"{NOTES}?all_projects=true")["notes"]
+    assert note not in admin.expect(200, "GET", NOTES)["notes"]
+
+
+def test_keystoneauth_discovers_the_version(cloud: RunningCloud, admin: Client) -> None:
+    url = admin.catalog["journal"]
+    session = Session(Token(cloud.env["OS_AUTH_URL"], admin.token, project_id=admin.project_id))
+    for root in (url, url.removesuffix("/v1")):
+        assert Discover(Session(), root).url_for("1") == url
+    adapter = Adapter(session, service_type="journal", version="1")
+    assert adapter.get_endpoint_data().api_version == (1, 0)
+    assert "notes" in adapter.get("/notes").json()
+
+
 def test_deleting_a_project_deletes_its_notes_and_limits(admin: Client) -> None:
     member = admin.add_user("deleted")
     path = f"{QUOTAS}/{member.project_id}"
@@ -194,21 +225,21 @@ def test_deleting_a_project_deletes_its_notes_and_limits(admin: Client) -> None:
 def test_disabled_service_keeps_its_data(cloud: RunningCloud, admin: Client) -> None:
     path = f"{NOTES}/{admin.create_note('kept')['id']}"
     cloud.down()
-    cloud.up("--without", "notes")
-    assert "notes" not in log_in_as_admin(cloud).catalog
+    cloud.up("--without", "journal")
+    assert "journal" not in log_in_as_admin(cloud).catalog
     admin.expect(404, "GET", path)
     cloud.down()
-    cloud.up("--with", "notes")
-    assert "notes" in log_in_as_admin(cloud).catalog
+    cloud.up("--with", "journal")
+    assert "journal" in log_in_as_admin(cloud).catalog
     admin.expect(200, "GET", path)
 
 
 def test_checks_that_follow_the_list_accept_the_service(source: Path) -> None:
     files = ("unit/core/test_migration.py", "unit/core/test_data_format.py")
     files += ("unit/apid/test_services.py", "security/test_access_matrix.py")
-    selection = "(notes and not postgresql) or stored_format or has_a_row"
+    selection = "(journal and not postgresql) or stored_format or has_a_row"
     command = [sys.executable, "-m", "pytest", "-v", "-p", "no:cacheprovider", "-k", selection]
     command += [f"--basetemp={source}/tmp", *(f"{ROOT}/tests/{name}" for name in files)]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout[-3000:]
-    assert "[notes] PASSED" in result.stdout
+    assert "[journal] PASSED" in result.stdout

@@ -1,4 +1,4 @@
-"""The schema of the notes service. HEAD is the latest revision in `versions/`."""
+"""The schema of the journal service. HEAD is the latest revision in `versions/`."""
 
 from pathlib import Path
 
@@ -6,4 +6,4 @@ from core.sql.database import Schema
 from noted.tables import metadata
 
 HEAD = "0001"
-SCHEMA = Schema(metadata, str(Path(__file__).parent), "note_version", HEAD)
+SCHEMA = Schema(metadata, str(Path(__file__).parent), "journal_version", HEAD)

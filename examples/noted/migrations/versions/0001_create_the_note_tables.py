@@ -12,7 +12,7 @@ down_revision = None
 def upgrade() -> None:
     """Apply this revision."""
     op.create_table(
-        "note_job",
+        "journal_job",
         sa.Column("id", sa.String(length=64), nullable=False),
         sa.Column("kind", sa.String(length=64), nullable=False),
         sa.Column("subject_id", sa.String(length=64), nullable=False),
@@ -25,13 +25,13 @@ def upgrade() -> None:
         sa.Column("lease_us", sa.BigInteger(), nullable=False),
         sa.Column("created_us", sa.BigInteger(), nullable=False),
         sa.Column("deadline_us", sa.BigInteger(), nullable=False),
-        sa.PrimaryKeyConstraint("id", name=op.f("pk_note_job")),
+        sa.PrimaryKeyConstraint("id", name=op.f("pk_journal_job")),
     )
-    with op.batch_alter_table("note_job", schema=None) as batch_op:
-        batch_op.create_index(batch_op.f("ix_note_job_subject_id"), ["subject_id"], unique=False)
+    with op.batch_alter_table("journal_job", schema=None) as batch_op:
+        batch_op.create_index(batch_op.f("ix_journal_job_subject_id"), ["subject_id"], unique=False)
 
     op.create_table(
-        "note_note",
+        "journal_note",
         sa.Column("id", sa.String(length=64), nullable=False),
         sa.Column("project_id", sa.String(length=64), nullable=False),
         sa.Column("text", sa.Text(), nullable=False),
@@ -39,15 +39,17 @@ def upgrade() -> None:
         sa.Column("status_reason", sa.Text(), nullable=True),
         sa.Column("word_count", sa.BigInteger(), nullable=True),
         sa.Column("created_us", sa.BigInteger(), nullable=False),
-        sa.PrimaryKeyConstraint("id", name=op.f("pk_note_note")),
+        sa.PrimaryKeyConstraint("id", name=op.f("pk_journal_note")),
     )
-    with op.batch_alter_table("note_note", schema=None) as batch_op:
-        batch_op.create_index(batch_op.f("ix_note_note_project_id"), ["project_id"], unique=False)
+    with op.batch_alter_table("journal_note", schema=None) as batch_op:
+        batch_op.create_index(
+            batch_op.f("ix_journal_note_project_id"), ["project_id"], unique=False
+        )
 
     op.create_table(
-        "note_quota",
+        "journal_quota",
         sa.Column("project_id", sa.String(length=64), nullable=False),
         sa.Column("resource", sa.String(length=64), nullable=False),
         sa.Column("hard_limit", sa.BigInteger(), nullable=False),
-        sa.PrimaryKeyConstraint("project_id", "resource", name=op.f("pk_note_quota")),
+        sa.PrimaryKeyConstraint("project_id", "resource", name=op.f("pk_journal_quota")),
     )

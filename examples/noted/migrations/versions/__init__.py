@@ -1,1 +1,1 @@
-"""Alembic revisions of the notes service."""
+"""Alembic revisions of the journal service."""
