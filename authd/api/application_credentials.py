@@ -15,6 +15,7 @@ from authd.assignment import grants, roles
 from authd.credential import application_credentials
 from authd.credential.delegation import reject_for_application_credentials
 from authd.identity import users
+from authd.implied_roles import implied_closure
 from authd.login.known_addresses import login_source_of
 from authd.tables.application_credential import AccessRuleRow, ApplicationCredentialRow
 from authd.tables.role import RoleRow

@@ -123,6 +123,7 @@ def test_values_that_the_compute_api_rejects_are_refused(small: ComputeHarness) 
         ("user_data", {"user_data": "#cloud-config"}),
         ("user_data", {"user_data": "A" * 65536}),
         ("hostname", {"hostname": "a_b"}),
+        ("shelved_image", {"hints": {"shelved_image": IMAGE}}),
         ("description", {"description": "x" * 256}),
         ("personality", {"files": {"/etc/motd": "not Base64"}}),
         ("tag", {"networks": [NetworkRequest(NETWORK, tag="x" * 61)]}),
