@@ -238,7 +238,7 @@ class PortAPI:
         """
         caller = context.with_policy(self._service.policy)
         row, view = await self._ports.get_with_view(db, caller, port_id)
-        if row["device_id"] not in {"", binding.device_id}:
+        if _is_bound_elsewhere(row["device_id"], binding):
             raise in_use("PortInUse", f"Port {port_id} is still in use.")
         self._ports.authorize_update(caller, target_of(view), {"device_id": binding.device_id})
         bound = _binding_attributes(binding)
@@ -346,6 +346,10 @@ def _binding_attributes(binding: Binding) -> Partial[PortValues]:
         "device_owner": binding.device_owner,
         HOST_ID: binding.host,
     }
+
+
+def _is_bound_elsewhere(device_id: str, binding: Binding) -> bool:
+    return device_id not in {"", binding.device_id}
 
 
 def _check_dns_name(port: PortRow, binding: Binding) -> None:

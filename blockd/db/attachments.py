@@ -95,6 +95,10 @@ def new_row(
     }
 
 
+def _is_attachable(status: str, *, allow_creating: bool) -> bool:
+    return status == "available" or (allow_creating and status == "creating")
+
+
 async def reserve(
     db: Connection,
     service: Service,
@@ -112,8 +116,7 @@ async def reserve(
         Fault: 400 if the volume is unavailable, or is read-only and `mode` is "rw".
     """
     shared = volume["multiattach"] and volume["status"] in IDLE_STATUSES
-    attachable = {"available", "creating"} if allow_creating else {"available"}
-    status_allowed = volume["status"] in attachable
+    status_allowed = _is_attachable(volume["status"], allow_creating=allow_creating)
     if not shared and (not status_allowed or await volumes.get_attachments(db, volume["id"])):
         raise bad_request(
             f"Volume {volume['id']} status must be available to reserve, but the current "

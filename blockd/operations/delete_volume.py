@@ -108,6 +108,10 @@ async def _is_only_busy(db: Connection, row: VolumeRow) -> bool:
     return bool(snapshot_rows) or await references.has_pending_job(db, row)
 
 
+def _snapshots_block_delete(snapshot_count: int, *, cascade: bool) -> bool:
+    return snapshot_count > 0 and not cascade
+
+
 async def check_deletable(
     db: Connection,
     service: Service,
@@ -134,7 +138,7 @@ async def check_deletable(
     if row["group_id"] is not None:
         raise bad_request(f"Volume {row['id']} belongs to a group.")
     snapshot_rows = await volumes.get_snapshots(db, row["id"])
-    if snapshot_rows and not cascade:
+    if _snapshots_block_delete(len(snapshot_rows), cascade=cascade):
         raise bad_request(
             f"Volume {row['id']} still has {len(snapshot_rows)} dependent snapshots: delete "
             "the snapshots first."
