@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from typing import Unpack
 
-import sqlalchemy as sa
-
 from blockd.fault import resource_not_found, wrong_status
 from blockd.service import Service
 from blockd.states import IDLE, VolumeEvent, idle_status
-from blockd.tables import attachment, snapshot, transfer, volume
+from blockd.tables import attachment, snapshot, volume
 from blockd.tables.attachment import AttachmentRow
 from blockd.tables.snapshot import SnapshotRow
 from blockd.tables.volume import VolumeRow
@@ -107,13 +105,6 @@ async def get_attachments(db: Connection, *volume_ids: str) -> list[AttachmentRo
     """Return the attachments of the given volumes, oldest first."""
     table = attachment.attachment
     return await rows.filter_in(db, table, "volume_id", volume_ids, "created_us", "id")
-
-
-async def has_pending_transfer(db: Connection, volume_id: str) -> bool:
-    """Return True if the volume has a pending transfer."""
-    table = transfer.transfer
-    not_accepted = (table.c.volume_id == volume_id, table.c.accepted == sa.false())
-    return await rows.count(db, table, *not_accepted) > 0
 
 
 def check_status(row: VolumeRow, *allowed: str) -> None:

@@ -35,7 +35,6 @@ WRITE_HIGH_BYTES = 16 << 20
 RUNS_MAX = 8192  # Extents per block status reply.
 STATUS_BYTES_MAX = 1 << 30  # Bytes examined per block status request.
 LENGTH_MAX = 0xFFFF_FFFF
-PAYLOAD_FLAGS = Flag.FUA | Flag.PAYLOAD_LEN
 FUA, PAYLOAD_LEN = (
     int(Flag.FUA),
     int(Flag.PAYLOAD_LEN),

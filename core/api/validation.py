@@ -173,10 +173,6 @@ def _rules(declared: inspect.Type, kind: str) -> list[Any]:
     return [rule.argument for rule in extra or () if rule.kind == kind]
 
 
-def _is_too_large(value: object) -> bool:
-    return isinstance(value, int) and abs(value) > INTEGER_MAX
-
-
 def _member(union: inspect.UnionType, value: object) -> inspect.Type:
     """Return the member of a union whose rules apply to a value."""
     kinds: dict[type, tuple[type[inspect.Type], ...]] = {
