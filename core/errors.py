@@ -63,7 +63,7 @@ class OverQuota(Refused):
         super().__init__(
             "OverQuota",
             f"Quota exceeded for {resource}: requested {requested}, but already used {used} of "
-            f"{limit}. Release some, or ask an administrator to raise the limit.",
+            f"{limit}. Delete unused resources, or request a higher limit from an administrator.",
         )
         self.resource, self.requested, self.used, self.limit = resource, requested, used, limit
         self.others: list[OverQuota] = []

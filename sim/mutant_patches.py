@@ -110,8 +110,8 @@ async def _call_majority(
     }
     if operation != wire.HOLDS:
         return decoded
-    held = [sum(votes) * 2 > len(votes) for votes in zip(*decoded.values(), strict=True)]
-    return dict.fromkeys(decoded, held)
+    majority_votes = [sum(votes) * 2 > len(votes) for votes in zip(*decoded.values(), strict=True)]
+    return dict.fromkeys(decoded, majority_votes)
 
 
 PATCHES: Patches = {

@@ -121,10 +121,12 @@ async def list_all(request: IamRequest, kind: str) -> Result:
         TABLE.c.lookup > page.after,
         sa.func.substr(TABLE.c.path, 1, len(prefix)) == prefix,
     )
-    found = await fetch_page(request.db, query, PageRequest([SortKey(TABLE.c.lookup)], page.size))
+    entity_page = await fetch_page(
+        request.db, query, PageRequest([SortKey(TABLE.c.lookup)], page.size)
+    )
     return {
-        f"{kind.capitalize()}s": [render_entity(request, row) for row in found.rows],
-        **pagination_elements(found, lambda item: item["lookup"]),
+        f"{kind.capitalize()}s": [render_entity(request, row) for row in entity_page.rows],
+        **pagination_elements(entity_page, lambda item: item["lookup"]),
     }
 
 

@@ -62,9 +62,11 @@ class Services(Resource):
         call.allow()
         name = call.query.get("name")
         statement = select_by_query(services.TABLE, call.query, "type")
-        named = RowFilter[ServiceRow](lambda row: name in (None, row["extra"].get("name", "")))
+        name_filter = RowFilter[ServiceRow](
+            lambda row: name in (None, row["extra"].get("name", ""))
+        )
         return await stored_collection(
-            self._database, call, "services", statement, render, "type", row_filter=named
+            self._database, call, "services", statement, render, "type", row_filter=name_filter
         )
 
     async def create(self, call: ApiRequest) -> JsonObject:

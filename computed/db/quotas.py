@@ -56,8 +56,8 @@ async def _count_usage(db: Connection, project_id: str, user_id: str) -> dict[st
     groups = tables.server_group
     return {
         "instances": len(server_rows),
-        "cores": sum(max(flavor["vcpus"] for flavor in held) for held in server_flavors),
-        "ram": sum(max(flavor["ram_mb"] for flavor in held) for held in server_flavors),
+        "cores": sum(max(flavor["vcpus"] for flavor in flavors) for flavors in server_flavors),
+        "ram": sum(max(flavor["ram_mb"] for flavor in flavors) for flavors in server_flavors),
         "server_groups": await rows.count(db, groups, groups.c.project_id == project_id),
     }
 

@@ -93,7 +93,7 @@ class PortRequest(TypedDict, total=False):
 
     address: str
     group_ids: list[str]
-    user_id: str  # The user who creates the port, or empty for the service.
+    user_id: str  # The port's creator. Empty if the compute service creates the port.
     bound: str  # The port's host, once it is bound.
 
 

@@ -114,27 +114,29 @@ async def fetch_page(
         if after is None:
             raise request.unknown_marker(request.marker[:80])
         following = statement.where(after)
-    wanted = None if request.limit is None else request.limit + 1
+    rows_needed = None if request.limit is None else request.limit + 1
     total = None
     if row_filter is None:
         ordered = following.order_by(*(key.order_by() for key in order))
         async with _connect(source) as db:
-            found = await rows.fetch_all(db, ordered.limit(wanted).offset(request.offset or None))
+            page_rows = await rows.fetch_all(
+                db, ordered.limit(rows_needed).offset(request.offset or None)
+            )
             if request.with_total:
                 total = await rows.count(db, statement.subquery())
-        return _page(found, request)._replace(total=total)
-    found, skipped = [], 0
-    async with aclosing(_scan(source, following, order, row_filter, wanted)) as accepted:
+        return _page(page_rows, request)._replace(total=total)
+    page_rows, skipped = [], 0
+    async with aclosing(_scan(source, following, order, row_filter, rows_needed)) as accepted:
         async for row in accepted:
             if skipped < request.offset:
                 skipped += 1
                 continue
-            found.append(row)
-            if len(found) == wanted:
+            page_rows.append(row)
+            if len(page_rows) == rows_needed:
                 break
     if request.with_total:
         total = sum([1 async for _ in _scan(source, statement, order, row_filter, None)])
-    return _page(found, request)._replace(total=total)
+    return _page(page_rows, request)._replace(total=total)
 
 
 def slice_page(items: Sequence[T], request: PageRequest, marker_of: Callable[[T], str]) -> Page[T]:

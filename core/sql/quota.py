@@ -181,8 +181,8 @@ class Quota:
     ) -> list[tuple[str, Amounts]]:
         """Return `("", project limits)`, and `(user_id, user limits)` if the user has overrides."""
         limits = await self.get_limits(db, project_id)
-        if user_id and (own := await self._read(db, self.table, project_id, user_id)):
-            return [("", limits), (user_id, limits | own)]
+        if user_id and (overrides := await self._read(db, self.table, project_id, user_id)):
+            return [("", limits), (user_id, limits | overrides)]
         return [("", limits)]
 
     async def _read(

@@ -68,12 +68,14 @@ class _Compiled:
 
     def bind(self, values: Parameters, embedded: Sequence[sa.BindParameter[Any]]) -> Prepared:
         """Combine the values passed by the caller with those embedded in the statement."""
-        named = self._compiler.construct_params(values, embedded or None, escape_names=False)
-        assert named is not None
+        values_by_name = self._compiler.construct_params(
+            values, embedded or None, escape_names=False
+        )
+        assert values_by_name is not None
         flat: list[object] = []
         lengths: tuple[int, ...] = ()
         for name, is_list, processor in self._binds:
-            value = named[name]
+            value = values_by_name[name]
             if is_list:
                 lengths += (len(value),)
                 for item in map(processor, value) if processor else value:
@@ -84,7 +86,9 @@ class _Compiled:
             return Prepared(self._compiler.string, [flat], self._processors)
         sql = self._texts.get(lengths)
         if sql is None:
-            sql = self._compiler.construct_expanded_state(named, escape_names=False).statement
+            sql = self._compiler.construct_expanded_state(
+                values_by_name, escape_names=False
+            ).statement
             if len(self._texts) < EXPANSIONS_MAX and len(sql) <= EXPANSION_CHARS_MAX:
                 self._texts[lengths] = sql
         return Prepared(sql, [flat], self._processors)

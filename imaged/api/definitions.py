@@ -18,7 +18,7 @@ from imaged.api.metadefs import (
     validated_body,
 )
 from imaged.metadefs import db as metadefs_db
-from imaged.metadefs.bodies import Named, ObjectBody, PropertyBody, TagBody, TagsBody
+from imaged.metadefs.bodies import DefinitionBody, ObjectBody, PropertyBody, TagBody, TagsBody
 from imaged.metadefs.db import DEFINITIONS, OBJECT, PROPERTY, TAG
 from imaged.service import Handlers
 from imaged.tables.metadef import DefinitionRow, NamespaceRow
@@ -30,7 +30,7 @@ class Definitions(Handlers):
     """Base class with the handlers shared by all metadata definition types."""
 
     kind: ClassVar[str]  # The path variable with a definition's name is `{kind}_name`.
-    body_type: ClassVar[type[Named]]
+    body_type: ClassVar[type[DefinitionBody]]
 
     def _render(self, namespace: NamespaceRow, row: DefinitionRow) -> dict[str, Any]:
         del namespace
@@ -52,11 +52,13 @@ class Definitions(Handlers):
             row = await metadefs_db.get_definition(db, namespace, self.kind, name)
         return self._render(namespace, row)
 
-    async def _add(self, db: Connection, namespace: NamespaceRow, body: Named) -> DefinitionRow:
+    async def _add(
+        self, db: Connection, namespace: NamespaceRow, body: DefinitionBody
+    ) -> DefinitionRow:
         service, now_us = self._service, self._service.now_us()
         return await metadefs_db.create_definition(db, service, namespace, self.kind, body, now_us)
 
-    def _new_body(self, call: ApiRequest) -> Named:
+    def _new_body(self, call: ApiRequest) -> DefinitionBody:
         return validated_body(call, self.body_type)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
@@ -198,5 +200,5 @@ class MetadefTags(Definitions):
                 await self._add(db, namespace, {"name": name})
         return ApiResponse({"tags": [{"name": name} for name in names]})
 
-    def _new_body(self, call: ApiRequest) -> Named:
+    def _new_body(self, call: ApiRequest) -> DefinitionBody:
         return validate({"name": call.variables["tag_name"]}, TagBody)

@@ -15,7 +15,7 @@ SEGMENT = matches("[^/]+")
 Name = Annotated[str, length(1, 80), SEGMENT]
 
 
-class Named(TypedDict):
+class DefinitionBody(TypedDict):
     """Any definition: an object, a property or a tag."""
 
     name: str

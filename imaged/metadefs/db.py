@@ -10,7 +10,7 @@ from core.api.fault import Fault, conflict
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
-from imaged.metadefs.bodies import AssociationSpec, Named, NamespaceBody, PropertyBody
+from imaged.metadefs.bodies import AssociationSpec, DefinitionBody, NamespaceBody, PropertyBody
 from imaged.service import Service
 from imaged.tables import metadef
 from imaged.tables.metadef import AssociationRow, DefinitionRow, NamespaceRow
@@ -54,14 +54,16 @@ async def create(
     await rows.insert(db, NAMESPACES, row)
     for spec in body.get("resource_type_associations", []):
         await associate(db, service, row, spec, now_us)
-    definitions: list[tuple[str, Named]] = [(OBJECT, spec) for spec in body.get("objects", [])]
+    definitions: list[tuple[str, DefinitionBody]] = [
+        (OBJECT, spec) for spec in body.get("objects", [])
+    ]
     definitions += [(TAG, tag_spec) for tag_spec in body.get("tags", [])]
     definitions += [
         (PROPERTY, PropertyBody({**property_spec, "name": name}))
         for name, property_spec in body.get("properties", {}).items()
     ]
-    for kind, named in definitions:
-        await create_definition(db, service, row, kind, named, now_us)
+    for kind, definition in definitions:
+        await create_definition(db, service, row, kind, definition, now_us)
     return row
 
 
@@ -126,7 +128,7 @@ async def create_definition(
     service: Service,
     namespace_row: NamespaceRow,
     kind: str,
-    body: Named,
+    body: DefinitionBody,
     now_us: int,
 ) -> DefinitionRow:
     """Insert and return a definition, or raise Fault 409 if its name is in use."""
@@ -155,7 +157,11 @@ async def _check_definition_unused(
 
 
 async def replace_definition(
-    db: Connection, namespace_row: NamespaceRow, old: DefinitionRow, body: Named, now_us: int
+    db: Connection,
+    namespace_row: NamespaceRow,
+    old: DefinitionRow,
+    body: DefinitionBody,
+    now_us: int,
 ) -> DefinitionRow:
     """Replace and possibly rename a definition; raise Fault 409 if the name is used."""
     name = body["name"]

@@ -32,9 +32,9 @@ def parse_attributes(
     unknown = sorted(str(key)[:80] for key in body.keys() - body_type.__annotations__.keys())
     if unknown:
         raise bad_request(f"Unknown attribute: {', '.join(unknown[:10])}")
-    given = defaults | {key: value for key, value in body.items() if value is not None}
+    with_defaults = defaults | {key: value for key, value in body.items() if value is not None}
     # The declared order makes responses and history independent of the order in the request.
-    values = {key: given[key] for key in body_type.__annotations__ if key in given}
+    values = {key: with_defaults[key] for key in body_type.__annotations__ if key in with_defaults}
     try:
         return validate(values, body_type)
     except Fault as fault:

@@ -79,14 +79,18 @@ class LegacyAggregation(Component):
             resource_views = await resources.render_resources(db, kind, resource_rows)
             resource_ids = [row["id"] for row in resource_rows]
             owned = await metrics.fetch_in_batches(db, "resource_id", resource_ids)
-            named = {r["resource_id"]: r for r in owned if r["name"] == call.variables["name"]}
-            policies = await metrics.policies_of(db, named.values())
-        selected = SelectedMetrics({row["id"]: row for row in named.values()}, policies, {})
+            by_resource = {
+                r["resource_id"]: r for r in owned if r["name"] == call.variables["name"]
+            }
+            policies = await metrics.policies_of(db, by_resource.values())
+        selected = SelectedMetrics({row["id"]: row for row in by_resource.values()}, policies, {})
         bodies: list[Any] = []
         for group, members in groupby(resource_views, partial(group_of, groups)):
             if len(bodies) >= selection.GROUPS_MAX:
                 raise MetricFault(400, f"More than {selection.GROUPS_MAX} groups")
-            group_metrics = [named[member["id"]] for member in members if member["id"] in named]
+            group_metrics = [
+                by_resource[member["id"]] for member in members if member["id"] in by_resource
+            ]
             measures = await self._aggregate(call, selected, group_metrics)
             bodies.append({"group": group, "measures": measures})
         if groups:

@@ -102,11 +102,13 @@ class Resources(Component):
             condition = sa.and_(is_visible, resources.of_type(resource_type))
             if tree is not None:
                 condition = sa.and_(condition, Search(field_of).condition(tree))
-            found = await resources.list_page(db, field_of, condition, page, history=history)
-            body = await resources.render_resources(
-                db, resource_type, found, details=details, only=only
+            resource_rows = await resources.list_page(
+                db, field_of, condition, page, history=history
             )
-        link = next_link(call, page, found, partial(resources.marker_of, history=history))
+            body = await resources.render_resources(
+                db, resource_type, resource_rows, details=details, only=only
+            )
+        link = next_link(call, page, resource_rows, partial(resources.marker_of, history=history))
         return ApiResponse(body, headers=link)
 
     async def index(self, call: ApiRequest) -> ApiResponse:

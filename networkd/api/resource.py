@@ -346,11 +346,11 @@ class Resource(Generic[S, V]):
             accepted[row["id"]] = view
             return True
 
-        found = await fetch_page(
+        row_page = await fetch_page(
             self.service.database, statement, request, RowFilter(accepts, render)
         )
-        views = [accepted[row["id"]] for row in found.rows]
-        result = Page(views, found.is_full) if sorts_in_sql else page(views, query)
+        views = [accepted[row["id"]] for row in row_page.rows]
+        result = Page(views, row_page.is_full) if sorts_in_sql else page(views, query)
         return list_response(call, self.plural, query, result)
 
     def filterable_attributes(self) -> set[str]:

@@ -175,10 +175,12 @@ async def _check_snapshot_supported(db: Connection, stack: StackRow) -> None:
 
 def render_snapshot(row: SnapshotListing, data: StackExport) -> JsonObject:
     """Return the API representation of a snapshot. `data` is empty in a listing."""
-    shown = {name: value for name, value in data.items() if name not in snapshots.PROVENANCE_FIELDS}
+    public_data = {
+        name: value for name, value in data.items() if name not in snapshots.PROVENANCE_FIELDS
+    }
     return {
         **{name: row[name] for name in ("id", "name", "status")},
-        "data": shown or None,
+        "data": public_data or None,
         "creation_time": time_text(row["created_us"]),
         "status_reason": row["reason"],
     }

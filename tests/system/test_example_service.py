@@ -216,10 +216,10 @@ def test_deleting_a_project_deletes_its_notes_and_limits(admin: Client) -> None:
     path = f"{QUOTAS}/{member.project_id}"
     admin.expect(200, "PUT", path, {"quota": {"notes": 1}})
     member.create_note("x")
-    kept = admin.create_note("kept")
+    admin_note = admin.create_note("kept")
     admin.expect(204, "DELETE", f"/identity/v3/projects/{member.project_id}")
     assert admin.expect(200, "GET", path) == {"quota": {"notes": 100}, "usage": {"notes": 0}}
-    admin.expect(200, "GET", f"{NOTES}/{kept['id']}")
+    admin.expect(200, "GET", f"{NOTES}/{admin_note['id']}")
 
 
 def test_disabled_service_keeps_its_data(cloud: RunningCloud, admin: Client) -> None:

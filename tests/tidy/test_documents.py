@@ -106,8 +106,8 @@ def test_symbols_exist_in_the_files_that_are_named_with_them() -> None:
 def test_service_guide_shows_the_files_of_its_example() -> None:
     """Only the generated revision and the files with nothing but a docstring are omitted."""
     guide, examples = ROOT / "docs/internals/adding-a-service.md", ROOT / "examples"
-    shown = dict(re.findall(r"(?ms)^`(noted/\S+)`:\n\n```\w+\n(.*?)^```", guide.read_text()))
-    assert shown == {
+    listings = dict(re.findall(r"(?ms)^`(noted/\S+)`:\n\n```\w+\n(.*?)^```", guide.read_text()))
+    assert listings == {
         str(path.relative_to(examples)): path.read_text()
         for path in files_below(examples / "noted", (".py", ".yaml"))
         if path.parent.name != "versions" and len(path.read_text().splitlines()) > 1

@@ -114,8 +114,8 @@ def test_a_page_reads_only_the_rows_that_it_needs(run: Run) -> None:
         sizes, fetch_all = [], rows.fetch_all
 
         async def counting(*arguments: Any) -> list[Any]:
-            sizes.append(len(found := await fetch_all(*arguments)))
-            return found
+            sizes.append(len(batch := await fetch_all(*arguments)))
+            return batch
 
         with mock.patch.object(rows, "fetch_all", counting):
             read(run, PageRequest(BY_ID, 5, "100"), row_filter=row_filter)

@@ -12,7 +12,7 @@ HOUR_US = 3_600_000_000
 
 
 @pytest.mark.parametrize(
-    ("style", "whole", "fractional"),
+    ("style", "whole_second", "fractional"),
     [
         (timestamps.format_seconds, "T12:00:00Z", "T12:00:00Z"),
         (timestamps.format_microseconds, "T12:00:00.000000Z", "T12:00:00.999999Z"),
@@ -22,8 +22,8 @@ HOUR_US = 3_600_000_000
         (timestamps.format_with_space, " 12:00:00", " 12:00:00"),
     ],
 )
-def test_styles(style: TimeFormat, whole: str, fractional: str) -> None:
-    assert style(NOON_US) == f"2026-01-31{whole}"
+def test_styles(style: TimeFormat, whole_second: str, fractional: str) -> None:
+    assert style(NOON_US) == f"2026-01-31{whole_second}"
     assert style(NOON_US + 999_999) == f"2026-01-31{fractional}"
     assert style(None) is None
     assert parse_time(style(NOON_US)) == NOON_US
