@@ -26,11 +26,11 @@ from core.api.fault import Fault, bad_request
 from core.api.fields import BASE64, UNIQUE, Flag, IpAddress, ShortText, Uuid
 from core.api.microversion import Version
 from core.api.validation import (
+    InvalidField,
     T,
     check,
     closed,
     coerce,
-    invalid_field,
     length,
     matches,
     since,
@@ -243,7 +243,7 @@ def parse_create_fields(value: JsonObject, version: Version) -> CreateFields:
     """Validate the attributes of a new server, raising the errors of `parse_fields`."""
     fields = parse_fields(value, CreateFields, version)
     if version < (2, 37) and isinstance(fields.get("networks"), str):
-        raise invalid_field("networks", "it is not of type 'array'")
+        raise InvalidField(("networks",), "it is not of type 'array'")
     if version >= (2, 37) and "networks" not in fields:
         raise bad_request("'networks' is a required property")
     return fields

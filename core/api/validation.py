@@ -18,19 +18,21 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import cache
-from typing import Annotated, Any, NamedTuple, TypedDict, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict, TypeVar
 
 import msgspec
 from msgspec import inspect
 
-from core.api.fault import Fault, bad_request
+from core.api.fault import Fault
 from core.api.microversion import Version
 
 T = TypeVar("T")
+Path = tuple[str | int, ...]  # Object keys and list indexes, from the outside in.
 
 NEWEST: Version = (999, 999)
 INTEGER_MAX = 2**63 - 1  # The largest value of an SQL BIGINT.
 ITEMS_MAX = 10_000
+ANY_KEY, ANY_VALUE = " key", "[...]"  # Path segments for an unspecified entry of a dictionary.
 JSON_TYPES = {"str": "string", "int": "integer", "float": "number", "bool": "boolean"}
 REASONS = (  # msgspec's messages, and their equivalents in JSON Schema.
     (r"Expected `\w+` of length >= \d+", "is too short"),
@@ -117,9 +119,40 @@ def _rule(kind: str, argument: object) -> msgspec.Meta:
     return msgspec.Meta(extra=extra)
 
 
-def invalid_field(where: str, reason: str) -> Fault:
-    """Return the 400 fault for the field at the path `where`, such as `server.networks[0]`."""
-    return bad_request(f"Invalid input for field '{where[:200]}': {reason}")
+class InvalidField(Fault):
+    """A 400 fault for one field. An API with other wording builds its message from the attributes.
+
+    Attributes:
+        path: The field's location, such as `("server", "networks", 0)`.
+        reason: A predicate such as "is too short", if `kind` is `invalid`.
+        kind: Whether the field has an invalid value, is missing, or is unknown.
+    """
+
+    def __init__(
+        self,
+        path: Path,
+        reason: str = "",
+        kind: Literal["invalid", "missing", "unknown"] = "invalid",
+    ) -> None:
+        if kind == "missing":
+            message = f"'{path[-1]}' is a required property of '{path_text(path[:-1]) or 'body'}'"
+        elif kind == "unknown":
+            message = f"Additional properties are not allowed ('{path[-1]}' was unexpected)"
+        else:
+            message = f"Invalid input for field '{path_text(path)}': {reason}"
+        super().__init__(400, message)
+        self.path, self.reason, self.kind = path, reason, kind
+
+
+def path_text(path: Path) -> str:
+    """Format a path as `server.networks[0]`, in at most 200 characters."""
+    text = ""
+    for segment in path:
+        if isinstance(segment, int):
+            text += f"[{segment}]"
+        else:
+            text += f".{segment}" if text and segment not in {ANY_KEY, ANY_VALUE} else segment
+    return text[:200]
 
 
 def validate(value: object, body_type: type[T], where: str = "", version: Version = NEWEST) -> T:
@@ -129,14 +162,14 @@ def validate(value: object, body_type: type[T], where: str = "", version: Versio
     messages.
 
     Raises:
-        Fault: 400 if the value does not match.
+        InvalidField: The value does not match.
     """
-    walker = _Walker(version)
-    result: T = walker.visit(value, _type_info(body_type), where)
+    walker, root = _Walker(version), (where,) if where else ()
+    result: T = walker.visit(value, _type_info(body_type), root)
     try:
         msgspec.convert(result, body_type)
     except msgspec.ValidationError as error:
-        raise _translate(str(error), where) from None
+        raise _translate(str(error), root) from None
     for function, item, path in walker.checks:
         _call(function, item, path)
     return result
@@ -145,27 +178,29 @@ def validate(value: object, body_type: type[T], where: str = "", version: Versio
 _type_info: Callable[[Any], inspect.Type] = cache(inspect.type_info)
 
 
-def _call(function: Callable[[Any], object], value: object, where: str) -> object:
+def _call(function: Callable[[Any], object], value: object, path: Path) -> object:
     try:
         return function(value)
     except ValueError as error:
-        raise invalid_field(where, str(error)) from None
+        raise InvalidField(path, str(error)) from None
 
 
-def _translate(message: str, where: str) -> Fault:
-    reason, at, path = message.rpartition(" - at `")
+def _translate(message: str, path: Path) -> InvalidField:
+    """Convert an error of msgspec, which provides the location and the reason only as text."""
+    reason, at, location = message.rpartition(" - at `")
     if not at:
-        reason, path = message, ""
-    where = (where + path.rpartition("$")[2].removesuffix("`")).lstrip(".")
+        reason, location = message, ""
+    segments = re.findall(r"\[(\d+)\]|(\[\.{3}\]|[^.\[`]+)", location.rpartition("$")[2])
+    path += tuple(int(index) if index else key for index, key in segments)
     if missing := re.fullmatch(r"Object missing required field `(.*)`", reason):
-        return bad_request(f"'{missing[1]}' is a required property of '{where or 'body'}'")
+        return InvalidField((*path, missing[1]), kind="missing")
     for pattern, replacement in REASONS:
         if match := re.fullmatch(pattern, reason, re.DOTALL):
             reason = match.expand(replacement)
             break
     if reason.startswith("is not of type"):
         reason = re.sub(r"\w+", lambda word: JSON_TYPES.get(word[0], word[0]), reason)
-    return invalid_field(where, reason)
+    return InvalidField(path, reason)
 
 
 def _rules(declared: inspect.Type, kind: str) -> list[Any]:
@@ -196,49 +231,47 @@ class _Walker:
 
     def __init__(self, version: Version) -> None:
         self._version = version
-        self.checks: list[tuple[Callable[[Any], object], object, str]] = []
+        self.checks: list[tuple[Callable[[Any], object], object, Path]] = []
 
-    def visit(self, value: Any, declared: inspect.Type, where: str) -> Any:
+    def visit(self, value: Any, declared: inspect.Type, path: Path) -> Any:
         if isinstance(declared, inspect.Metadata):
             for function in _rules(declared, "coerce"):
-                value = _call(function, value, where)
-            value = self.visit(value, declared.type, where)
-            self.checks += [(function, value, where) for function in _rules(declared, "check")]
+                value = _call(function, value, path)
+            value = self.visit(value, declared.type, path)
+            self.checks += [(function, value, path) for function in _rules(declared, "check")]
         elif isinstance(declared, inspect.UnionType):
-            value = self.visit(value, _member(declared, value), where)
+            value = self.visit(value, _member(declared, value), path)
         elif isinstance(declared, inspect.TypedDictType) and isinstance(value, dict):
-            value = self._object(value, declared, where)
+            value = self._object(value, declared, path)
         elif isinstance(declared, inspect.DictType) and isinstance(value, dict):
             value = {
-                self.visit(key, declared.key_type, f"{where} key"): self.visit(
-                    item, declared.value_type, f"{where}.{key[:80]}"
+                self.visit(key, declared.key_type, (*path, ANY_KEY)): self.visit(
+                    item, declared.value_type, (*path, key[:80])
                 )
                 for key, item in value.items()
             }
         elif isinstance(declared, inspect.ListType) and isinstance(value, list):
             if len(value) > ITEMS_MAX:
-                raise invalid_field(where, f"has more than {ITEMS_MAX} items")
+                raise InvalidField(path, f"has more than {ITEMS_MAX} items")
             item_type = declared.item_type
-            value = [self.visit(item, item_type, f"{where}[{n}]") for n, item in enumerate(value)]
+            value = [self.visit(item, item_type, (*path, n)) for n, item in enumerate(value)]
         elif isinstance(declared, inspect.StrType) and isinstance(value, str) and "\0" in value:
-            raise invalid_field(where, "contains a NUL character")  # PostgreSQL cannot store it.
+            raise InvalidField(path, "contains a NUL character")  # PostgreSQL cannot store it.
         elif (
             isinstance(declared, inspect.IntType) and type(value) is int and value.bit_length() > 63
         ):
-            raise invalid_field(where, "is out of range")
+            raise InvalidField(path, "is out of range")
         return value
 
-    def _object(self, value: dict[str, Any], declared: inspect.TypedDictType, where: str) -> Any:
+    def _object(self, value: dict[str, Any], declared: inspect.TypedDictType, path: Path) -> Any:
         fields = {field.name: field.type for field in declared.fields}
         result = {}
         for name, item in value.items():
             field = fields.get(name)
             if field is not None and self._is_available(field):
-                result[name] = self.visit(item, field, f"{where}.{name}" if where else name)
+                result[name] = self.visit(item, field, (*path, name))
             elif hasattr(declared.cls, "rejects_unknown_keys"):
-                raise bad_request(
-                    f"Additional properties are not allowed ('{name[:80]}' was unexpected)"
-                )
+                raise InvalidField((*path, name[:80]), kind="unknown")
             elif field is None:  # A key of another microversion must not reach the handler.
                 result[name] = item
         return result

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import re
 from collections.abc import Mapping
 from typing import Annotated, Any
 
@@ -15,7 +14,7 @@ import msgspec
 
 from core.api.fault import Fault, bad_request
 from core.api.fields import parse_boolean
-from core.api.validation import T, coerce, validate
+from core.api.validation import InvalidField, T, coerce, validate
 from meterd.alarms.fault import invalid
 
 
@@ -37,7 +36,7 @@ def parse_attributes(
     values = {key: with_defaults[key] for key in body_type.__annotations__ if key in with_defaults}
     try:
         return validate(values, body_type)
-    except Fault as fault:
+    except InvalidField as fault:
         raise _translate(fault, values) from None
 
 
@@ -45,16 +44,17 @@ def parse_value(value_type: Any, name: str, value: object) -> Any:
     """Validate the value of one attribute or query parameter, or raise Fault 400."""
     try:
         return validate(value, value_type, name)
-    except Fault as fault:
+    except InvalidField as fault:
         raise _translate(fault, {name: value}) from None
 
 
-def _translate(fault: Fault, values: Mapping[str, object]) -> Fault:
-    """Reword a fault of `core.api.validation` in Aodh's format."""
-    if missing := re.match(r"'(\w+)' is a required property", fault.message):
-        return invalid(missing[1], None, "Mandatory field missing.")
-    if field := re.match(r"Invalid input for field '(\w+)[^']*': (.*)", fault.message):
-        return invalid(field[1], values.get(field[1]), f"Value {field[2]}")
+def _translate(fault: InvalidField, values: Mapping[str, object]) -> Fault:
+    """Reword a fault in Aodh's format, which names the outermost attribute of an invalid value."""
+    if fault.kind == "missing":
+        return invalid(str(fault.path[-1]), None, "Mandatory field missing.")
+    if fault.kind == "invalid" and fault.path:
+        name = str(fault.path[0])
+        return invalid(name, values.get(name), f"Value {fault.reason}")
     return fault
 
 

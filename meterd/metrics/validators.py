@@ -2,8 +2,8 @@
 
 Each validator returns the normalised value or raises an error that includes the path of the value.
 The messages match those that Gnocchi's clients and tests expect ("extra keys not allowed",
-"required key not provided"). Gnocchi's errors also list the path as an array, which the faults of
-`core.api.validation` do not provide.
+"required key not provided"). "Request validation" in docs/internals/services.md explains why this
+API does not use `core.api.validation`.
 """
 
 from __future__ import annotations

@@ -6,7 +6,6 @@ its value. The client must send every other key, unless the key is annotated wit
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import (
@@ -24,7 +23,7 @@ from typing import (
 
 from core.api.fault import Fault
 from core.api.fields import UNIQUE, ShortText
-from core.api.validation import coerce, length, validate
+from core.api.validation import InvalidField, coerce, length, path_text, validate
 from core.sql.table import Partial
 from networkd.fault import NetworkFault, malformed
 from networkd.fields import Array, LongLine
@@ -88,8 +87,9 @@ def parse_value(value: object, value_type: type[T], name: str) -> T:
         raise
     except Fault as fault:
         reason = fault.message
-        if match := re.fullmatch(r"Invalid input for field '(.*?)': (.*)", reason, re.DOTALL):
-            reason = f"{repr(value)[:120] if match[1] == name else match[1]} {match[2]}"
+        if isinstance(fault, InvalidField) and fault.kind == "invalid":
+            subject = repr(value)[:120] if fault.path == (name,) else path_text(fault.path)
+            reason = f"{subject} {fault.reason}"
         raise malformed(f"Invalid input for {name}. Reason: {reason}.") from None
 
 

@@ -8,7 +8,16 @@ import pytest
 
 from core.api.fault import Fault
 from core.api.fields import NOT_EMPTY, UNIQUE, Flag, Integer, IpAddress, Name, Uuid
-from core.api.validation import between, closed, length, matches, since, until, validate
+from core.api.validation import (
+    InvalidField,
+    between,
+    closed,
+    length,
+    matches,
+    since,
+    until,
+    validate,
+)
 
 
 @closed
@@ -83,3 +92,29 @@ def test_invalid_value_is_reported_with_its_path(fields: dict, message: str) -> 
 def test_missing_key_is_reported() -> None:
     with pytest.raises(Fault, match="'name' is a required property of 'server'"):
         validate({}, Server, "server")
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        ({}, ("missing", ("name",), "")),
+        ({"name": ""}, ("invalid", ("name",), "is too short")),
+        ({"name": "a", "nic": {"colour": 1}}, ("unknown", ("nic", "colour"), "")),
+        (
+            {"name": "a", "networks": [{}, {"port": "x"}]},
+            ("invalid", ("networks", 1, "port"), "is not a 'uuid'"),
+        ),
+        (
+            {"name": "a", "tags": ["x", 1]},
+            ("invalid", ("tags", 1), "is not of type 'string'"),
+        ),
+        (
+            {"name": "a", "metadata": {"a": 1}},
+            ("invalid", ("metadata", "[...]"), "is not of type 'string'"),
+        ),
+    ],
+)
+def test_faults_have_a_kind_a_path_and_a_reason(body: object, expected: object) -> None:
+    with pytest.raises(InvalidField) as caught:
+        validate(body, Server)
+    assert (caught.value.kind, caught.value.path, caught.value.reason) == expected
