@@ -14,6 +14,7 @@ from computed.tables import provider as tables
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.fields import Uuid
+from core.api.listing import DIALECT
 from core.api.route import Route
 from core.api.validation import validate
 from core.json_types import JsonObject
@@ -160,7 +161,7 @@ class Allocations:
         policy = call.query.get("group_policy")
         if policy not in {None, "none", "isolate"}:
             raise bad_request("Invalid query string parameters: group_policy")
-        limit = call.query.limit()
+        limit = DIALECT.page(call.query).limit
         async with self._database.read() as db:
             providers = await load_provider_summaries(db)
         matches = find_candidates(providers, groups, isolate=policy == "isolate")

@@ -11,14 +11,22 @@ from collections.abc import Callable, Iterable
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
-from core.api.paging import next_page_url
-from core.api.query import LIMIT_MAX, Query
+from core.api.paging import Dialect, next_page_url
+from core.api.query import Query
 from core.json_types import JsonObject
 from core.sql.database import Database
 from core.sql.paging import Page, PageRequest, RowFilter, SortKey, fetch_page, slice_page
 from core.sql.table import R, Table, WholeRow
 
 Render = Callable[[ApiRequest, R], JsonObject]
+
+LIMIT_MAX = 10_000
+DIALECT = Dialect(
+    limit_default=None,
+    limit_max=LIMIT_MAX,
+    number_max=999_999_999,
+    invalid_number="Invalid input for field '{name}': '{value}' is not a number",
+)
 
 
 def select_by_query(
@@ -53,7 +61,7 @@ async def stored_collection(
         row_filter = other._replace(
             accepts=lambda row: all(test.matches(row) for test in tests) and other.accepts(row)
         )
-    request = PageRequest([SortKey(row_id)], call.query.limit() or LIMIT_MAX)
+    request = PageRequest([SortKey(row_id)], DIALECT.page(call.query).limit or LIMIT_MAX)
     return _response(call, name, await fetch_page(database, statement, request, row_filter), render)
 
 
@@ -70,7 +78,7 @@ def page_of(rows: Iterable[R], query: Query, *inexact: str, limit_max: int = LIM
     following = [
         row for row in rows if str(row["id"]) > marker and all(test.matches(row) for test in tests)
     ]
-    return slice_page(following, PageRequest(limit=query.limit() or limit_max), str)
+    return slice_page(following, PageRequest(limit=DIALECT.page(query).limit or limit_max), str)
 
 
 def _response(call: ApiRequest, name: str, page: Page[R], render: Render[R]) -> JsonObject:

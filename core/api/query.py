@@ -13,7 +13,6 @@ from urllib.parse import parse_qsl
 
 from core.api.fault import bad_request
 
-LIMIT_MAX = 10_000
 FIELD_COUNT_MAX = 100
 
 
@@ -111,16 +110,3 @@ class Query:
             if separator and name in attributes and comparator in COMPARATORS:
                 filters.append(InexactFilter(name, comparator, operand))
         return filters
-
-    def limit(self) -> int | None:
-        """Return the requested page size, capped at `LIMIT_MAX`, or None if unset.
-
-        Raises:
-            Fault: 400 if the limit is not a non-negative integer.
-        """
-        raw = self._last.get("limit")
-        if raw is None:
-            return None
-        if not raw.isascii() or not raw.isdigit() or len(raw) > 9:
-            raise bad_request(f"Invalid input for field 'limit': '{raw[:80]}' is not a number")
-        return min(int(raw), LIMIT_MAX)

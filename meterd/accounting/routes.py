@@ -14,7 +14,7 @@ from core.api.fault import forbidden
 from core.api.route import Route
 from core.errors import Refused
 from core.json_types import JsonObject
-from core.sql import rows
+from core.sql.paging import PageRequest, SortKey, fetch_page
 from core.timestamps import format_with_offset
 from meterd.accounting import prices
 from meterd.accounting.prices import UNITS, Prices
@@ -83,19 +83,18 @@ class Usage(Component):
             price_table = prices.load(self._service.policy_dir)
         except Refused as error:
             raise MetricFault(503, f"Prices cannot be read: {error.message}") from None
-        async with self._service.database.read() as db:
-            statement = sa.select(usage).where(*conditions).order_by(usage.c.id).limit(ROWS_MAX)
-            usage_rows = await rows.fetch_all(db, statement)
+        request = PageRequest([SortKey(usage.c.id)], ROWS_MAX)
+        page = await fetch_page(self._database, sa.select(usage).where(*conditions), request)
         return {
             "start": format_with_offset(start_us),
             "end": format_with_offset(end_us),
             "currency": price_table.currency or None,
             "usage": [
                 charge
-                for row in usage_rows
+                for row in page.rows
                 for charge in render_charges(row, start_us, end_us, price_table)
             ],
-            "next": usage_rows[-1]["id"] if len(usage_rows) == ROWS_MAX else None,
+            "next": page.rows[-1]["id"] if page.is_full else None,
         }
 
     def _parse_period(self, call: ApiRequest) -> tuple[int, int]:

@@ -7,11 +7,16 @@ from typing import NamedTuple
 from urllib.parse import urlencode
 
 from core.api.call import ApiRequest
+from core.api.paging import Dialect
 from core.sql.paging import Column, PageRequest, SortKey
 from core.sql.table import R
 from meterd.metrics.fault import MetricFault
 
-LIMIT_MAX = 1000
+DIALECT = Dialect(
+    number_max=999_999_999,
+    fault=lambda reason: MetricFault(400, {"cause": "Argument value error", "reason": reason}),
+    invalid_number="expected a number of at least 1 for dictionary value @ data['limit']",
+)
 KEYS_MAX = 10
 DIRECTIONS = {  # Whether the order is descending, and whether NULL is the highest value.
     "asc": (False, True),
@@ -38,15 +43,10 @@ def invalid(reason: str) -> MetricFault:
 
 def parse_page(call: ApiRequest, *default: str) -> Page:
     """Parse pagination parameters, or raise Fault 400. `default` is the default sort."""
-    raw = call.query.get("limit")
-    limit = LIMIT_MAX
-    if raw is not None:
-        if not raw.isascii() or not raw.isdigit() or len(raw) > 9 or not int(raw):
-            reason = "expected a number of at least 1 for dictionary value @ data['limit']"
-            raise MetricFault(400, {"cause": "Argument value error", "reason": reason})
-        limit = min(int(raw), LIMIT_MAX)
-    sorts = call.query.values("sort")
-    return Page(limit, call.query.get("marker"), sorts or list(default))
+    request = DIALECT.page(call.query)
+    if not request.limit:
+        raise DIALECT.fault(DIALECT.invalid_number)
+    return Page(request.limit, request.marker, call.query.values("sort") or list(default))
 
 
 def page_request(

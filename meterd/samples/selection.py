@@ -12,6 +12,7 @@ import sqlalchemy as sa
 
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
+from core.api.listing import DIALECT
 from meterd.alarms.fault import invalid, not_authorized
 from meterd.alarms.query import Condition, parse_filters, time_us
 from meterd.collection.resource_registry import CREATED_BY_SERVICE, METRICS, RESOURCES
@@ -92,7 +93,7 @@ def _column(field: str) -> sa.ColumnElement[str]:
 
 def limit_of(call: ApiRequest) -> int:
     """Return the request's `limit`, or the default. An invalid limit raises a 400 fault."""
-    limit = call.query.limit()
+    limit = DIALECT.page(call.query).limit
     if limit is not None and not 1 <= limit <= LIMIT_MAX:
         raise invalid("limit", call.query.get("limit"), f"It should be between 1 and {LIMIT_MAX}.")
     return limit or LIMIT
