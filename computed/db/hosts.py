@@ -288,10 +288,11 @@ def _host_view_query() -> sa.Select[Any]:
             inventory_alias.c.resource_class == name
         )
         joined = joined.outerjoin(inventory_alias, join_condition)
-        columns = ("total", "used", "reserved", "allocation_ratio", "max_unit")
-        sizes += [inventory_alias.c[column] for column in columns]
-    host_columns = ("id", "name", "forced_down", "heartbeat_us", "disabled", "disabled_reason")
-    query = sa.select(*(TABLE.c[column] for column in host_columns), *sizes)
+        c = inventory_alias.c
+        sizes += [c.total, c.used, c.reserved, c.allocation_ratio, c.max_unit]
+    host = TABLE.c
+    health = (host.forced_down, host.heartbeat_us, host.disabled, host.disabled_reason)
+    query = sa.select(host.id, host.name, *health, *sizes)
     return query.select_from(joined).order_by(TABLE.c.number)
 
 

@@ -189,9 +189,9 @@ class Providers:
         call.allow()
         table = tables.provider
         where: list[sa.ColumnElement[bool]] = []
-        for name, column in (("name", "name"), ("uuid", "id")):
+        for name, column in (("name", table.c.name), ("uuid", table.c.id)):
             if name in call.query:
-                where.append(table.c[column] == call.query.get(name))
+                where.append(column == call.query.get(name))
         async with self._database.read() as db:
             if "in_tree" in call.query:
                 root = await rows.by_id(db, table, call.query.get("in_tree") or "")

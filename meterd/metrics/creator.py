@@ -8,7 +8,8 @@ from core.api.call import ApiRequest
 from core.api.fault import forbidden
 from core.auth.identity import Identity
 from core.json_types import JsonObject
-from meterd.tables.metric import CreatorColumns
+from core.sql.table import Table
+from meterd.tables.metric import CreatorColumns, MetricRow, ResourceRow
 
 
 def creator_columns(identity: Identity) -> CreatorColumns:
@@ -34,7 +35,7 @@ def creator_of(identity: Identity) -> str:
     return str(creator_fields(creator_columns(identity))["creator"])
 
 
-def column_of(table: sa.FromClause) -> sa.ColumnElement[str]:
+def column_of(table: Table[MetricRow] | Table[ResourceRow]) -> sa.ColumnElement[str]:
     """Return the SQL expression for a row's creator string."""
     user, project = table.c.creator_user_id, table.c.creator_project_id
     return sa.case((project == "", user), else_=user + ":" + project)
@@ -43,7 +44,7 @@ def column_of(table: sa.FromClause) -> sa.ColumnElement[str]:
 def visible(
     call: ApiRequest,
     rule: str,
-    table: sa.FromClause,
+    table: Table[MetricRow] | Table[ResourceRow],
     project_of_resource: sa.ColumnElement[bool],
     target_key: str = "",
 ) -> sa.ColumnElement[bool]:

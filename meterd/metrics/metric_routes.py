@@ -8,6 +8,7 @@ from typing import Annotated, Any, NotRequired
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest, ApiResponse
+from core.api.paging import by_name
 from core.api.route import Route
 from core.json_types import JsonObject
 from core.sql import rows
@@ -29,7 +30,17 @@ COLLECTION_PATH = "/v1/metric"
 ITEM_PATH = f"{COLLECTION_PATH}/{{metric_id}}"
 RESOURCE_METRICS_PATH = "/v1/resource/{type}/{id}/metric"
 NAMED_METRIC_PATH = f"{RESOURCE_METRICS_PATH}/{{name}}"
-FILTERS = ("id", "name", "unit", "archive_policy_name", "resource_id")
+SORTS = by_name(
+    METRICS.c.id,
+    METRICS.c.name,
+    METRICS.c.unit,
+    METRICS.c.archive_policy_name,
+    METRICS.c.resource_id,
+    creator=creator.column_of(METRICS),
+)
+FILTERS = SORTS | by_name(
+    user_id=METRICS.c.creator_user_id, project_id=METRICS.c.creator_project_id
+)
 
 
 class CreateBody(metrics.NamedDefinition):
@@ -84,14 +95,7 @@ class Metrics(Component):
         )
         owned = METRICS.c.resource_id.in_(project_resources)
         conditions = [creator.visible(call, "list metric", METRICS, owned, "resource")]
-        conditions += [
-            METRICS.c[name] == value for name, value in call.query.exact(*FILTERS).items()
-        ]
-        if (creator_filter := call.query.get("creator")) is not None:
-            conditions.append(creator.column_of(METRICS) == creator_filter)
-        for name in ("user_id", "project_id"):
-            if (value := call.query.get(name)) is not None:
-                conditions.append(METRICS.c[f"creator_{name}"] == value)
+        conditions += [FILTERS[name] == value for name, value in call.query.exact(*FILTERS).items()]
         if (status := call.query.get("status")) not in {None, "active"}:
             if status != "delete":
                 raise MetricFault(400, "Invalid input: not a valid value @ data['status']")
@@ -107,11 +111,9 @@ class Metrics(Component):
         db: Connection, page: paging.Page, conditions: list[sa.ColumnElement[bool]]
     ) -> list[MetricRow]:
         def column_of(name: str) -> sa.ColumnElement[Any]:
-            if name == "creator":
-                return creator.column_of(METRICS)
-            if name not in FILTERS:
+            if name not in SORTS:
                 raise paging.invalid(f"Sort key supplied is invalid: {name[:80]}")
-            return METRICS.c[name]
+            return SORTS[name]
 
         request = paging.page_request(page, ("id",), column_of)
         statement, is_marker = sa.select(METRICS).where(*conditions), METRICS.c.id == page.marker
