@@ -98,13 +98,15 @@ class Attributes(Generic[V]):
 
     Attributes:
         names: The names of all attributes, including those in `read_only`.
+        updatable: The names of the attributes that an update may set.
         defaults: The values of the `Default` annotations, by attribute name.
     """
 
     def __init__(self, values_type: type[V], *read_only: str) -> None:
         self._types: dict[str, Any] = {}
         self._required: list[str] = []
-        self._writable: dict[bool, set[str]] = {True: set(), False: set()}  # By `new`.
+        self._creatable: set[str] = set()
+        self.updatable: set[str] = set()
         self.defaults: dict[str, object] = {}
         for name, hint in get_type_hints(values_type, include_extras=True).items():
             if name == "project_id":
@@ -118,9 +120,9 @@ class Attributes(Generic[V]):
             if not is_optional and name not in self.defaults:
                 self._required.append(name)
             if UPDATE_ONLY not in annotations:
-                self._writable[True].add(name)
+                self._creatable.add(name)
             if CREATE_ONLY not in annotations:
-                self._writable[False].add(name)
+                self.updatable.add(name)
         self.names = (*self._types, *read_only)
 
     def decode_new(self, body: Mapping[str, object], project_id: str) -> V:
@@ -150,7 +152,7 @@ class Attributes(Generic[V]):
             raise malformed(f"Unrecognized attribute(s) '{', '.join(unknown)[:200]}'")
         values = {}
         for name, value in body.items():
-            if name not in self._writable[new]:
+            if name not in (self._creatable if new else self.updatable):
                 raise malformed(
                     f"Attribute '{name}' not allowed in POST"
                     if new

@@ -259,7 +259,10 @@ class Resource(Generic[S, V]):
         return {**self.new_row(values), "name": values["name"], "tags": values["tags"]}
 
     def changed_columns(self, changes: Mapping[str, object]) -> Any:
-        """Return the changes whose names are also column names, as a `Partial[S]`."""
+        """Return the changes whose names are also column names, as a `Partial[S]`.
+
+        The caller applies the others. tests/unit/networkd/test_updatable_attributes.py lists them.
+        """
         return {name: value for name, value in changes.items() if name in self.table.c}
 
     async def get_authorized(self, db: Connection, call: ApiRequest) -> S:
