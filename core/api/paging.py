@@ -23,7 +23,8 @@ PAGE_PARAMETERS = ("limit", "marker", "sort", "sort_key", "sort_dir")
 
 def by_name(*columns: sa.Column[Any], **renamed: Column) -> dict[str, Column]:
     """Return columns by their name in the API. `renamed` holds those with another name in SQL."""
-    return {column.name: column for column in columns} | renamed
+    # `column.name` is a subclass of `str`, which msgspec cannot encode.
+    return {str(column.name): column for column in columns} | renamed
 
 
 @dataclass(frozen=True)

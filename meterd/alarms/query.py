@@ -70,7 +70,7 @@ _RANK = {name: rank for rank, name in enumerate(SEVERITIES)}
 
 
 def _string_fields(*columns: sa.Column[str]) -> dict[str, Field]:
-    return {column.name: Field(column, PARSE_STRING) for column in columns}
+    return {str(column.name): Field(column, PARSE_STRING) for column in columns}
 
 
 def _rank(name: str, value: Any) -> int:
