@@ -211,8 +211,7 @@ def test_fill_jobs_do_not_wait_for_hash_jobs(site: ImageHarness) -> None:
 
     async def begin(api: ImageAPI, db: Connection) -> list[str]:
         for number in range(20):
-            hashing = job_queue.create_job(site.library, job_queue.HASH, f"{number}", owner)
-            await job_queue.add(db, site.library, hashing)
+            await job_queue.add(db, site.library, job_queue.HASH, f"{number}", owner)
         await api.fill(db, image, source)
         claimed = await job_queue.JOBS.claim(db, "node/me", site.library.now_us(), CONCURRENT_JOBS)
         return [row["kind"] for row in claimed]
