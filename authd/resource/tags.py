@@ -26,8 +26,7 @@ class TaggedProject(ProjectRow):
 
 async def get_tags(db: Connection, project_id: str) -> list[str]:
     """Return a project's tags, sorted."""
-    statement = sa.select(TABLE.c.name).where(TABLE.c.project_id == project_id)
-    return sorted(await rows.fetch_values(db, statement))
+    return sorted(row["name"] for row in await rows.filter_by(db, TABLE, project_id=project_id))
 
 
 async def with_tags(db: Connection, project_rows: Sequence[ProjectRow]) -> list[TaggedProject]:

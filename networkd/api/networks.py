@@ -40,6 +40,11 @@ SEGMENTATION_ID: Final = "provider:segmentation_id"
 MTU_MAX = {VXLAN: UNDERLAY_MTU - VXLAN_OVERHEAD, FLAT: UNDERLAY_MTU, LOCAL: 65_535}
 MTU_DEFAULT = {**MTU_MAX, LOCAL: UNDERLAY_MTU}
 ZoneHints = Annotated[UniqueArray[Annotated[str, matches(ZONE)]], Default([]), CREATE_ONLY]
+SUBNET_IDS = (
+    sa.select(network.subnet.c.network_id, network.subnet.c.id)
+    .where(network.subnet.c.network_id.in_(sa.bindparam("ids")))
+    .order_by(network.subnet.c.created_us, network.subnet.c.id)
+)
 
 
 class Segment(TypedDict):
@@ -97,12 +102,9 @@ class Networks(Resource[NetworkRow, NetworkValues]):
 
     async def render_views(self, db: Connection, network_rows: list[NetworkRow]) -> list[View]:
         """Render networks with their subnet IDs and the status that hosts report."""
-        table = network.subnet
-        columns = sa.select(table.c.network_id, table.c.id).order_by(table.c.created_us, table.c.id)
         subnets: dict[str, list[str]] = {}
         for part in ports.chunk_ids(row["id"] for row in network_rows):
-            statement = columns.where(table.c.network_id.in_(part))
-            for network_id, subnet_id in (await db.execute(statement)).all():
+            for network_id, subnet_id in await rows.fetch_tuples(db, SUBNET_IDS, {"ids": part}):
                 subnets.setdefault(network_id, []).append(subnet_id)
         physical_mtus, faults = await networks.get_physical_mtus(db), await hosts.faults(db)
         return [

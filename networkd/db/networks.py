@@ -19,6 +19,7 @@ TABLE = network.network
 VXLAN, FLAT, LOCAL = "vxlan", "flat", "local"
 # Owners of automatically created ports, which are deleted with their network.
 AUTO_DELETE_PORT_OWNERS = ("network:dhcp",)
+HOST_MTUS = sa.select(host.host.c.mtus)
 
 
 async def get(db: Connection, network_id: str) -> NetworkRow:
@@ -40,7 +41,7 @@ async def get_physical_mtus(db: Connection) -> dict[str, int]:
     The empty name stands for tunnels.
     """
     lowest: dict[str, int] = {}
-    for host_mtus in (await db.execute(sa.select(host.host.c.mtus))).scalars():
+    for host_mtus in await rows.fetch_values(db, HOST_MTUS):
         for name, mtu in host_mtus.items():
             lowest[name] = min(mtu, lowest.get(name, mtu))
     return lowest

@@ -32,6 +32,7 @@ RESTART_GAP_US = 10_000_000  # A longer gap between reports resets the host's st
 
 
 S = TypeVar("S", bound=StandardRow)
+HOST_FAULTS = sa.select(HOSTS.c.host, HOSTS.c.faults).order_by(HOSTS.c.host)
 
 
 class AgentWithHost(AgentRow):
@@ -172,8 +173,7 @@ async def _members(db: Connection, group_ids: set[str]) -> dict[str, tuple[str, 
 
 async def faults_by_host(db: Connection) -> dict[str, dict[str, str]]:
     """Return the faults that each host reported, as error messages by resource ID."""
-    statement = sa.select(HOSTS.c.host, HOSTS.c.faults).order_by(HOSTS.c.host)
-    return {name: dict(faults) for name, faults in (await db.execute(statement)).all()}
+    return dict(await rows.fetch_tuples(db, HOST_FAULTS))
 
 
 async def faults(db: Connection) -> dict[str, str]:
