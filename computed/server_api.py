@@ -33,11 +33,11 @@ from computed.server_request import ServerRequest
 from computed.server_schemas import check_argument, check_server_request
 from computed.service import Service
 from computed.tables.host import MigrationRow
+from computed.tables.job import JobParameters
 from computed.tables.server import ServerRow
 from computed.tables.server_json import EmbeddedFlavor
 from core.api.context import RequestContext
 from core.errors import NotFound, Refused
-from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection, after_commit
 from core.sql.table import Partial
@@ -211,7 +211,7 @@ class ServerAPI:
             await servers.add_job(db, service, context, "disk.drop", server_id, disk_id=disk_id)
         name, task_state = action.removesuffix("_hard"), states.ACTIONS[action].task_state
         start = ActionStart(name, "server.power", task_state, POWER_DEADLINE_S)
-        params = JsonObject(power=goal, number=columns["command_number"] if command else 0)
+        params = JobParameters(power=goal, number=columns["command_number"] if command else 0)
         await servers.start_action(db, service, context, row, start, columns, **params)
 
     async def resize(
@@ -277,7 +277,7 @@ class ServerAPI:
         record["new_flavor_id"] = flavor["id"]
         await migration_records.add(db, service, context, row, migration_id, record)
         action = ActionStart(name, "server.resize", "resize_prep", MOVE_DEADLINE_S)
-        params = JsonObject(flavor=flavor, host=target, migration_id=migration_id)
+        params = JobParameters(flavor=flavor, host=target, migration_id=migration_id)
         await servers.start_action(db, service, context, row, action, {"progress": 0}, **params)
 
     async def confirm_resize(self, db: Connection, context: RequestContext, server_id: str) -> None:
@@ -303,7 +303,8 @@ class ServerAPI:
         await migration_records.set_status(db, self._service, migration_id, "reverting")
         action = ActionStart("revertResize", "server.revert", "resize_reverting", MOVE_DEADLINE_S)
         power_on = row["power"] == RUNNING
-        params = JsonObject(host=row["old_host"], migration_id=migration_id, power_on=power_on)
+        assert row["old_host"] is not None, "a resized server has a previous host"
+        params = JobParameters(host=row["old_host"], migration_id=migration_id, power_on=power_on)
         await servers.start_action(db, self._service, context, row, action, **params)
 
     async def attach_volume(

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
-from typing import Any
+from typing import Unpack
 
 from core.jobs import attempt
 from core.jobs.attempt import AttemptLost
@@ -18,6 +18,7 @@ from core.jobs.queue import Job, JobQueue, Requester
 from core.sql.database import Connection, after_commit
 from imaged.service import Service
 from imaged.tables import job as job_tables
+from imaged.tables.job import JobParameters
 
 DEADLINE_S = 7 * 86_400  # A slow client or a large image may take days.
 
@@ -39,8 +40,12 @@ DATA_JOBS = (UPLOAD, IMPORT, CLONE, CONVERT, HASH)
 
 
 def create_job(
-    service: Service, kind: str, subject_id: str, project_id: str | None, **parameters: Any
-) -> Job:
+    service: Service,
+    kind: str,
+    subject_id: str,
+    project_id: str | None,
+    **parameters: Unpack[JobParameters],
+) -> Job[JobParameters]:
     """Build a job for an image.
 
     Worker slots are shared fairly among projects, and a job normally counts against `project_id`.
@@ -60,7 +65,7 @@ async def add(
     kind: str,
     subject_id: str,
     project_id: str | None,
-    **parameters: Any,
+    **parameters: Unpack[JobParameters],
 ) -> None:
     """Queue a job unless one of the same kind exists for the same subject; see `create_job`."""
     job = create_job(service, kind, subject_id, project_id, **parameters)

@@ -19,7 +19,6 @@ import msgspec
 
 from core.api.fault import Fault, bad_request, conflict
 from core.auth.identity import Identity
-from core.jobs.queue import JobRow
 from core.jobs.worker import Finish
 from core.sql import rows
 from core.sql.callbacks import Event
@@ -33,6 +32,7 @@ from imaged.ingest.conversion import INSTALL_HINT, is_installed
 from imaged.ingest.upload import NO_DATA_COLUMNS
 from imaged.service import STORE, Service
 from imaged.tables.image import ImageRow
+from imaged.tables.job import JobParameters, JobRow
 from imaged.tables.task import TaskInput
 
 log = logging.getLogger("ringstack.imaged")
@@ -93,7 +93,7 @@ async def start_clone(
     task = tasks.new_row(service, tasks.LOCATION, task_input, identity, request_id)
     await rows.insert(db, tasks.TABLE, {**task, "image_id": row["id"]})
     await images.transition(db, row, states.IMPORTING, task["created_us"], task_id=task["id"])
-    parameters = {"task_id": task["id"], "url": source.url, "waits": validation is not None}
+    parameters = JobParameters(task_id=task["id"], url=source.url, waits=validation is not None)
     await job_queue.add(db, service, job_queue.CLONE, row["id"], row["owner"], **parameters)
 
 

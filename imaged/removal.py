@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from core.jobs.queue import JobRow
 from core.jobs.worker import Finish
 from core.sql import rows
 from core.sql.database import Connection
 from imaged.content import ImageStore
 from imaged.db import images, registry, tasks
 from imaged.service import Service
+from imaged.tables.job import JobRow
 
 
 async def remove(service: Service, job: JobRow) -> Finish:

@@ -7,7 +7,6 @@ from functools import partial
 from core.errors import Refused
 from core.http.download import Fetcher
 from core.http.external_client import GuardedClient
-from core.jobs.queue import JobRow
 from core.jobs.worker import Finish, JobHandler, Worker
 from core.sql import rows
 from core.sql.database import Connection
@@ -22,13 +21,14 @@ from imaged.ingest.importer import Importer
 from imaged.ingest.upload import Uploader
 from imaged.service import Service
 from imaged.tables.image import ImageRow
+from imaged.tables.job import JobParameters, JobRow
 
 CONCURRENT_JOBS = 8  # Concurrent jobs; one project may use half of the slots.
 
 
-def create_worker(service: Service) -> tuple[Worker[Service], Uploader]:
+def create_worker(service: Service) -> tuple[Worker[Service, JobParameters], Uploader]:
     """Return this process's job worker, and the Uploader that runs uploads as its jobs."""
-    handlers: dict[str, JobHandler[Service]] = {}
+    handlers: dict[str, JobHandler[Service, JobParameters]] = {}
     worker = Worker(
         service, job_queue.JOBS, handlers, purge=tasks.delete_expired, concurrency=CONCURRENT_JOBS
     )

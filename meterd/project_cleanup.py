@@ -14,7 +14,7 @@ import sqlalchemy as sa
 
 from authd.identity_api import on_project_deleted
 from core.auth.service_token import SERVICE
-from core.jobs.queue import POSTPONED_DEADLINE_S, Job, JobRow, Requester
+from core.jobs.queue import POSTPONED_DEADLINE_S, Job, Requester
 from core.jobs.worker import Finish, JobHandler
 from core.sql import rows
 from core.sql.database import Connection, after_commit
@@ -25,7 +25,7 @@ from meterd.alarms import alarms
 from meterd.alarms.notifier import JOBS, finish_unchanged
 from meterd.metrics import metrics, resources
 from meterd.service import Service
-from meterd.tables.alarm import AlarmRow
+from meterd.tables.alarm import AlarmRow, JobParameters, JobRow
 
 KIND = "project.forget"
 ALARM_BATCH_SIZE = 10  # Alarms deleted per transaction, each with its history.
@@ -44,8 +44,8 @@ async def _start_cleanup(service: Service, db: Connection, project_id: str) -> N
     await rows.delete(db, JOBS.table, JOBS.table.c.project_id == project_id)
     await alarms.QUOTA.reset(db, project_id)
     requester = Requester(SERVICE.project_id, SERVICE.user_id)
-    job = Job(
-        service.new_id(), KIND, project_id, requester, service.now_us(), POSTPONED_DEADLINE_S, 0, {}
+    job = Job[JobParameters](
+        service.new_id(), KIND, project_id, requester, service.now_us(), POSTPONED_DEADLINE_S
     )
     await JOBS.add(db, job)
     after_commit(db, "alarms", service.wake)
@@ -96,4 +96,4 @@ async def _delete_batch(db: Connection, project_id: str) -> list[str] | None:
     return None
 
 
-HANDLER: JobHandler[Service] = JobHandler(purge_project)
+HANDLER: JobHandler[Service, JobParameters] = JobHandler(purge_project)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.jobs.queue import JobRow
+from core.jobs.queue import JobRow, NoParameters
 from core.jobs.worker import Finish, JobHandler, Reschedule, Worker
 from core.sql import rows
 from core.sql.database import Connection
@@ -15,7 +15,7 @@ PAUSE_S_MAX = 5.0  # Longest pause between reconcile passes during a slow operat
 PASSES_MAX = 50  # Reconcile passes before yielding to other jobs.
 
 
-async def reconcile_job(service: Service, job_row: JobRow) -> Finish:
+async def reconcile_job(service: Service, job_row: JobRow[NoParameters]) -> Finish:
     """Run reconcile passes on the job's root stack until its operation ends or has to wait.
 
     Return a callback for the end of the job, which enqueues another job if a new operation was
@@ -43,6 +43,6 @@ async def reconcile_job(service: Service, job_row: JobRow) -> Finish:
 HANDLERS = {"stack.advance": JobHandler(reconcile_job)}
 
 
-def create_worker(service: Service) -> Worker[Service]:
+def create_worker(service: Service) -> Worker[Service, NoParameters]:
     """Create the orchestration job worker for this process."""
     return Worker(service, stacks.JOBS, HANDLERS, purge=purge_deleted)

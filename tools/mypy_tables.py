@@ -7,6 +7,8 @@ three places:
 - `Partial[SomeRow]` is `SomeRow` with every key optional.
 - In a call to a function of `core` that has a `table` parameter, the parameters in `PARAMETERS`
   take their types from the table's row type, and `**filters` accepts only its columns.
+
+The plugin also rejects an undeclared key in `get` of a TypedDict named `JobParameters`.
 """
 
 from __future__ import annotations
@@ -14,9 +16,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from mypy.errorcodes import ATTR_DEFINED
-from mypy.nodes import ARG_NAMED_OPT, TypeInfo
-from mypy.plugin import AnalyzeTypeContext, AttributeContext, FunctionSigContext, Plugin
+from mypy.errorcodes import ATTR_DEFINED, TYPEDDICT_ITEM
+from mypy.nodes import ARG_NAMED_OPT, StrExpr, TypeInfo
+from mypy.plugin import (
+    AnalyzeTypeContext,
+    AttributeContext,
+    FunctionSigContext,
+    MethodContext,
+    Plugin,
+)
+from mypy.plugins.default import typed_dict_get_callback
 from mypy.typeanal import TypeAnalyser
 from mypy.types import (
     AnyType,
@@ -70,6 +79,15 @@ def _partial(context: AnalyzeTypeContext) -> Type:
     return row.copy_modified(fallback=row.create_anonymous_fallback(), required_keys=set())
 
 
+def _get(context: MethodContext) -> Type:
+    mapping, key = context.type, next(iter(context.args[0]), None)
+    if isinstance(mapping, TypedDictType) and isinstance(key, StrExpr):
+        name = mapping.fallback.type.name
+        if name == "JobParameters" and key.value not in mapping.items:
+            context.api.fail(f'"{name}" has no key "{key.value}"', key, code=TYPEDDICT_ITEM)
+    return typed_dict_get_callback(context)  # mypy's own hook, which this one replaces.
+
+
 class TablesPlugin(Plugin):
     """The hooks described in the module docstring."""
 
@@ -80,6 +98,9 @@ class TablesPlugin(Plugin):
 
     def get_type_analyze_hook(self, fullname: str) -> Callable[[AnalyzeTypeContext], Type] | None:
         return _partial if fullname == PARTIAL else None
+
+    def get_method_hook(self, fullname: str) -> Callable[[MethodContext], Type] | None:
+        return _get if fullname == "typing.Mapping.get" else None
 
     def get_function_signature_hook(
         self, fullname: str

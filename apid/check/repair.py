@@ -29,6 +29,7 @@ from computed.jobs.devices import binding_of
 from computed.scheduler import select_host
 from computed.service import Service as ComputeService
 from computed.subscriptions import on_ports_changed
+from computed.tables.job import JobParameters
 from core.api.context import RequestContext
 from core.auth.service_token import SERVICE
 from core.errors import Conflict
@@ -282,7 +283,7 @@ async def delete_server(services: Services, finding: Finding) -> None:
     async with services.write(finding["id"]) as db:
         row = await servers.get(db, finding["id"])
         requester = Requester(row["project_id"], row["user_id"])
-        job = Job(
+        job = Job[JobParameters](
             compute.new_id(), "server.delete", row["id"], requester, compute.now_us(), DELETE_S
         )
         await servers.JOBS.add(db, job)

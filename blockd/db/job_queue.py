@@ -6,18 +6,19 @@ Functions that take `db` run inside the caller's transaction.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any
+from typing import Unpack
 
 import sqlalchemy as sa
 
 from blockd.service import Service
 from blockd.tables import job as job_tables
+from blockd.tables.job import JobParameters, JobRow
 from core.api.context import RequestContext
 from core.api.fault import conflict
 from core.auth.service_token import is_service
 from core.errors import Unavailable
 from core.fair_lock import REQUESTER
-from core.jobs.queue import POSTPONED_DEADLINE_S, Job, JobQueue, JobRow, Requester
+from core.jobs.queue import POSTPONED_DEADLINE_S, Job, JobQueue, Requester
 from core.sql import rows
 from core.sql.database import Connection, after_commit
 
@@ -40,7 +41,7 @@ async def add(
     *,
     deadline_s: int = 600,
     delay_s: int = 0,
-    **parameters: Any,
+    **parameters: Unpack[JobParameters],
 ) -> None:
     """Queue the job that completes the operation started in this transaction.
 
@@ -67,7 +68,7 @@ async def add_followup(
     previous_job: JobRow,
     kind: str,
     subject_id: str,
-    **parameters: Any,
+    **parameters: Unpack[JobParameters],
 ) -> None:
     """Queue a job with the same project, user and request ID as `previous_job`.
 

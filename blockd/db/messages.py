@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from blockd.service import Service
 from blockd.tables import message
+from blockd.tables.job import JobRow
 from core.auth.service_token import USER_ID
-from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
 

@@ -17,6 +17,7 @@ from blockd.db import job_queue, snapshots, volumes
 from blockd.operations.create_volume import COPY_DEADLINE_S
 from blockd.service import Service
 from blockd.tables import unmanaged
+from blockd.tables.job import JobParameters, JobRow
 from blockd.tables.snapshot import SnapshotRow
 from blockd.tables.volume import VolumeRow
 from core.api.context import RequestContext
@@ -24,7 +25,6 @@ from core.api.fault import bad_request
 from core.auth.service_token import is_service
 from core.errors import NotFound, Unavailable
 from core.jobs.attempt import confirm
-from core.jobs.queue import JobRow
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -70,7 +70,9 @@ async def is_referenced_by_volume(db: Connection, engine_id: str, exclude_id: st
     return await rows.count(db, unmanaged_table, unmanaged_table.c.engine_id == engine_id) > 0
 
 
-async def _reader_job_parameters(db: Connection, engine_id: str, *kinds: str) -> list[JsonObject]:
+async def _reader_job_parameters(
+    db: Connection, engine_id: str, *kinds: str
+) -> list[JobParameters]:
     """Return the parameters of jobs of these kinds that read an engine volume."""
     table = job_queue.TABLE
     query = sa.select(table.c.parameters).where(table.c.kind.in_(kinds))

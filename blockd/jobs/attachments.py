@@ -7,7 +7,7 @@ from blockd.jobs.handler import Finish, JobHandler, no_op
 from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import AttachmentEvent
-from core.jobs.queue import JobRow
+from blockd.tables.job import JobRow
 from core.sql import rows
 from core.sql.database import Connection
 

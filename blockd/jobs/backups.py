@@ -25,11 +25,10 @@ from blockd.operations.copy_volume import WriterChanged, last_writer
 from blockd.service import GIB, Service
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
 from blockd.tables.backup import BackupRow
+from blockd.tables.job import JobParameters, JobRow
 from blockd.tables.volume import VolumeRow
 from core.errors import Conflict, NotFound, Refused
 from core.jobs.attempt import confirm
-from core.jobs.queue import JobRow
-from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
@@ -184,8 +183,8 @@ async def _drop_older_pins(service: Service, row: BackupRow, engine_id: str, pin
 async def _release_source(db: Connection, service: Service, job_row: JobRow) -> None:
     """Return the source volume or snapshot to its status before the backup."""
     parameters = job_row["parameters"]
-    if parameters.get("snapshot_id") is not None:
-        await snapshots.transition(db, service, parameters["snapshot_id"], SnapshotEvent.BACKED_UP)
+    if (snapshot_id := parameters.get("snapshot_id")) is not None:
+        await snapshots.transition(db, service, snapshot_id, SnapshotEvent.BACKED_UP)
     else:
         await volumes.transition(db, service, parameters["volume_id"], VolumeEvent.BACKED_UP)
 
@@ -299,20 +298,13 @@ async def on_restore_failure(
         # The volume may have been force-deleted before its data was created.
         await references.queue_cleanup(db, service, job_row, parameters["volume_id"])
     elif volume := await rows.by_id(db, volumes.TABLE, parameters["volume_id"]):
-        rollback: JsonObject = {
+        rollback: JobParameters = {
+            "owner": parameters.get("owner"),
             "engine_id": volume["engine_id"],
             "pin": _rollback_pin(job_row),
             "own": _restore_owner(job_row),
         }
-        await queue.add_followup(
-            db,
-            service,
-            job_row,
-            "volume.put_back",
-            volume["id"],
-            owner=parameters.get("owner"),
-            **rollback,
-        )
+        await queue.add_followup(db, service, job_row, "volume.put_back", volume["id"], **rollback)
     await messages.create_for_job(db, service, job_row, f"restore backup:{reason}")
 
 

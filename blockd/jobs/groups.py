@@ -8,10 +8,10 @@ from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import SnapshotEvent, VolumeEvent
 from blockd.tables.group import GroupSnapshotRow
+from blockd.tables.job import JobRow
 from blockd.tables.snapshot import SnapshotRow
 from blockd.tables.volume import VolumeRow
 from core.errors import NotFound, Unavailable
-from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial

@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import TypeAlias
 
 from blockd.service import Service
+from blockd.tables.job import JobParameters
 from core.jobs import worker
 from core.sql.database import Connection
 
-JobHandler: TypeAlias = worker.JobHandler[Service]
+JobHandler: TypeAlias = worker.JobHandler[Service, JobParameters]
 Finish = worker.Finish
 
 

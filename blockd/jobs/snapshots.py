@@ -10,8 +10,8 @@ from blockd.jobs.handler import Finish, JobHandler, no_op
 from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import SnapshotEvent
+from blockd.tables.job import JobRow
 from core.errors import Conflict
-from core.jobs.queue import JobRow
 from core.sql.database import Connection
 
 

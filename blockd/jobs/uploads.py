@@ -18,11 +18,11 @@ from blockd.jobs.handler import Finish, JobHandler
 from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import VolumeEvent
+from blockd.tables.job import JobRow
 from core.api.context import RequestContext
 from core.api.fault import conflict
 from core.auth.service_token import SERVICE
 from core.errors import Conflict, Refused, Unavailable
-from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection, after_commit
 from imaged.image_api import Location

@@ -18,13 +18,12 @@ from blockd.operations.copy_volume import copy, last_writer
 from blockd.operations.filesystems import Filesystem, format_volume
 from blockd.service import GIB, Service
 from blockd.states import SnapshotEvent, VolumeEvent
+from blockd.tables.job import JobParameters, JobRow
 from blockd.tables.volume import VolumeRow
 from blockd.tables.volume_type import VolumeTypeRow
 from core.api.context import RequestContext
 from core.auth.service_token import on_behalf
 from core.errors import Conflict, Refused
-from core.jobs.queue import JobRow
-from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection
@@ -103,7 +102,7 @@ async def create(service: Service, job_row: JobRow) -> Finish:
         )
     else:
         await create_empty(service, row, type_row)
-        if "filesystem" in parameters:
+        if parameters.get("filesystem"):
             filesystem = Filesystem(**parameters["filesystem"])
             await format_volume(service.volumes, row["engine_id"], row["size"] * GIB, filesystem)
 
@@ -114,7 +113,7 @@ async def create(service: Service, job_row: JobRow) -> Finish:
 
 
 async def _create_from_volume(
-    service: Service, row: VolumeRow, type_row: VolumeTypeRow | None, parameters: JsonObject
+    service: Service, row: VolumeRow, type_row: VolumeTypeRow | None, parameters: JobParameters
 ) -> None:
     """Create an engine volume as a copy of another volume, through a temporary pin.
 
@@ -152,7 +151,7 @@ async def on_create_failure(service: Service, db: Connection, job_row: JobRow, r
 async def reject_unplaced(service: Service, job_row: JobRow) -> Finish:
     """Fail immediately for a volume that no backend can hold."""
     del service
-    raise Refused("NoBackend", str(job_row["parameters"]["reason"]))
+    raise Refused("NoBackend", job_row["parameters"]["reason"])
 
 
 async def delete(service: Service, job_row: JobRow) -> Finish:
@@ -203,7 +202,7 @@ async def retry_delete_with_server(service: Service, job_row: JobRow) -> Finish:
 async def extend(service: Service, job_row: JobRow) -> Finish:
     """Extend a volume, through its exports if it is attached."""
     row, _ = await _load_volume_and_type(service, job_row)
-    size = int(job_row["parameters"]["size"])
+    size = job_row["parameters"]["size"]
     # A pending copy must get the size that it was accepted with.
     await references.check_no_readers(service, row["engine_id"])
     with suppress(Conflict):  # An earlier attempt already extended the volume.
@@ -250,6 +249,7 @@ async def revert(service: Service, job_row: JobRow) -> Finish:
 
     async def finish(db: Connection) -> None:
         await volumes.transition(db, service, row["id"], VolumeEvent.REVERTED)
+        assert parameters["snapshot_id"] is not None, "only a backup job may have no snapshot"
         await snapshots.transition(db, service, parameters["snapshot_id"], SnapshotEvent.REVERTED)
 
     return finish
@@ -259,6 +259,7 @@ async def on_revert_failure(service: Service, db: Connection, job_row: JobRow, r
     """Mark the volume as failed and make its snapshot available again."""
     await volumes.transition(db, service, job_row["subject_id"], VolumeEvent.NOT_REVERTED)
     snapshot_id = job_row["parameters"]["snapshot_id"]
+    assert snapshot_id is not None, "only a backup job may have no snapshot"
     await snapshots.transition(db, service, snapshot_id, SnapshotEvent.REVERTED)
     await messages.create_for_job(db, service, job_row, f"revert to snapshot:{reason}")
 

@@ -7,7 +7,7 @@ large as its source.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, NamedTuple
 
 import msgspec
 
@@ -26,9 +26,10 @@ from blockd.fault import resource_not_found
 from blockd.operations.filesystems import Filesystem
 from blockd.schemas import CommonFields, VolumeFields, stripped
 from blockd.service import GIB, ZONE, Service
+from blockd.tables.job import JobParameters
 from blockd.tables.volume import VolumeRow
 from blockd.tables.volume_type import VolumeTypeRow
-from core.api.context import EMPTY_TARGET, RequestContext
+from core.api.context import RequestContext
 from core.api.fault import Fault, bad_request
 from core.api.fields import Integer
 from core.api.validation import between, validate
@@ -61,9 +62,10 @@ class Source(NamedTuple):
     size: int = 0
     type_id: str | None = None
     type_name: str | None = None
-    parameters: Mapping[str, Any] = EMPTY_TARGET
+    parameters: JobParameters = JobParameters()
     columns: Partial[VolumeRow] | None = None
     encrypted: bool = False
+    backup_id: str = ""
 
     def job_kind_and_deadline(self, *, encrypted: bool) -> tuple[str, int]:
         """Return the job kind and deadline in seconds for creating from this source."""
@@ -202,7 +204,7 @@ async def _snapshot_source(db: Connection, context: RequestContext, snapshot_id:
 
 async def point_in_time_parameters(
     db: Connection, service: Service, source: VolumeRow, metadata: Mapping[str, str]
-) -> Mapping[str, Any]:
+) -> JobParameters:
     """Return the `time_us` job parameter if the metadata requests a past state.
 
     Raises:
@@ -211,7 +213,7 @@ async def point_in_time_parameters(
     """
     text = metadata.get(POINT_IN_TIME_KEY)
     if text is None:
-        return EMPTY_TARGET
+        return {}
     time_us, now_us = parse_query_time(text), service.now_us()
     if time_us is None or time_us > now_us:
         raise bad_request(
@@ -256,7 +258,7 @@ async def _backup_source(db: Connection, context: RequestContext, backup_id: str
     row = await get_visible_row(db, context, backups.TABLE, backup_id, "Backup")
     if row["status"] != "available":
         raise bad_request(f"Invalid backup: {row['id']} is {row['status']}, not available.")
-    return Source("backup", row["size"], parameters={"backup_id": row["id"]})
+    return Source("backup", row["size"], backup_id=row["id"])
 
 
 def resolve_size(body: VolumeFields, source: Source) -> int:
@@ -341,19 +343,12 @@ async def begin(
             db, service, context, "volume.refuse", row["id"], event="schedule", reason=rejection
         )
     elif source.kind == "backup":
-        backup_id = source.parameters["backup_id"]
-        await backups.begin_restore(db, service, context, backup_id, row, fresh=True)
+        await backups.begin_restore(db, service, context, source.backup_id, row, fresh=True)
     else:
         job_kind, deadline_s = source.job_kind_and_deadline(encrypted=row["encrypted"])
+        parameters: JobParameters = {"source": source.kind, **source.parameters}
         await job_queue.add(
-            db,
-            service,
-            context,
-            job_kind,
-            row["id"],
-            deadline_s=deadline_s,
-            source=source.kind,
-            **source.parameters,
+            db, service, context, job_kind, row["id"], deadline_s=deadline_s, **parameters
         )
     return row
 

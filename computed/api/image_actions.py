@@ -13,6 +13,7 @@ from computed.db.servers import ActionStart
 from computed.jobs import images, quiesce
 from computed.rules import API
 from computed.schemas import MetadataItems, NonEmptyText, NonNegativeInteger, PrintableName
+from computed.tables.job import BackupRetention, JobParameters
 from computed.tables.server import BackupRow, ServerRow
 from core.api.action import Action
 from core.api.call import ApiRequest, ApiResponse
@@ -68,7 +69,7 @@ class ImageActions(Resource):
             servers.check_state(row, "createImage")
             quiesce.check_possible(row)
             job_kind = "server.image"
-            job_params: JsonObject = {"quiesce": quiesce.applies_to(row)}
+            job_params: JobParameters = {"quiesce": quiesce.applies_to(row)}
             if not row["image_id"]:
                 authorize(call, "servers:create_image:allow_volume_backed", row)
                 job_kind = "server.volumes_image"
@@ -80,9 +81,8 @@ class ImageActions(Resource):
                 db, self._service, call, row, fields["name"], metadata
             )
             action = ActionStart("createImage", job_kind, "image_snapshot", IMAGE_DEADLINE_S)
-            await servers.start_action(
-                db, self._service, call, row, action, image_id=image_id, **job_params
-            )
+            job_params["image_id"] = image_id
+            await servers.start_action(db, self._service, call, row, action, **job_params)
         location_header = ("Location", call.url("images", image_id))
         if call.microversion >= (2, 45):
             return ApiResponse({"image_id": image_id}, 202)
@@ -116,7 +116,9 @@ class ImageActions(Resource):
                 db, self._service, call, row, fields["name"], properties, kind="backup"
             )
             action = ActionStart("createBackup", "server.image", "image_backup", IMAGE_DEADLINE_S)
-            retention = {"backup_type": fields["backup_type"], "rotation": fields["rotation"]}
+            retention = BackupRetention(
+                backup_type=fields["backup_type"], rotation=fields["rotation"]
+            )
             backup_row: BackupRow = {
                 "id": image_id,
                 "server_id": row["id"],
@@ -125,7 +127,7 @@ class ImageActions(Resource):
                 "created_us": self._service.now_us(),
             }
             await rows.insert(db, servers.BACKUPS, backup_row)
-            parameters = JsonObject(
+            parameters = JobParameters(
                 image_id=image_id, backup=retention, quiesce=quiesce.applies_to(row)
             )
             await servers.start_action(db, self._service, call, row, action, **parameters)

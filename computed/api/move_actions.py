@@ -17,6 +17,7 @@ from computed.schemas import NULL_AS_EMPTY, NoArguments, NonEmptyText
 from computed.server_api import MOVE_DEADLINE_S
 from computed.server_schemas import DiskConfig
 from computed.tables.host import MigrationRow
+from computed.tables.job import JobParameters
 from computed.tables.server import ServerRow
 from computed.tables.server_json import SchedulerHints
 from core.api.action import Action
@@ -24,7 +25,6 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, conflict
 from core.api.fields import Flag, ShortText
 from core.api.validation import closed, since, until, validate
-from core.json_types import JsonObject
 from core.sql.database import Connection
 from core.sql.table import Partial
 
@@ -168,7 +168,9 @@ class MoveActions(Resource):
             "present": False,
         }
         power_on = row["vm_state"] != states.STOPPED and call.microversion < (2, 95)
-        params = JsonObject(host=selection.host.name, migration_id=migration_id, power_on=power_on)
+        params = JobParameters(
+            host=selection.host.name, migration_id=migration_id, power_on=power_on
+        )
         await servers.start_action(
             db, self._service, call, row, action_start, host_columns, **params
         )

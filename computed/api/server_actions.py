@@ -30,6 +30,7 @@ from computed.rules import API
 from computed.schemas import NULL_AS_EMPTY, IntegerOrMinusOne, NoArguments, NonEmptyText
 from computed.server_api import POWER_ACTIONS
 from computed.server_schemas import ImageReference, RebuildFields
+from computed.tables.job import JobParameters, RootDiskColumns
 from computed.tables.server import ServerRow
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
@@ -259,14 +260,14 @@ class ServerActions(Resource):
             columns["progress"], image_metadata = 0, create_request.embedded_image(image)
             # A volume-backed server takes on the image's properties only after the volume is
             # reimaged.
-            job_params: JsonObject = {
+            job_params: JobParameters = {
                 "image_id": image.id if reimage else "",
                 "image": image_metadata,
             }
             if has_local_root:
                 columns |= {"image_id": image.id, "image": image_metadata}
                 await rows.insert(db, servers.DISKS, new_root)
-                before: Partial[ServerRow] = {
+                before: RootDiskColumns = {
                     "image_id": row["image_id"],
                     "image": row["image"],
                     "root_device": row["root_device"],

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, NamedTuple, Unpack
+from typing import NamedTuple, Unpack
 
 import sqlalchemy as sa
 
@@ -13,11 +13,12 @@ from computed.service import Service
 from computed.states import check_action
 from computed.tables import job as job_tables
 from computed.tables import server as tables
+from computed.tables.job import JobParameters, JobRow
 from computed.tables.server import ActionRow, DiskRow, NicRow, ServerRow
 from computed.tables.server_json import ActionEvent
 from core.api.context import RequestContext
 from core.errors import NotFound, Refused
-from core.jobs.queue import Job, JobQueue, JobRow, Requester
+from core.jobs.queue import Job, JobQueue, Requester
 from core.sql import rows
 from core.sql.database import Connection, after_commit, changed, record_event
 from core.sql.table import Partial
@@ -247,7 +248,7 @@ async def add_job(
     server_id: str,
     *,
     deadline_s: int = 300,
-    **parameters: Any,
+    **parameters: Unpack[JobParameters],
 ) -> None:
     """Add the job that completes an operation, and wake the worker after the commit."""
     identity, now_us = context.identity, service.now_us()
@@ -258,7 +259,11 @@ async def add_job(
 
 
 async def add_followup_job(
-    db: Connection, service: Service, parent_job: JobRow, kind: str, **parameters: Any
+    db: Connection,
+    service: Service,
+    parent_job: JobRow,
+    kind: str,
+    **parameters: Unpack[JobParameters],
 ) -> None:
     """Add a job with the same server and requester as the job row `parent_job`."""
     requester = Requester(parent_job["project_id"], parent_job["user_id"], parent_job["request_id"])
@@ -285,7 +290,7 @@ async def start_action(
     row: ServerRow,
     action: ActionStart,
     columns: Partial[ServerRow] | None = None,
-    **parameters: Any,
+    **parameters: Unpack[JobParameters],
 ) -> None:
     """Start an action by recording it, setting the task state and adding its job.
 

@@ -13,8 +13,8 @@ from computed.jobs import devices
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action, is_on
 from computed.service import Service
 from computed.tables import host as tables
+from computed.tables.job import JobRow
 from computed.tables.server import ServerRow
-from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial

@@ -25,11 +25,11 @@ from computed.guest import image_properties
 from computed.jobs.server_job import ServerJob, retry_error
 from computed.server_schemas import DNS_LABEL
 from computed.service import Service
+from computed.tables.job import JobParameters
 from computed.tables.server import DiskRow, NicRow, ServerRow
 from computed.tables.server_json import DiskConnection, EmbeddedFlavor, EmbeddedImage, NicAddress
 from core.api.context import RequestContext
 from core.errors import Conflict, NotFound, Refused
-from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
@@ -140,7 +140,7 @@ async def wait_for_volume(job: ServerJob, disk: DiskRow) -> Volume:
 
 
 async def sync_with_root_volume(
-    db: Connection, service: Service, server_id: str, job_params: JsonObject
+    db: Connection, service: Service, server_id: str, job_params: JobParameters
 ) -> None:
     """Cancel a root volume's reimage, and make the server's row match the volume's contents.
 
@@ -150,7 +150,7 @@ async def sync_with_root_volume(
     """
     disks, service_context = await servers.get_disks(db, server_id), service.context()
     root = next((disk for disk in disks if disk["boot_index"] == 0), None)
-    if root is None or "contents_id" not in job_params:
+    if root is None or not job_params.get("contents_id"):
         return
     await service.volumes.cancel_reimage(db, service_context, job_params["contents_id"])
     try:

@@ -14,8 +14,8 @@ from computed.jobs import devices
 from computed.jobs.rescue_rebuild import lacks_disk
 from computed.jobs.server_job import Finish, JobHandler, ServerJob
 from computed.service import Service
+from computed.tables.job import JobRow
 from computed.tables.server import DiskRow, NicRow, ServerRow
-from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
 

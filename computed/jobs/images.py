@@ -14,10 +14,10 @@ from computed.db import servers
 from computed.jobs import devices, quiesce
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, finish_action
 from computed.service import Service
+from computed.tables.job import JobParameters, JobRow
 from computed.tables.server import DiskRow, ServerRow
 from core.api.context import RequestContext
 from core.errors import NotFound, Refused
-from core.jobs.queue import JobRow
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -38,7 +38,7 @@ async def fill_image(job: ServerJob, image_id: str) -> None:
     owner = devices.owner_context(service, await job.server(), root)
 
     async def create_snapshots() -> None:
-        if "snapshot_id" not in job.parameters:
+        if not job.parameters.get("snapshot_id"):
             async with job.transaction() as db:
                 snapshot = await service.volumes.snapshot_create(
                     db, owner, servers.volume_id_of(root), SNAPSHOT_PREFIX + image_id
@@ -47,7 +47,8 @@ async def fill_image(job: ServerJob, image_id: str) -> None:
         await wait_for_snapshots(job, owner, [job.parameters["snapshot_id"]])
 
     if not job.parameters.get("filled"):
-        await quiesce.take_snapshots(job, create_snapshots, started="snapshot_id" in job.parameters)
+        started = bool(job.parameters.get("snapshot_id"))
+        await quiesce.take_snapshots(job, create_snapshots, started=started)
         async with job.transaction() as db:
             snapshot = await service.volumes.snapshot(db, owner, job.parameters["snapshot_id"])
             await service.images.fill(db, image_id, snapshot.location)
@@ -254,7 +255,7 @@ async def cancel_jobs(
 
 
 async def delete_unfinished_image(
-    db: Connection, service: Service, job_params: JsonObject, *, even_if_complete: bool = False
+    db: Connection, service: Service, job_params: JobParameters, *, even_if_complete: bool = False
 ) -> None:
     """Delete the image and the snapshots of a failed or cancelled image job.
 

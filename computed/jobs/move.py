@@ -14,9 +14,9 @@ from computed.jobs.images import delete_unfinished_image, fill_image
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action
 from computed.service import Service
 from computed.tables import host as tables
+from computed.tables.job import JobRow
 from computed.tables.server import ServerRow
 from computed.tables.server_json import EmbeddedFlavor, SchedulerHints
-from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial

@@ -16,8 +16,8 @@ from computed.jobs.server_job import (
     is_on,
 )
 from computed.service import Service
+from computed.tables.job import JobRow
 from computed.tables.server import ServerRow
-from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
 

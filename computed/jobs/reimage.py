@@ -13,9 +13,9 @@ from computed.jobs import devices, move
 from computed.jobs.rescue_rebuild import lacks_disk
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, finish_action
 from computed.service import Service
+from computed.tables.job import JobRow
 from computed.tables.server import DiskRow
 from core.errors import Refused
-from core.jobs.queue import JobRow
 from core.sql.database import Connection
 
 # The server's `progress` after the volume is reimaged, so that a retry skips that step.
@@ -62,7 +62,7 @@ async def _reimage_root_volume(job: ServerJob, image_id: str) -> None:
         Refused: The volume cannot be reimaged.
     """
     disk = await _root_disk(job)
-    if "contents_id" not in job.parameters:
+    if not job.parameters.get("contents_id"):
         await job.update_disk(disk["id"], connection=None)
         await job.wait_until(partial(lacks_disk, disk["attachment_id"]))
         await devices.disconnect_disk(job, disk)

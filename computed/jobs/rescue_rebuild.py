@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import cast
 
 from computed import states
 from computed.contract import STOPPED
@@ -11,8 +12,8 @@ from computed.jobs import devices
 from computed.jobs.move import bring_up_on_host, define_on_host, on_failure
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action
 from computed.service import Service
+from computed.tables.job import JobRow
 from computed.tables.server import DiskRow, ServerRow
-from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
@@ -154,8 +155,7 @@ async def image_columns_to_restore(db: Connection, row: ServerRow) -> Partial[Se
     for job_row in await rows.filter_by(db, table, subject_id=row["id"], kind="server.rebuild"):
         for disk in await servers.get_disks(db, row["id"]):
             if disk["id"] == job_row["parameters"]["disk_id"] and disk["boot_index"] != 0:
-                before: Partial[ServerRow] = job_row["parameters"].get("before", {})
-                return before
+                return cast("Partial[ServerRow]", job_row["parameters"].get("before", {}))
     return {}
 
 

@@ -8,20 +8,20 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Callable
-from typing import Any, TypeAlias, Unpack
+from typing import TypeAlias, Unpack
 
 from computed.db import hosts, servers
 from computed.service import Service
+from computed.tables.job import JobParameters, JobRow
 from computed.tables.server import DiskRow, NicRow, ServerRow
 from computed.tables.server_json import ServerFault
 from core.errors import Refused, Unavailable
 from core.jobs import worker
-from core.jobs.queue import JobRow
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
 
-JobHandler: TypeAlias = worker.JobHandler[Service]
+JobHandler: TypeAlias = worker.JobHandler[Service, JobParameters]
 Finish = worker.Finish
 WAIT_S = 1.0
 UNRESPONSIVE_AFTER_US = 30_000_000  # Stop waiting for a host that has not reported for this long.
@@ -68,9 +68,9 @@ class ServerJob:
             raise Refused("Going", "the server is being deleted")
         return row
 
-    async def save_progress(self, db: Connection, **parameters: Any) -> None:
+    async def save_progress(self, db: Connection, **parameters: Unpack[JobParameters]) -> None:
         """Store progress in the job's parameters so that later attempts can read it."""
-        self.parameters = {**self.parameters, **parameters}
+        self.parameters = self.parameters | parameters
         await rows.update(
             db, servers.JOBS.table, self.job_row["id"], {"parameters": self.parameters}
         )

@@ -20,7 +20,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 from contextvars import ContextVar
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from core.jobs.queue import JobQueue, JobRow
 from core.sql.database import GUARD, Connection, Database
@@ -37,8 +37,8 @@ class Attempt(NamedTuple):
     """One attempt at a job; `row` is the job row at the time it was claimed."""
 
     database: Database
-    queue: JobQueue
-    row: JobRow
+    queue: JobQueue[Any]
+    row: JobRow[Any]
 
     async def check(self, db: Connection) -> None:
         """Raise AttemptLost if this attempt no longer holds the job."""

@@ -13,12 +13,11 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from typing import NamedTuple, TypedDict
+from typing import Any, Generic, NamedTuple, TypedDict, TypeVar, cast, get_type_hints
 
 import sqlalchemy as sa
 
 from core.http.admission import has_share
-from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import ID_CHARS, Id, Indexed, Partial, Table, WholeRow, define_table
@@ -30,6 +29,9 @@ POSTPONE_S = 3600
 OWNER_NODE_CHARS_MAX = 47  # Leaves 16 characters of the owner column for the worker ID.
 NO_JOBS: Mapping[str, str] = {}
 SLOW = "slow "  # Prefixed to a project ID to form the share key of its slow jobs.
+
+# The parameters of a service's jobs: a `total=False` TypedDict with the keys of all its job kinds.
+P = TypeVar("P", bound=Mapping[str, object])
 
 
 def owner_name(node: str, worker_id: str) -> str:
@@ -44,7 +46,11 @@ def _owner_prefix(node: str) -> str:
     return f"{node}/"
 
 
-class JobRow(TypedDict):
+class NoParameters(TypedDict):
+    """The parameters type of a service in which no job kind has parameters."""
+
+
+class JobRow(TypedDict, Generic[P]):
     """A pending or running job."""
 
     id: Id
@@ -53,7 +59,7 @@ class JobRow(TypedDict):
     project_id: str
     user_id: str
     request_id: str
-    parameters: JsonObject  # The keys depend on `kind`.
+    parameters: P  # The keys depend on `kind`.
     attempts: int
     owner: str | None  # The worker that runs the current attempt.
     lease_us: int  # Another worker may claim the job after this time.
@@ -61,9 +67,11 @@ class JobRow(TypedDict):
     deadline_us: int
 
 
-def job_table(name: str, metadata: sa.MetaData) -> Table[JobRow]:
+def job_table(name: str, metadata: sa.MetaData, parameters_type: type[P]) -> Table[JobRow[P]]:
     """Define a service's job table."""
-    return define_table(name, metadata, JobRow)
+    # Python does not substitute `P` in the fields of `JobRow[P]`, so build that row type here.
+    fields = get_type_hints(JobRow, include_extras=True) | {"parameters": parameters_type}
+    return define_table(name, metadata, cast("Any", TypedDict)("JobRow", fields))
 
 
 class Requester(NamedTuple):
@@ -74,7 +82,7 @@ class Requester(NamedTuple):
     request_id: str = ""
 
 
-class Job(NamedTuple):
+class Job(NamedTuple, Generic[P]):
     """A job to complete by a deadline; `delay_s` postpones the first attempt."""
 
     id: str
@@ -84,10 +92,10 @@ class Job(NamedTuple):
     now_us: int
     deadline_s: int = 600
     delay_s: int = 0
-    parameters: JsonObject | None = None
+    parameters: P | None = None
 
 
-class JobQueue:
+class JobQueue(Generic[P]):
     """The job queue of one service.
 
     Kinds listed in `exclusive` wait until all earlier jobs on the same subject have ended. Kinds
@@ -96,7 +104,7 @@ class JobQueue:
     """
 
     def __init__(
-        self, table: Table[JobRow], exclusive: Collection[str] = (), slow: Collection[str] = ()
+        self, table: Table[JobRow[P]], exclusive: Collection[str] = (), slow: Collection[str] = ()
     ) -> None:
         self.table = table
         self._slow = slow
@@ -106,27 +114,27 @@ class JobQueue:
         self._candidates_of_kinds = self._select_candidates(claimable, of_kinds)
         self._any_claimable = sa.select(table.c.id).where(claimable, of_kinds).limit(1)
 
-    def share_key(self, row: JobRow) -> str:
+    def share_key(self, row: JobRow[P]) -> str:
         """Return the key under which a job's use of worker slots is counted.
 
         The key is the project ID. Slow kinds add a prefix, so that they are counted separately.
         """
         return (SLOW if row["kind"] in self._slow else "") + str(row["project_id"])
 
-    async def add(self, db: Connection, job: Job, owner: str | None = None) -> JobRow:
+    async def add(self, db: Connection, job: Job[P], owner: str | None = None) -> JobRow[P]:
         """Insert the job that completes the operation started in this transaction.
 
         With `owner`, the first attempt is already started and held by that owner.
         """
         first_us = job.now_us + job.delay_s * SECOND_US
-        row: JobRow = {
+        row: JobRow[P] = {
             "id": job.id,
             "kind": job.kind,
             "subject_id": job.subject_id,
             "project_id": job.requester.project_id,
             "user_id": job.requester.user_id,
             "request_id": job.requester.request_id,
-            "parameters": job.parameters or {},
+            "parameters": job.parameters or cast("P", {}),
             "attempts": 0,
             "owner": None,
             "lease_us": first_us,
@@ -146,7 +154,7 @@ class JobQueue:
         slots: int,
         running: Mapping[str, str] = NO_JOBS,
         kinds: Collection[str] | None = None,
-    ) -> list[JobRow]:
+    ) -> list[JobRow[P]]:
         """Claim jobs that are unowned or whose lease has expired, oldest first per project.
 
         `running` maps the IDs of the owner's running jobs to their share keys (`share_key`). These
@@ -159,7 +167,7 @@ class JobQueue:
         Returns:
             The claimed rows, in which `attempts` is the number of the new attempt.
         """
-        table, slots_by_share, claimed = self.table, Counter(running.values()), list[JobRow]()
+        table, slots_by_share, claimed = self.table, Counter(running.values()), list[JobRow[P]]()
         values = {"now_us": now_us, "running": list(running), "kinds": list(kinds or ())}
         query = self._candidates if kinds is None else self._candidates_of_kinds
         for row in await rows.fetch_all(db, query, {**values, "slots": slots}):
@@ -170,7 +178,7 @@ class JobQueue:
             # Do not count the time spent queued behind other slow jobs, which can be days.
             if row["kind"] in self._slow and not row["attempts"]:
                 row["deadline_us"] += now_us - row["lease_us"]
-            changes: Partial[JobRow] = {
+            changes: Partial[JobRow[P]] = {
                 "owner": owner,
                 "lease_us": now_us + LEASE_US,
                 "attempts": row["attempts"] + 1,
@@ -183,7 +191,7 @@ class JobQueue:
 
     def _select_candidates(
         self, *conditions: sa.ColumnElement[bool]
-    ) -> sa.Select[WholeRow[JobRow]]:
+    ) -> sa.Select[WholeRow[JobRow[P]]]:
         """Return the query for each share's oldest claimable jobs, taking shares in turn."""
         table = self.table
         share = sa.case((table.c.kind.in_(list(self._slow)), SLOW), else_="") + table.c.project_id
@@ -206,7 +214,7 @@ class JobQueue:
         overdue = table.c.deadline_us <= now_us
         return free & (table.c.kind.not_in(list(exclusive)) | ~others | overdue)
 
-    async def renew(self, db: Connection, claimed: Iterable[JobRow], now_us: int) -> set[str]:
+    async def renew(self, db: Connection, claimed: Iterable[JobRow[P]], now_us: int) -> set[str]:
         """Renew the leases of these attempts, and return the IDs of the jobs they still hold."""
         table, expected_holders = self.table, {row["id"]: _holder(row) for row in claimed}
         query = sa.select(table).where(table.c.id.in_(expected_holders.keys()))
@@ -216,11 +224,11 @@ class JobQueue:
             if _holder(row) == expected_holders[row["id"]]
         }
         if renewed_ids:
-            renewed: Partial[JobRow] = {"lease_us": now_us + LEASE_US}
+            renewed: Partial[JobRow[P]] = {"lease_us": now_us + LEASE_US}
             await rows.update_where(db, table, renewed, table.c.id.in_(renewed_ids))
         return renewed_ids
 
-    async def holds(self, db: Connection, claimed: JobRow) -> bool:
+    async def holds(self, db: Connection, claimed: JobRow[P]) -> bool:
         """Return True if the job still exists and is held by the attempt that claimed it."""
         row = await rows.by_id(db, self.table, claimed["id"])
         return row is not None and _holder(row) == _holder(claimed)
@@ -296,5 +304,5 @@ def has_free_slot(share: str, slots_by_share: Counter[str], slots: int) -> bool:
     )
 
 
-def _holder(row: JobRow) -> tuple[str | None, int]:
+def _holder(row: JobRow[P]) -> tuple[str | None, int]:
     return row["owner"], row["attempts"]

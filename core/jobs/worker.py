@@ -25,7 +25,7 @@ from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
 from core.fair_lock import REQUESTER
 from core.jobs.attempt import Attempt, AttemptLost, current
-from core.jobs.queue import LEASE_US, SECOND_US, Job, JobQueue, JobRow, owner_name
+from core.jobs.queue import LEASE_US, SECOND_US, Job, JobQueue, JobRow, P, owner_name
 from core.sql import rows
 from core.sql.database import Connection, Database
 
@@ -93,20 +93,20 @@ class Reschedule(Exception):
         self.after_s = after_s
 
 
-class JobHandler(NamedTuple, Generic[S]):
+class JobHandler(NamedTuple, Generic[S, P]):
     """The handler of one job kind, with an optional callback for final failure.
 
     Without `on_failure`, the job is retried indefinitely.
     """
 
-    perform: Callable[[S, JobRow], Awaitable[Finish]]
-    on_failure: Callable[[S, Connection, JobRow, str], Awaitable[None]] | None = None
+    perform: Callable[[S, JobRow[P]], Awaitable[Finish]]
+    on_failure: Callable[[S, Connection, JobRow[P], str], Awaitable[None]] | None = None
 
 
-class _LeasedJob(NamedTuple):
+class _LeasedJob(NamedTuple, Generic[P]):
     """A job that this process holds, with a timeout that stops it unless the lease is renewed."""
 
-    row: JobRow
+    row: JobRow[P]
     lease: asyncio.Timeout
 
 
@@ -115,14 +115,14 @@ def retry_delay_s(attempts: int) -> int:
     return min(RETRY_DELAY_S_MAX, 1 << min(attempts - 1, 10))
 
 
-class Worker(Generic[S]):
+class Worker(Generic[S, P]):
     """The job worker of one process. The `purge` callback purges old data hourly."""
 
     def __init__(
         self,
         service: S,
-        queue: JobQueue,
-        handlers: Mapping[str, JobHandler[S]],
+        queue: JobQueue[P],
+        handlers: Mapping[str, JobHandler[S, P]],
         *,
         purge: Purge | None = None,
         concurrency: int = DEFAULT_CONCURRENCY,
@@ -135,7 +135,7 @@ class Worker(Generic[S]):
         self._owner = owner_name(service.node, service.new_id())
         self._tasks: set[asyncio.Task[None]] = set()
         self._running: dict[str, str] = {}  # Share keys of the running jobs, by job ID.
-        self._leased: dict[str, _LeasedJob] = {}
+        self._leased: dict[str, _LeasedJob[P]] = {}
         self._purged_us = 0
 
     async def run_forever(self) -> None:
@@ -193,7 +193,7 @@ class Worker(Generic[S]):
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-    async def _claim(self) -> list[JobRow]:
+    async def _claim(self) -> list[JobRow[P]]:
         async with self._service.database.write() as db:
             now_us, slots = self._service.now_us(), self._concurrency
             claimed = await self._queue.claim(
@@ -228,7 +228,7 @@ class Worker(Generic[S]):
                 over_s = asyncio.get_running_loop().time() + EXIT_GRACE_S
                 leased_job.lease.reschedule(began_s + HOLD_S if job_id in renewed_ids else over_s)
 
-    async def begin(self, db: Connection, job: Job) -> JobRow:
+    async def begin(self, db: Connection, job: Job[P]) -> JobRow[P]:
         """Add a job that the caller starts itself, and return its row.
 
         The caller runs the first attempt inside `hold`. If the caller's process dies, a worker runs
@@ -237,7 +237,7 @@ class Worker(Generic[S]):
         return await self._queue.add(db, job, self._owner)
 
     @contextlib.asynccontextmanager
-    async def hold(self, row: JobRow, began_s: float) -> AsyncIterator[None]:
+    async def hold(self, row: JobRow[P], began_s: float) -> AsyncIterator[None]:
         """Hold the job in `row` for the duration of a `with` block, as one attempt.
 
         The worker renews the lease meanwhile, and the block's database writes are fenced. `began_s`
@@ -261,7 +261,7 @@ class Worker(Generic[S]):
             if self._leased.get(row["id"]) is leased_job:
                 del self._leased[row["id"]]
 
-    async def _run_job(self, row: JobRow, began_s: float) -> None:
+    async def _run_job(self, row: JobRow[P], began_s: float) -> None:
         REQUESTER.set(row["project_id"])
         try:
             await self.perform(row, began_s)
@@ -270,7 +270,7 @@ class Worker(Generic[S]):
         finally:
             self._service.wake()
 
-    async def perform(self, row: JobRow, began_s: float) -> None:
+    async def perform(self, row: JobRow[P], began_s: float) -> None:
         """Run one attempt at a job that this worker has claimed."""
         try:
             async with self.hold(row, began_s):
@@ -282,7 +282,7 @@ class Worker(Generic[S]):
         finally:
             self._running.pop(row["id"], None)
 
-    async def _attempt(self, handler: JobHandler[S], row: JobRow) -> None:
+    async def _attempt(self, handler: JobHandler[S, P], row: JobRow[P]) -> None:
         try:
             finish = await self._with_deadline(handler, row)
         except Reschedule as again:
@@ -303,14 +303,14 @@ class Worker(Generic[S]):
                 await finish(db)
                 await self._queue.end(db, row["id"])
 
-    async def _with_deadline(self, handler: JobHandler[S], row: JobRow) -> Finish:
+    async def _with_deadline(self, handler: JobHandler[S, P], row: JobRow[P]) -> Finish:
         left_s = (row["deadline_us"] - self._service.now_us()) / SECOND_US
         if left_s <= 0 and row["attempts"] > 1:
             raise TimeoutError
         async with asyncio.timeout(max(left_s, 1.0)):
             return await handler.perform(self._service, row)
 
-    async def _reschedule(self, handler: JobHandler[S], row: JobRow, reason: str) -> None:
+    async def _reschedule(self, handler: JobHandler[S, P], row: JobRow[P], reason: str) -> None:
         now_us = self._service.now_us()
         until_us = now_us + retry_delay_s(row["attempts"]) * SECOND_US
         if until_us >= row["deadline_us"]:
@@ -320,7 +320,7 @@ class Worker(Generic[S]):
         async with self._service.database.write() as db:
             await self._queue.release(db, row["id"], until_us)
 
-    async def _fail(self, handler: JobHandler[S], row: JobRow, reason: str) -> None:
+    async def _fail(self, handler: JobHandler[S, P], row: JobRow[P], reason: str) -> None:
         outcome = "postponed" if handler.on_failure is None else "abandoned"
         log.warning("%s of %s is %s: %s", row["kind"], row["subject_id"], outcome, reason)
         async with self._service.database.write() as db:

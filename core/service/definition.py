@@ -106,7 +106,7 @@ class ServiceDefinition(Generic[S]):
     open: Callable[[ServiceContext], Awaitable[S]]
     apis: Sequence[ApiDefinition[S]]
     schema: Schema | None = None
-    worker: Callable[[S], Worker[Any]] | None = None
+    worker: Callable[[S], Worker[Any, Any]] | None = None
     loops: Sequence[Callable[[S], Awaitable[None]]] = ()
     heartbeat_column: sa.ColumnElement[int] | None = None
     disable_blocker: Callable[[Connection], Awaitable[str | None]] | None = None

@@ -12,7 +12,7 @@ from core.api.paging import PAGE_PARAMETERS, Dialect, by_name, next_page_url
 from core.api.route import Route
 from core.api.validation import closed, length, wrapped
 from core.api.visibility import ADMIN_RULE, get_visible, visible_rows
-from core.jobs.queue import Job, Requester
+from core.jobs.queue import Job, NoParameters, Requester
 from core.json_types import JsonObject
 from core.service.base import BaseService
 from core.sql import rows
@@ -59,7 +59,9 @@ class Notes:
             "created_us": service.now_us(),
         }
         requester = Requester(project_id, call.identity.user_id, call.request_id)
-        job = Job(service.new_id(), COUNT_WORDS, row["id"], requester, service.now_us())
+        job = Job[NoParameters](
+            service.new_id(), COUNT_WORDS, row["id"], requester, service.now_us()
+        )
         async with service.database.write() as db:
             await QUOTA.check(db, project_id, {"notes": 1})
             await rows.insert(db, note, row)

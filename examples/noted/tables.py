@@ -2,7 +2,7 @@
 
 from typing import TypedDict
 
-from core.jobs.queue import JobQueue, job_table
+from core.jobs.queue import JobQueue, NoParameters, job_table
 from core.sql.quota import Quota, quota_table
 from core.sql.table import Id, Indexed, Text, define_table, new_metadata
 
@@ -23,4 +23,4 @@ metadata = new_metadata()
 note = define_table("journal_note", metadata, NoteRow)
 limits = quota_table("journal_quota", metadata)
 QUOTA = Quota(limits, defaults={"notes": 100}, usage={"notes": note})
-JOBS = JobQueue(job_table("journal_job", metadata))
+JOBS = JobQueue(job_table("journal_job", metadata, NoParameters))

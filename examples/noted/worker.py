@@ -1,7 +1,7 @@
 """The background job that counts the words of a new note."""
 
 from core.errors import Refused
-from core.jobs.queue import JobRow
+from core.jobs.queue import JobRow, NoParameters
 from core.jobs.worker import Finish, JobHandler, Worker
 from core.service.base import BaseService
 from core.sql import rows
@@ -13,7 +13,7 @@ COUNT_WORDS = "note.count_words"
 COUNTED, FAILED = step("available", "creating"), step("error", "creating")
 
 
-async def count_words(service: BaseService, job: JobRow) -> Finish:
+async def count_words(service: BaseService, job: JobRow[NoParameters]) -> Finish:
     """Count a note's words, or raise Refused if it has none."""
     async with service.database.read() as db:
         row = await rows.by_id(db, note, job["subject_id"])
@@ -27,11 +27,13 @@ async def count_words(service: BaseService, job: JobRow) -> Finish:
     return finish
 
 
-async def record_failure(_: BaseService, db: Connection, job: JobRow, reason: str) -> None:
+async def record_failure(
+    _: BaseService, db: Connection, job: JobRow[NoParameters], reason: str
+) -> None:
     """Set a note's status to `error`."""
     await rows.transition(db, note, job["subject_id"], FAILED, {"status_reason": reason})
 
 
-def create_worker(service: BaseService) -> Worker[BaseService]:
+def create_worker(service: BaseService) -> Worker[BaseService, NoParameters]:
     """Return the worker, with one handler for each job kind."""
     return Worker(service, JOBS, {COUNT_WORDS: JobHandler(count_words, record_failure)})

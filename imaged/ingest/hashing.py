@@ -9,7 +9,6 @@ image returns to `queued` and the task reports the reason.
 
 from __future__ import annotations
 
-from core.jobs.queue import JobRow
 from core.jobs.worker import Finish
 from core.sql.database import Connection
 from imaged import job_queue, states
@@ -17,6 +16,7 @@ from imaged.content import ImageStore
 from imaged.db import images, tasks
 from imaged.ingest.upload import NO_DATA_COLUMNS, digest_columns
 from imaged.service import Service
+from imaged.tables.job import JobRow
 from imaged.tables.task import TaskResult, TaskRow
 
 

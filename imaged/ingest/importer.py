@@ -12,7 +12,6 @@ from collections.abc import AsyncIterator
 from core.api.fault import Fault, conflict
 from core.errors import Refused, RingstackError
 from core.http.download import Download, Fetcher
-from core.jobs.queue import JobRow
 from core.jobs.worker import Finish
 from core.sql import rows
 from core.sql.database import Connection
@@ -29,6 +28,7 @@ from imaged.ingest.upload import (
 )
 from imaged.service import STORE, Service
 from imaged.tables.image import ImageRow
+from imaged.tables.job import JobRow
 from imaged.tables.task import TaskRow
 
 DIRECT, WEB, COPY = "glance-direct", "web-download", "copy-image"

@@ -18,7 +18,6 @@ from typing import NamedTuple, Unpack
 from core.api.fault import Fault, conflict
 from core.errors import Refused
 from core.jobs.attempt import AttemptLost
-from core.jobs.queue import JobRow
 from core.jobs.worker import Finish, Worker
 from core.sql.database import Connection
 from core.sql.table import Partial
@@ -30,6 +29,7 @@ from imaged.formats.finding import Finding
 from imaged.ingest.format_check import inspect_volume
 from imaged.service import Service
 from imaged.tables.image import ImageRow
+from imaged.tables.job import JobParameters, JobRow
 
 log = logging.getLogger("ringstack.imaged")
 
@@ -66,7 +66,9 @@ class UploadClaim(NamedTuple):
 class Uploader:
     """Handler of direct uploads, staged uploads and the final steps of an import."""
 
-    def __init__(self, service: Service, image_store: ImageStore, worker: Worker[Service]) -> None:
+    def __init__(
+        self, service: Service, image_store: ImageStore, worker: Worker[Service, JobParameters]
+    ) -> None:
         self._service = service
         self._image_store = image_store
         self._worker = worker

@@ -9,8 +9,8 @@ from typing import Any
 
 from meterd.alarms.definition import ALARM, convert_typed
 from meterd.alarms.evaluation import COMPARISONS, Decision
-from meterd.alarms.event_types import TRAIT, Event, conditions_of
-from meterd.tables.alarm import AlarmRow, AlarmRule, EventCondition
+from meterd.alarms.event_types import TRAIT, conditions_of
+from meterd.tables.alarm import AlarmRow, AlarmRule, Event, EventCondition
 
 
 def matches(rule: AlarmRule, event: Event) -> bool:

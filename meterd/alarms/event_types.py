@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from fnmatch import fnmatchcase
-from typing import Any, NamedTuple, TypedDict
+from typing import Any, NamedTuple
 
 from meterd.tables.alarm import AlarmRule, EventCondition
 
@@ -28,15 +28,6 @@ class EventSource(NamedTuple):
 
     types: Mapping[str, str]
     traits: Mapping[str, str]
-
-
-class Event(TypedDict):
-    """An event in Ceilometer's format."""
-
-    message_id: str
-    event_type: str
-    traits: list[list[Any]]  # Each trait is `[name, type code, value]`.
-    generated: str | None
 
 
 def conditions_of(rule: AlarmRule) -> list[EventCondition]:

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 import sqlalchemy as sa
 
-from core.jobs.queue import Job, JobRow, Requester
+from core.jobs.queue import Job, Requester
 from core.jobs.worker import Finish, JobHandler, Worker
 from core.sql import rows
 from core.sql.database import Changes, Connection, ResourceEvent, after_commit, recorded_events
@@ -24,10 +24,10 @@ from meterd.alarms.alarms import TABLE
 from meterd.alarms.definition import ALARM, EVENT
 from meterd.alarms.evaluator import apply_decision
 from meterd.alarms.event import event_decision, matches
-from meterd.alarms.event_types import CHANGED, KINDS, Event, traits_of
+from meterd.alarms.event_types import CHANGED, KINDS, traits_of
 from meterd.alarms.notifier import JOBS, finish_unchanged
 from meterd.service import Service
-from meterd.tables.alarm import AlarmRow, alarm_job
+from meterd.tables.alarm import AlarmRow, Event, JobParameters, JobRow, alarm_job
 
 KIND = "alarm.event"
 BATCH_SIZE = 20  # Alarms per transaction.
@@ -72,7 +72,7 @@ async def queue_events(
             "generated": format_naive_short(now_us),
         }
         requester = Requester(project_id, row.get("user_id", ""), f"req-{name}")
-        parameters = {"event": event, "after": ""}
+        parameters: JobParameters = {"event": event, "after": ""}
         job = Job(name, KIND, row["id"], requester, now_us, notifier.DEADLINE_S, 0, parameters)
         await JOBS.add(db, job)
         after_commit(db, "alarms", service.wake)
@@ -90,7 +90,7 @@ async def handle_event_job(service: Service, row: JobRow) -> Finish:
                 return finish_unchanged
             await fire_matching_alarms(db, service, alarms, event, row["created_us"])
             after = alarms[-1]["id"]
-            parameters = {"event": event, "after": after}
+            parameters: JobParameters = {"event": event, "after": after}
             await rows.update(db, alarm_job, row["id"], {"parameters": parameters})
 
 
@@ -109,7 +109,7 @@ async def fire_matching_alarms(
             await apply_decision(db, service, alarm, event_decision(alarm, event))
 
 
-def create_worker(service: Service) -> Worker[Service]:
+def create_worker(service: Service) -> Worker[Service, JobParameters]:
     """Return this process's worker for event, notification and project cleanup jobs."""
     handlers = {KIND: JobHandler(handle_event_job), notifier.KIND: notifier.HANDLER}
     return Worker(service, JOBS, handlers | {project_cleanup.KIND: project_cleanup.HANDLER})

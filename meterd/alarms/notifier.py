@@ -15,7 +15,7 @@ import msgspec
 from core.errors import Refused, RingstackError, Unavailable
 from core.http.external_client import GuardedClient
 from core.http.ssrf import parse_url
-from core.jobs.queue import Job, JobQueue, JobRow, Requester
+from core.jobs.queue import Job, JobQueue, Requester
 from core.jobs.worker import Finish, JobHandler
 from core.json_types import JsonObject
 from core.sql import rows
@@ -26,7 +26,7 @@ from meterd.alarms.definition import EVENT
 from meterd.alarms.evaluation import Decision
 from meterd.service import Service
 from meterd.settings import settings_of
-from meterd.tables.alarm import AlarmRow, alarm_job
+from meterd.tables.alarm import AlarmRow, JobParameters, JobRow, alarm_job
 
 log = logging.getLogger("ringstack.alarms")
 
@@ -75,7 +75,7 @@ async def queue_actions(
         "reason_data": decision.data,
     }
     requester = Requester(alarm["project_id"], alarm["user_id"], f"req-{service.new_id()}")
-    parameters = {"urls": urls, "told": payload}
+    parameters: JobParameters = {"urls": urls, "told": payload}
     now_us = service.now_us()
     job = Job(service.new_id(), KIND, alarm["id"], requester, now_us, DEADLINE_S, 0, parameters)
     await JOBS.add(db, job)
@@ -106,7 +106,7 @@ async def notify(service: Service, row: JobRow) -> Finish:
             continue
         remaining.remove(url)
         async with service.database.write() as db:
-            parameters = {"urls": remaining, "told": payload}
+            parameters: JobParameters = {"urls": remaining, "told": payload}
             await rows.update(db, alarm_job, row["id"], {"parameters": parameters})
             if reason:
                 await alarms.record_failure(db, service, row["subject_id"], url, reason)
@@ -193,4 +193,4 @@ async def post(service: Service, url: str, payload: JsonObject, request_id: str)
         return response.status
 
 
-HANDLER: JobHandler[Service] = JobHandler(notify, _on_failure)
+HANDLER: JobHandler[Service, JobParameters] = JobHandler(notify, _on_failure)

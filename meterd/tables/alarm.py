@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypedDict
+from typing import Annotated, Any, TypedDict
 
 import sqlalchemy as sa
 
-from core.jobs.queue import job_table
+from core.jobs import queue
+from core.json_types import JsonObject
 from core.sql.quota import LimitTable
 from core.sql.table import Id, Indexed, Name, Text, column, define_table, reference
 from meterd.tables.metadata import metadata
@@ -116,4 +117,24 @@ class QuotaRow(TypedDict):
 quota = define_table("meter_alarm_quota", metadata, QuotaRow)
 project_limits = LimitTable(quota.c.project_id, None, quota.c.alarms_max)
 
-alarm_job = job_table("meter_alarm_job", metadata)
+
+class Event(TypedDict):
+    """An event in Ceilometer's format."""
+
+    message_id: str
+    event_type: str
+    traits: list[list[Any]]  # Each trait is `[name, type code, value]`.
+    generated: str | None
+
+
+class JobParameters(TypedDict, total=False):
+    """The parameters of alarm jobs. Each comment names the job kinds that have the key."""
+
+    event: Event  # alarm.event
+    after: str  # alarm.event: the ID of the last alarm that was compared with the event.
+    urls: list[str]  # alarm.notify: the URLs that have yet to be notified.
+    told: JsonObject  # alarm.notify: the body of the notification.
+
+
+JobRow = queue.JobRow[JobParameters]
+alarm_job = queue.job_table("meter_alarm_job", metadata, JobParameters)

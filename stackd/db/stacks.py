@@ -212,8 +212,9 @@ async def enqueue(db: Connection, service: Service, row: StackRow, *, force: boo
     if force or not await JOBS.has(db, row["root_id"], "stack.advance"):
         requester = Requester(row["project_id"], row["user_id"])
         job_id, now_us = service.new_id(), service.now_us()
-        job = Job(job_id, "stack.advance", row["root_id"], requester, now_us, NO_DEADLINE_S)
-        await JOBS.add(db, job)
+        await JOBS.add(
+            db, Job(job_id, "stack.advance", row["root_id"], requester, now_us, NO_DEADLINE_S)
+        )
     await wake_worker(db, service, row["root_id"])
 
 

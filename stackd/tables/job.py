@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.jobs.queue import job_table
+from core.jobs.queue import NoParameters, job_table
 from stackd.tables.metadata import metadata
 
-job = job_table("stack_job", metadata)
+job = job_table("stack_job", metadata, NoParameters)

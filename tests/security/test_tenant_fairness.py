@@ -21,7 +21,7 @@ import sqlalchemy as sa
 from core.auth.access_rules import AccessRule, pattern_of, permits
 from core.cooperative_yield import iterate_cooperatively
 from core.fair_lock import REQUESTER
-from core.jobs.queue import Job, JobQueue, Requester, job_table
+from core.jobs.queue import Job, JobQueue, NoParameters, Requester, job_table
 from core.real import RealEnv
 from imaged.formats.vmdk import descriptor_problems
 from imaged.worker import CONCURRENT_JOBS
@@ -169,7 +169,7 @@ def test_compute_threads_are_shared_fairly_between_projects() -> None:
 def test_one_projects_jobs_leave_worker_slots_for_others(tmp_path: Path) -> None:
     """A project with endless stuck jobs holds at most half of the slots."""
     metadata = sa.MetaData()
-    queue = JobQueue(job_table("work", metadata))
+    queue = JobQueue(job_table("work", metadata, NoParameters))
     database = open_database(tmp_path)
 
     async def work() -> list[list[str]]:

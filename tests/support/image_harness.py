@@ -33,6 +33,7 @@ from imaged.app import Components
 from imaged.db import images
 from imaged.service import Service
 from imaged.settings import FILE
+from imaged.tables.job import JobParameters
 from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv, Reply
 from tests.support.image_service import open_image_service
@@ -56,7 +57,7 @@ MIB = 1 << 20
 class Runner:
     """A wrapper for running the job worker manually."""
 
-    def __init__(self, worker: Worker[Service]) -> None:
+    def __init__(self, worker: Worker[Service, JobParameters]) -> None:
         self._worker = worker
         self.run_forever = worker.run_forever
 

@@ -1,4 +1,4 @@
-"""mypy must reject every use of a column that its table does not have."""
+"""mypy must reject every use of a column or a job parameter that is not declared."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ ROOT = Path(__file__).parents[2]
 PROGRAM = """
 from typing import TypedDict, Unpack
 import sqlalchemy as sa
+from core.jobs.queue import Job, JobQueue, Requester, job_table
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Id, Partial, define_table, new_metadata
@@ -46,6 +47,18 @@ async def use(db: Connection, row: NoteRow, changes: Partial[NoteRow]) -> None:
     changes["sise"] = 1  # error
     update(size=1)
     update(sise=1)  # error
+
+class JobParameters(TypedDict, total=False):
+    size: int
+
+async def use_jobs(db: Connection, requester: Requester) -> None:
+    jobs = JobQueue(job_table("job", new_metadata(), JobParameters))
+    await jobs.add(db, Job("a", "grow", "b", requester, 0, parameters={"size": 1}))
+    await jobs.add(db, Job("a", "grow", "b", requester, 0, parameters={"sise": 1}))  # error
+    parameters = (await rows.filter_by(db, jobs.table))[0]["parameters"]
+    parameters["size"] + parameters.get("size", 0)
+    parameters["sise"]  # error
+    parameters.get("sise")  # error
 """
 
 

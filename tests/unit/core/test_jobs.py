@@ -13,7 +13,7 @@ import sqlalchemy as sa
 from core.api.app import uuid_text
 from core.errors import Refused, Unavailable
 from core.jobs.attempt import AttemptLost, confirm
-from core.jobs.queue import Job, JobQueue, Requester, job_table
+from core.jobs.queue import Job, JobQueue, NoParameters, Requester, job_table
 from core.jobs.worker import HOLD_S, Finish, JobHandler, Worker
 from core.json_types import JsonObject
 from core.sql import rows, sqlite
@@ -31,7 +31,7 @@ class ThingRow(TypedDict):
 
 
 RESOURCES = define_table("things", METADATA, ThingRow)
-QUEUE = JobQueue(job_table("work", METADATA))
+QUEUE = JobQueue(job_table("work", METADATA, NoParameters))
 
 
 class Host(NamedTuple):
