@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 
-from core.errors import Unavailable
 from core.sql import rows
 from tests.support.databases import open_database
 
