@@ -21,7 +21,7 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
-from core.errors import NotFound, Refused
+from core.errors import Conflict, NotFound, Refused, Unavailable
 from imaged.service import Service
 from volume.contract import BLOCK_BYTES, BLOCK_STORAGE, Disk, Extent
 
@@ -250,11 +250,18 @@ class ImageStore:
             await self.delete_volume(volume_id, volume_id)
 
     async def delete_volume(self, volume_id: str, snapshot_id: str) -> None:
-        """Delete one volume and its snapshot, if they exist."""
+        """Delete one volume and its snapshot, if they exist.
+
+        Raises:
+            Unavailable: An upload that was still running took the snapshot in between. Retry.
+        """
         with suppress(NotFound):
             await self._volumes.drop_snapshot(volume_id, snapshot_id)
-        with suppress(NotFound):
-            await self._volumes.delete(volume_id)
+        try:
+            with suppress(NotFound):
+                await self._volumes.delete(volume_id)
+        except Conflict as error:
+            raise Unavailable(error.code, error.message) from None
 
 
 def too_large(size_max: int) -> Refused:

@@ -431,6 +431,28 @@ def test_crashed_import_fails_and_can_be_repeated(site: ImageHarness) -> None:
     assert site.call("GET", f"/v2/images/{image}/file").raw == b"staged"
 
 
+def test_deletion_is_retried_if_a_late_upload_takes_its_snapshot(
+    site: ImageHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The job drops the snapshot, the upload takes it, and then the job deletes the volume."""
+    image, volumes = site.image(b"x")["id"], site.library.volumes
+    volume_id, delete = fetch_image_row(site, image)["volume_id"], volumes.delete
+
+    async def snapshot_then_delete(name: str) -> None:
+        if name == volume_id:
+            monkeypatch.undo()
+            await volumes.snapshot(name, name)
+        await delete(name)
+
+    monkeypatch.setattr(volumes, "delete", snapshot_then_delete)
+    site.call("DELETE", f"/v2/images/{image}")
+    site.run_until_idle()
+    site.env.advance(60)
+    site.run_until_idle()
+    assert fetch_image_row(site, image) is None
+    assert volume_ids(site) == set()
+
+
 def test_a_deletion_is_finished_after_a_restart(site: ImageHarness) -> None:
     """The row remains, invisible to clients, until the volumes are deleted."""
     image = site.image(b"x")["id"]
