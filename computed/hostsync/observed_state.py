@@ -79,7 +79,7 @@ async def _reconcile_sent_state(
     """Update the record of the servers and devices sent to a host, using its report.
 
     Delete the records of items that the host has removed. Also store the IDs of reported guests
-    that match no known server. Those guests are left running.
+    that match no known server. Those guests are left running, unless their server was deleted.
     """
     if _is_first_idle_report(host, report):
         desired = await desired_state.load_for_host(db, service, host["name"])
@@ -90,6 +90,12 @@ async def _reconcile_sent_state(
     unknown_guests = sorted(
         present_ids - server_ids - (await sent_state.load_for_host(db, host["name"])).keys()
     )
+    # A hypervisor call of an agent that has died can recreate a guest after its removal.
+    for row in await rows.filter_in(db, servers.TABLE, "id", unknown_guests):
+        if row["deleted_us"]:
+            unknown_guests.remove(row["id"])
+            await sent_state.order_removal(db, service, host["name"], row["id"])
+            servers.notify_host(db, service, host["name"])
     if unknown_guests != host["unknown_guests"]:
         log.warning("host %s has guests with no matching server: %s", host["name"], unknown_guests)
         await rows.update(db, hosts.TABLE, host["id"], {"unknown_guests": unknown_guests})

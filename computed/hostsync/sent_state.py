@@ -88,6 +88,18 @@ async def record_sent(db: Connection, service: Service, desired: DesiredHostStat
     await rows.update_where(db, tables.host, {"version": ""}, tables.host.c.name == desired.host)
 
 
+async def order_removal(db: Connection, service: Service, host: str, server_id: str) -> None:
+    """Record a deleted server as sent to a host, so that its desired state orders the removal."""
+    row: SentStateRow = {
+        "id": service.new_id(),
+        "host": host,
+        "server_id": server_id,
+        "devices": [],
+    }
+    await rows.insert(db, TABLE, row)
+    await rows.update_where(db, tables.host, {"version": ""}, tables.host.c.name == host)
+
+
 async def purge_removed(db: Connection, desired: DesiredHostState, report: HostReport) -> None:
     """Remove servers and devices from the record of those sent to a host, once the host drops them.
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed.contract import RUNNING, STOPPED
+from computed.contract import ABSENT, RUNNING, STOPPED, HostReport, Observed
 from computed.db import hosts
-from computed.hostsync import sent_state
+from computed.hostsync import desired_state, sent_state
 from computed.tables import metadata
 from core.sql import rows
 from tests.support.compute_harness import ComputeHarness
@@ -69,6 +69,26 @@ def test_database_restore_removes_nothing_from_guests(small: ComputeHarness) -> 
     small.run_until_idle()
     assert old not in machines[old]
     assert new in machines[new]
+
+
+def test_guest_that_reappears_after_its_deletion_is_removed(small: ComputeHarness) -> None:
+    """A hypervisor can finish a call late, after the agent that made it has been replaced."""
+    name = small.boot(networks="none")["id"]
+    host = small.show(name)["OS-EXT-SRV-ATTR:host"]
+    assert small.call("DELETE", f"/servers/{name}").status == 204
+    small.run_until_idle()
+
+    async def desired_after(*guests: Observed) -> list[tuple[str, str]]:
+        version = (await desired_state.prepare_to_send(small.service, host)).version
+        await small.apis[host].report(
+            HostReport(version, await small.fakes[host].capacity(), guests)
+        )
+        desired = await desired_state.prepare_to_send(small.service, host)
+        return [(server.server_id, server.power) for server in desired.servers]
+
+    assert small.run(desired_after()) == []
+    assert small.run(desired_after(Observed(name, RUNNING))) == [(name, ABSENT)]
+    assert small.run(desired_after()) == []
 
 
 def test_servers_stop_and_start_after_a_database_restore(small: ComputeHarness) -> None:
