@@ -22,6 +22,7 @@ from store.majority import simple_majority
 from store.object_records import ObjectRecords
 from store.propose import QuorumValue
 from store.rebalance.catchup import CatchUp
+from store.register_read import RegisterReader
 from store.round import Replies
 from store.sweep import tombstones
 from store.sweep.orphans import OrphanSweep
@@ -118,7 +119,7 @@ PATCHES: Patches = {
     "write-quorum-1": [Patch(registers, "_accept_condition", returning(_any_granted))],
     "no-lineage": [Patch(registers.Registers, "_already_applied", returning(False))],
     "unconfirmed-refusal": [Patch(registers, "_must_reaccept", returning(False))],
-    "no-write-back": [Patch(registers.Registers, "_read_round", _read_as_confirmed)],
+    "no-write-back": [Patch(RegisterReader, "_read_round", _read_as_confirmed)],
     "overwrite-untold": [Patch(registers, "_overwrite_envelope", _envelope_without_lineage)],
     "no-joint-majority": [Patch(Placement, "_compute_replicas", _old_replicas_only)],
     "hand-off-votes": [Patch(Placement, "_compute_replicas", _replicas_with_handoff)],

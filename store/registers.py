@@ -1,4 +1,4 @@
-"""Reads and mutations of single registers, using the logic in `store.propose`.
+"""Mutations of single registers, using the logic in `store.propose`.
 
 Every mutation is a CASPaxos prepare and accept with a new ballot, retried until its deadline. New
 names of a series share one prepare (`store.range_prepare`).
@@ -19,7 +19,7 @@ import msgspec
 
 from core import limits
 from core.ballot import ZERO, clock_of
-from core.errors import Moved, Refused, Stale, Unavailable, UnknownOutcome
+from core.errors import Moved, Refused, Unavailable, UnknownOutcome
 from objectd import maintenance_wire, wire
 from store import envelope as envelopes
 from store import propose
@@ -27,7 +27,6 @@ from store.cluster import Cluster, Replicas
 from store.envelope import Envelope
 from store.keyed_lock import KeyedLock
 from store.mutation_attempt import (
-    NO_MAJORITY_S,
     ROUND_TIMEOUT_S,
     Attempt,
     call_decide,
@@ -36,6 +35,7 @@ from store.mutation_attempt import (
 )
 from store.propose import Blocked, Fenced, QuorumValue
 from store.range_prepare import SERIES_RETRY_S, SERIES_S, Series, prefix_end
+from store.register_read import RegisterReader
 from store.register_types import (
     ABSENT,
     Decide,
@@ -53,7 +53,6 @@ from store.round import HEDGE_S, Replies, Round, preferred_replicas
 
 # Other replicas may still store the record, which saves a round.
 ACCEPT_REFUSED_WAIT_S = 0.25
-RETRY_S = (0.002, 0.005, 0.01, 0.02, 0.04)
 
 
 class PendingAccept(NamedTuple):
@@ -66,90 +65,16 @@ class PendingAccept(NamedTuple):
     round: Round
 
 
-class Registers:
-    """The register proposer of one process."""
+class Registers(RegisterReader):
+    """The register proposer of one process. Its base class implements reads."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
+        super().__init__(cluster)
         self._locks = KeyedLock()
         self._series: dict[bytes, Series] = {}  # By range ID.
-        self._rotation = 0
 
-    # -- Reading ----------------------------------------------------------------------------------
-
-    async def read(self, register: Register, *, inline: bool = True) -> StoredRecord:
-        """Return the current record, confirmed by a majority.
-
-        Raises:
-            Stale: The range was fenced at a later stage.
-            Unavailable: No majority responds.
-        """
-        loop = asyncio.get_running_loop()
-        start = loop.time()
-        tries = 0
-        while True:
-            try:
-                value = await self._read_round(register, inline=inline)
-            except Moved as moved:
-                value = await self._wait_for_ring(moved)
-            if isinstance(value, QuorumValue):
-                if value.confirmed and value.complete:
-                    return stored_of(value, envelope_of(value))
-                return (await self.mutate(register, _keep_current, needs_inline=inline)).before
-            waited = loop.time() - start
-            give_up = value.lost and (
-                waited > NO_MAJORITY_S or self._majority_unreachable(register)
-            )
-            if give_up or waited > limits.READ_DEADLINE_S:
-                raise Unavailable("NoMajority", "no majority of the index replicas is responding")
-            await self._back_off(tries)
-            tries += 1
-
-    def _majority_unreachable(self, register: Register) -> bool:
-        """Return True if no majority has been reachable for at least NO_MAJORITY_S."""
-        targets, majority, _ = self._cluster.index_replicas(register.range_id)
-        since_s = asyncio.get_running_loop().time() - NO_MAJORITY_S
-        down_since = [target.link.down_since_s for target in targets]
-        return not majority.is_met_by(
-            [n for n, s in enumerate(down_since) if s is None or s > since_s]
-        )
-
-    async def _wait_for_ring(self, moved: Moved) -> Blocked:
-        """Wait for the ring in which the range moved, so that the round can be retried."""
-        await self._cluster.wait_for_epoch(moved.epoch)
-        return Blocked(ZERO, 0, full=False)
-
-    async def _read_round(self, register: Register, *, inline: bool) -> QuorumValue | Blocked:
-        range_id, name, stage = register
-        targets, majority, config = self._cluster.index_replicas(range_id)
-        self._rotation += 1
-        first = preferred_replicas(targets, majority, self._rotation)
-        wants = dict.fromkeys(range(len(targets)), wire.WANT_ALL if inline else wire.WANT_META)
-        for position in first[1:]:
-            wants[position] = wire.WANT_BALLOT
-        heads = {
-            want: wire.encode(wire.Read(range_id, name, stage, want, config))
-            for want in set(wants.values())
-        }
-        evaluator = propose.ReadEvaluator(majority, wants)
-        replies = await Round(
-            targets,
-            wire.READ,
-            lambda position: heads[wants[position]],
-            enough=evaluator.is_decided,
-            usable=majority.granted,
-        ).run(
-            first=first,
-            hedge_s=HEDGE_S,
-            timeout_s=ROUND_TIMEOUT_S,
-            refused_wait_s=HEDGE_S,
-        )
-        result = evaluator.evaluate(replies)
-        if isinstance(result, Fenced):
-            raise Stale(result.stage)
-        if isinstance(result, QuorumValue):
-            self._cluster.observe_generation(result.generation)
-        return result
+    async def _write_back(self, register: Register, *, inline: bool) -> StoredRecord:
+        return (await self.mutate(register, _keep_current, needs_inline=inline)).before
 
     # -- Mutating ---------------------------------------------------------------------------------
 
@@ -551,10 +476,6 @@ class Registers:
         if propose.find_fence(replies) is not None:
             raise UnknownOutcome("Fenced", "the container changed while the write was in progress")
         return propose.summarize_failure(replies, len(accept_round.targets))
-
-    async def _back_off(self, tries: int) -> None:
-        delay_s = RETRY_S[min(tries, len(RETRY_S) - 1)]
-        await asyncio.sleep(delay_s * (0.5 + self._cluster.env.random()))
 
 
 def _accept_condition(replicas: Replicas) -> Callable[[Replies], bool]:
