@@ -15,7 +15,7 @@ from core.errors import Refused
 UNVERSIONED = 1
 """The format of data written by releases that recorded no version."""
 
-DATA_FORMAT = 2
+DATA_FORMAT = 3
 """The format that this release writes. Raise it whenever any stored format changes."""
 
 

@@ -16,6 +16,7 @@ import msgspec
 
 from core.data_format import DATA_FORMAT, UNVERSIONED, check_data_format
 from core.errors import Corrupt, NotFound
+from core.limits import SHARD_ROWS
 from core.real import is_empty, write_durably
 
 CONFIG = "config.json"
@@ -80,6 +81,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     certificate: str = ""
     certificate_key: str = ""
     lifecycle_day_s: int = 86_400  # Length of a day in bucket lifecycle rules; tests shorten it.
+    shard_rows: int = SHARD_ROWS  # Objects at which a bucket's index is split; tests lower it.
     # Encrypt objects even in containers that do not request it.
     encrypt_objects: bool = False
     storage_classes: dict[str, str] = {}  # Maps S3 storage classes to storage policies.

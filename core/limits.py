@@ -47,6 +47,7 @@ PUT_BYTES_MAX = 5 * GIB + 2 * MIB  # One PUT or part (Swift's max_file_size).
 MANIFEST_ENTRIES_MAX = 660_000
 SUM_BLOCK_BYTES = 4 * KIB  # Bytes per checksum in a blob, and so the smallest readable unit.
 LISTING_LIMIT_MAX = 10_000
+SHARD_ROWS = 50_000  # Objects at which an index range is split.
 MULTIPART_PARTS_MAX = 10_000
 
 # Data plane

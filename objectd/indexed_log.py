@@ -155,7 +155,7 @@ class IndexedLog(ABC):
     ) -> None:
         """Update a range's statistics when one of its rows is replaced."""
         stats = self.stats(range_id)
-        count, size = stats.live_count, stats.size_bytes
+        count, size, record_bytes = stats.live_count, stats.size_bytes, stats.record_bytes
         digest = int.from_bytes(stats.digest, "big")
         for row, sign in ((old, -1), (new, 1)):
             if row is not None:
@@ -164,10 +164,18 @@ class IndexedLog(ABC):
                 count += sign * bool(row.flags & wire.LIVE)
                 if row.flags & (wire.LIVE | wire.HIDDEN):
                     size = (size + sign * row.size) % rows.SIZE_MODULUS
+                    record_bytes = max(0, record_bytes + sign * row.total_body_bytes)
         top = stats.top if new is None or new.ballot < stats.top else new.ballot
         stored_count = stats.stored_count + (old is None) - (new is None)
         new_stats = StatsRow(
-            count, size, digest.to_bytes(16, "big"), top, stats.stage, stored_count, stats.floor
+            count,
+            size,
+            digest.to_bytes(16, "big"),
+            top,
+            stats.stage,
+            stored_count,
+            stats.floor,
+            record_bytes,
         )
         self._ranges.put(range_id, new_stats)
 

@@ -1,7 +1,7 @@
 """Messages between the store client and objectd, and their codec. Pure.
 
-The store client imports only this module and `objectd.maintenance_wire`, which has the messages of
-background jobs. Heads are msgpack arrays, and bodies are raw bytes.
+The store client imports only this module and the messages of background jobs (`maintenance_wire`
+and `split_wire`). Heads are msgpack arrays, and bodies are raw bytes.
 
 A register's body joins three byte strings: `summary` (shown in listings), `meta` (the whole record)
 and `inline` (a small object's data). The head carries their lengths and one xxh3-128 digest over
@@ -58,6 +58,9 @@ PREPARE_SERIES = 39
 GET_BYTE_RANGES = 40
 LOCATE_BLOB = 41
 ACCEPT_ALL = 42
+RANGE_LOAD = 50
+SCAN = 51
+READ_MANY = 52
 
 # Reply statuses.
 OK = 0
@@ -89,6 +92,8 @@ WANT_ALL = 2
 
 ANY_CONFIG = CONFIG_MAX  # Matches any replica set of the range. Used by background jobs.
 ANY_STAGE = STAGE_MAX
+# A range at this stage is never used again. Devices reject all writes to it and remove its rows.
+RETIRED_STAGE = STAGE_MAX
 
 RANGE_BYTES = 16
 BLOB_ID_BYTES = 16
@@ -183,14 +188,18 @@ class Accept(msgspec.Struct, array_like=True, frozen=True):
     settles: bool = False
 
 
-class AcceptAll(msgspec.Struct, array_like=True, frozen=True):
+class AcceptAll(msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
     """Request to store the frame's body under several names, one `Accept` head each.
+
+    With `body_lengths`, the frame's body instead joins one body for each head. All heads have the
+    same range and ballot. No prepare precedes the call, so it fences the range at that stage.
 
     The reply is sent after all accepts have finished. If any failed, the reply is that of a failed
     one.
     """
 
     heads: Annotated[list[bytes], msgspec.Meta(min_length=1, max_length=ACCEPTS_MAX)]
+    body_lengths: list[Count] = []
 
 
 class Rejection(msgspec.Struct, array_like=True, frozen=True):

@@ -5,7 +5,8 @@ the space. It works on registers, so it needs no object names. Devices report ex
 each is replaced by a tombstone if it is still the expired version.
 
 The same mechanism releases replaced blobs that a proxy has queued (`store.reaper`). It also
-finishes container deletions and removes parts without an upload (`store.purge`).
+finishes container deletions and removes parts without an upload (`store.purge`), and cleans up
+after abandoned splits (`store.split`).
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from store.cluster_store import ClusterStore
 from store.purge import DELETED_RANGE
 from store.reaper import RETIRED_RANGE
 from store.register_types import Register
+from store.split.splitter import CLEANUP_RANGE
 
 log = logging.getLogger("ringstack.expirer")
 
@@ -96,8 +98,13 @@ async def _expire_fenced(store: ClusterStore, row: wire.ExpiredRow, now_us: int)
 
 
 async def _expire(store: ClusterStore, row: wire.ExpiredRow, stage: int, now_us: int) -> bool:
+    if stage == wire.RETIRED_STAGE:  # The devices are removing the range.
+        return False
     if row.range_id == DELETED_RANGE:
         await store.purge.resume(row.name)
+        return True
+    if row.range_id == CLEANUP_RANGE:
+        await store.splitter.resume_cleanup(row.name)
         return True
 
     register = Register(row.range_id, row.name, stage)

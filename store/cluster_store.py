@@ -15,7 +15,7 @@ from core.errors import Refused, RingstackError
 from core.limits import INLINE_BYTES_MAX, MANIFEST_ENTRIES_MAX
 from objectd import wire
 from ring.policy import Policy
-from store import envelope, names, versions
+from store import names, versions
 from store.batch_read import ByteRange
 from store.blobs import Blobs
 from store.body import BodyWriter, StoredBody, read_extents, slice_extents
@@ -67,13 +67,20 @@ from store.record import (
     StoredObject,
     VersionSummary,
 )
-from store.register_types import MutationResult, NewRecord, Register, unchanged_record
+from store.register_types import MutationResult, Register, unchanged_record
 from store.registers import Registers
+from store.shard_listing import object_page
+from store.shards import ShardLimits
+from store.split.monitor import ShardMonitor
+from store.split.splitter import Splitter
 from store.version_listing import VersionListing
 
 
 class ClusterStore:
-    """Accounts, containers and objects on the ring."""
+    """Accounts, containers and objects on the ring.
+
+    With `shard_limits`, this process splits the containers to which it writes.
+    """
 
     def __init__(
         self,
@@ -81,6 +88,7 @@ class ClusterStore:
         *,
         reap_delay_s: float = DELAY_S,
         long_version_bytes: int = versions.LONG_BYTES,
+        shard_limits: ShardLimits | None = None,
     ) -> None:
         self._cluster = cluster
         self._env = cluster.env
@@ -109,6 +117,10 @@ class ClusterStore:
             self.reaper,
             long_version_bytes=long_version_bytes,
         )
+        limits = shard_limits or ShardLimits()
+        self.splitter = Splitter(cluster, self.registers, self._containers, limits)
+        if shard_limits is not None:
+            self.records.monitor = ShardMonitor(cluster, self.splitter, limits)
         self.time = self.records.deletion_clock
         # Bound directly, so that reads pass through no extra coroutine.
         self.get_object = self.records.get_object
@@ -182,8 +194,9 @@ class ClusterStore:
     ) -> ObjectPage:
 
         async def use(handle: ContainerHandle) -> ObjectPage:
-            stage = handle.record.stage
-            listed = await self._ranges.page(handle.range_id(space), stage, query, VersionSummary)
+            listed = await object_page(
+                self._ranges, handle.record, query, VersionSummary, space=space
+            )
             memo = {} if listed.memo is None else listed.memo
             page: ObjectPage | None = memo.get(ObjectPage)
             if page is None:
@@ -241,7 +254,8 @@ class ClusterStore:
         writer = BodyWriter(
             self._env, self.blobs, target_policy, handle.range_id(where.space), self._capacity
         )
-        stored = await writer.write(body, hashed=hashed)
+        inline_bytes_max = self.records.inline_bytes_max(handle, where)
+        stored = await writer.write(body, hashed=hashed, inline_bytes_max=inline_bytes_max)
         try:
             draft = finish(BodyDigest(stored.size, stored.md5))
         except BaseException:
@@ -389,15 +403,9 @@ class ClusterStore:
     async def discard_objects(
         self, account: str, container: str, objects: Sequence[str], *, space: str = OBJECTS
     ) -> None:
-
-        async def use(handle: ContainerHandle) -> None:
-            object_names = [ObjectName(account, container, name, space) for name in objects]
-            registers = [register_of(handle, where) for where in object_names]
-            await self.registers.overwrite(registers, NewRecord(envelope.NIL))
-
         for name in objects:
             names.check_names(account, container, name)
-        await self._containers.with_handle(account, container, use)
+        await self.records.discard(account, container, objects, space)
 
     async def delete_object(
         self, where: ObjectName, *, check: Check | None = None

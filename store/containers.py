@@ -6,14 +6,16 @@ record becomes a tombstone.
 
 The fence rejects a proxy that still uses the old stage, and the proxy reads the record again. It
 then sees the deletion. If the deleter crashed or found an object, the proxy instead repairs the
-record's stage and continues.
+record's stage and continues. A split (`store.split`) uses the same fence, but proxies give it some
+time to publish its shard map before they raise the stage, which cancels it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -31,8 +33,9 @@ from core.errors import (
 from objectd import wire
 from ring.epoch import account_range_id
 from ring.policy import Policy
-from store import envelope, names, object_lock, propose
+from store import envelope, names, object_lock, propose, shards
 from store.cluster import Cluster
+from store.concurrent import map_concurrently
 from store.contract import AttributeChange
 from store.ranges import ListedPage, Ranges, Totals
 from store.record import (
@@ -50,7 +53,8 @@ from store.record import (
 )
 from store.register_types import NewRecord, Register, StoredRecord
 from store.registers import Registers
-from store.round import Round
+from store.round import Replies, Round
+from store.shard_listing import object_page
 from store.versions import ATTRIBUTE
 
 CACHE_S = (
@@ -58,11 +62,13 @@ CACHE_S = (
     1.0
 )
 CACHE_MAX = 10_000
-STALE_TRIES = 5
+STALE_TRIES = 8
 # Attributes that govern new objects and the versions they replace. Writers must use their latest
 # values.
 FENCED_ATTRIBUTES = frozenset({ATTRIBUTE, object_lock.BUCKET})
 FENCE_TIMEOUT_S = 3.0
+CONCURRENCY = 16  # Ranges fenced, or sharded containers counted, at a time.
+SPLIT_POLL_S = 0.02  # Interval at which a request checks whether a split has been published.
 
 T = TypeVar("T")
 
@@ -74,8 +80,24 @@ class ContainerHandle(NamedTuple):
     version: bytes
 
     def range_id(self, space: str) -> bytes:
-        """Return the ID of the index range for the container's objects, uploads or parts."""
+        """Return the ID of the index range of a space.
+
+        For OBJECTS, this is the range with which the container began. It may have been split since.
+        """
         return names.container_range(self.record.incarnation, space)
+
+    def register(self, name: bytes, space: str) -> Register:
+        """Return the register of a UTF-8 name in a space."""
+        record = self.record
+        if space != OBJECTS or not record.shards:
+            return Register(names.container_range(record.incarnation, space), name, record.stage)
+        shard = record.shards[shards.shard_index(record.shards, name)]
+        return Register(shard.range_id, name, record.stage, shard.floor)
+
+    @property
+    def object_ranges(self) -> list[bytes]:
+        """The IDs of the ranges that hold the container's objects."""
+        return [shard.range_id for shard in shards.shards_of(self.record)]
 
 
 # Takes the account, container, fenced handle and time. Returns whether any data remains to be
@@ -140,23 +162,41 @@ class Containers:
         listed: ListedPage[ContainerRecord] = await self._ranges.page(
             account_range_id(account), 0, query, ContainerRecord
         )
-        summaries = [row.summary for row in listed.rows if row.summary is not None]
-        stats = iter(
-            await self._ranges.stats(
-                [
-                    (names.container_range(record.incarnation, OBJECTS), record.stage)
-                    for record in summaries
-                ]
-            )
-        )
+        summaries = {row.name: row.summary for row in listed.rows if row.summary is not None}
+        totals = await self._listed_totals(account, summaries)
         rows = [
             ContainerRow(
                 row.name,
-                None if row.summary is None else _info(row.name, row.summary, next(stats)),
+                None if row.summary is None else _info(row.name, row.summary, totals[row.name]),
             )
             for row in listed.rows
         ]
         return ContainerPage(rows, listed.truncated)
+
+    async def _listed_totals(
+        self, account: str, summaries: Mapping[str, ContainerRecord]
+    ) -> dict[str, Totals]:
+        """Return the object totals of listed containers, by name.
+
+        A listing has no shard maps, so sharded containers are counted one by one.
+        """
+        whole = {name: record for name, record in summaries.items() if not record.shards}
+        ranges = [(names.container_range(r.incarnation, OBJECTS), r.stage) for r in whole.values()]
+        totals: dict[str, Totals] = {}
+        with contextlib.suppress(Stale):  # One of them has just been split.
+            totals = dict(zip(whole, await self._ranges.stats(ranges), strict=True))
+
+        async def count(name: str) -> None:
+            try:
+                info = await self.info(account, name)
+                totals[name] = Totals(info.object_count, info.bytes_used)
+            except NotFound:
+                totals[name] = Totals(0, 0)
+
+        rest = [name for name in summaries if name not in totals]
+        if rest:
+            await map_concurrently(rest, count, concurrency=CONCURRENCY)
+        return totals
 
     async def part_bytes(self, account: str, container: str = "") -> dict[str, int]:
         """Return the bytes held by unfinished multipart uploads, by container.
@@ -248,10 +288,10 @@ class Containers:
         """Return the container's handle, at most CACHE_S old."""
         return self.peek(account, container) or await self.read(account, container)
 
-    def peek(self, account: str, container: str) -> ContainerHandle | None:
-        """Return the cached handle if it is younger than CACHE_S, otherwise None."""
+    def peek(self, account: str, container: str, age_s: float = CACHE_S) -> ContainerHandle | None:
+        """Return the cached handle if it is younger than `age_s`, otherwise None."""
         entry = self._cache.get((account, container))
-        if entry is not None and 0 <= asyncio.get_running_loop().time() - entry[0] < CACHE_S:
+        if entry is not None and 0 <= asyncio.get_running_loop().time() - entry[0] < age_s:
             return entry[1]
         return None
 
@@ -261,27 +301,45 @@ class Containers:
 
     async def info(self, account: str, container: str) -> ContainerInfo:
         """Return a container's record and statistics."""
-        handle = await self.read(account, container)
-        (stats,) = await self._ranges.stats([(handle.range_id(OBJECTS), handle.record.stage)])
-        return _info(container, handle.record, stats)
+
+        async def count(handle: ContainerHandle) -> ContainerInfo:
+            stage = handle.record.stage
+            stats = await self._ranges.stats([(shard, stage) for shard in handle.object_ranges])
+            return _info(container, handle.record, Totals(*map(sum, zip(*stats, strict=True))))
+
+        await self.read(account, container)
+        return await self.with_handle(account, container, count)
 
     async def update(self, account: str, container: str, change: AttributeChange) -> None:
         """Merge attributes into an existing container."""
         names.check_names(account, container)
         now = self._env.wall_us()
-
-        def merge(current: StoredRecord) -> NewRecord:
-            if not current.exists:
-                raise _no_container(container)
-            return names.container_entry(
-                _with_attributes(names.decode_container(current.record), change, now)
-            )
-
-        await self._registers.mutate(self._register(account, container), merge)
+        await self.change_record(account, container, lambda old: _with_attributes(old, change, now))
         await self._after_update(account, container, change)
 
+    async def change_record(
+        self,
+        account: str,
+        container: str,
+        change: Callable[[ContainerRecord], ContainerRecord | None],
+    ) -> None:
+        """Atomically replace a container's record with `change(record)`. None keeps the record.
+
+        Raises:
+            NotFound: The container does not exist.
+        """
+
+        def decide(current: StoredRecord) -> NewRecord | None:
+            if not current.exists:
+                raise _no_container(container)
+            new = change(names.decode_container(current.record))
+            return None if new is None else names.container_entry(new)
+
+        await self._registers.mutate(self._register(account, container), decide)
+        self.evict(account, container)
+
     async def _after_update(self, account: str, container: str, change: AttributeChange) -> None:
-        """Evict the cached record, and fence the range if versioning or Object Lock changed.
+        """Evict the cached record, and fence its shards if versioning or Object Lock changed.
 
         Other proxies may briefly cache the old attributes, which could lose an object. The fence
         rejects their writes as stale, so they read the record again.
@@ -289,8 +347,7 @@ class Containers:
         self.evict(account, container)
         if not FENCED_ATTRIBUTES.isdisjoint(change):
             handle = await self.read(account, container)
-            with contextlib.suppress(Stale):  # The range is already fenced at a later stage.
-                await self._fence(handle.range_id(OBJECTS), handle.record.stage)
+            await self._fence_all(handle.object_ranges, handle.record.stage)
 
     # -- Deletion ---------------------------------------------------------------------------------
 
@@ -305,14 +362,11 @@ class Containers:
         for _ in range(STALE_TRIES):
             handle = await self.read(account, container)
             try:
-                if await self._has_objects(handle, handle.record.stage):
+                if await self._has_objects(handle.record):
                     raise Conflict("ContainerNotEmpty", f"container {container!r} is not empty")
                 to_purge = await self._delete_fenced(account, container, handle, record_intent)
             except Stale as stale:
-                await self._raise_recorded_stage(account, container, stale.stage)
-                continue
-            except Moved as moved:
-                await self._cluster.wait_for_epoch(moved.epoch)
+                await self._handle_after(account, container, handle, stale.stage)
                 continue
             except _ConcurrentChange:
                 continue
@@ -328,13 +382,17 @@ class Containers:
         record_intent: RecordPurgeIntent,
     ) -> ContainerHandle | None:
         stage = handle.record.stage + 1
+        await self._fence_all(handle.object_ranges, stage)
         for space in SPACES:
-            await self._fence(handle.range_id(space), stage)
-        if await self._has_objects(handle, stage):
-            await self._raise_recorded_stage(account, container, stage)
+            if space != OBJECTS:
+                await self.fence(handle.range_id(space), stage)
+        fenced = handle._replace(record=msgspec.structs.replace(handle.record, stage=stage))
+        if await self._has_objects(fenced.record):
+            await self._raise_recorded_stage(account, container, handle, stage)
+            if (await self.read(account, container)).object_ranges != handle.object_ranges:
+                raise _ConcurrentChange("Changed", "the container was split concurrently")
             raise Conflict("ContainerNotEmpty", f"container {container!r} is not empty")
 
-        fenced = handle._replace(record=msgspec.structs.replace(handle.record, stage=stage))
         needs_purge = await record_intent(account, container, fenced, self._env.wall_us())
 
         def bury(current: StoredRecord) -> NewRecord:
@@ -345,38 +403,74 @@ class Containers:
         await self._registers.mutate(self._register(account, container), bury)
         return fenced if needs_purge else None
 
-    async def _has_objects(self, handle: ContainerHandle, stage: int) -> bool:
-        objects, query = handle.range_id(OBJECTS), ListQuery(limit=1)
-        page = await self._ranges.page(objects, stage, query, Summary, hidden=True)
+    async def _has_objects(self, record: ContainerRecord) -> bool:
+        page = await object_page(self._ranges, record, ListQuery(limit=1), Summary, hidden=True)
         return bool(page.rows)
 
-    async def _fence(self, range_id: bytes, stage: int) -> None:
-        """Make a majority of the range's replicas reject all calls below `stage`."""
+    # -- Fences -----------------------------------------------------------------------------------
+
+    async def fence(self, range_id: bytes, stage: int) -> None:
+        """Make a majority of the range's replicas reject all calls below `stage`.
+
+        Raises:
+            Unavailable: No majority responds.
+        """
+        for _ in range(STALE_TRIES):
+            try:
+                return await self._fence_round(range_id, stage)
+            except Moved as moved:
+                await self._cluster.wait_for_epoch(moved.epoch)
+        raise Unavailable("Moving", "the range moved repeatedly during the request; try again")
+
+    async def _fence_round(self, range_id: bytes, stage: int) -> None:
         targets, majority, config = self._cluster.index_replicas(range_id)
         head = wire.encode(wire.Fence(range_id, stage, config))
-        replies = await Round(targets, wire.FENCE, lambda _: head, enough=majority.granted).run(
-            timeout_s=FENCE_TIMEOUT_S
+
+        def is_fenced(replies: Replies) -> bool:
+            fenced = {wire.OK, wire.STALE}  # STALE reports a fence at an even later stage.
+            return majority.is_met_by([p for p, frame in replies.items() if frame.status in fenced])
+
+        replies = await Round(targets, wire.FENCE, lambda _: head, enough=is_fenced).run(
+            timeout_s=FENCE_TIMEOUT_S, refused_wait_s=FENCE_TIMEOUT_S
         )
         propose.raise_if_moved(replies)
-        later = propose.find_fence(replies)
-        if later is not None:
-            raise Stale(later.stage)
-        if not majority.granted(replies):
+        if not is_fenced(replies):
             raise Unavailable("NoMajority", "no majority of the index replicas is responding")
 
-    async def _raise_recorded_stage(self, account: str, container: str, stage: int) -> None:
-        """Raise the stage in a container's record to `stage`, at which its ranges were fenced."""
+    async def _fence_all(self, range_ids: Sequence[bytes], stage: int) -> None:
+        fence = partial(self.fence, stage=stage)
+        await map_concurrently(range_ids, fence, concurrency=CONCURRENCY)
 
-        def lift(current: StoredRecord) -> NewRecord | None:
-            if not current.exists:
-                raise _no_container(container)
-            old = names.decode_container(current.record)
-            if old.stage >= stage:
+    async def _raise_recorded_stage(
+        self, account: str, container: str, handle: ContainerHandle, stage: int
+    ) -> None:
+        """Record the `stage` at which a range of `handle` is fenced, if `handle` is current."""
+
+        def lift(old: ContainerRecord) -> ContainerRecord | None:
+            if _is_newer(old, handle.record):
                 return None
-            return names.container_entry(msgspec.structs.replace(old, stage=stage))
+            return msgspec.structs.replace(old, stage=stage, split=None)
 
-        await self._registers.mutate(self._register(account, container), lift)
-        self.evict(account, container)
+        await self.change_record(account, container, lift)
+
+    async def _handle_after(
+        self, account: str, container: str, rejected: ContainerHandle, stage: int
+    ) -> ContainerHandle:
+        """Return the handle with which to retry after a fence at `stage` has rejected a call."""
+        loop = asyncio.get_running_loop()
+        start_s = loop.time()
+        fresh = await self.read(account, container)
+        while not _is_newer(fresh.record, rejected.record):
+            split = shards.pending_split(fresh.record)
+            if split is None or loop.time() - start_s > split.pause_s:
+                await self._raise_recorded_stage(account, container, rejected, stage)
+                return await self.read(account, container)
+            await asyncio.sleep(SPLIT_POLL_S)
+            # The waiting requests of this process share their reads.
+            fresh = self.peek(account, container, SPLIT_POLL_S) or await self.read(
+                account, container
+            )
+        return fresh
 
     async def with_handle(
         self, account: str, container: str, use: Callable[[ContainerHandle], Awaitable[T]]
@@ -387,17 +481,17 @@ class Containers:
             try:
                 return await use(handle)
             except Stale as stale:
-                fresh = await self.read(account, container)
-                if fresh.record.stage < stale.stage:
-                    if fresh.record.incarnation == handle.record.incarnation:
-                        await self._raise_recorded_stage(account, container, stale.stage)
-                    fresh = await self.read(account, container)
-                handle = fresh
+                handle = await self._handle_after(account, container, handle, stale.stage)
         raise Unavailable("Contended", "the container is being modified concurrently; try again")
 
 
 class _ConcurrentChange(PreconditionFailed):
     """Another writer changed the container's record between the steps of a deletion."""
+
+
+def _is_newer(record: ContainerRecord, other: ContainerRecord) -> bool:
+    """Return True if `record` has a later stage than `other`, or is another container."""
+    return record.stage > other.stage or record.incarnation != other.incarnation
 
 
 def _with_attributes(old: ContainerRecord, change: AttributeChange, now_us: int) -> ContainerRecord:

@@ -461,8 +461,8 @@ class PruneMutation(VersionedMutation):
 class ExpireMutation(VersionedMutation):
     """Mutation that removes an expired object, with the effect of a DELETE.
 
-    The caller sets `container_versioning` after `VersioningNeeded`. `stage` is the container's
-    stage, which is 0 only if versioning has never been enabled.
+    After `VersioningNeeded`, the caller reads the container and sets `container_versioning`.
+    `stage` is the container's stage, which is 0 only if versioning has never been enabled.
     """
 
     def __init__(self, env: Env, now_us: int, stage: int) -> None:
@@ -499,12 +499,10 @@ class ExpireMutation(VersionedMutation):
         )
 
     def _versioning_of(self, record: ObjectRecord) -> str:
-        if record.version_id != NULL:
-            return ENABLED
         if record.expires_in is None:
             # An internal record, or one from an earlier release that does not name its container.
             # If the container may be versioned, keeping the version is the safe choice.
-            return ENABLED if self._stage else ""
+            return ENABLED if self._stage or record.version_id != NULL else ""
         if self.container_versioning is None:
             raise VersioningNeeded(*record.expires_in)
         return self.container_versioning

@@ -10,7 +10,8 @@ A proposer that retries after an accept has three cases:
 - Its ID is at or below the floor, so the outcome is unknown.
 - Otherwise, its write did not take effect.
 
-The range's floor also applies, because records below it may have been reclaimed.
+The range's floor also applies, because records below it may have been reclaimed. IDs and floors
+are compared by `request_order`.
 """
 
 from __future__ import annotations
@@ -56,12 +57,22 @@ def decode_envelope(meta: bytes | memoryview) -> Envelope:
     return _decode(meta) if len(meta) else EMPTY
 
 
+def request_order(request_id: bytes) -> bytes:
+    """Return the sort key of a request ID or floor, in which the stage comes first.
+
+    A ballot starts with the ring epoch of its range, so the ballots of two ranges are not
+    comparable. A split raises the stage, so this order also holds from a parent to its children.
+    """
+    return request_id[3:6] + request_id
+
+
 def with_floor(envelope: Envelope, floor: bytes) -> Envelope:
     """Return the envelope with its `floor` raised to at least the range's tombstone `floor`.
 
     Requests with IDs up to that floor may have taken effect without appearing in the lineage.
     """
-    return msgspec.structs.replace(envelope, floor=floor) if floor > envelope.floor else envelope
+    is_higher = floor and request_order(floor) > request_order(envelope.floor)
+    return msgspec.structs.replace(envelope, floor=floor) if is_higher else envelope
 
 
 def child_envelope(
@@ -73,12 +84,12 @@ def child_envelope(
     """
     if not parent.lineage:  # Fast path, taken for every new name.
         return Envelope(parent.floor, (request_id,), msgspec.Raw(record))
-    ids = sorted({*parent.lineage, request_id})
+    ids = sorted({*parent.lineage, request_id}, key=request_order)
     oldest_us = clock_of(ids[-1]) - LINEAGE_WINDOW_US
     keep = [entry_id for entry_id in ids if clock_of(entry_id) >= oldest_us][-lineage_max:]
     floor = parent.floor
     if len(keep) < len(ids):
-        floor = max(floor, ids[len(ids) - len(keep) - 1])
+        floor = max(floor, *set(ids).difference(keep), key=request_order)
     return Envelope(floor, tuple(keep), msgspec.Raw(record))
 
 
@@ -86,4 +97,4 @@ def was_applied(envelope: Envelope, request_id: bytes) -> bool | None:
     """Return whether a request took effect, or None if it is too old to know."""
     if request_id in envelope.lineage:
         return True
-    return None if request_id <= envelope.floor else False
+    return None if request_order(request_id) <= request_order(envelope.floor) else False

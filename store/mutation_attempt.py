@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from core import limits
-from core.errors import Full, Refused, Stale, Unavailable, UnknownOutcome
-from store.propose import Blocked, Fenced
+from core.errors import Full, Refused, Unavailable, UnknownOutcome
+from store.propose import Blocked
 from store.register_types import Decide, NewRecord, StoredRecord
 
 ROUND_TIMEOUT_S = 3.0
@@ -16,11 +16,17 @@ class Attempt:
 
     `sent` means that one of its accepts has been sent. `request_id` is the ballot of its first
     accept, or the ID shared with other callers that may attempt the same change.
+
+    A `resumable` attempt belongs to a caller that handles Stale by passing the same attempt again,
+    with the register's new address. The lineage there shows whether a sent accept took effect.
     """
 
-    __slots__ = ("request_id", "sent", "want")
+    __slots__ = ("request_id", "resumable", "sent", "want")
 
-    def __init__(self, want: int, request_id: bytes = b"", *, sent: bool = False) -> None:
+    def __init__(
+        self, want: int, request_id: bytes = b"", *, sent: bool = False, resumable: bool = False
+    ) -> None:
+        self.resumable = resumable
         self.request_id = request_id
         self.sent = sent
         self.want = want
@@ -37,14 +43,9 @@ def call_decide(decide: Decide, current: StoredRecord) -> tuple[NewRecord | None
         return None, refusal
 
 
-def fenced_error(result: Fenced, attempt: Attempt) -> Unavailable:
-    """Return the error for a mutation that was rejected because its container changed.
-
-    The error is UnknownOutcome if the mutation has already sent an accept, and Stale if not.
-    """
-    if attempt.sent:
-        return UnknownOutcome("Fenced", "the container changed while the write was in progress")
-    return Stale(result.stage)
+def container_changed() -> UnknownOutcome:
+    """Return the error for a mutation that has sent an accept and cannot be resumed."""
+    return UnknownOutcome("Fenced", "the container changed while the write was in progress")
 
 
 def raise_unless_retryable(

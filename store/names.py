@@ -181,10 +181,13 @@ def container_entry(record: ContainerRecord) -> NewRecord:
     """Build the register entry for a container.
 
     The summary, which listings read, is a copy of the record. If the record is large, the summary
-    omits long attributes such as bucket policies.
+    omits long attributes such as bucket policies. Of a shard map, it has only the first entry.
     """
     packed = summary = encode(record)
-    if len(packed) > LISTED_BYTES_MAX:
+    if record.shards or record.split:
+        record = msgspec.structs.replace(record, shards=record.shards[:1], split=None)
+        summary = encode(record)
+    if len(summary) > LISTED_BYTES_MAX:
         short = {key: text for key, text in record.attributes.items() if len(text) <= SHORT_CHARS}
         summary = encode(msgspec.structs.replace(record, attributes=short))
     return NewRecord(packed, summary, b"", wire.LIVE)

@@ -7,12 +7,14 @@ or its long fields to an overflow record. `ObjectRecords` does that work and ret
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Coroutine, Iterable
-from typing import Any
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from typing import Any, TypeVar
 
 import msgspec
 
 from core.errors import Conflict, Corrupt, NotFound, PreconditionFailed, Refused, RingstackError
+from core.limits import INLINE_BYTES_MAX
+from objectd import wire
 from ring.policy import Policy
 from store import envelope, names, object_lock, versions
 from store.blobs import Blobs
@@ -42,9 +44,11 @@ from store.decision import (
     stored_record,
 )
 from store.deletion_clock import DeletionClock
+from store.mutation_attempt import Attempt, container_changed
 from store.reaper import Reaper
 from store.record import (
     OBJECTS,
+    SPACES,
     VERSIONS,
     ObjectName,
     ObjectRecord,
@@ -52,6 +56,7 @@ from store.record import (
 )
 from store.register_types import MutationResult, NewRecord, Register, StoredRecord
 from store.registers import Registers
+from store.split.monitor import ShardMonitor
 
 log = logging.getLogger("ringstack.store")
 
@@ -60,6 +65,8 @@ PRESERVING_MUTATIONS = (
     PruneMutation,
 )  # Mutations that may leave the newest version unchanged.
 SHARE_CONCURRENCY = 16  # Records marked concurrently as sharing their blobs.
+
+T = TypeVar("T")
 
 
 class ObjectRecords:
@@ -83,6 +90,7 @@ class ObjectRecords:
         self.deletion_clock = DeletionClock(cluster.env, registers)
         self._cluster = cluster
         self._long_version_bytes = long_version_bytes
+        self.monitor: ShardMonitor | None = None  # Set in a process that splits containers.
 
     # -- Reading -----------------------------------------------------------------------------------
 
@@ -146,10 +154,14 @@ class ObjectRecords:
         """Atomically replace an object's record with `decide(current)`.
 
         If the cached container settings prove outdated, they are reloaded and the mutation is
-        retried. `Registers.mutate` describes the other arguments.
+        resumed. `Registers.mutate` describes the other arguments.
         """
+        attempt = Attempt(wire.WANT_META, request_id, resumable=True)
 
         async def use(handle: ContainerHandle) -> MutationResult:
+            register = register_of(handle, where)
+            if self.monitor is not None and where.space == OBJECTS:
+                self.monitor.count_write(where, register.range_id)
             versioning = versioning_of(handle, where)
             if isinstance(decide, VersionedMutation):
                 decide.set_container(versioning, handle.record.attributes, self._long_version_bytes)
@@ -157,16 +169,63 @@ class ObjectRecords:
                 if object_lock.BUCKET in handle.record.attributes:
                     decide.retention_start_us = await self.deletion_clock.lower_bound_us()
             return await self._registers.mutate(
-                register_of(handle, where),
+                register,
                 decide,
                 needs_inline=needs_inline
                 or bool(versioning)
                 or isinstance(decide, PRESERVING_MUTATIONS),
                 series=series.encode(),
-                request_id=request_id,
+                attempt=attempt,
             )
 
-        return await self._containers.with_handle(where.account, where.container, use)
+        return await self._resume(where.account, where.container, use, lambda: attempt.sent)
+
+    def inline_bytes_max(self, handle: ContainerHandle, where: ObjectName) -> int:
+        """Return the size of the largest body that may be stored in the register of `where`."""
+        may_inline = self.monitor is None or self.monitor.may_inline(handle, where)
+        return INLINE_BYTES_MAX if may_inline else 0
+
+    async def discard(self, account: str, container: str, keys: Sequence[str], space: str) -> None:
+        """Replace records with tombstones without reading them; see `Store.discard_objects`."""
+        attempts: dict[bytes, Attempt] = {}
+
+        async def use(handle: ContainerHandle) -> None:
+            by_range: dict[bytes, list[Register]] = {}
+            for key in keys:
+                register = handle.register(key.encode(), space)
+                by_range.setdefault(register.range_id, []).append(register)
+            for registers in by_range.values():
+                await self._registers.overwrite(registers, NewRecord(envelope.NIL), attempts)
+
+        await self._resume(account, container, use, lambda: bool(attempts))
+
+    async def _resume(
+        self,
+        account: str,
+        container: str,
+        use: Callable[[ContainerHandle], Awaitable[T]],
+        has_sent: Callable[[], bool],
+    ) -> T:
+        """Call `use` as `Containers.with_handle` does, for a write that resumes after a fence.
+
+        Once the write has sent an accept, only the same container can show its outcome. It fails
+        with UnknownOutcome if that container has been deleted.
+        """
+        incarnation = b""
+
+        def use_same(handle: ContainerHandle) -> Awaitable[T]:
+            nonlocal incarnation
+            if handle.record.incarnation != incarnation and has_sent():
+                raise container_changed()
+            incarnation = handle.record.incarnation
+            return use(handle)
+
+        try:
+            return await self._containers.with_handle(account, container, use_same)
+        except NotFound as error:
+            if error.code == "NoSuchContainer" and has_sent():
+                raise container_changed() from None
+            raise
 
     async def commit(
         self, where: ObjectName, mutation: PutMutation, *, series: str = "", request_id: bytes = b""
@@ -360,29 +419,41 @@ class ObjectRecords:
             Stale: The range was fenced at a later stage.
         """
         decide = ExpireMutation(self._env, now_us, register.stage)
+        try:
+            outcome = await self._expire_register(register, decide, policy)
+        except VersioningNeeded as needed:
+            outcome = await self._expire_in_container(register, decide, policy, needed)
+        return outcome, decide.new_record
+
+    async def _expire_in_container(
+        self, reported: Register, decide: ExpireMutation, policy: Policy, needed: VersioningNeeded
+    ) -> MutationResult:
+        """Expire an object in the shard that the container's map names.
+
+        The range that reported the object may hold only an outdated copy from a split.
+        """
+
+        async def use(handle: ContainerHandle) -> MutationResult:
+            decide.container_versioning = handle.record.attributes.get(versions.ATTRIBUTE, "")
+            return await self._expire_register(_shard_register(handle, reported), decide, policy)
+
+        try:
+            return await self._containers.with_handle(needed.account, needed.container, use)
+        except NotFound:
+            # The container is gone. Other records may share the blobs, so the sweep decides.
+            outcome = await self._registers.mutate(reported, lambda _: NewRecord(envelope.NIL))
+            return outcome._replace(certain=False)
+
+    async def _expire_register(
+        self, register: Register, decide: ExpireMutation, policy: Policy
+    ) -> MutationResult:
         while True:
             try:
-                outcome = await self._registers.mutate(register, decide, needs_inline=True)
+                return await self._registers.mutate(register, decide, needs_inline=True)
             # If the blob turns out to be unneeded, the sweep removes it.
             except BlobNeeded as old:
                 written = await self._blobs.write(policy, register.range_id, old.inline)
                 decide.inline_blobs[old.inline] = written
-                continue
-            except VersioningNeeded as needed:
-                decide.container_versioning = await self._versioning_at(needed, register.stage)
-                continue
-            return outcome, decide.new_record
-
-    async def _versioning_at(self, needed: VersioningNeeded, stage: int) -> str:
-        """Return a container's versioning state as of `stage` or later; "" if it was deleted."""
-        handle = self._containers.peek(needed.account, needed.container)
-        # Enabling versioning raises the stage, so a record from an earlier stage may be outdated.
-        if handle is None or handle.record.stage < stage:
-            try:
-                handle = await self._containers.read(needed.account, needed.container)
-            except NotFound:
-                return ""
-        return handle.record.attributes.get(versions.ATTRIBUTE, "")
 
     # -- Blob ownership ----------------------------------------------------------------------------
 
@@ -432,7 +503,13 @@ class ObjectRecords:
 
 def register_of(handle: ContainerHandle, where: ObjectName) -> Register:
     """Return the register that stores an object's record."""
-    return Register(handle.range_id(where.space), where.name.encode(), handle.record.stage)
+    return handle.register(where.name.encode(), where.space)
+
+
+def _shard_register(handle: ContainerHandle, reported: Register) -> Register:
+    """Return the current register of a name that a device reported in any range of a container."""
+    spaces = {handle.range_id(space): space for space in SPACES}
+    return handle.register(reported.name, spaces.get(reported.range_id, OBJECTS))
 
 
 def note_missing_overflow(name: str, missed: str) -> str:

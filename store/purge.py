@@ -150,10 +150,9 @@ class Purge:
         """
 
         async def use(handle: ContainerHandle) -> bool:
-            range_id, stage = handle.range_id(owner.space), handle.record.stage
             if part.range_id not in {handle.range_id(PARTS), handle.range_id(VERSIONS)}:
                 return False  # The name now belongs to another container.
-            register = Register(range_id, owner.name.encode(), stage)
+            register = handle.register(owner.name.encode(), owner.space)
             stored = await self._registers.read(register, inline=False)
             if part.range_id == handle.range_id(PARTS):
                 return stored.exists

@@ -245,6 +245,9 @@ class Ranges:
         Replicas that agree on a range's digest agree on its statistics. They differ briefly during
         writes, so large ranges are queried again. If no majority agrees, the range is counted row
         by row, as a listing would show it.
+
+        Raises:
+            Stale: A split has retired one of the ranges.
         """
         stages = dict(ranges)
         totals: dict[bytes, Totals] = {}
@@ -254,6 +257,8 @@ class Ranges:
                 [range_id for range_id in stages if range_id not in totals]
             )
             for range_id, by_device in rows.items():
+                if any(row.stage == wire.RETIRED_STAGE for row in by_device.values()):
+                    raise Stale(wire.RETIRED_STAGE)
                 agreed = self._agreed_totals(range_id, by_device)
                 if agreed is not None:
                     totals[range_id] = agreed
@@ -339,6 +344,8 @@ class Ranges:
                 await self._cluster.wait_for_epoch(moved.epoch)
             # The process that began deleting the container may have crashed.
             except Stale as stale:
+                if stale.stage == wire.RETIRED_STAGE:
+                    raise
                 stage = stale.stage
         raise Unavailable("Moving", "the range moved repeatedly during the request; try again")
 

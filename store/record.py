@@ -212,11 +212,40 @@ class ObjectRecord(msgspec.Struct, array_like=True, frozen=True):
         return bool(self.expires_s) and now_us >= self.expires_s * 1_000_000
 
 
+class Shard(msgspec.Struct, array_like=True, frozen=True):
+    """The index range of the objects from the name `lower` up to the next shard's `lower`.
+
+    `lower` is a prefix of a UTF-8 name. `floor` is the highest tombstone floor of the ranges from
+    which this one was split, or empty.
+    """
+
+    lower: bytes
+    range_id: bytes
+    floor: bytes = b""
+
+
+class Split(msgspec.Struct, array_like=True, frozen=True):
+    """An attempt to replace the range `parent` with `children`.
+
+    Attributes:
+        stage: The container's stage at the start. The attempt is cancelled at any other stage.
+        deadline_s: Seconds since 1970 after which other processes may cancel the attempt.
+        pause_s: How long a request waits for the fenced parent before it cancels the attempt.
+    """
+
+    parent: bytes
+    children: tuple[bytes, ...]
+    stage: int
+    deadline_s: int
+    pause_s: float
+
+
 class ContainerRecord(msgspec.Struct, array_like=True, frozen=True):
     """A container (S3 bucket) with its policy, metadata and index range identity.
 
     `incarnation` (16 bytes) is new for every creation, so a re-created container shares nothing
     with the deleted one. `stage` is the lowest stage at which its ranges accept requests.
+    `shards` is empty until the first split. Read it and `split` through `store.shards`.
     """
 
     modified_us: int
@@ -225,6 +254,8 @@ class ContainerRecord(msgspec.Struct, array_like=True, frozen=True):
     attributes: dict[str, str]
     incarnation: bytes
     stage: int = 0
+    shards: tuple[Shard, ...] = ()
+    split: Split | None = None
 
 
 class AccountRecord(msgspec.Struct, array_like=True, frozen=True):

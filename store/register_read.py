@@ -73,7 +73,7 @@ class RegisterReader(ABC):
         return Blocked(ZERO, 0, full=False)
 
     async def _read_round(self, register: Register, *, inline: bool) -> QuorumValue | Blocked:
-        range_id, name, stage = register
+        range_id, name, stage, _ = register
         targets, majority, config = self._cluster.index_replicas(range_id)
         self._rotation += 1
         first = preferred_replicas(targets, majority, self._rotation)

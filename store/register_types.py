@@ -17,11 +17,12 @@ RECORD_BYTES_MAX = limits.RECORD_META_BYTES_MAX + limits.INLINE_BYTES_MAX
 
 
 class Register(NamedTuple):
-    """Address of a register."""
+    """Address of a register. `floor` is that of its shard (`store.record.Shard`)."""
 
     range_id: bytes
     name: bytes
     stage: int
+    floor: bytes = b""
 
 
 class StoredRecord(NamedTuple):

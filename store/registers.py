@@ -18,8 +18,8 @@ from typing import NamedTuple
 import msgspec
 
 from core import limits
-from core.ballot import ZERO, clock_of
-from core.errors import Moved, Refused, Unavailable, UnknownOutcome
+from core.ballot import ZERO, clock_of, stage_of
+from core.errors import Moved, Refused, Stale, Unavailable, UnknownOutcome
 from objectd import maintenance_wire, wire
 from store import envelope as envelopes
 from store import propose
@@ -30,7 +30,7 @@ from store.mutation_attempt import (
     ROUND_TIMEOUT_S,
     Attempt,
     call_decide,
-    fenced_error,
+    container_changed,
     raise_unless_retryable,
 )
 from store.propose import Blocked, Fenced, QuorumValue
@@ -86,6 +86,7 @@ class Registers(RegisterReader):
         needs_inline: bool = False,
         series: bytes = b"",
         request_id: bytes = b"",
+        attempt: Attempt | None = None,
     ) -> MutationResult:
         """Atomically replace the record with `decide(current)`.
 
@@ -96,6 +97,7 @@ class Registers(RegisterReader):
         - `series` is the prefix of names that the caller adds in order, of which this is the next.
         - `request_id`, from `new_request`, makes the mutation take effect at most once across all
           callers. If it already did, `decide` is not called and `new` is None.
+        - `attempt` replaces `request_id` for a caller that resumes the mutation after Stale.
 
         Raises:
             Stale: The range was fenced at a later stage.
@@ -104,16 +106,20 @@ class Registers(RegisterReader):
                 (Forgotten).
             Unavailable: No majority responds.
         """
-        if series:
+        attempt = attempt or Attempt(wire.WANT_META, request_id)
+        if needs_inline:
+            attempt.want = wire.WANT_ALL
+        if series and not attempt.sent:
             await self._prepare_next(register, series)
             sent = self.send_next(register, decide, series)
             if sent is not None:
                 return await self.wait_stored(sent)
-        if request_id:
+        if attempt.request_id:
             # Ensures that any floor that later hides this change is above its request ID.
-            self._cluster.clock.observe(clock_of(request_id))
-        want = wire.WANT_ALL if needs_inline else wire.WANT_META
-        return await self._serialized(register, decide, Attempt(want, request_id))
+            self._cluster.clock.observe(clock_of(attempt.request_id))
+            if stage_of(attempt.request_id) > register.stage:
+                raise Stale(stage_of(attempt.request_id))
+        return await self._serialized(register, decide, attempt)
 
     async def new_request(self, register: Register) -> bytes:
         """Return an idempotency ID for one change, higher than the current ballot."""
@@ -146,7 +152,7 @@ class Registers(RegisterReader):
         caller awaits the outcome with `wait_stored`. `stored` is called as soon as the record is
         stored, before `wait_stored` returns.
         """
-        range_id, name, stage = register
+        range_id, name, stage, _ = register
         replicas = self._cluster.index_replicas(range_id)
         series = self._series.get(range_id)
         now_s = asyncio.get_running_loop().time()
@@ -173,13 +179,18 @@ class Registers(RegisterReader):
     async def wait_stored(self, sent: PendingAccept) -> MutationResult:
         """Wait for a write that `send_next` started, and retry it as `mutate` does if it failed."""
         register, decide, ballot, new, accept_round = sent
-        with contextlib.suppress(Moved):
+        with contextlib.suppress(Moved, Stale):
             if await self._end_accept(accept_round) is None:
                 return MutationResult(ABSENT, ballot, new)
         self._series.pop(register.range_id, None)
         return await self._serialized(register, decide, Attempt(wire.WANT_META, ballot, sent=True))
 
-    async def overwrite(self, registers: Sequence[Register], new: NewRecord) -> None:
+    async def overwrite(
+        self,
+        registers: Sequence[Register],
+        new: NewRecord,
+        attempts: dict[bytes, Attempt] | None = None,
+    ) -> None:
         """Store one record under several names of a range, regardless of their current values.
 
         The prepare phase is skipped, so this usually takes one round. If the accept fails, for
@@ -189,8 +200,27 @@ class Registers(RegisterReader):
 
         The new record has a new lineage, so a concurrent writer of the same name may get
         UnknownOutcome. The errors are those of `mutate`.
+
+        A caller that resumes after Stale passes the same `attempts`, which starts empty, each time.
         """
-        range_id, _, stage = registers[0]
+        is_resumable, attempts = attempts is not None, {} if attempts is None else attempts
+        unsent = [register for register in registers if register.name not in attempts]
+        if unsent:
+            ballot, is_stored = await self._accept_blindly(unsent, new)
+            for register in unsent:
+                attempts[register.name] = Attempt(
+                    wire.WANT_META, ballot, sent=True, resumable=is_resumable
+                )
+            if is_stored and len(unsent) == len(registers):
+                return
+        for register in registers:
+            await self._mutate(register, lambda _: new, attempts[register.name])
+
+    async def _accept_blindly(
+        self, registers: Sequence[Register], new: NewRecord
+    ) -> tuple[bytes, bool]:
+        """Send one accept without a prepare; return its ballot and whether it was stored."""
+        range_id, _, stage, _ = registers[0]
         replicas = self._cluster.index_replicas(range_id)
         ballot = self._cluster.clock.ballot(stage, replicas.config)
         envelope = _overwrite_envelope(ballot, new.record)
@@ -198,11 +228,9 @@ class Registers(RegisterReader):
         check_size(new, body)
         heads = [accept_head(register, 0, ballot, new=new, body=body) for register in registers]
         call = wire.encode(wire.AcceptAll(heads))
-        with contextlib.suppress(Moved):
-            if await self._run_accept(replicas, wire.ACCEPT_ALL, call, body) is None:
-                return
-        for register in registers:
-            await self._mutate(register, lambda _: new, Attempt(wire.WANT_META, ballot, sent=True))
+        with contextlib.suppress(Moved, Stale):
+            return ballot, await self._run_accept(replicas, wire.ACCEPT_ALL, call, body) is None
+        return ballot, False
 
     async def renew(self, register: Register) -> None:
         """Accept the current record again at a new ballot on every responding replica.
@@ -220,6 +248,10 @@ class Registers(RegisterReader):
                 outcome = await self._try_mutation(register, decide, attempt)
             except Moved as moved:
                 outcome = await self._wait_for_ring(moved)
+            except Stale:
+                if attempt.sent and not attempt.resumable:
+                    raise container_changed() from None
+                raise
             if isinstance(outcome, MutationResult):
                 return outcome
             if outcome.above != ZERO:
@@ -242,7 +274,7 @@ class Registers(RegisterReader):
             return Blocked(ZERO, 0, full=False)
         parent = envelope_of(value)
         current = stored_of(value, parent)
-        done = self._already_applied(parent, attempt)
+        done = self._already_applied(envelopes.with_floor(parent, register.floor), attempt)
         new, rejection = (None, None) if done else call_decide(decide, current)
         request_id, body = attempt.request_id or ballot, b""
         if new is not None:
@@ -268,7 +300,7 @@ class Registers(RegisterReader):
 
     async def _prepare_next(self, register: Register, prefix: bytes) -> None:
         """Run one prepare for all future names under `prefix`, unless an earlier one is valid."""
-        range_id, name, stage = register
+        range_id, name, stage, _ = register
         replicas = self._cluster.index_replicas(range_id)
         now_s = asyncio.get_running_loop().time()
         series, config = self._series.get(range_id), replicas.config
@@ -284,7 +316,7 @@ class Registers(RegisterReader):
 
         If no majority grants it, each name needs its own prepare for the next SERIES_RETRY_S.
         """
-        range_id, name, stage = register
+        range_id, name, stage, _ = register
         targets, majority, config = replicas
         ballot, generation = self._cluster.clock.ballot(stage, config), self._cluster.generation
         head = wire.encode(
@@ -373,7 +405,7 @@ class Registers(RegisterReader):
         wants = dict.fromkeys(range(len(targets)), attempt.want)
         result = propose.evaluate_replies(replies, majority, wants)
         if isinstance(result, Fenced):
-            raise fenced_error(result, attempt)
+            raise Stale(result.stage)
         if isinstance(result, QuorumValue):
             self._cluster.observe_generation(result.generation)
             if result.floor and self._has_rolled_back_replica(replicas, register, replies):
@@ -413,7 +445,8 @@ class Registers(RegisterReader):
 
         Raises:
             Moved: The range has moved.
-            UnknownOutcome: The accept was fenced or too late.
+            Stale: The range was fenced at a later stage.
+            UnknownOutcome: The accept was too late.
         """
         head = accept_head(register, basis, ballot, new=new, body=body, settles=True)
         return await self._run_accept(replicas, wire.ACCEPT, head, body)
@@ -460,7 +493,8 @@ class Registers(RegisterReader):
 
         Raises:
             Moved: The range has moved.
-            UnknownOutcome: The range was fenced, or garbage collection may have deleted the blobs.
+            Stale: The range was fenced at a later stage.
+            UnknownOutcome: Garbage collection may have deleted the blobs.
         """
         replies = await accept_round.end()
         if accept_round.enough(replies):
@@ -473,8 +507,8 @@ class Registers(RegisterReader):
                 "the upload took so long that garbage collection may have deleted its data; "
                 "upload it again",
             )
-        if propose.find_fence(replies) is not None:
-            raise UnknownOutcome("Fenced", "the container changed while the write was in progress")
+        if (fence := propose.find_fence(replies)) is not None:
+            raise Stale(fence.stage)
         return propose.summarize_failure(replies, len(accept_round.targets))
 
 

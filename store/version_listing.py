@@ -17,7 +17,6 @@ from store.object_records import (
 )
 from store.ranges import ListedPage, ListedRow, Ranges
 from store.record import (
-    OBJECTS,
     ListQuery,
     ObjectName,
     VersionPage,
@@ -26,6 +25,7 @@ from store.record import (
 )
 from store.register_types import StoredRecord
 from store.registers import Registers
+from store.shard_listing import object_page
 
 KEYS_PER_BATCH = 64  # Keys whose versions are read in one batch.
 KEYS_IN_FLIGHT = 16  # Keys whose records are read concurrently.
@@ -48,9 +48,8 @@ class VersionListing:
             rows = await self._versions_of(where, after, reverse=query.reverse)
 
         async def use(handle: ContainerHandle) -> ListedPage[VersionSummary]:
-            stage = handle.record.stage
-            return await self._ranges.page(
-                handle.range_id(OBJECTS), stage, query, VersionSummary, hidden=True
+            return await object_page(
+                self._ranges, handle.record, query, VersionSummary, hidden=True
             )
 
         listed = await self._containers.with_handle(account, container, use)

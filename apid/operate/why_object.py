@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 from core.errors import NotFound, RingstackError
 from objectd import maintenance_wire, wire
 from ring.device import Device
-from store import names
 from store.cluster import Cluster, Placement, Target
 from store.cluster_store import ClusterStore
+from store.containers import ContainerHandle
 from store.layout import layout_of
 from store.record import Extent, ObjectName
 from store.repair.peers import call_for_body
@@ -53,7 +53,7 @@ async def explain(cluster: Cluster, where: ObjectName, *, paused: bool) -> dict[
     """
     store = ClusterStore(cluster)
     record = await store.get_container(where.account, where.container)
-    range_id = names.container_range(record.incarnation, where.space)
+    range_id = ContainerHandle(record, b"").register(where.name.encode(), where.space).range_id
     placement = cluster.placement  # The ring may change during the queries.
     epoch = placement.epoch
     partition = epoch.partition(range_id)

@@ -57,7 +57,7 @@ DAMAGED = 0x80  # Local flag: the record's body is lost, and only its ballot is 
 # summary, meta and inline data.
 _REGISTER = struct.Struct(">16sBQQ16sIQIHHII")
 _BLOB = struct.Struct(">IQIIIQHI?I")
-_STATS = struct.Struct(">QQ16s16sQQ16s")
+_STATS = struct.Struct(">QQ16s16sQQ16sQ")
 _TALLY = struct.Struct(">QQ16s")
 
 
@@ -121,6 +121,9 @@ class StatsRow(NamedTuple):
     stage: int = 0
     stored_count: int = 0  # Number of registers, including tombstones.
     floor: bytes = ZERO  # No ballot at or below this is promised or accepted.
+    # Total size of the records that are not tombstones. Data format 2 did not count it, so it can
+    # be too low until the index is rebuilt.
+    record_bytes: int = 0
 
     @property
     def empty(self) -> bool:
@@ -329,7 +332,7 @@ def pack_stats(row: StatsRow) -> bytes:
 
 def unpack_stats(value: bytes) -> StatsRow:
     """Verify and decode a statistics row."""
-    return StatsRow(*_STATS.unpack(without_sum(value)))
+    return StatsRow(*_STATS.unpack(without_sum(value).ljust(_STATS.size, b"\0")))
 
 
 def pack_tally(row: PartitionDigest) -> bytes:

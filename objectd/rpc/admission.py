@@ -16,7 +16,16 @@ CHANGE_RESERVE_BYTES = 4 * MIB  # Space that small updates must leave free for d
 _BLOB_READS = frozenset({wire.GET_BLOB, wire.GET_BYTE_RANGES, wire.LOCATE_BLOB})
 
 # Operations by which a device takes part in a decision.
-_VOTES = frozenset({wire.PREPARE, wire.PREPARE_SERIES, wire.BEGIN_SWEEP, wire.REFERENCES})
+_VOTES = frozenset(
+    {
+        wire.PREPARE,
+        wire.PREPARE_SERIES,
+        wire.BEGIN_SWEEP,
+        wire.REFERENCES,
+        wire.SCAN,
+        wire.READ_MANY,
+    }
+)
 
 
 def reserve_bytes(message: wire.Accept, size: int, old: RegisterRow | None) -> int:

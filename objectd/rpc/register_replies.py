@@ -31,18 +31,21 @@ def range_fence_of(device: Device, range_id: bytes) -> RangeFence:
 
 def encode_replica_state(row: RegisterRow, fence: RangeFence) -> bytes:
     """Encode the reply head that describes a stored register."""
-    return wire.encode(
-        wire.ReplicaState(
-            row.ballot,
-            row.flags,
-            row.size,
-            row.expires_s,
-            row.digest,
-            row.summary_bytes,
-            row.meta_bytes,
-            row.inline_bytes,
-            *fence,
-        )
+    return wire.encode(replica_state(row, fence))
+
+
+def replica_state(row: RegisterRow, fence: RangeFence) -> wire.ReplicaState:
+    """Return the description of a stored register."""
+    return wire.ReplicaState(
+        row.ballot,
+        row.flags,
+        row.size,
+        row.expires_s,
+        row.digest,
+        row.summary_bytes,
+        row.meta_bytes,
+        row.inline_bytes,
+        *fence,
     )
 
 

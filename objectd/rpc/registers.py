@@ -6,6 +6,7 @@ the disk. A fence applies as soon as its write is queued.
 
 from __future__ import annotations
 
+import itertools
 import logging
 from collections.abc import Callable
 
@@ -19,6 +20,7 @@ from objectd.device import Device
 from objectd.index import rows
 from objectd.index.rows import RegisterRow
 from objectd.log import record as records
+from objectd.reclaim import Done
 from objectd.rpc.admission import (
     allowed_below_floor,
     reserve_bytes,
@@ -31,12 +33,14 @@ from objectd.rpc.register_replies import (
     reply_unreadable,
     reply_verified,
 )
+from objectd.rpc.retired import RetiredRanges
 from objectd.rpc.ring import RingCalls, Slot
 
 log = logging.getLogger("ringstack.objectd")
 
 # Flags that a record may have on the wire.
 FLAGS = wire.LIVE | wire.TOMBSTONE | wire.HAS_BLOBS | wire.HIDDEN
+_LAST_WRITE_STAGE = wire.RETIRED_STAGE - 1
 
 
 class RegisterCalls:
@@ -46,11 +50,16 @@ class RegisterCalls:
     """
 
     def __init__(
-        self, ring: RingCalls, writing: dict[Slot, list[Callable[[], None]]], spawn: Spawn
+        self,
+        ring: RingCalls,
+        writing: dict[Slot, list[Callable[[], None]]],
+        spawn: Spawn,
+        retired: RetiredRanges,
     ) -> None:
         self._ring = ring
         self._writing = writing
         self._spawn = spawn
+        self._retired = retired
         self._pending_fences: dict[tuple[int, bytes], int] = {}
         self._ceiling_waiters: dict[int, list[Callable[[], None]]] = {}
         self.operations: dict[int, Callable[[Device, ServerConnection, Frame], None]] = {
@@ -93,7 +102,7 @@ class RegisterCalls:
         ballot = message.ballot
         if self._ring.reject_misplaced(connection, call, message.range_id, config_of(ballot)):
             return
-        if self.reject_stale(device, connection, call, message.range_id, stage_of(ballot)):
+        if self.reject_stale(device, connection, call, message.range_id, _write_stage(ballot)):
             return
         value = device.index.get(key)
         row = None if value is None else rows.unpack_register(value)
@@ -181,21 +190,27 @@ class RegisterCalls:
         def on_written(error: OSError | None) -> None:
             retry() if error is None else failed()
 
-        if message.generation > device.generation.effective:
-            device.generation.raise_to(message.generation, on_written)
-            return False
         stage = stage_of(message.ballot)
-        if stage > device.stats(message.range_id).stage:
-            self._write_fence(
-                device,
-                message.range_id,
-                stage,
-                on_written,
-            )
+        if not self.has_reached(device, message.range_id, stage, message.generation, on_written):
             return False
         needed = device.acceptor.required_ceiling(message.ballot)
         if needed is not None:
             self._raise_ceiling(device, needed, retry, failed)
+            return False
+        return True
+
+    def has_reached(
+        self, device: Device, range_id: bytes, stage: int, generation: int, on_written: Done
+    ) -> bool:
+        """Return True if the device has this sweep generation and a durable fence at this stage.
+
+        Otherwise, start writing what is missing, and call `on_written` afterwards.
+        """
+        if generation > device.generation.effective:
+            device.generation.raise_to(generation, on_written)
+            return False
+        if stage > device.stats(range_id).stage:
+            self._write_fence(device, range_id, stage, on_written)
             return False
         return True
 
@@ -228,25 +243,40 @@ class RegisterCalls:
         device.write_ceiling(ceiling_us, done)
 
     def _accept_all(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        """Accept the same record under several names and send one reply."""
-        heads = wire.decode_accept_all(call.head).heads
+        """Accept records under several names and send one reply."""
+        message = wire.decode_accept_all(call.head)
+        heads, lengths = message.heads, message.body_lengths
+        if lengths and (len(lengths), sum(lengths)) != (len(heads), len(call.body)):
+            connection.reply(call, wire.BAD)
+            return
+        first = wire.decode_accept(heads[0])
+        range_id, stage = first.range_id, _write_stage(first.ballot)
+        if self._ring.reject_misplaced(connection, call, range_id, config_of(first.ballot)):
+            return
+        # Without the fence, a proposer at an older stage would be refused forever, and never learn
+        # that its container record is outdated.
+        resume = resume_after_write(
+            connection, call, lambda: self._accept_all(device, connection, call)
+        )
+        if not self.has_reached(device, range_id, stage, 0, resume):
+            return
         combined = _CombinedReply(connection, len(heads))
-        for head in heads:
-            self._accept(device, combined, call._replace(head=head))
+        offsets = itertools.pairwise(itertools.accumulate(lengths, initial=0))
+        bodies = [call.body[start:end] for start, end in offsets] or [call.body] * len(heads)
+        for head, body in zip(heads, bodies, strict=True):
+            self._accept(device, combined, call._replace(head=head, body=body))
 
     def _accept(self, device: Device, connection: ReplySink, call: Frame) -> None:
         message = wire.decode_accept(call.head)
         key = rows.register_key(message.range_id, message.name)
         if self._defer(device, key, lambda: self._accept(device, connection, call)):
             return
-        if not message.chosen and (
-            self._ring.reject_misplaced(
-                connection, call, message.range_id, config_of(message.ballot)
-            )
-            or self.reject_stale(
-                device, connection, call, message.range_id, stage_of(message.ballot)
-            )
+        if not message.chosen and self._ring.reject_misplaced(
+            connection, call, message.range_id, config_of(message.ballot)
         ):
+            return
+        stage = _LAST_WRITE_STAGE if message.chosen else _write_stage(message.ballot)
+        if self.reject_stale(device, connection, call, message.range_id, stage):
             return
         if message.summary_bytes + message.meta_bytes > len(call.body) or message.flags & ~FLAGS:
             connection.reply(call, wire.BAD)
@@ -422,9 +452,21 @@ class RegisterCalls:
         def written(error: OSError | None) -> None:
             if self._pending_fences.get(slot) == stage:
                 del self._pending_fences[slot]
+            if error is None:
+                self._retired.purge_if_retired(device, range_id)
             done(error)
 
         device.write(records.FENCE, range_id, stage.to_bytes(4, "big"), (), written)
+
+
+def resume_after_write(connection: ReplySink, call: Frame, retry: Callable[[], None]) -> Done:
+    """Return a write's callback, which retries a call or, after an error, fails it."""
+    return lambda error: retry() if error is None else connection.reply(call, wire.FAILED)
+
+
+def _write_stage(ballot: bytes) -> int:
+    """Return the stage at which a ballot may write. No ballot may write to a retired range."""
+    return min(stage_of(ballot), _LAST_WRITE_STAGE)
 
 
 class _CombinedReply:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import itertools
 import logging
 from collections.abc import Callable, Coroutine, MutableMapping
 from collections.abc import Set as AbstractSet
@@ -337,16 +338,22 @@ async def purge_partition(device: Device, partition: int) -> None:
     end = rows.STATS_TABLE + (partition + 1).to_bytes(4, "big")
     ranges = [key[rows.PARTITIONED_BYTES :] for key, _ in device.index.scan(start, end)]
     for range_id in ranges:
-        base = rows.REGISTER_TABLE + range_id
-        while True:
-            names = []
-            for key, value in device.index.scan(base, base + b"\xff" * 24):
-                names.append((rows.peek_name(value) or key[len(base) :], rows.peek_ballot(value)))
-                if len(names) == PURGE_BATCH:
-                    break
-            if not names:
-                break
-            await _purge_names(device, range_id, names)
+        await purge_range(device, range_id)
+
+
+async def purge_range(device: Device, range_id: bytes) -> None:
+    """Durably remove every register of a range. The errors are those of `purge_partition`."""
+    base = rows.REGISTER_TABLE + range_id
+    while True:
+        entries = itertools.islice(device.index.scan(base, base + b"\xff" * 24), PURGE_BATCH)
+        names = [
+            (rows.peek_name(value) or key[len(base) :], rows.peek_ballot(value))
+            for key, value in entries
+        ]
+        del entries  # The scan must not stay open while the index changes.
+        if not names:
+            return
+        await _purge_names(device, range_id, names)
 
 
 async def _purge_names(device: Device, range_id: bytes, names: list[tuple[bytes, bytes]]) -> None:

@@ -31,7 +31,9 @@ from objectd.rpc.blobs import BlobCalls, status_of
 from objectd.rpc.ranges import RangeCalls
 from objectd.rpc.reclaim import ReclaimCalls
 from objectd.rpc.registers import RegisterCalls
+from objectd.rpc.retired import RetiredRanges
 from objectd.rpc.ring import RingCalls
+from objectd.rpc.split import SplitCalls
 from objectd.rpc.sweep import SweepCalls
 
 log = logging.getLogger("ringstack.objectd")
@@ -60,10 +62,12 @@ class ObjectServer:
         self._writing: dict[tuple[int, bytes], list[Callable[[], None]]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self.ring = RingCalls(self.frames, self.devices, placement, self._writing.keys, self._spawn)
-        registers = RegisterCalls(self.ring, self._writing, self._spawn)
+        self._retired = RetiredRanges(self._spawn)
+        registers = RegisterCalls(self.ring, self._writing, self._spawn, self._retired)
         self._operations: dict[int, Operation] = {
             **registers.operations,
             **RangeCalls(self.ring, registers, self._spawn).operations,
+            **SplitCalls(self.ring, registers, self._spawn).operations,
             **inventory.OPERATIONS,
             **self.ring.operations,
             wire.RELEARNED: self._relearned,
@@ -82,6 +86,7 @@ class ObjectServer:
         """Start serving a device, as soon as it has caught up with the current ring."""
         device.log.on_acknowledged = self._flush_replies
         self.ring.admit(device)
+        self._retired.resume(device)
 
     def _flush_replies(self, count: int) -> None:
         """Send the buffered replies for `count` newly synced records, before they are indexed."""

@@ -163,7 +163,7 @@ class CatchUp:
                 call = maintenance_wire.Floor(range_id, wire.ANY_CONFIG, floor, required_floor)
                 await self._call(target, wire.FLOOR, wire.encode(call))
         matching = [row for row in rows if row and joiner_row and row.digest == joiner_row.digest]
-        if partition.is_majority(len(matching)):
+        if stage == wire.RETIRED_STAGE or partition.is_majority(len(matching)):
             return
         marker = b""
         while True:
@@ -282,7 +282,7 @@ class CatchUp:
 
         A write during the joint epoch may have raised this ballot since the name was listed.
         """
-        range_id, name, _ = register
+        range_id, name = register.range_id, register.name
         read = wire.Read(range_id, name, wire.ANY_STAGE, wire.WANT_BALLOT, wire.ANY_CONFIG)
         return wire.decode_replica_state(
             (await self._call(target, wire.READ, wire.encode(read))).head

@@ -126,8 +126,12 @@ class RegisterRepair:
         )
         differing = []
         for local_row, row in zip(local_rows, peer_rows, strict=True):
-            if row.stage > local_row.stage:
-                fence = wire.encode(wire.Fence(row.range_id, row.stage, wire.ANY_CONFIG))
+            is_retired = wire.RETIRED_STAGE in {row.stage, local_row.stage}
+            # Repeating the fence of a retired range restarts an interrupted purge.
+            if row.stage > local_row.stage or (is_retired and local_row.stored_count):
+                fence = wire.encode(
+                    wire.Fence(row.range_id, max(row.stage, local_row.stage), wire.ANY_CONFIG)
+                )
                 await call_for_body(device.link, wire.FENCE, device.device, fence)
             if row.floor > local_row.floor:
                 is_moving = len(self._cluster.index_replicas(row.range_id).majority.sets) > 1
@@ -136,7 +140,7 @@ class RegisterRepair:
                     maintenance_wire.Floor(row.range_id, wire.ANY_CONFIG, row.floor, common_floor)
                 )
                 await call_for_body(device.link, wire.FLOOR, device.device, floor)
-            if row.digest != local_row.digest:
+            if row.digest != local_row.digest and not is_retired:
                 differing.append(row)
         differing = await self._filter_due(device, peer, differing)
         for start in range(0, len(differing), RANGE_CONCURRENCY):
@@ -241,7 +245,7 @@ class RegisterRepair:
         replicas. `damaged` means that the device accepted a record, possibly this one, that it can
         no longer read.
         """
-        range_id, name, _ = register
+        range_id, name = register.range_id, register.name
         frame = await self._read(peer, register, wire.WANT_ALL)
         state = wire.decode_replica_state(frame.head)
         if state.ballot == ZERO or wire.digest_of(frame.body) != state.digest:
@@ -321,7 +325,7 @@ class RegisterRepair:
 
 
 async def _send_read(target: Target, register: Register, want: int) -> Frame:
-    range_id, name, _ = register
+    range_id, name = register.range_id, register.name
     read = wire.Read(range_id, name, wire.ANY_STAGE, want, wire.ANY_CONFIG)
     return await call_with_timeout(target.link, wire.READ, target.device, wire.encode(read))
 

@@ -46,6 +46,8 @@ STORED_RECORDS = (
     "store.record:Extent",
     "store.record:ObjectRecord",
     "store.record:PartMark",
+    "store.record:Shard",
+    "store.record:Split",
     "store.record:Summary",
     "store.record:Versions",
     "volume.checkpoint:Root",

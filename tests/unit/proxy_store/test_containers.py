@@ -59,7 +59,7 @@ def test_container_fenced_by_a_dead_deleter_is_still_counted() -> None:
         containers = cloud.store._containers
         handle = await containers.read(A, C)
         range_id, stage = handle.range_id("objects"), handle.record.stage
-        await containers._fence(range_id, stage + 1)
+        await containers.fence(range_id, stage + 1)
         assert await cloud.store._ranges._count(range_id, stage) == (1, 4)
 
     on_cloud(scenario)

@@ -1,0 +1,1 @@
+"""Online splitting of the index ranges of large containers."""
