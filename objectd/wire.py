@@ -168,7 +168,8 @@ class Accept(msgspec.Struct, array_like=True, frozen=True):
         stamp: The lowest generation stamp among the blobs that the record newly references.
         alone: The caller is unlikely to send another request before it receives the reply.
         settles: Another replica already holds the record, and the name is unreadable until a
-            majority does. Such a record may use more of a nearly full disk.
+            majority does. Or the record is a step of a deletion. Such a record may use more of a
+            nearly full disk.
     """
 
     range_id: Id

@@ -45,6 +45,8 @@ from store.object_records import (
     register_of,
 )
 from store.object_update import update_metadata
+from store.page_store import PageStore
+from store.paged_history import PAGE_ENTRIES
 from store.policy_transition import PolicyTransition
 from store.purge import Purge
 from store.ranges import Ranges
@@ -89,6 +91,7 @@ class ClusterStore:
         reap_delay_s: float = DELAY_S,
         long_version_bytes: int = versions.LONG_BYTES,
         shard_limits: ShardLimits | None = None,
+        page_entries: int = PAGE_ENTRIES,
     ) -> None:
         self._cluster = cluster
         self._env = cluster.env
@@ -108,13 +111,15 @@ class ClusterStore:
             self.readers.blobs_being_read,
             capacity,
         )
-        self.purge = Purge(self.registers, self._ranges, self._containers, self.reaper)
+        self.pages = PageStore(cluster.env, self.registers, self._containers, page_entries)
+        self.purge = Purge(self.registers, self._ranges, self._containers, self.reaper, self.pages)
         self.records = ObjectRecords(
             cluster,
             self.registers,
             self._containers,
             self.blobs,
             self.reaper,
+            pages=self.pages,
             long_version_bytes=long_version_bytes,
         )
         limits = shard_limits or ShardLimits()
@@ -126,7 +131,7 @@ class ClusterStore:
         self.get_object = self.records.get_object
         self.own_blobs = self.records.own_blobs
         self.list_versions = VersionListing(
-            self.registers, self._ranges, self._containers
+            self.registers, self._ranges, self._containers, self.pages
         ).list_versions
         policies = cluster.epoch.policies
         self._policies = tuple(sorted(policies, key=lambda policy: not policy.is_default))
@@ -377,10 +382,9 @@ class ClusterStore:
             raise
 
     async def _move(self, where: ObjectName, decide: PolicyTransition) -> None:
-        outcome = await self.records.mutate(where, decide, needs_inline=True)
-        if outcome.certain:
-            for version in decide.replaced_versions(outcome.before):
-                self.reaper.retire(version)
+        outcome = await self.records.mutate_version(where, decide.pages, decide)
+        if outcome.certain and decide.replaced is not None:
+            self.reaper.retire(decide.replaced)
 
     async def _rewrite_body(
         self, stored_object: StoredObject, where: ObjectName, policy: str
@@ -413,7 +417,7 @@ class ClusterStore:
         names.check_names(where.account, where.container, where.name)
         decide = DeleteMutation(self._env, check)
         outcome = await self.records.supersede(where, decide)
-        self.reaper.retire_replaced(outcome, decide.new_record)
+        self.reaper.retire_replaced(outcome, decide.new_record, decide.pages.known)
         if decide.new_record is None and decide.deleted is None:
             # The object had expired. It has now also been removed from listings.
             raise no_object(where)
@@ -444,14 +448,14 @@ class ClusterStore:
             outcome = await self.records.supersede(where, decide)
         except NothingRemoved:
             return decide.results
-        self.reaper.retire_replaced(outcome, decide.new_record)
+        self.reaper.retire_replaced(outcome, decide.new_record, decide.pages.known)
         return decide.results
 
     async def prune_versions(self, where: ObjectName, choose: Choose) -> Sequence[ObjectRecord]:
         names.check_names(where.account, where.container, where.name)
         decide = PruneMutation(self._env, choose)
         outcome = await self.records.supersede(where, decide)
-        self.reaper.retire_replaced(outcome, decide.new_record)
+        self.reaper.retire_replaced(outcome, decide.new_record, decide.pages.known)
         return decide.deleted
 
     async def expire(

@@ -16,7 +16,8 @@ from store import envelope, names, object_lock, version_order, versions
 from store.blobs import WrittenBlob
 from store.body import StoredBody
 from store.contract import Check, Choose, VersionDelete
-from store.record import Draft, ObjectRecord, Versions
+from store.paged_history import PagedHistory, containing, every_page
+from store.record import Draft, Entry, ObjectRecord, Versions
 from store.register_types import NewRecord, StoredRecord
 from store.versions import ENABLED, NULL
 
@@ -39,21 +40,22 @@ def is_deleted_or_expired(record: ObjectRecord, now_us: int) -> bool:
     return record.expired(now_us) and not object_lock.is_locked(record.attributes, now_us)
 
 
-def live_versions(
-    record: ObjectRecord | None, now_us: int, versioning: str = ""
-) -> list[ObjectRecord]:
-    """Return all accessible versions, newest first.
+def live_version(
+    pages: PagedHistory, stored: StoredRecord, version_id: bytes, now_us: int, versioning: str = ""
+) -> ObjectRecord | None:
+    """Return a version as `PagedHistory.find` does, or None if expiry has removed it.
 
     Expiry applies only to the current version, so older versions are unaffected.
     """
-    history = versions.history(record)
+    newest = stored_record(stored)
     if (
-        history
-        and versions.is_removed_by_expiry(history[0], versioning)
-        and is_deleted_or_expired(history[0], now_us)
+        newest is not None
+        and newest.version_id == version_id
+        and versions.is_removed_by_expiry(newest, versioning)
+        and is_deleted_or_expired(newest, now_us)
     ):
-        return history[1:]
-    return history
+        return None
+    return pages.find(stored, version_id)
 
 
 class BlobNeeded(Refused):
@@ -110,6 +112,7 @@ class VersionedMutation(ABC):
         `moved`: Blobs written for formerly inline bodies, by body.
         `overflow_names`: Names of overflow records, by encoded version.
         `fetched`: Overflow records and the stamp of their blobs, by name.
+        `pages`: The pages of older versions that the mutation has loaded or written.
         `confirmed_us`: Confirmed time for checking lock expiry, or None until requested.
         `new_record`: The record produced by the last call, or None if nothing remains.
     """
@@ -127,6 +130,7 @@ class VersionedMutation(ABC):
         self.inline_blobs: dict[bytes, WrittenBlob] = {}
         self.overflow_names: dict[bytes, str] = {}
         self.fetched_overflows: dict[str, tuple[ObjectRecord, int]] = {}
+        self.pages = PagedHistory(env.random_bytes)
         self.confirmed_us: int | None = None
         self.new_record: ObjectRecord | None = None
 
@@ -168,105 +172,96 @@ class VersionedMutation(ABC):
     def _later_than(self, before: ObjectRecord | None) -> int:
         return self._now_us if before is None else max(self._now_us, before.modified_us + 1)
 
+    def _open_for_push(self, current: StoredRecord, *version_ids: bytes) -> list[Entry]:
+        """Return the history, with `version_ids` and any version that a write replaces opened."""
+        replaced = () if self.versioning == ENABLED else (NULL,)
+        return self.pages.open(current, containing(*version_ids, *replaced))
+
     def _entry_with_history(
-        self, new: ObjectRecord, before: ObjectRecord | None, inline: bytes, *, stamp: int
+        self, new: ObjectRecord, history: list[Entry], inline: bytes, *, stamp: int
     ) -> NewRecord:
-        """Return the register entry for a new version or marker and the older versions.
+        """Return the register entry for a new version or marker above `history`.
+
+        `inline` is the inline body of the previous version.
 
         Raises:
             `BlobNeeded`: The previous version's body must first become a blob.
             Refused: A locked null version would be replaced (ObjectLocked).
         """
-        version_id = NULL
+        version_id, older = NULL, list(history)
         if self.versioning == ENABLED:
             version_id = version_order.new_id(new.modified_us, self._nonce)
-        if (
-            before is not None
-            and versions.is_removed_by_expiry(before, self.versioning)
-            and is_deleted_or_expired(before, self._now_us)
-        ):
-            expired = versions.without_history(before)
-            if self._is_removable(expired):
-                before = versions.without_version(before, expired)
-        if version_id == NULL:
-            for version in versions.history(before):
+        else:
+            for version in versions.only_versions(history):
                 if version.version_id == NULL:
                     self._check_removal(version)
-        if before is not None and (version_id != NULL or before.version_id != NULL):
-            if before.body_size and not before.manifest and not before.overflow:
-                if inline not in self.inline_blobs:
-                    raise BlobNeeded(inline)
-                written = self.inline_blobs[inline]
-                before = replace(before, manifest=(written.extent,))
-                stamp = min(stamp, written.stamp)
-            if new.manifest:  # A copy of an older version shares that version's blobs.
-                with_shared = versions.update_version(
-                    before,
-                    lambda version: version.manifest == new.manifest,
-                    lambda version: replace(version, shared=True, borrowed=False),
-                )
-                if with_shared is not None:
-                    before, new = with_shared, replace(new, shared=True, borrowed=False)
-            before = self._strip_long_fields(before)
-        self.new_record = versions.push_version(new, before, version_id)
+                    older.remove(version)
+        self.new_record = new = replace(new, versions=Versions(version_id, new.is_marker))
+        if not history:
+            return names.object_entry(new, b"", stamp=stamp)
+        keeps_previous = bool(older) and older[0] is history[0]
+        previous = history[0]
+        assert isinstance(previous, ObjectRecord)
+        if keeps_previous and previous.body_size and not (previous.manifest or previous.overflow):
+            if inline not in self.inline_blobs:
+                raise BlobNeeded(inline)
+            written = self.inline_blobs[inline]
+            older[0] = replace(previous, manifest=(written.extent,))
+            stamp = min(stamp, written.stamp)
+        entries = versions.share_duplicates([new, *older])  # A copy shares its source's blobs.
+        if keeps_previous and isinstance(entries[1], ObjectRecord):
+            entries[1] = self._strip_long_fields(entries[1])
+        self.new_record = self.pages.close(entries)
         return names.object_entry(self.new_record, b"", stamp=stamp)
 
-    def _strip_long_fields(self, before: ObjectRecord) -> ObjectRecord:
+    def _strip_long_fields(self, version: ObjectRecord) -> ObjectRecord:
         """Strip the long fields from a version that is about to become an older one.
 
         Raises:
             `VersionTooLong`: Its overflow record has not been written yet.
         """
-        version = versions.without_history(before)
         if version.overflow or version.is_marker:
-            return before
+            return version
         packed = names.encode_object(version)
-        has_many = (
-            before.versions is not None and before.versions.older_count >= versions.MANY_VERSIONS
-        )
-        if len(packed) <= (self._long_bytes // 8 if has_many else self._long_bytes):
-            return before
+        if len(packed) <= self._long_bytes:
+            return version
         if packed not in self.overflow_names:
             raise VersionTooLong(version)
-        return versions.strip_overflow(before, self.overflow_names[packed])
+        return versions.strip_overflow(version, self.overflow_names[packed])
 
     def _entry_without(
-        self, history: list[ObjectRecord], removed: set[bytes], inline: bytes
+        self, history: Sequence[Entry], removed: set[bytes], inline: bytes
     ) -> NewRecord:
         """Return the register value for `history` without the version IDs in `removed`.
+
+        If an older version becomes the newest, its long fields are restored.
 
         Raises:
             OverflowNeeded: The overflow record of the newest remaining version must be fetched.
         """
         if NULL in removed:
             history = version_order.flag_null_position(history)
-        remaining = [version for version in history if version.version_id not in removed]
-        return self._entry_for_remaining(
-            remaining, b"" if history[0].version_id in removed else inline
-        )
-
-    def _entry_for_remaining(self, remaining: list[ObjectRecord], inline: bytes) -> NewRecord:
-        """Return the entry for the remaining versions, restoring the newest in full.
-
-        Raises:
-            OverflowNeeded: The newest version's overflow record has not been fetched.
-        """
-        stamp = wire.NOTHING_NEW
-        if remaining and remaining[0].overflow:
-            name = remaining[0].overflow
-            if name not in self.fetched_overflows:
-                raise OverflowNeeded(name)
-            overflow, stamp = self.fetched_overflows[name]
-            newest = versions.merge_overflow(remaining[0], overflow)
-            version_info = replace(newest.versions or Versions(NULL), overflow="")
-            remaining = [
-                replace(newest, versions=version_info, shared=True, borrowed=False),
-                *remaining[1:],
-            ]
-        self.new_record = versions.combine(remaining)
-        if self.new_record is None:
+        remaining = [
+            entry
+            for entry in history
+            if not (isinstance(entry, ObjectRecord) and entry.version_id in removed)
+        ]
+        if not remaining:
+            self.new_record = None
             return NewRecord(envelope.NIL)
-        return names.object_entry(self.new_record, inline, stamp=stamp)
+        if remaining[0] is not history[0]:
+            inline = b""
+        remaining = self.pages.open_leading(remaining, 1)
+        newest, stamp = remaining[0], wire.NOTHING_NEW
+        if isinstance(newest, ObjectRecord) and newest.overflow:
+            if newest.overflow not in self.fetched_overflows:
+                raise OverflowNeeded(newest.overflow)
+            overflow, stamp = self.fetched_overflows[newest.overflow]
+            newest = versions.merge_overflow(newest, overflow)
+            version_info = replace(newest.versions or Versions(NULL), overflow="")
+            remaining[0] = replace(newest, versions=version_info, shared=True, borrowed=False)
+        self.new_record = self.pages.close(remaining, frees_space=True)
+        return names.object_entry(self.new_record, inline, stamp=stamp)._replace(frees_space=True)
 
 
 class PutMutation(VersionedMutation):
@@ -301,8 +296,10 @@ class PutMutation(VersionedMutation):
         old = (
             None if before is None or is_deleted_or_expired(before, self._env.wall_us()) else before
         )
+        source_ids = () if self._source is None else (self._source.version_id,)
+        history = self._open_for_push(current, *source_ids) if self.versioning else []
         if self._source is not None:
-            self._check_source(self._source, before, old)
+            self._check_source(self._source, history, old)
         if self._check is not None:
             self._check(old)
         draft, body = self._draft, self.body
@@ -331,13 +328,13 @@ class PutMutation(VersionedMutation):
         )
         if self.versioning:
             entry = self._entry_with_history(
-                self.new_record, before, current.inline, stamp=body.stamp
+                self.new_record, history, current.inline, stamp=body.stamp
             )
             return entry._replace(inline=body.inline)
         return names.object_entry(self.new_record, body.inline, stamp=body.stamp)
 
     def _check_source(
-        self, source: ObjectRecord, before: ObjectRecord | None, old: ObjectRecord | None
+        self, source: ObjectRecord, history: list[Entry], old: ObjectRecord | None
     ) -> None:
         """Raise SourceChanged if the source of a copy onto itself has changed since it was read.
 
@@ -346,7 +343,7 @@ class PutMutation(VersionedMutation):
         """
         if not self.versioning:
             source_unchanged_check(source, None)(old)
-        elif _comparable(source) not in map(_comparable, versions.history(before)):
+        elif _comparable(source) not in map(_comparable, versions.only_versions(history)):
             raise source_changed()
 
 
@@ -378,7 +375,8 @@ class DeleteMutation(VersionedMutation):
         if self.versioning:
             marker = Versions(NULL, marker=True)
             new = ObjectRecord(self._later_than(before), 0, "", "", {}, (), 0, versions=marker)
-            return self._entry_with_history(new, before, current.inline, stamp=wire.NOTHING_NEW)
+            history = self._open_for_push(current)
+            return self._entry_with_history(new, history, current.inline, stamp=wire.NOTHING_NEW)
         if before is None:
             raise NotFound("NoSuchObject", "there is no such object")
         self.new_record = None
@@ -398,8 +396,10 @@ class RemoveVersionsMutation(VersionedMutation):
 
     def __call__(self, current: StoredRecord) -> NewRecord:
         """Return the remaining versions. Raises NothingRemoved if every request is rejected."""
-        history = versions.history(stored_record(current))
-        remaining = {version.version_id: version for version in history}
+        wanted = containing(*(request.version_id for request in self._requests))
+        history = self.pages.open(current, wanted)
+        remaining = {version.version_id: version for version in versions.only_versions(history)}
+        opened_ids = set(remaining)
         self.results = []
         for request in self._requests:
             try:
@@ -408,7 +408,7 @@ class RemoveVersionsMutation(VersionedMutation):
                 raise
             except (Refused, Corrupt) as error:
                 self.results.append(error)
-        removed = {version.version_id for version in history} - remaining.keys()
+        removed = opened_ids - remaining.keys()
         if not removed:
             raise NothingRemoved
         return self._entry_without(history, removed, current.inline)
@@ -443,8 +443,7 @@ class PruneMutation(VersionedMutation):
 
     def __call__(self, current: StoredRecord) -> NewRecord | None:
         """Return the remaining versions, or None if nothing is deleted."""
-        before = stored_record(current)
-        history = versions.history(before)
+        history = versions.only_versions(self.pages.open(current, every_page))
         chosen = set(map(id, self._choose(history)))
         self.deleted = [
             version for version in history if id(version) in chosen and self._is_removable(version)
@@ -485,12 +484,13 @@ class ExpireMutation(VersionedMutation):
         ):
             raise PreconditionFailed("NotExpired", "a newer version has not expired yet")
         if not versions.is_removed_by_expiry(record, self._versioning_of(record)):
-            # The expirer does not know where to write an overflow record.
+            # The expirer does not know where to write an overflow record or a page.
             self.set_container(ENABLED, {}, sys.maxsize)
             marker = Versions(NULL, marker=True)
             new = ObjectRecord(self._later_than(record), 0, "", "", {}, (), 0, versions=marker)
-            older = replace(record, expires_s=0, expires_in=None)
-            return self._entry_with_history(new, older, current.inline, stamp=wire.NOTHING_NEW)
+            history = self._open_for_push(current)
+            history[0] = replace(versions.without_history(record), expires_s=0, expires_in=None)
+            return self._entry_with_history(new, history, current.inline, stamp=wire.NOTHING_NEW)
         self.new_record = versions.after_expiry(record, self._now_us)
         return (
             NewRecord(envelope.NIL)

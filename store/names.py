@@ -18,8 +18,10 @@ from store.record import (
     STORAGE_CLASS,
     AccountRecord,
     ContainerRecord,
+    Entry,
     Extent,
     ObjectRecord,
+    PageRef,
     Summary,
     Versions,
     VersionSummary,
@@ -39,7 +41,8 @@ decode_account = msgspec.msgpack.Decoder(AccountRecord).decode
 decode_container = msgspec.msgpack.Decoder(ContainerRecord).decode
 _decode_object = msgspec.msgpack.Decoder(ObjectRecord).decode
 _decode_manifest = msgspec.msgpack.Decoder(tuple[Extent, ...]).decode
-_decode_raws = msgspec.msgpack.Decoder(tuple[msgspec.Raw, ...]).decode
+_decode_entries = msgspec.msgpack.Decoder(tuple[ObjectRecord | bytes, ...]).decode
+_decode_page_ref = msgspec.msgpack.Decoder(PageRef).decode
 _ARRAY_HEAD = b"\xdd"  # Msgpack header of an array whose length is in the next four bytes.
 
 _FIELDS = len(ObjectRecord.__struct_fields__)
@@ -53,6 +56,10 @@ T = TypeVar("T")
 def decode_object(raw: bytes | memoryview | msgspec.Raw) -> ObjectRecord:
     """Decode a stored object record, or raise msgspec.MsgspecError."""
     record = _decode_object(raw)
+    return _unpacked(record) if record.packed else record
+
+
+def _unpacked(record: ObjectRecord) -> ObjectRecord:
     if not record.packed:
         return record
     manifest = _decode_manifest(zlib.decompress(record.packed))
@@ -143,38 +150,41 @@ def version_summary(record: ObjectRecord) -> VersionSummary:
 def blobs_of(meta: bytes | memoryview) -> Iterator[Extent]:
     """Yield every blob that any version in a register's meta references.
 
-    Sweep, check and repair all use this function, so they agree.
+    Sweep, check and repair all use this function, so they agree. A page is a record of its own, so
+    its blobs are not included in those of the key's record.
 
     Raises:
         Corrupt: The record cannot be decoded (BadRecord).
     """
     try:
         record = decode_object(envelope.decode_envelope(meta).record)
-        versions = [record, *older_versions(record)]
+        entries = [record, *older_entries(record)]
     except msgspec.MsgspecError as error:
         raise Corrupt("BadRecord", f"cannot decode a record: {error}") from None
-    return itertools.chain.from_iterable(version.blobs() for version in versions)
+    return itertools.chain.from_iterable(
+        entry.blobs() for entry in entries if isinstance(entry, ObjectRecord)
+    )
 
 
-def older_versions(record: ObjectRecord) -> tuple[ObjectRecord, ...]:
-    """Return the older versions of a record, newest first."""
+def older_entries(record: ObjectRecord) -> list[Entry]:
+    """Return the older versions and page references of a record, newest first."""
     if record.versions is None or not record.versions.older:
-        return ()
-    return tuple(map(decode_object, _decode_raws(record.versions.older)))
+        return []
+    return [
+        _decode_page_ref(entry) if isinstance(entry, bytes) else _unpacked(entry)
+        for entry in _decode_entries(record.versions.older)
+    ]
 
 
-def pack_older(newest: ObjectRecord, rest: bytes, rest_count: int) -> bytes:
-    """Prepend a version to the packed array `rest` of `rest_count` records."""
-    head = _ARRAY_HEAD + (rest_count + 1).to_bytes(4, "big")
-    return b"".join((head, encode_object(newest), rest[len(head) :]))
-
-
-def pack_all(versions: Sequence[ObjectRecord]) -> bytes:
-    """Pack versions, newest first, in linear time. No versions give b""."""
-    if not versions:
+def pack_all(entries: Sequence[Entry]) -> bytes:
+    """Pack entries, newest first, in linear time. No entries give b""."""
+    if not entries:
         return b""
-    head = _ARRAY_HEAD + len(versions).to_bytes(4, "big")
-    return b"".join((head, *map(encode_object, versions)))
+    packed = [
+        encode(encode(entry)) if isinstance(entry, PageRef) else encode_object(entry)
+        for entry in entries
+    ]
+    return b"".join((_ARRAY_HEAD, len(entries).to_bytes(4, "big"), *packed))
 
 
 def container_entry(record: ContainerRecord) -> NewRecord:

@@ -1,13 +1,15 @@
 """Reads and mutations of object records, each of which is stored in one register.
 
-A mutation can need work outside the register, such as moving an old version's inline body to blobs
-or its long fields to an overflow record. `ObjectRecords` does that work and retries the mutation.
+A mutation can need work outside the register, such as moving an old version's inline body to blobs,
+its long fields to an overflow record, or its entry to a page. `ObjectRecords` does that work and
+retries the mutation.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -38,13 +40,15 @@ from store.decision import (
     VersionTooLong,
     existing_object,
     is_deleted_or_expired,
-    live_versions,
+    live_version,
     no_version,
     source_changed,
     stored_record,
 )
 from store.deletion_clock import DeletionClock
 from store.mutation_attempt import Attempt, container_changed
+from store.page_store import PageStore
+from store.paged_history import PagedHistory
 from store.reaper import Reaper
 from store.record import (
     OBJECTS,
@@ -80,6 +84,7 @@ class ObjectRecords:
         blobs: Blobs,
         reaper: Reaper,
         *,
+        pages: PageStore,
         long_version_bytes: int,
     ) -> None:
         self._env = cluster.env
@@ -87,6 +92,7 @@ class ObjectRecords:
         self._containers = containers
         self._blobs = blobs
         self._reaper = reaper
+        self._pages = pages
         self.deletion_clock = DeletionClock(cluster.env, registers)
         self._cluster = cluster
         self._long_version_bytes = long_version_bytes
@@ -100,10 +106,11 @@ class ObjectRecords:
         names.check_names(where.account, where.container, where.name)
 
         async def use(handle: ContainerHandle) -> StoredObject:
-            stored = await self._registers.read(register_of(handle, where))
+            register = register_of(handle, where)
             if version_id is None:
-                return self._current_version(where, stored)
-            return self._object_version(where, stored, version_id, versioning_of(handle, where))
+                return self._current_version(where, await self._registers.read(register))
+            choose = partial(self._object_version, where, version_id, versioning_of(handle, where))
+            return await self._pages.select(where, partial(self._registers.read, register), choose)
 
         missed = ""
         while True:
@@ -129,16 +136,19 @@ class ObjectRecords:
         return StoredObject(where, record, stored.inline, stored.ballot)
 
     def _object_version(
-        self, where: ObjectName, stored: StoredRecord, version_id: bytes, versioning: str
+        self,
+        where: ObjectName,
+        version_id: bytes,
+        versioning: str,
+        pages: PagedHistory,
+        stored: StoredRecord,
     ) -> StoredObject:
-        newest = stored_record(stored)
-        for version in live_versions(newest, self._env.wall_us(), versioning):
-            if version.version_id == version_id:
-                is_newest = newest is not None and newest.version_id == version_id
-                return StoredObject(
-                    where, version, stored.inline if is_newest else b"", stored.ballot
-                )
-        raise no_version()
+        version = live_version(pages, stored, version_id, self._env.wall_us(), versioning)
+        if version is None:
+            raise no_version()
+        is_newest = names.decode_object(stored.record).version_id == version_id
+        inline = stored.inline if is_newest else b""
+        return StoredObject(where, versions.without_history(version), inline, stored.ballot)
 
     # -- Mutations ---------------------------------------------------------------------------------
 
@@ -227,6 +237,16 @@ class ObjectRecords:
                 raise container_changed() from None
             raise
 
+    async def mutate_version(
+        self,
+        where: ObjectName,
+        pages: PagedHistory,
+        decide: Callable[[StoredRecord], NewRecord | None],
+    ) -> MutationResult:
+        """Run a mutation that finds and replaces one version through `pages`."""
+        attempt = partial(self.mutate, where, decide, needs_inline=True)
+        return await self._pages.mutate(where, pages, attempt)
+
     async def commit(
         self, where: ObjectName, mutation: PutMutation, *, series: str = "", request_id: bytes = b""
     ) -> StoredObject:
@@ -240,7 +260,7 @@ class ObjectRecords:
         self, where: ObjectName, mutation: PutMutation, outcome: MutationResult
     ) -> StoredObject:
         """Queue the replaced version's blobs for deletion, and return the new object."""
-        self._reaper.retire_replaced(outcome, mutation.new_record)
+        self._reaper.retire_replaced(outcome, mutation.new_record, mutation.pages.known)
         return StoredObject(where, mutation.new_record, mutation.body.inline, outcome.ballot)
 
     async def supersede(
@@ -256,9 +276,10 @@ class ObjectRecords:
         An older version cannot be inline, so its body is first written to blobs.
         """
         missed = ""
+        attempt = partial(self.mutate, where, decide, series=series, request_id=request_id)
         while True:
             try:
-                outcome = await self.mutate(where, decide, series=series, request_id=request_id)
+                outcome = await self._pages.mutate(where, decide.pages, attempt)
             except BlobNeeded as old:
                 handle = await self._containers.cached(where.account, where.container)
                 policy = self._cluster.policies[handle.record.policy]
@@ -331,6 +352,8 @@ class ObjectRecords:
             or (outcome is not None and decide.versioning)
         ):
             return
+        if outcome is not None and not outcome.certain:
+            return  # The record that took effect may be that of any attempt.
         try:
             await self._clean_up(where, decide, outcome)
         except RingstackError as error:
@@ -342,7 +365,7 @@ class ObjectRecords:
         self, where: ObjectName, decide: VersionedMutation, outcome: MutationResult | None
     ) -> None:
         new_record = decide.new_record if outcome is not None else None
-        remaining = versions.history(new_record)
+        remaining = versions.only_versions(versions.known_history(new_record, decide.pages.known))
         live_overflow_names = {version.overflow for version in remaining}
         for packed, name in decide.overflow_names.items():
             overflow_name = overflow_name_of(where, name)
@@ -357,7 +380,7 @@ class ObjectRecords:
         if outcome is None or outcome.new is None or not outcome.before.exists:
             return
         old = names.decode_object(outcome.before.record)
-        for name in versions.unused_overflow_names(old, new_record) - {""}:
+        for name in versions.unused_overflow_names(old, new_record, decide.pages.known) - {""}:
             deletion = await self.mutate(
                 overflow_name_of(where, name), lambda _: NewRecord(envelope.NIL)
             )
@@ -469,18 +492,19 @@ class ObjectRecords:
         """
 
         async def mark_shared(source: StoredObject) -> None:
+            pages = PagedHistory(self._env.random_bytes)
+
             def decide(current: StoredRecord) -> NewRecord | None:
-                newest, version = _version_with_same_manifest(current, source.record)
+                version = _version_with_same_manifest(pages, current, source.record)
                 if version is None:
                     raise source_changed()
-                return (
-                    None if version.shared else _with_flags(current, newest, version, shared=True)
-                )
+                if version.shared:
+                    return None
+                return pages.replace(current, msgspec.structs.replace(version, shared=True))
 
             aside = source.record.overflow
-            await self.mutate(
-                overflow_name_of(source.where, aside) if aside else source.where, decide
-            )
+            where = overflow_name_of(source.where, aside) if aside else source.where
+            await self.mutate_version(where, pages, decide)
 
         unshared = {
             (candidate.where, candidate.record.manifest[0]): candidate
@@ -490,15 +514,16 @@ class ObjectRecords:
         await map_concurrently(unshared.values(), mark_shared, concurrency=SHARE_CONCURRENCY)
 
     async def own_blobs(self, stored_object: StoredObject) -> None:
+        pages = PagedHistory(self._env.random_bytes)
 
         def decide(current: StoredRecord) -> NewRecord | None:
-            newest, version = _version_with_same_manifest(current, stored_object.record)
+            version = _version_with_same_manifest(pages, current, stored_object.record)
             if version is None or not version.borrowed:
                 return None
-            return _with_flags(current, newest, version, borrowed=False)
+            return pages.replace(current, msgspec.structs.replace(version, borrowed=False))
 
         if stored_object.record.borrowed:
-            await self.mutate(stored_object.where, decide)
+            await self.mutate_version(stored_object.where, pages, decide)
 
 
 def register_of(handle: ContainerHandle, where: ObjectName) -> Register:
@@ -534,31 +559,17 @@ def versioning_of(handle: ContainerHandle, where: ObjectName) -> str:
 
 
 def _version_with_same_manifest(
-    current: StoredRecord, record: ObjectRecord
-) -> tuple[ObjectRecord | None, ObjectRecord | None]:
-    """Find the newest version in `current` that has the same manifest as `record`.
+    pages: PagedHistory, current: StoredRecord, record: ObjectRecord
+) -> ObjectRecord | None:
+    """Return the newest version if it has the manifest of `record`, or else the same version.
 
-    Return the whole stored record and that version. The version is None if none matches.
+    Return None if that version is deleted or has another manifest.
     """
     newest = stored_record(current)
-    for version in versions.history(newest):
-        if version.manifest == record.manifest:
-            return newest, version
-    return newest, None
-
-
-def _with_flags(
-    current: StoredRecord, newest: ObjectRecord | None, version: ObjectRecord, **change: bool
-) -> NewRecord:
-    """Return the register entry with `change` applied to one version."""
-    assert newest is not None
-    new = versions.update_version(
-        newest,
-        lambda candidate: versions.without_history(candidate) == version,
-        lambda candidate: msgspec.structs.replace(candidate, **change),
-    )
-    assert new is not None
-    return names.object_entry(new, current.inline)
+    if newest is not None and newest.manifest == record.manifest:
+        return newest
+    version = pages.find(current, record.version_id)
+    return version if version is not None and version.manifest == record.manifest else None
 
 
 def no_object(where: ObjectName) -> NotFound:

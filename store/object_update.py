@@ -8,7 +8,7 @@ import msgspec
 
 from core.env import Env
 from core.errors import NotFound
-from store import names, object_lock, versions
+from store import object_lock, versions
 from store.contract import (
     Change,
 )
@@ -25,6 +25,7 @@ from store.object_records import (
     note_missing_overflow,
     overflow_name_of,
 )
+from store.paged_history import PagedHistory
 from store.record import (
     ObjectName,
     ObjectRecord,
@@ -52,6 +53,7 @@ async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_objec
     now_us = env.wall_us()
     confirmed_us: int | None = None
     fetched: dict[str, ObjectRecord] = {}
+    pages = PagedHistory(env.random_bytes)
     result: list[tuple[ObjectRecord, bytes]] = []
 
     def changed(old: ObjectRecord) -> ObjectRecord:
@@ -90,26 +92,23 @@ async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_objec
 
     def decide(current: StoredRecord) -> NewRecord:
         newest = stored_record(current)
-        if version_id is None:
-            if newest is None or is_deleted_or_expired(newest, env.wall_us()):
-                raise no_object(where)
-            record: ObjectRecord | None = changed(newest)
+        if version_id is not None:
+            version = pages.find(current, version_id)
+        elif newest is None or is_deleted_or_expired(newest, env.wall_us()):
+            raise no_object(where)
         else:
-            record = None
-            if newest is not None:
-                record = versions.update_version(
-                    newest, lambda version: version.version_id == version_id, changed
-                )
-        if record is None:
+            version = newest
+        if version is None or newest is None:
             raise no_version()
-        if newest is not None and result[-1][0].version_id == newest.version_id:
+        record = changed(version)
+        if version.version_id == newest.version_id:
             result[-1] = record, current.inline
-        return names.object_entry(record, current.inline)
+        return pages.replace(current, record)
 
     missed = ""
     while True:
         try:
-            outcome = await records.mutate(where, decide, needs_inline=True)
+            outcome = await records.mutate_version(where, pages, decide)
         except TimeNeeded:
             confirmed_us = await records.lock_time_us()
             continue

@@ -5,10 +5,12 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from core.env import Env
-from store import names, versions
+from objectd import wire
+from store import names
 from store.body import StoredBody
 from store.contract import AttributeChange, Check
-from store.decision import live_versions, source_changed, stored_record
+from store.decision import live_version, source_changed
+from store.paged_history import PagedHistory
 from store.record import Extent, ObjectRecord
 from store.register_types import NewRecord, StoredRecord
 
@@ -18,6 +20,7 @@ class PolicyTransition:
 
     It applies to the version that still references `manifest`. If `body` is None, only the
     attributes change. A concurrent overwrite or deletion wins, and the move then changes nothing.
+    `replaced` is the version whose blobs the last call left unreferenced, if any.
     """
 
     def __init__(
@@ -35,6 +38,8 @@ class PolicyTransition:
         self._body = body
         self._change = change
         self._check = check
+        self.pages = PagedHistory(env.random_bytes)
+        self.replaced: ObjectRecord | None = None
 
     def __call__(self, current: StoredRecord) -> NewRecord:
         """Return the updated record.
@@ -44,28 +49,12 @@ class PolicyTransition:
         Raises:
             PreconditionFailed: The version was replaced or deleted (SourceChanged).
         """
-        newest = stored_record(current)
-        if not any(map(self._is_target, live_versions(newest, self._env.wall_us()))):
+        version = live_version(self.pages, current, self._version_id, self._env.wall_us())
+        if version is None or version.manifest != self._manifest or version.is_marker:
             raise source_changed()
-        assert newest is not None
-        new = versions.update_version(newest, self._is_target, self._transitioned)
-        assert new is not None
-        stamp = {} if self._body is None else {"stamp": self._body.stamp}
-        return names.object_entry(new, current.inline, **stamp)
-
-    def replaced_versions(self, before: StoredRecord) -> list[ObjectRecord]:
-        """Return the version in `before` whose blobs are now unreferenced, if any."""
-        if self._body is None:
-            return []
-        return [
-            version
-            for version in versions.history(stored_record(before))
-            if self._is_target(version)
-        ]
-
-    def _is_target(self, version: ObjectRecord) -> bool:
-        is_same = version.version_id == self._version_id and version.manifest == self._manifest
-        return is_same and not version.is_marker
+        self.replaced = None if self._body is None else version
+        stamp = wire.NOTHING_NEW if self._body is None else self._body.stamp
+        return self.pages.replace(current, self._transitioned(version), stamp=stamp)
 
     def _transitioned(self, old: ObjectRecord) -> ObjectRecord:
         if self._check is not None:

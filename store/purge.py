@@ -5,13 +5,16 @@ also removes its uploads. It first writes an expiring purge record. If the proce
 record expires and the expirer of any proxy finishes the work.
 
 A part may be stored after its upload has ended, and its writer then removes it. If the writer
-crashed, the expirer removes it, because it checks each part once a day.
+crashed, the expirer removes it, because it checks each part once a day. Overflow records and
+pages of older versions are checked in the same way.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+from functools import partial
 
 import xxhash
 
@@ -20,9 +23,20 @@ from core.limits import LISTING_LIMIT_MAX
 from store import envelope, names, versions
 from store.concurrent import map_concurrently
 from store.containers import ContainerHandle, Containers
+from store.page_store import PageStore
+from store.paged_history import PagedHistory, reference_to
 from store.ranges import Ranges
 from store.reaper import Reaper
-from store.record import PARTS, UPLOADS, VERSIONS, ListQuery, ObjectName, ObjectRecord, Summary
+from store.record import (
+    PARTS,
+    UPLOADS,
+    VERSIONS,
+    ListQuery,
+    ObjectName,
+    ObjectRecord,
+    PageRef,
+    Summary,
+)
 from store.register_types import NewRecord, Register, StoredRecord, unchanged_record
 from store.registers import Registers
 
@@ -37,12 +51,18 @@ class Purge:
     """Cleaner that empties the ranges of deleted containers."""
 
     def __init__(
-        self, registers: Registers, ranges: Ranges, containers: Containers, reaper: Reaper
+        self,
+        registers: Registers,
+        ranges: Ranges,
+        containers: Containers,
+        reaper: Reaper,
+        pages: PageStore,
     ) -> None:
         self._registers = registers
         self._ranges = ranges
         self._containers = containers
         self._reaper = reaper
+        self._pages = pages
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def record_intent(
@@ -124,10 +144,14 @@ class Purge:
         Return False if there is nothing to do. Store errors propagate.
         """
         stored = await self._registers.read(part, inline=False)
-        owner = names.decode_object(stored.record).part_of if stored.exists else None
-        if owner is None or stored.expires_s * 1_000_000 > now_us:
+        record = names.decode_object(stored.record) if stored.exists else None
+        if record is None or record.part_of is None or stored.expires_s * 1_000_000 > now_us:
             return False
-        if not await self._owns_part(owner, part):
+        is_orphan = await self.is_orphan(part, record)
+        if is_orphan and record.is_page:
+            await self._raise_page_fence(record.part_of)
+            is_orphan = await self.is_orphan(part, record)
+        if is_orphan:
             await self._remove(part)
             return True
         next_check_s = now_us // 1_000_000 + names.PART_CHECK_S
@@ -142,27 +166,46 @@ class Purge:
         await self._registers.mutate(part, put_off, needs_inline=True)
         return True
 
-    async def _owns_part(self, owner: ObjectName, part: Register) -> bool:
-        """Return True if `owner` still exists and still owns `part`.
+    async def is_orphan(self, part: Register, record: ObjectRecord) -> bool:
+        """Return True if `record`, which is stored in `part`, has an owner that does not use it.
 
-        A part belongs to its upload, and an overflow record belongs to the object whose version
-        references it.
+        A part belongs to its upload. An overflow record or a page belongs to the object whose
+        history references it. Store errors propagate.
         """
+        owner = record.part_of
+        if owner is None:
+            return False
 
         async def use(handle: ContainerHandle) -> bool:
-            if part.range_id not in {handle.range_id(PARTS), handle.range_id(VERSIONS)}:
-                return False  # The name now belongs to another container.
             register = handle.register(owner.name.encode(), owner.space)
-            stored = await self._registers.read(register, inline=False)
+            read = partial(self._registers.read, register, inline=False)
             if part.range_id == handle.range_id(PARTS):
-                return stored.exists
-            record = names.decode_object(stored.record) if stored.exists else None
-            return part.name.decode() in {version.overflow for version in versions.history(record)}
+                return (await read()).exists
+            if part.range_id != handle.range_id(VERSIONS):
+                return False  # The name now belongs to another container.
+            return await self._pages.select(owner, read, partial(_references, part.name, record))
 
         try:
-            return await self._containers.with_handle(owner.account, owner.container, use)
+            return not await self._containers.with_handle(owner.account, owner.container, use)
         except NotFound:
-            return False
+            return True
+
+    async def _raise_page_fence(self, owner: ObjectName) -> None:
+        """Prevent every mutation in progress from committing a page that it has already written."""
+
+        def decide(current: StoredRecord) -> NewRecord | None:
+            if not current.exists:  # The versions in those pages are deleted.
+                return None
+            record = versions.raise_page_fence(names.decode_object(current.record))
+            return unchanged_record(current)._replace(record=names.encode_object(record))
+
+        async def use(handle: ContainerHandle) -> None:
+            await self._registers.mutate(
+                handle.register(owner.name.encode(), owner.space), decide, needs_inline=True
+            )
+
+        with contextlib.suppress(NotFound):
+            await self._containers.with_handle(owner.account, owner.container, use)
 
     async def _purge_container(self, incarnation: bytes, stage: int) -> None:
         for space in (PARTS, VERSIONS, UPLOADS):
@@ -185,6 +228,21 @@ class Purge:
             register, lambda current: NewRecord(envelope.NIL) if current.exists else None
         )
         self._reaper.retire_replaced(outcome)
+
+
+def _references(name: bytes, record: ObjectRecord, pages: PagedHistory, key: StoredRecord) -> bool:
+    """Return True if a key's history references the page or overflow record called `name`."""
+    if not record.is_page:
+        version = pages.find(key, record.version_id)
+        return version is not None and version.overflow == name.decode()
+    page = reference_to(bytes.fromhex(name.decode()), names.older_entries(record))
+
+    def may_be_above(other: PageRef) -> bool:
+        covers = other.oldest_us <= page.oldest_us and page.newest_us <= other.newest_us
+        return covers and other.height > page.height
+
+    history = pages.open(key, may_be_above)
+    return any(isinstance(entry, PageRef) and entry.id == page.id for entry in history)
 
 
 def _purge_register(incarnation: bytes) -> Register:

@@ -31,7 +31,7 @@ from store.capacity import CACHE_S, LOW_SPACE_DELAY_S, Capacity
 from store.record import Extent, ObjectRecord, PartMark
 from store.register_types import MutationResult, Register
 from store.registers import Registers
-from store.versions import dropped_versions
+from store.versions import KnownPages, dropped_versions
 
 log = logging.getLogger("ringstack.store")
 
@@ -86,13 +86,20 @@ class Reaper:
         self._timer: asyncio.TimerHandle | None = None
         self._writing: set[asyncio.Task[None]] = set()
 
-    def retire_replaced(self, outcome: MutationResult, new: ObjectRecord | None = None) -> None:
+    def retire_replaced(
+        self,
+        outcome: MutationResult,
+        new: ObjectRecord | None = None,
+        pages: KnownPages | None = None,
+    ) -> None:
         """Queue the blobs of the versions that a mutation removed for delayed deletion.
 
-        `new` is the record that is now stored. Nothing is queued unless `outcome.certain` is True.
+        `new` is the record that is now stored, and `pages` are the pages that the mutation loaded
+        or wrote. Nothing is queued unless `outcome.certain` is True.
         """
         if outcome.certain and outcome.new is not None and outcome.before.exists:
-            for version in dropped_versions(names.decode_object(outcome.before.record), new):
+            old = names.decode_object(outcome.before.record)
+            for version in dropped_versions(old, new, pages or {}):
                 self.retire(version)
 
     def retire(self, record: ObjectRecord) -> None:

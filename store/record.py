@@ -27,7 +27,7 @@ from core.limits import STRIPE_BYTES
 OBJECTS = "objects"
 UPLOADS = "uploads"
 PARTS = "parts"
-VERSIONS = "versions"  # Overflow records with the long fields of older versions.
+VERSIONS = "versions"  # Pages of older versions, and overflow records with their long fields.
 SPACES = (OBJECTS, UPLOADS, PARTS, VERSIONS)
 # Set only on objects whose storage class is not the default.
 STORAGE_CLASS = "s3:storage-class"
@@ -124,12 +124,14 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
     Attributes:
         id: 16 bytes, or empty for the null version.
         marker: The version is a delete marker.
-        older: The older versions, packed by `store.versions`.
-        older_count: The number of older versions.
+        older: The older entries, packed by `names.pack_all`.
+        older_count: The number of older versions, including those in pages.
         older_size: Their total size in bytes.
         overflow: Name of the overflow record that holds the rest of this version.
         below_null: True if this version is older than the most recently deleted null version.
             This preserves that version's position in the version order.
+        page_fence: Raised before an orphaned page of this key is deleted. A mutation uses only the
+            new pages that it wrote since the last change of this number.
     """
 
     id: bytes
@@ -139,6 +141,33 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
     older_size: int = 0
     overflow: str = ""
     below_null: bool = False
+    page_fence: int = 0
+
+
+class PageRef(msgspec.Struct, array_like=True, frozen=True):
+    """Reference to an immutable page of older versions, with a summary of those versions.
+
+    Attributes:
+        id: 16 random bytes. Their hexadecimal form is the page's name in the `versions` space.
+        height: 1 if the page holds versions. A higher page holds references of `height - 1`.
+        count: The number of versions in and below the page.
+        size: Their total size in bytes.
+        oldest_us: Their lowest `version_order.position_us`.
+        newest_us: Their highest `version_order.position_us`.
+        has_null: One of them is the null version.
+        has_random_id: One of them has an ID from an earlier release, which encodes no time.
+        below_null: Unless None, the `below_null` of all of them. It overrides the stored values.
+    """
+
+    id: bytes
+    height: int
+    count: int
+    size: int
+    oldest_us: int
+    newest_us: int
+    has_null: bool
+    has_random_id: bool
+    below_null: bool | None
 
 
 class ObjectRecord(msgspec.Struct, array_like=True, frozen=True):
@@ -189,6 +218,11 @@ class ObjectRecord(msgspec.Struct, array_like=True, frozen=True):
         """Whether this version is a delete marker."""
         return self.versions is not None and self.versions.marker
 
+    @property
+    def is_page(self) -> bool:
+        """Whether this record is a page, which only holds older entries of `part_of`."""
+        return self.part_of is not None and self.versions is not None and bool(self.versions.older)
+
     def blobs(self) -> Iterator[Extent]:
         """Yield every blob that this version references.
 
@@ -210,6 +244,9 @@ class ObjectRecord(msgspec.Struct, array_like=True, frozen=True):
     def expired(self, now_us: int) -> bool:
         """Return True if the object has an expiry time and `now_us` is at or after it."""
         return bool(self.expires_s) and now_us >= self.expires_s * 1_000_000
+
+
+Entry = ObjectRecord | PageRef  # An item of a version history.
 
 
 class Shard(msgspec.Struct, array_like=True, frozen=True):

@@ -49,7 +49,8 @@ class NewRecord(NamedTuple):
     """The value that a mutation stores.
 
     A `record` of NIL creates a tombstone. `stamp` is the lowest generation in which its newly
-    referenced blobs were written or touched.
+    referenced blobs were written or touched. `frees_space` means that the record is a step of a
+    deletion, and may use the reserve of a nearly full device.
     """
 
     record: bytes
@@ -59,6 +60,7 @@ class NewRecord(NamedTuple):
     size: int = 0
     expires_s: int = 0
     stamp: int = wire.NOTHING_NEW
+    frees_space: bool = False
 
 
 class MutationResult(NamedTuple):
@@ -104,7 +106,7 @@ def accept_head(
             basis=basis,
             stamp=new.stamp,
             alone=alone and bool(new.inline),
-            settles=settles,
+            settles=settles or new.frees_space,
         )
     )
 

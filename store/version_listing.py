@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from objectd import wire
 from store import names, version_order, versions
 from store.concurrent import map_concurrently
 from store.containers import ContainerHandle, Containers
-from store.decision import (
-    stored_record,
-)
 from store.object_records import (
     register_of,
 )
+from store.page_store import PageStore
+from store.paged_history import PagedHistory
 from store.ranges import ListedPage, ListedRow, Ranges
 from store.record import (
     ListQuery,
@@ -34,10 +34,13 @@ KEYS_IN_FLIGHT = 16  # Keys whose records are read concurrently.
 class VersionListing:
     """Implementation of `Store.list_versions`."""
 
-    def __init__(self, registers: Registers, ranges: Ranges, containers: Containers) -> None:
+    def __init__(
+        self, registers: Registers, ranges: Ranges, containers: Containers, pages: PageStore
+    ) -> None:
         self._registers = registers
         self._ranges = ranges
         self._containers = containers
+        self._pages = pages
 
     async def list_versions(
         self, account: str, container: str, query: ListQuery, *, after: bytes | None = None
@@ -45,7 +48,7 @@ class VersionListing:
         rows: list[VersionRow] = []
         if after is not None and version_order.lists_marker_key(query):
             where = ObjectName(account, container, query.marker)
-            rows = await self._versions_of(where, after, reverse=query.reverse)
+            rows = await self._versions_of(where, after, query)
 
         async def use(handle: ContainerHandle) -> ListedPage[VersionSummary]:
             return await object_page(
@@ -65,7 +68,7 @@ class VersionListing:
                 if summary is None or not summary.older_count:
                     return [VersionRow(row.name, summary, is_latest=summary is not None)]
                 key = ObjectName(account, container, row.name)
-                return await self._versions_of(key, None, reverse=query.reverse)
+                return await self._versions_of(key, None, query)
 
             for key_rows in await map_concurrently(keys, work, concurrency=KEYS_IN_FLIGHT):
                 rows += key_rows
@@ -77,23 +80,32 @@ class VersionListing:
         return VersionPage(rows[: query.limit], truncated)
 
     async def _versions_of(
-        self, where: ObjectName, after: bytes | None, *, reverse: bool
+        self, where: ObjectName, after: bytes | None, query: ListQuery
     ) -> list[VersionRow]:
-        """Return the listing rows of one key: all of them, or those after a version marker."""
+        """Return the first rows of one key, or the first after a version marker.
+
+        The result has at most one row more than the query's limit.
+        """
+        count, reverse = query.limit + 1, query.reverse
 
         async def use(handle: ContainerHandle) -> StoredRecord:
             return await self._registers.read(register_of(handle, where), inline=False)
 
-        stored = await self._containers.with_handle(where.account, where.container, use)
-        history = versions.history(stored_record(stored))
-        if after is None:
-            listed = history[::-1] if reverse else history
-        else:
-            listed = version_order.versions_after(history, after, reverse=reverse)
-        return [
-            VersionRow(where.name, names.version_summary(version), is_latest=version is history[0])
-            for version in listed
-        ]
+        def choose(pages: PagedHistory, stored: StoredRecord) -> list[VersionRow]:
+            entries = history = pages.open(stored)
+            if after is not None:
+                entries = pages.open_more(
+                    history, partial(version_order.spans_marker, marker=after)
+                )
+                entries = version_order.entries_after(entries, after, reverse=reverse)
+            entries = pages.open_leading(entries, count, reverse=reverse)
+            return [
+                VersionRow(where.name, names.version_summary(version), version is history[0])
+                for version in versions.only_versions(entries[:: -1 if reverse else 1][:count])
+            ]
+
+        read = partial(self._containers.with_handle, where.account, where.container, use)
+        return await self._pages.select(where, read, choose)
 
 
 def _leading_keys(
@@ -101,7 +113,7 @@ def _leading_keys(
 ) -> Sequence[ListedRow[VersionSummary] | wire.Row[VersionSummary]]:
     """Return the shortest prefix of `keys` that has more than `limit` versions, or all keys.
 
-    This bounds the work for one page, because the caller reads all versions of each returned key.
+    This bounds the work for one page, because the caller reads the versions of each returned key.
     """
     for number, key in enumerate(keys, 1):
         limit -= 1 if key.summary is None else 1 + key.summary.older_count

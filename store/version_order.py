@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from store.record import ListQuery, ObjectRecord, VersionSummary
+from store.record import Entry, ListQuery, ObjectRecord, PageRef, VersionSummary
 
 TIME_BYTES = 7
 NONCE_BYTES = 6
@@ -46,29 +46,40 @@ def paging_marker(version: VersionSummary, *, is_latest: bool) -> bytes:
     return new_id(version.modified_us, bytes(NONCE_BYTES))
 
 
-def versions_after(
-    history: Sequence[ObjectRecord], marker: bytes, *, reverse: bool
-) -> list[ObjectRecord]:
-    """Return the versions that follow `marker`, in listing order.
+def may_contain(page: PageRef, version_id: bytes) -> bool:
+    """Return True unless the summary of a page shows that the version is not in or below it."""
+    created_us = creation_us(version_id)
+    if created_us is None:
+        return page.has_random_id if version_id else page.has_null
+    return page.oldest_us <= created_us <= page.newest_us
 
-    `history` has all versions of one key, newest first. If the marker's position is unknown, the
-    result is empty. A repeated row could cause a cleanup job to delete a version that it meant to
-    keep.
+
+def spans_marker(page: PageRef, marker: bytes) -> bool:
+    """Return True if a page may have a listing's marker, or versions on both sides of it."""
+    return may_contain(page, marker) or (not marker and page.below_null is None)
+
+
+def entries_after(history: Sequence[Entry], marker: bytes, *, reverse: bool) -> list[Entry]:
+    """Return the entries that a listing shows after `marker`, newest first.
+
+    `history` has all entries of one key, newest first, and no page for which `spans_marker` holds.
+    If the marker's position is unknown, the result is empty. A repeated row could cause a cleanup
+    job to delete a version that it meant to keep.
     """
-    ids = [version.version_id for version in history]
+    ids = [entry.version_id if isinstance(entry, ObjectRecord) else None for entry in history]
     marker_us = creation_us(marker)
     if marker in ids:
         index = ids.index(marker)
         newer, older = list(history[:index]), list(history[index + 1 :])
     elif marker_us is not None:
-        newer = [version for version in history if _position_us(version) > marker_us]
-        older = [version for version in history if _position_us(version) < marker_us]
+        newer = [entry for entry in history if position_us(entry) > marker_us]
+        older = [entry for entry in history if position_us(entry) < marker_us]
     elif not marker:
-        newer = [version for version in history if not _was_below_null(version)]
-        older = [version for version in history if _was_below_null(version)]
+        newer = [entry for entry in history if not is_below_null(entry)]
+        older = [entry for entry in history if is_below_null(entry)]
     else:
         return []
-    return newer[::-1] if reverse else older
+    return newer if reverse else older
 
 
 def lists_marker_key(query: ListQuery) -> bool:
@@ -87,29 +98,48 @@ def lists_marker_key(query: ListQuery) -> bool:
     return key > query.end_marker if query.reverse else key < query.end_marker
 
 
-def flag_null_position(history: Sequence[ObjectRecord]) -> list[ObjectRecord]:
-    """Return `history` (newest first) with `below_null` set on the versions older than null.
+def flag_null_position(history: Sequence[Entry]) -> list[Entry]:
+    """Return `history` (newest first) with `below_null` set on the entries older than null.
 
-    Call this before the null version is removed.
+    Call this before the null version is removed, with its page opened.
     """
-    flagged = []
+    flagged: list[Entry] = []
     below_null = False
-    for version in history:
-        if not version.version_id:
+    for entry in history:
+        if isinstance(entry, ObjectRecord) and not entry.version_id:
             below_null = True
-            flagged.append(version)
+            flagged.append(entry)
         else:
-            assert version.versions is not None
-            info = replace(version.versions, below_null=below_null)
-            flagged.append(replace(version, versions=info))
+            flagged.append(_with_flag(entry, below_null=below_null))
     return flagged
 
 
-def _position_us(version: ObjectRecord) -> int:
+def entries_below(page: PageRef, stored: Sequence[Entry]) -> list[Entry]:
+    """Return the `stored` entries of a page, with the `below_null` that its reference overrides."""
+    if page.below_null is None:
+        return list(stored)
+    return [_with_flag(entry, below_null=page.below_null) for entry in stored]
+
+
+def _with_flag(entry: Entry, *, below_null: bool) -> Entry:
+    if isinstance(entry, PageRef):
+        return replace(entry, below_null=below_null)
+    if entry.versions is None or entry.versions.below_null == below_null:
+        return entry
+    return replace(entry, versions=replace(entry.versions, below_null=below_null))
+
+
+def position_us(entry: Entry) -> int:
+    """Return the time that orders a version in listings, or that of a page's oldest version."""
+    if isinstance(entry, PageRef):
+        return entry.oldest_us
     # A Swift POST advances modified_us, so the immutable time in the id takes precedence.
-    created_us = creation_us(version.version_id)
-    return version.modified_us if created_us is None else created_us
+    created_us = creation_us(entry.version_id)
+    return entry.modified_us if created_us is None else created_us
 
 
-def _was_below_null(version: ObjectRecord) -> bool:
-    return version.versions is not None and version.versions.below_null
+def is_below_null(entry: Entry) -> bool:
+    """Return True if an entry is older than the most recently deleted null version."""
+    if isinstance(entry, PageRef):
+        return bool(entry.below_null)
+    return entry.versions is not None and entry.versions.below_null

@@ -1,8 +1,8 @@
 """Operations on the version history of an object. Pure.
 
-One record is authoritative. It is the newest version and embeds all older ones, except for their
-bodies, which are in blobs. Any change to any version is therefore one mutation of one register, and
-nothing else must be kept in sync.
+One record is authoritative. It is the newest version, and embeds the entries of the older ones. An
+entry is a version without its body, or a reference to an immutable page of entries
+(`store.paged_history`). Any change to any version therefore commits in one register mutation.
 
 Long fields of an older version, such as a manifest with thousands of parts, move to a separate
 overflow record so that readers need not fetch them.
@@ -14,12 +14,13 @@ version. An object stored before versioning was enabled is also the null version
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
 from store import names
-from store.record import ObjectRecord, Versions
+from store.record import Entry, ObjectName, ObjectRecord, PageRef, Versions
 
 # Container attribute. It is ENABLED or SUSPENDED, or absent if versioning was never enabled.
 ATTRIBUTE = "versioning"
@@ -28,25 +29,86 @@ SUSPENDED = "suspended"
 NULL = b""
 ID_BYTES = 16
 LONG_BYTES = 4096  # Record size above which an older version moves to an overflow record.
-MANY_VERSIONS = 1000  # With this many older versions, the limit is an eighth of LONG_BYTES.
 SHORT_CHARS = 256  # Attributes up to this length stay in the main record.
 TAGS = "s3:tags"  # Tags always stay in the main record, because lifecycle rules read them.
 REMOVED = "\0"  # Marks a deleted long attribute that the overflow record still contains.
 
 
-def history(record: ObjectRecord | None) -> list[ObjectRecord]:
-    """Return all versions as separate records, newest first."""
+KnownPages = Mapping[bytes, Sequence[Entry]]  # The entries of pages, by page ID.
+
+
+def history(record: ObjectRecord | None) -> list[Entry]:
+    """Return the newest version and the record's older entries, newest first."""
     if record is None:
         return []
-    return [without_history(record), *names.older_versions(record)]
+    return [without_history(record), *names.older_entries(record)]
+
+
+def known_history(record: ObjectRecord | None, pages: KnownPages) -> list[Entry]:
+    """Return the history of a record, with the entries of `pages` in place of their references."""
+    entries = history(record)
+    while pages and any(isinstance(entry, PageRef) and entry.id in pages for entry in entries):
+        entries = [
+            child
+            for entry in entries
+            for child in (pages.get(entry.id, [entry]) if isinstance(entry, PageRef) else [entry])
+        ]
+    return entries
+
+
+def only_versions(entries: Iterable[Entry]) -> list[ObjectRecord]:
+    """Return the entries that are versions."""
+    return [entry for entry in entries if isinstance(entry, ObjectRecord)]
+
+
+def has_id(entry: Entry, version_id: bytes) -> bool:
+    """Return True if the entry is the version `version_id`."""
+    return isinstance(entry, ObjectRecord) and entry.version_id == version_id
+
+
+def count_of(entry: Entry) -> int:
+    """Return the number of versions that an entry stands for."""
+    return entry.count if isinstance(entry, PageRef) else 1
 
 
 def without_history(record: ObjectRecord) -> ObjectRecord:
-    """Return a version without its older versions."""
-    versions = record.versions
-    if versions is None or not versions.older_count:
+    """Return a version without its older entries and its page fence."""
+    info = record.versions
+    if info is None or not (info.older_count or info.page_fence):
         return record
-    return replace(record, versions=replace(versions, older=b"", older_count=0, older_size=0))
+    cleared = replace(info, older=b"", older_count=0, older_size=0, page_fence=0)
+    return replace(record, versions=cleared)
+
+
+def page_fence(record: ObjectRecord) -> int:
+    """Return the page fence of a key's record."""
+    return 0 if record.versions is None else record.versions.page_fence
+
+
+def raise_page_fence(record: ObjectRecord) -> ObjectRecord:
+    """Return a key's record with a higher page fence."""
+    info = record.versions or Versions(NULL)
+    return replace(record, versions=replace(info, page_fence=info.page_fence + 1))
+
+
+def page_record(owner: ObjectName, entries: Sequence[Entry], now_us: int) -> ObjectRecord:
+    """Return the record of a page. It has no size, because the key's record counts all versions."""
+    info = Versions(NULL, False, names.pack_all(entries), len(entries))
+    return ObjectRecord(now_us, 0, "", "", {}, (), 0, part_of=owner, versions=info)
+
+
+def share_duplicates(entries: Sequence[Entry]) -> list[Entry]:
+    """Mark the versions that have the same body as another one as shared.
+
+    Once such versions are in different pages, the deletion of one no longer examines the other.
+    """
+    counts = Counter(version.manifest for version in only_versions(entries) if version.manifest)
+    return [
+        replace(entry, shared=True, borrowed=False)
+        if isinstance(entry, ObjectRecord) and not entry.shared and counts[entry.manifest] > 1
+        else entry
+        for entry in entries
+    ]
 
 
 def strip_overflow(record: ObjectRecord, name: str) -> ObjectRecord:
@@ -92,40 +154,21 @@ def _long_attributes(record: ObjectRecord) -> dict[str, str]:
     }
 
 
-def combine(versions: Sequence[ObjectRecord]) -> ObjectRecord | None:
-    """Combine versions, newest first, into one record, or return None if empty."""
-    if not versions:
-        return None
-    newest, older = versions[0], versions[1:]
+def combine(entries: Sequence[Entry], fence: int = 0) -> ObjectRecord:
+    """Combine entries, newest first, into one record. The first entry must be a version."""
+    newest, older = entries[0], entries[1:]
+    assert isinstance(newest, ObjectRecord)
     version_info = Versions(
         newest.version_id,
         newest.is_marker,
         names.pack_all(older),
-        len(older),
-        sum(version.size for version in older),
+        sum(map(count_of, older)),
+        sum(entry.size for entry in older),
         newest.overflow,
         newest.versions is not None and newest.versions.below_null,
+        fence,
     )
     return replace(newest, versions=None if version_info == Versions(NULL) else version_info)
-
-
-def push_version(new: ObjectRecord, old: ObjectRecord | None, version_id: bytes) -> ObjectRecord:
-    """Return `new`, which may be a delete marker, as the newest version above `old`.
-
-    If `version_id` is NULL, it replaces the null version.
-    """
-    marker = new.is_marker
-    if old is None:
-        return replace(new, versions=Versions(version_id, marker))
-    if version_id == NULL:
-        others = [version for version in history(old) if version.version_id != NULL]
-        record = combine([replace(new, versions=Versions(NULL, marker)), *others])
-        assert record is not None
-        return record
-    before = old.versions or Versions(NULL)
-    count, size = before.older_count, before.older_size
-    older = names.pack_older(without_history(old), before.older, count)
-    return replace(new, versions=Versions(version_id, marker, older, count + 1, size + old.size))
 
 
 def is_removed_by_expiry(expired: ObjectRecord, versioning: str) -> bool:
@@ -143,59 +186,55 @@ def after_expiry(record: ObjectRecord, now_us: int) -> ObjectRecord | None:
     A delete marker keeps older versions from becoming current. Without older versions, the result
     is None.
     """
-    older = names.older_versions(record)
+    older = names.older_entries(record)
     if not older:
         return None
-    marker = Versions(record.version_id, marker=True)
-    return combine([ObjectRecord(now_us, 0, "", "", {}, (), 0, versions=marker), *older])
+    marker = ObjectRecord(now_us, 0, "", "", {}, (), 0, versions=Versions(NULL, marker=True))
+    return combine([marker, *older], page_fence(record))
 
 
-def update_version(
-    record: ObjectRecord,
-    matches: Callable[[ObjectRecord], bool],
-    change: Callable[[ObjectRecord], ObjectRecord],
-) -> ObjectRecord | None:
-    """Apply `change` to the newest version that matches the predicate, or return None."""
-    if matches(record):
-        return change(record)
-    versions = history(record)
-    for number, version in enumerate(versions[1:], 1):
-        if matches(version):
-            versions[number] = change(version)
-            return combine(versions)
-    return None
+def dropped_versions(
+    old: ObjectRecord, new: ObjectRecord | None, pages: KnownPages
+) -> Iterable[ObjectRecord]:
+    """Return the versions of `old` whose bodies `new` no longer references.
 
-
-def without_version(record: ObjectRecord, removed: ObjectRecord) -> ObjectRecord | None:
-    """Return the record without the given version, or None if nothing remains."""
-    return combine(
-        [version for version in history(record) if version is not removed and version != removed]
-    )
-
-
-def dropped_versions(old: ObjectRecord, new: ObjectRecord | None) -> Iterable[ObjectRecord]:
-    """Return the versions of `old` whose bodies `new` no longer references."""
+    `pages` must have every page that only one of the records references. Otherwise, a version may
+    have moved into an unknown page, and the result is empty.
+    """
     if old.versions is None and (new is None or new.versions is None):
         return () if new is not None and new.manifest == old.manifest else (old,)
-    if _only_added_version(old, new):
+    # A page owns no blobs: its replacement or the key's record has the same versions.
+    if old.is_page or _only_added_version(old, new):
         return ()
-    remaining = history(new)
+    before, after = known_history(old, pages), known_history(new, pages)
+    if _page_ids(before) != _page_ids(after):
+        return ()
+    remaining = only_versions(after)
     manifests = {version.manifest for version in remaining}
     identities = {(version.version_id, version.modified_us) for version in remaining}
     return [
         version
-        for version in history(old)
+        for version in only_versions(before)
         if version.manifest not in manifests
         and (version.version_id, version.modified_us) not in identities
     ]
 
 
-def unused_overflow_names(old: ObjectRecord, new: ObjectRecord | None) -> set[str]:
-    """Return the names of overflow records that `old` uses and `new` does not."""
+def _page_ids(entries: Iterable[Entry]) -> set[bytes]:
+    return {entry.id for entry in entries if isinstance(entry, PageRef)}
+
+
+def unused_overflow_names(
+    old: ObjectRecord, new: ObjectRecord | None, pages: KnownPages
+) -> set[str]:
+    """Return the names of overflow records that `old` uses and `new` does not.
+
+    `pages` must have every page that only one of the records references.
+    """
     if old.versions is None or _only_added_version(old, new):
         return set()
-    still_used = {version.overflow for version in history(new)}
-    return {version.overflow for version in history(old)} - still_used
+    before, after = (only_versions(known_history(record, pages)) for record in (old, new))
+    return {version.overflow for version in before} - {version.overflow for version in after}
 
 
 def _only_added_version(old: ObjectRecord, new: ObjectRecord | None) -> bool:

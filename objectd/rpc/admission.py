@@ -36,7 +36,8 @@ def reserve_bytes(message: wire.Accept, size: int, old: RegisterRow | None) -> i
     and removing an object version.
 
     The smaller reserve also applies to a record that another replica already holds
-    (`message.settles`). Its name is unreadable until a majority stores the record.
+    (`message.settles`). Its name is unreadable until a majority stores the record. The
+    deletion of a version sets the same flag, because it may first have to write a new page.
     """
     shrinks = old is not None and (message.size < old.size or size < old.total_body_bytes)
     if message.settles or shrinks or (old is not None and size <= CHANGED_RECORD_BYTES):

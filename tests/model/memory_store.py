@@ -50,7 +50,7 @@ from store.record import (
     VersionRow,
     Versions,
 )
-from store.versions import is_removed_by_expiry
+from store.versions import is_removed_by_expiry, only_versions
 
 
 class Entry(NamedTuple):
@@ -291,7 +291,8 @@ class MemoryStore:
         history = [entry.record for entry in self._all(where)]
         listed = history[::-1] if query.reverse else history
         if after is not None:
-            listed = version_order.versions_after(history, after, reverse=query.reverse)
+            following = version_order.entries_after(history, after, reverse=query.reverse)
+            listed = only_versions(following[::-1] if query.reverse else following)
         return [
             VersionRow(where.name, version_summary(record), is_latest=record is history[0])
             for record in listed
@@ -595,7 +596,7 @@ class MemoryStore:
         entries = self._all(where)
         records = [entry.record for entry in entries]
         if b"" in ids:
-            records = version_order.flag_null_position(records)
+            records = only_versions(version_order.flag_null_position(records))
         pairs = zip(entries, records, strict=True)
         self._keep(where, [e._replace(record=r) for e, r in pairs if r.version_id not in ids])
 

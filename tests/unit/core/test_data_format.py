@@ -45,6 +45,7 @@ STORED_RECORDS = (
     "store.record:ContainerRecord",
     "store.record:Extent",
     "store.record:ObjectRecord",
+    "store.record:PageRef",
     "store.record:PartMark",
     "store.record:Shard",
     "store.record:Split",

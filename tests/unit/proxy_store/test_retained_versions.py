@@ -271,11 +271,9 @@ def test_removing_one_of_50000_versions_is_fast() -> None:
     """Removal blocks the proxy for about 0.5 s of CPU, or 30 s if copying were quadratic."""
     version = ObjectRecord(1, 1, "e" * 32, "", {}, (), 0)
     record = versions.combine([version] * 50_000)
-    assert record is not None
     started_s = time.process_time()
     remaining = versions.combine(versions.history(record)[1:])
     assert time.process_time() - started_s < 5
-    assert remaining is not None
     assert remaining.versions is not None
     assert remaining.versions.older_count == 49_998
 
