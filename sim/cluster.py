@@ -33,6 +33,7 @@ from store.registers import Registers
 from store.repair.agent import PassResult, heal, run_repair_pass
 from store.repair.registers import CompareSchedule
 from store.repair.throttle import Throttle
+from store.shards import ShardLimits
 from store.sweep.orphans import OrphanSweep, SweepResult
 from store.sweep.tombstones import ReclaimResult, TombstoneSweep
 from store.versions import LONG_BYTES
@@ -97,6 +98,7 @@ class ProxyNode:
             self._links,
             reap_delay_s=5.0,
             long_version_bytes=self._cluster.long_version_bytes,
+            shard_limits=self._cluster.shard_limits,
         )
         if self._cluster.repairing:
             asyncio.ensure_future(self._repair_forever())  # noqa: RUF006
@@ -247,6 +249,7 @@ class SimCluster:
     ) -> None:
         self.loop = loop
         self.long_version_bytes = long_version_bytes
+        self.shard_limits: ShardLimits | None = None  # Set before `start` to enable splits.
         self.repairing = repairing
         self.sweeping = repairing
         self.faults = faults

@@ -12,6 +12,7 @@ import msgspec
 from core.ballot import ZERO
 from objectd import wire
 from ring.device import Device
+from sim import split_mutants
 from sim.injection import Patch, Patches, returning, skip
 from store import registers
 from store.cluster import Placement, Replicas, Target
@@ -116,6 +117,7 @@ async def _call_majority(
 
 
 PATCHES: Patches = {
+    **split_mutants.PATCHES,
     "write-quorum-1": [Patch(registers, "_accept_condition", returning(_any_granted))],
     "no-lineage": [Patch(registers.Registers, "_already_applied", returning(False))],
     "unconfirmed-refusal": [Patch(registers, "_must_reaccept", returning(False))],

@@ -28,10 +28,12 @@ MUTANTS = {
     ),
     "locks-by-own-clock": "retention expiry is checked against a single proxy's clock",
     "index-trusted": "an index is trusted instead of rebuilt after a crash or power loss",
+    "split-no-final-copy": "a split publishes its children without the writes made during the copy",
+    "split-ignores-cancel": "a split is published although it has been cancelled",
 }
 
 # Random histories rarely or never expose these mutants. They are tested with fixed schedules in
-# tests/sim/test_ring_change.py and test_exactly_once.py.
+# tests/sim/test_ring_change.py, test_exactly_once.py and test_split.py.
 SCHEDULED = {
     "no-joint-majority": "only the old replicas form the quorum while a range moves",
     "sweep-without-grace": "the sweep deletes unreferenced blobs regardless of age",
@@ -39,4 +41,14 @@ SCHEDULED = {
     "names-untold": "a second record references blobs without updating the first record",
     "request-repeated": "a repeated or late completion creates the object again",
     "overwrite-untold": "a blind write records neither its writer nor the record it supersedes",
+    "split-unfenced": "the final copy of a split does not fence the parent",
+    "split-from-one-replica": "a split copies the rows of one replica instead of a majority",
+    "split-keeps-vanished": "a child keeps a name whose tombstone the parent has reclaimed",
+    "split-no-lineage": "a split copies records without their lineage",
+    "split-no-floor": "a child does not inherit the tombstone floor of its parent",
+    "split-ballot-order": "request IDs of a parent and a child are compared as ballots",
+    "split-ignores-sweep": "a copy is stored although it was read before a sweep began",
+    "split-retired-early": "children are retired while their split can still be published",
+    "split-expires-copies": "the expirer acts on an outdated copy instead of the current shard",
+    "shards-unfenced": "a change of versioning or a deletion fences only the first shard",
 }

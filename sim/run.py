@@ -9,6 +9,7 @@ Checked properties:
 - *kept*: a reopened device has its previous data, or has detected the loss.
 - *alive*: after healing, every name can be read.
 - *versions*: the history of a versioned container is linearizable.
+- *sharded*: after splits, each name is stored only in the shard that covers it.
 - *swept*: no unreferenced blob or tombstone remains, and every referenced blob exists.
 """
 
@@ -30,7 +31,7 @@ from objectd.device import Device
 from objectd.index import rows
 from ring.draft import COPIES
 from sim import history as h
-from sim import linearizability, versioning_clients, versions
+from sim import linearizability, splits, versioning_clients, versions
 from sim.cluster import SimCluster
 from sim.faults import Faults, loses_records, swarm
 from sim.history import History, Operation
@@ -55,6 +56,8 @@ VERSIONS_EVERY = 8  # The last of each group of this many seeds uses a versioned
 FEW_COPIES_EVERY = (
     3  # In one of this many seeds, the ring starts with one or two replicas and grows.
 )
+# From this seed on, three of five seeds split their containers. The rule spares all pinned seeds.
+SPLITS_FROM, SPLITS_CYCLE, SPLITS_TURNS = 200, 5, frozenset({0, 1, 2})
 HEAL_TIMEOUT_S = 90.0
 PASSES_MAX = 6
 CLOCK_ERROR_US = 100_000_000  # Larger than any simulated clock error.
@@ -112,6 +115,8 @@ def _run_seed(seed: int, broken: frozenset[str], faults: Faults | None, *, movin
             long_version_bytes=0 if seed // VERSIONS_EVERY % 2 else LONG_BYTES,
             broken=broken,
         )
+        if seed >= SPLITS_FROM and seed % SPLITS_CYCLE in SPLITS_TURNS:
+            cluster.shard_limits = splits.LIMITS
         uploads = 0 if seed % UPLOADS_EVERY else UPLOADS
         version_client_count = (
             versioning_clients.CLIENTS if seed % VERSIONS_EVERY == VERSIONS_EVERY - 1 else 0
@@ -199,12 +204,19 @@ async def _run_workload(
         )
     if moving and not loses_records(cluster.faults):
         workloads.append(Mover(cluster, keys, kept=bool(version_client_count)).run())
+    grown: list[ObjectName] = []
+    if cluster.shard_limits is not None:
+        workloads += [
+            splits.grow(cluster, history, part, grown) for part in (keys[::2], keys[1::2])
+        ]
     await asyncio.gather(*workloads)
     await nemesis.stop()
-    keys += added
+    keys += added + grown
     await _final_reads(cluster, history, keys)
     await _retry_until_success(partial(_scrub, cluster))
     await _retry_until_success(partial(_require_ring_at_goal, cluster))
+    if cluster.shard_limits is not None:
+        await _retry_until_success(partial(splits.verify_no_copies, cluster, CONTAINERS, keys, log))
     await _retry_until_success(partial(_repair, cluster))
     await _retry_until_success(partial(_reclaim, cluster))
     await _sweep_all(cluster)

@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from core.errors import Corrupt, Unavailable
+from objectd import wire
 from objectd.acceptor import RANGE_END
 from objectd.device import Device
 from objectd.identity import DeviceIdentity
@@ -273,7 +274,7 @@ class ObjectNode:
 
         Every register that the device held when it closed was synced, so it must still have the
         same or a newer ballot. Registers at or below their range's tombstone floor are exempt,
-        because garbage collection may have deleted them.
+        because garbage collection may have deleted them. So are the registers of retired ranges.
         """
         if device.state.doubt:
             return
@@ -282,6 +283,7 @@ class ObjectNode:
             name
             for name, ballot in self._ballots_at_close.items()
             if max(ballots.get(name, b""), device.reclaim.floor(name[1:RANGE_END])) < ballot
+            and device.stats(name[1:RANGE_END]).stage != wire.RETIRED_STAGE
         ]
         if lost:
             self._cluster.undetected_losses.append(

@@ -96,12 +96,12 @@ class ClusterStore:
         self._cluster = cluster
         self._env = cluster.env
         self.registers = Registers(cluster)
-        self._ranges = Ranges(cluster, self.registers)
-        self._containers = Containers(cluster, self.registers, self._ranges)
+        self.ranges = Ranges(cluster, self.registers)
+        self._containers = Containers(cluster, self.registers, self.ranges)
         self.blobs = Blobs(cluster)
         self._capacity = capacity = Capacity(cluster) if reap_delay_s > LOW_SPACE_DELAY_S else None
         self.readers = ReaderLeases(
-            cluster.env, self.blobs, self.registers, self._ranges, reap_delay_s, capacity
+            cluster.env, self.blobs, self.registers, self.ranges, reap_delay_s, capacity
         )
         self.reaper = Reaper(
             cluster.env,
@@ -112,7 +112,7 @@ class ClusterStore:
             capacity,
         )
         self.pages = PageStore(cluster.env, self.registers, self._containers, page_entries)
-        self.purge = Purge(self.registers, self._ranges, self._containers, self.reaper, self.pages)
+        self.purge = Purge(self.registers, self.ranges, self._containers, self.reaper, self.pages)
         self.records = ObjectRecords(
             cluster,
             self.registers,
@@ -131,7 +131,7 @@ class ClusterStore:
         self.get_object = self.records.get_object
         self.own_blobs = self.records.own_blobs
         self.list_versions = VersionListing(
-            self.registers, self._ranges, self._containers, self.pages
+            self.registers, self.ranges, self._containers, self.pages
         ).list_versions
         policies = cluster.epoch.policies
         self._policies = tuple(sorted(policies, key=lambda policy: not policy.is_default))
@@ -200,7 +200,7 @@ class ClusterStore:
 
         async def use(handle: ContainerHandle) -> ObjectPage:
             listed = await object_page(
-                self._ranges, handle.record, query, VersionSummary, space=space
+                self.ranges, handle.record, query, VersionSummary, space=space
             )
             memo = {} if listed.memo is None else listed.memo
             page: ObjectPage | None = memo.get(ObjectPage)

@@ -1,8 +1,8 @@
 """Exhaustive model of an index range split (docs/internals/sharding.md).
 
 The model has one name, three replicas of the parent range, a writer that retries, a splitter, and a
-client that may cancel the split at any time. A value is the tuple of the writes that built it, so it
-doubles as the lineage. The child range is one atomic register, because CASPaxos is checked elsewhere.
+client that may cancel the split at any time. A value is the tuple of the writes that built it, so
+it doubles as the lineage. The child is one atomic register, because CASPaxos is checked elsewhere.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Accept(NamedTuple):
 class State(NamedTuple):
     replicas: tuple[Replica, ...] = (Replica(),) * 3
     child: Value = ()
-    # The container record, and the writer's cached copy: the stage and whether the map is published.
+    # The container record, and the writer's copy: the stage and whether the map is published.
     record: tuple[int, bool] = (0, False)
     cached: tuple[int, bool] = (0, False)
     acknowledged: int = 0
@@ -49,7 +49,7 @@ class State(NamedTuple):
 
 
 def highest(state: State, positions: tuple[int, ...]) -> Value:
-    return max((state.replicas[position][1:] for position in positions))[1]
+    return max(state.replicas[position][1:] for position in positions)[1]
 
 
 def with_replica(state: State, position: int, **change: object) -> State:
@@ -126,7 +126,9 @@ def explore(mutant: str) -> tuple[str, set[State]]:
         state = frontier.pop()
         if problem := violation(state):
             return problem, seen
-        for successor in itertools.chain(writer_steps(state, mutant), splitter_steps(state, mutant)):
+        for successor in itertools.chain(
+            writer_steps(state, mutant), splitter_steps(state, mutant)
+        ):
             if successor not in seen:
                 seen.add(successor)
                 frontier.append(successor)

@@ -14,6 +14,7 @@ from sim.loop import SimLoop
 from sim.mutant_patches import PATCHES
 from store.cluster_store import ClusterStore
 from store.record import Draft, ObjectName, StoredObject
+from store.shards import ShardLimits
 
 A, C = "AUTH_test", "photos"
 REPLICATED, ERASURE = POLICIES
@@ -132,6 +133,7 @@ def on_cloud(
     seed: int = 1,
     broken: frozenset[str] = frozenset(),
     nodes: int = 4,
+    shard_limits: ShardLimits | None = None,
 ) -> Any:
     """Run `work(cloud)` in virtual time and assert that no background task failed."""
     loop = SimLoop()
@@ -139,7 +141,9 @@ def on_cloud(
     try:
 
         async def main() -> Any:
-            return await scenario(await Cloud(loop, seed, broken, nodes).start())
+            cloud = Cloud(loop, seed, broken, nodes)
+            cloud.cluster.shard_limits = shard_limits
+            return await scenario(await cloud.start())
 
         with inject(PATCHES, broken):
             result = loop.run_until_complete(main())

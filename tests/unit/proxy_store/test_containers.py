@@ -60,7 +60,7 @@ def test_container_fenced_by_a_dead_deleter_is_still_counted() -> None:
         handle = await containers.read(A, C)
         range_id, stage = handle.range_id("objects"), handle.record.stage
         await containers.fence(range_id, stage + 1)
-        assert await cloud.store._ranges._count(range_id, stage) == (1, 4)
+        assert await cloud.store.ranges._count(range_id, stage) == (1, 4)
 
     on_cloud(scenario)
 

@@ -25,7 +25,7 @@ def piece_count(cloud: Cloud) -> int:
 
 async def reader_lease_count(cloud: Cloud) -> int:
     """Count the reader leases."""
-    page = await cloud.store._ranges.page(LEASE_RANGE, 0, ListQuery(limit=100), Summary)
+    page = await cloud.store.ranges.page(LEASE_RANGE, 0, ListQuery(limit=100), Summary)
     return len(page.rows)
 
 
