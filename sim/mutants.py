@@ -29,7 +29,6 @@ MUTANTS = {
     "locks-by-own-clock": "retention expiry is checked against a single proxy's clock",
     "index-trusted": "an index is trusted instead of rebuilt after a crash or power loss",
     "split-no-final-copy": "a split publishes its children without the writes made during the copy",
-    "split-ignores-cancel": "a split is published although it has been cancelled",
 }
 
 # Random histories rarely or never expose these mutants. They are tested with fixed schedules in
@@ -41,6 +40,7 @@ SCHEDULED = {
     "names-untold": "a second record references blobs without updating the first record",
     "request-repeated": "a repeated or late completion creates the object again",
     "overwrite-untold": "a blind write records neither its writer nor the record it supersedes",
+    "split-ignores-cancel": "a split is published although it has been cancelled",
     "split-unfenced": "the final copy of a split does not fence the parent",
     "split-from-one-replica": "a split copies the rows of one replica instead of a majority",
     "split-keeps-vanished": "a child keeps a name whose tombstone the parent has reclaimed",

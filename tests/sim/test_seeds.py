@@ -11,7 +11,7 @@ import pytest
 
 from sim.faults import no_faults
 from sim.mutants import MUTANTS
-from sim.run import VERSIONS_EVERY, run_seed
+from sim.run import SPLITS_FROM, VERSIONS_EVERY, run_seed
 
 CHUNK = 5
 SEEDS = 200
@@ -55,6 +55,16 @@ def test_moving_objects_between_policies_is_invisible_to_clients(seeds: Iterable
     for seed in seeds:
         outcome = run_seed(seed, moving=True)
         assert not outcome.problem, f"seed {seed}: {outcome.problem}"
+
+
+@pytest.mark.parametrize(
+    "count", [2, pytest.param(200, marks=pytest.mark.long)], ids=["few", "many"]
+)
+def test_splits_are_invisible_to_clients(count: int) -> None:
+    """Most of these seeds split their containers while clients use them."""
+    outcomes = [run_seed(seed) for seed in range(SPLITS_FROM, SPLITS_FROM + count)]
+    assert [(outcome.seed, outcome.problem) for outcome in outcomes if outcome.problem] == []
+    assert any(line.endswith(" shards") for line in outcomes[0].log)
 
 
 @pytest.mark.long
@@ -102,6 +112,7 @@ CAUGHT_BY = {
     "no-doubt": 5,
     "series-not-kept": 13,
     "skip-sync": 6,
+    "split-no-final-copy": 200,
     "tombstone-early": 6,
     "unconfirmed-refusal": 3,
     "versions-unfenced": 39,
@@ -128,5 +139,5 @@ SLOW = {
 def test_mutant_is_caught(mutant: str) -> None:
     """Each mutant violates an invariant on some seed that the correct code passes."""
     broken = frozenset({mutant})
-    seeds = (CAUGHT_BY.get(mutant, 0), *range(SEEDS))
+    seeds = (CAUGHT_BY.get(mutant, 0), *range(2 * SEEDS))
     assert any(run_seed(seed, broken).problem for seed in seeds), mutant
