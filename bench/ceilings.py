@@ -21,7 +21,7 @@ import xxhash
 
 from bench import load
 from bench.figure import MIB, Ceilings
-from bench.peer_swift import free_ports
+from bench.peer import free_ports
 from cli.object_client.clients import S3Client
 from cli.object_client.connection import Failed, Response
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
@@ -12,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
+from click.core import ParameterSource
 
 from cli.options import data_option, json_option
 from core.installation import Installation
@@ -28,12 +30,17 @@ F = TypeVar("F", bound=Callable[..., Any])
 PEER_DIRECTORY = Path("~/.cache/ringstack/peer-swift")
 CHOICES = {
     "api": ("s3", "swift"),
-    "operations": ("put", "get", "head", "delete", "list", "stream"),
+    "operations": ("put", "get", "head", "delete", "list", "stream", "first-read"),
     "sizes": ("4k", "64k", "1m"),
 }
+PEER_NAMES = ("minio", "garage", "seaweedfs")
+# The defaults with --peer, which limit a run with all three peers to a few minutes.
+PEER_APIS, PEER_SIZES, PEER_SECONDS = ("s3",), ("4k", "1m"), 0.5
+PEER_REPORT = Path("bench-object.html")
 KEYSTONE_DIRECTORY = Path("~/.cache/ringstack/peer-keystone")
 PYTHON = click.Path(exists=True, dir_okay=False, path_type=Path)
 DIRECTORY = click.Path(file_okay=False, path_type=Path)
+OUTPUT_FILE = click.Path(dir_okay=False, writable=True, path_type=Path)
 
 
 @click.group()
@@ -70,16 +77,27 @@ def subset_option(name: str) -> Callable[[F], F]:
     type=click.FloatRange(0.05),
     default=1.0,
     show_default=True,
-    help="Duration of each round.",
+    help=f"Duration of each round. [with --peer: {PEER_SECONDS}]",
 )
 @click.option(
     "--rounds",
     type=click.IntRange(1),
-    default=2,
+    default=3,
     show_default=True,
-    help="Number of rounds per case.",
+    help="Number of rounds per case; the median is reported.",
 )
 @click.option("--scratch", type=DIRECTORY, help="Data directory for temporary clouds.")
+@click.option(
+    "--peer",
+    "peer_names",
+    type=click.Choice(PEER_NAMES),
+    multiple=True,
+    help="Also start and measure this store (repeatable). Runs the main S3 cases by default.",
+)
+@click.option(
+    "--html", type=OUTPUT_FILE, help=f"Write a report with charts. [with --peer: {PEER_REPORT}]"
+)
+@click.option("--svg", type=OUTPUT_FILE, help="Write the summary chart.")
 @click.option("--peer-swift", is_flag=True, help="Also measure OpenStack Swift.")
 @click.option(
     "--peer-python",
@@ -105,6 +123,9 @@ def object_(
     seconds: float,
     rounds: int,
     scratch: Path | None,
+    peer_names: tuple[str, ...],
+    html: Path | None,
+    svg: Path | None,
     peer_swift: bool,
     peer_python: Path | None,
     peer_install: bool,
@@ -113,24 +134,45 @@ def object_(
     as_json: bool,
 ) -> None:
     """Benchmark objects, listings and streaming through the S3 and Swift APIs."""
+    from bench import html_report
     from bench.object import Plan
     from bench.report import show
 
     if data is not None and own:
         raise click.UsageError("--data and --own are mutually exclusive")
-    plan = Plan(seconds, rounds, operations, sizes)
+    for path in (html, svg):
+        if path is not None and not path.parent.is_dir():
+            raise click.UsageError(f"cannot write {path}: its directory does not exist")
+    if peer_names:
+        api = api if is_set("api") else PEER_APIS
+        sizes = sizes if is_set("sizes") else PEER_SIZES
+        seconds = seconds if is_set("seconds") else PEER_SECONDS
+        html = html or PEER_REPORT
+    plan = Plan(seconds, rounds, operations, sizes, all_cases=not peer_names)
     peer: Peer = no_peer
     if peer_swift or peer_python or peer_install:
         peer = swift_peer(peer_interpreter(peer_python, install=peer_install))
     elif peer_s3:
         peer = s3_peer(peer_s3, peer_pid)
     with progress(quiet=as_json) as announce:
-        report = measure(data, api, plan, announce=announce, scratch=scratch, peer=peer)
+        report = measure(
+            data, api, plan, announce=announce, scratch=scratch, peer=peer, peer_names=peer_names
+        )
     if as_json:
         click.echo(json.dumps(report.to_json(), indent=2))
     else:
         show(report)
+    for path, render in ((html, html_report.render), (svg, html_report.summary_chart)):
+        if path is not None:
+            path.write_text(render(report), encoding="utf-8")
+            click.echo(f"wrote {path}", err=True)
     sys.exit(1 if report.errors else 0)
+
+
+def is_set(option_name: str) -> bool:
+    """Return True if the user has set an option of the current command."""
+    source = click.get_current_context().get_parameter_source(option_name)
+    return source is not ParameterSource.DEFAULT
 
 
 def measure(
@@ -141,39 +183,62 @@ def measure(
     announce: Announce,
     scratch: Path | None,
     peer: Peer,
+    peer_names: tuple[str, ...],
 ) -> Report:
-    """Start the cloud and peer as needed, run all benchmark cases and stop them."""
+    """Start the cloud and peers as needed, run all benchmark cases and stop them."""
     import uvloop
 
     from bench import ceilings, report, target
     from bench.object import ObjectBench
+    from bench.peer_s3 import PEERS
 
+    peer_types = {name: PEERS[name] for name in peer_names}
+    for peer_type in peer_types.values():
+        peer_type.locate()
     with ExitStack() as stack:
+        stack.enter_context(exit_on_termination())
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=scratch, prefix="bench-")))
         announce("measuring the machine's hardware limits")
         bounds = ceilings.measure(root)
         announce("starting a cloud")
         installation = stack.enter_context(open_cloud(data, root))
         targets = target.targets_of(installation, apis, disposable=data is None)
+        setups = {"Ringstack": target.TEMPORARY_CLOUD_SETUP} if data is None else {}
+        for name, peer_type in peer_types.items():
+            announce(f"starting {peer_type.name}")
+            store = stack.enter_context(peer_type(root / name))
+            targets.append(target.PeerTarget(store))
+            setups[store.name] = store.setup()
         announce("starting the peer")
         peer_targets = stack.enter_context(peer(root))
-        targets += peer_targets
-        figures = uvloop.run(ObjectBench(targets, plan, announce).run())
-        memory = {each.name: each.memory_bytes() for each in targets}
+        runner = ObjectBench(targets + peer_targets, plan, announce)
+        figures = uvloop.run(runner.run())
         file_system = ceilings.file_system_of(installation.data)
         run_settings = report.run_settings(plan.seconds, plan.rounds, file_system=file_system)
-        names = [each.name for each in peer_targets]
-    return report.Report(figures, bounds, memory, run_settings, peer="".join(names))
+    peer_name = "".join(each.name for each in peer_targets)
+    return report.Report(figures, bounds, runner.memory_bytes, run_settings, peer_name, setups)
+
+
+@contextmanager
+def exit_on_termination() -> Iterator[None]:
+    """Handle SIGTERM and SIGHUP like Ctrl-C, so that the servers are stopped and removed."""
+    previous = {
+        number: signal.signal(number, signal.default_int_handler)
+        for number in (signal.SIGTERM, signal.SIGHUP)
+        if signal.getsignal(number) != signal.SIG_IGN  # As under nohup.
+    }
+    try:
+        yield
+    finally:
+        for number, handler in previous.items():
+            signal.signal(number, handler)
 
 
 def daemon_pids(installation: Installation, name: str) -> list[int]:
     """Return the PIDs of a named daemon in a running cloud."""
-    import msgspec
+    from bench.target import daemon_states
 
-    from core.runtime.daemon_state import DaemonState
-
-    states = msgspec.json.decode(installation.state_file.read_bytes(), type=list[DaemonState])
-    return [state.pid for state in states if state.name == name]
+    return [state.pid for state in daemon_states(installation) if state.name == name]
 
 
 @contextmanager

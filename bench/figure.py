@@ -6,6 +6,7 @@ reported separately for the server's processes and the client. One MB is 10^6 by
 
 from __future__ import annotations
 
+import statistics
 from typing import Any, NamedTuple
 
 KIB = 1024
@@ -14,7 +15,10 @@ MIB = 1024 * KIB
 PUT, GET, HEAD, DELETE = "PUT", "GET", "HEAD", "DELETE"
 LIST, LIST_CHANGED = "LIST", "LIST changed"
 PUT_STREAM, GET_STREAM = "PUT stream", "GET stream"
+GET_STREAM_AGAIN = "GET stream again"
+GET_FIRST, HEAD_FIRST = "GET first read", "HEAD first read"
 
+RINGSTACK = "ringstack"  # The start of the names of Ringstack's targets.
 LISTED_NAMES = 10_000
 STREAM_BYTES = 256 * MIB
 
@@ -34,9 +38,25 @@ class Case(NamedTuple):
         return f"{self.operation} {size_text(self.size)}"
 
     @property
+    def in_megabytes(self) -> bool:
+        """Whether the case transfers large bodies, and is therefore measured in MB/s."""
+        transfers = {PUT, GET, PUT_STREAM, GET_STREAM, GET_STREAM_AGAIN}
+        return self.operation in transfers and self.size >= MIB
+
+    @property
     def streamed(self) -> bool:
-        """Whether the case is a stream, which is measured in MB/s."""
-        return self.operation in {PUT_STREAM, GET_STREAM}
+        """Whether the case transfers one large object per round."""
+        return self.operation in {PUT_STREAM, GET_STREAM, GET_STREAM_AGAIN}
+
+    @property
+    def unit(self) -> str:
+        """The unit of the case's rate."""
+        return "MB/s" if self.in_megabytes else "/s"
+
+    def rate(self, operations: int, seconds: float) -> float:
+        """Return the rate in the case's `unit`, or 0 if no time has elapsed."""
+        amount = operations * self.size / 1e6 if self.in_megabytes else operations
+        return amount / seconds if seconds else 0.0
 
 
 class Figure(NamedTuple):
@@ -51,14 +71,17 @@ class Figure(NamedTuple):
     cpu_seconds: float
     client_cpu_seconds: float
     errors: dict[str, int]
+    round_rates: tuple[float, ...] = ()
+
+    @property
+    def rates(self) -> tuple[float, ...]:
+        """The rate of each round, in the case's unit. Without rounds, the overall rate."""
+        return self.round_rates or (self.case.rate(self.operations, self.seconds),)
 
     @property
     def rate(self) -> float:
-        """Operations per second, or MB/s of a stream."""
-        if not self.seconds:
-            return 0.0
-        amount = self.operations * self.case.size / 1e6 if self.case.streamed else self.operations
-        return amount / self.seconds
+        """The median rate of the rounds, in the case's unit."""
+        return statistics.median(self.rates)
 
     @property
     def cpu_ms(self) -> float:
@@ -72,18 +95,28 @@ class Figure(NamedTuple):
 
     def to_json(self) -> dict[str, Any]:
         """Return the figure as plain data."""
+        rate_name = "mb_per_second" if self.case.in_megabytes else "operations_per_second"
         return {
             "target": self.target,
             **self.case._asdict(),
             "operations": self.operations,
             "seconds": round(self.seconds, 3),
-            "mb_per_second" if self.case.streamed else "operations_per_second": round(self.rate, 2),
+            rate_name: round(self.rate, 2),
+            "round_rates": [round(rate, 2) for rate in self.rates],
             "p50_ms": round(self.p50_ms, 3),
             "p99_ms": round(self.p99_ms, 3),
             "server_cpu_ms_per_operation": round(self.cpu_ms, 4),
             "client_cpu_ms_per_operation": round(self.client_cpu_ms, 4),
             "errors": self.errors,
         }
+
+
+class StoreSetup(NamedTuple):
+    """A store's version, its redundancy, and the data that it syncs before it acknowledges."""
+
+    version: str
+    layout: str
+    syncs: str
 
 
 class Ceilings(NamedTuple):
@@ -103,3 +136,12 @@ def size_text(size: int) -> str:
     if size >= MIB and size % MIB == 0:
         return f"{size // MIB} MiB"
     return f"{size // KIB} KiB" if size >= KIB and size % KIB == 0 else f"{size} B"
+
+
+def number_text(value: float) -> str:
+    """Format a number with about three significant digits."""
+    if value >= 1000:
+        return f"{value:,.0f}"
+    if value >= 100:
+        return f"{value:.0f}"
+    return f"{value:.1f}" if value >= 10 else f"{value:.2f}"

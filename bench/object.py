@@ -1,12 +1,15 @@
-"""`ringstack bench object`: benchmarks both APIs, optionally against a peer.
+"""`ringstack bench object`: benchmarks both APIs, optionally against peers.
 
 Each case runs in short rounds that alternate between the targets, so that system noise affects all
-of them. Every second round reverses their order, and every round opens new connections. The stored
-objects are deleted at the end.
+of them. Their order rotates from round to round. Each round opens new connections. After a round,
+the benchmark waits for the target's write-back and background work. The stored objects are deleted
+at the end.
 """
 
 from __future__ import annotations
 
+import asyncio
+import os
 import random
 import secrets
 import time
@@ -18,8 +21,11 @@ from bench import load
 from bench.figure import (
     DELETE,
     GET,
+    GET_FIRST,
     GET_STREAM,
+    GET_STREAM_AGAIN,
     HEAD,
+    HEAD_FIRST,
     KIB,
     LIST,
     LIST_CHANGED,
@@ -35,25 +41,41 @@ from bench.figure import (
 from bench.load import LoadStats
 from bench.quantile import percentiles_ms
 from bench.target import Target
-from bench.workloads import ListingWorkload, SmallObjectWorkload, StreamWorkload, Workload
-from cli.object_client.connection import Response
+from bench.workloads import (
+    LISTED_BYTES,
+    ListingWorkload,
+    SmallObjectWorkload,
+    StreamWorkload,
+    Workload,
+)
+from cli.object_client.connection import Failed, Response
 
 SIZES = {"4k": 4 * KIB, "64k": 64 * KIB, "1m": MIB}
 CONNECTIONS = (1, 16)
 LIST_CONNECTIONS = (1, 4)
-OPERATIONS = ("put", "get", "head", "delete", "list", "stream")
+OPERATIONS = ("put", "get", "head", "delete", "list", "stream", "first-read")
 BODY_COUNT = 16
+WARM_UP_PUTS = 16  # A new SeaweedFS delays its second PUT by more than ten seconds.
+READY_TIMEOUT_S = 30.0
+IDLE_INTERVAL_S = 0.05
+IDLE_CPU_S = 0.015  # One clock tick per interval still counts as idle.
+IDLE_TIMEOUT_S = 0.5
 
 Announce = Callable[[str], None]
 
 
 class Plan(NamedTuple):
-    """The round length in seconds, rounds per case, and chosen operations and sizes."""
+    """The round length in seconds, rounds per case, and chosen operations and sizes.
+
+    With `all_cases` off, sizes above 4 KiB run only PUT and GET at 16 connections, and listings
+    run only on one connection.
+    """
 
     seconds: float = 1.0
-    rounds: int = 2
+    rounds: int = 3
     operations: tuple[str, ...] = OPERATIONS
     sizes: tuple[str, ...] = tuple(SIZES)
+    all_cases: bool = True
 
 
 class _CaseTotals:
@@ -61,6 +83,7 @@ class _CaseTotals:
 
     def __init__(self) -> None:
         self.stats = LoadStats()
+        self.round_rates: list[float] = []
         self.cpu_seconds = 0.0
         self.client_cpu_seconds = 0.0
 
@@ -77,16 +100,21 @@ class _CaseTotals:
             self.cpu_seconds,
             self.client_cpu_seconds,
             dict(self.stats.errors),
+            tuple(self.round_rates),
         )
 
 
 class ObjectBench:
-    """A runner of every case on every target."""
+    """A runner of every case on every target.
+
+    `memory_bytes` holds each target's highest memory use at the end of a case, by name.
+    """
 
     def __init__(self, targets: Sequence[Target], plan: Plan, announce: Announce) -> None:
         self._targets = targets
         self._plan = plan
         self._announce = announce
+        self.memory_bytes = {target.name: target.memory_bytes() for target in targets}
         prefix = f"bench-{secrets.token_hex(4)}"
         self._containers = {
             target: f"{prefix}-{number}" for number, target in enumerate(self._targets)
@@ -98,6 +126,9 @@ class ObjectBench:
 
     async def run(self) -> list[Figure]:
         """Run all cases and return their figures, or raise Failed for an unusable target."""
+        # Freeing a large block raises glibc's thresholds for returning memory (mallopt(3)), so
+        # the client reuses its buffers instead of taking page faults for every large body.
+        bytes(31 * MIB)
         async with AsyncExitStack() as stack:
             for target in self._targets:
                 await stack.enter_async_context(target.client)
@@ -108,7 +139,7 @@ class ObjectBench:
 
     async def _run(self) -> list[Figure]:
         for target, container in self._containers.items():
-            (await target.client.create_container(container)).expect()
+            await create_first_container(target, container)
         figures: list[Figure] = []
         for size in map(SIZES.__getitem__, self._plan.sizes):
             for connections in CONNECTIONS:
@@ -116,21 +147,44 @@ class ObjectBench:
                     target: self._small_workload(target, size, connections)
                     for target in self._targets
                 }
-                cases = [Case(name, size, connections) for name in self._small_operations()]
-                figures += await self._run_cases(cases, workloads)
-        selected = self._plan.operations
-        if "stream" in selected:
+                figures += await self._run_cases(self._small_cases(size, connections), workloads)
+        if "stream" in self._plan.operations:
             streams = {t: StreamWorkload(t, c, STREAM_BYTES) for t, c in self._containers.items()}
-            cases = [Case(name, STREAM_BYTES, 1) for name in (PUT_STREAM, GET_STREAM)]
-            figures += await self._run_cases(cases, streams)
+            operations = (PUT_STREAM, GET_STREAM, GET_STREAM_AGAIN)
+            figures += await self._run_cases(
+                [Case(name, STREAM_BYTES, 1) for name in operations], streams
+            )
+        return figures + await self._run_listed_objects()
+
+    async def _run_listed_objects(self) -> list[Figure]:
+        """Run the listings and the first reads, which share one container."""
+        selected = self._plan.operations
+        listings = {
+            target: ListingWorkload(
+                target, f"{container}-list", LISTED_NAMES, rounds=self._plan.rounds
+            )
+            for target, container in self._containers.items()
+        }
+        # First reads need real objects, and a server that the benchmark may restart.
+        readers = {
+            target: workload
+            for target, workload in listings.items()
+            if "first-read" in selected and target.disposable and target.fill_listing is None
+        }
+        figures = []
         if "list" in selected:
-            listings = {
-                t: ListingWorkload(t, f"{c}-list", LISTED_NAMES)
-                for t, c in self._containers.items()
-            }
-            cases = [Case(LIST, LISTED_NAMES, connections) for connections in LIST_CONNECTIONS]
-            cases.append(Case(LIST_CHANGED, LISTED_NAMES, 1))
-            figures += await self._run_cases(cases, listings)
+            counts = LIST_CONNECTIONS if self._plan.all_cases else LIST_CONNECTIONS[:1]
+            cases = [Case(LIST, LISTED_NAMES, connections) for connections in counts]
+            figures += await self._run_cases(
+                [*cases, Case(LIST_CHANGED, LISTED_NAMES, 1)], listings
+            )
+        else:
+            await self._prepare(readers)
+        for connections in CONNECTIONS:
+            for operation in (GET_FIRST, HEAD_FIRST):
+                for workload in readers.values():
+                    await workload.reset_reads()
+                figures += await self._run_case(Case(operation, LISTED_BYTES, connections), readers)
         return figures
 
     async def _clean_up(self) -> None:
@@ -147,31 +201,43 @@ class ObjectBench:
             self._bodies[size],
             prefix=f"{size_text(size).replace(' ', '')}-{connections}",
             seed=connections,
+            rounds=self._plan.rounds,
         )
 
-    def _small_operations(self) -> list[str]:
-        """Return the selected operations in dependency order, starting with PUT."""
-        selected = [name for name in (GET, HEAD, DELETE) if name.lower() in self._plan.operations]
-        return [PUT, *selected] if selected or "put" in self._plan.operations else []
+    def _small_cases(self, size: int, connections: int) -> list[Case]:
+        """Return the selected cases in dependency order, starting with PUT."""
+        operations: tuple[str, ...] = (GET, HEAD, DELETE)
+        if not self._plan.all_cases and size > SIZES["4k"]:
+            if connections != CONNECTIONS[-1]:
+                return []
+            operations = (GET,)
+        selected = [name for name in operations if name.lower() in self._plan.operations]
+        if not selected and "put" not in self._plan.operations:
+            return []
+        return [Case(name, size, connections) for name in (PUT, *selected)]
+
+    async def _prepare(self, workloads: Mapping[Target, Workload]) -> None:
+        for target, workload in workloads.items():
+            self._announce(f"preparing {target.name}")
+            await workload.prepare()
 
     async def _run_cases(
         self, cases: Sequence[Case], workloads: Mapping[Target, Workload]
     ) -> list[Figure]:
-        if not cases:
-            return []
-        for target, workload in workloads.items():
-            self._announce(f"preparing {target.name}")
-            await workload.prepare()
-        figures = []
-        for case in cases:
-            totals = {target: _CaseTotals() for target in workloads}
-            for number in range(self._plan.rounds):
-                order = list(workloads) if number % 2 == 0 else list(workloads)[::-1]
-                for target in order:
-                    self._announce(f"{case.title}, concurrency {case.connections}, {target.name}")
-                    await self._run_round(target, workloads[target], case, totals[target])
-            figures += [totals[target].figure(target, case) for target in workloads]
-        return figures
+        if cases:
+            await self._prepare(workloads)
+        return [figure for case in cases for figure in await self._run_case(case, workloads)]
+
+    async def _run_case(self, case: Case, workloads: Mapping[Target, Workload]) -> list[Figure]:
+        totals = {target: _CaseTotals() for target in workloads}
+        for number in range(self._plan.rounds):
+            for target in rotated(list(workloads), number):
+                self._announce(f"{case.title}, concurrency {case.connections}, {target.name}")
+                await self._run_round(target, workloads[target], case, totals[target])
+        for target in workloads:
+            highest = max(self.memory_bytes[target.name], target.memory_bytes())
+            self.memory_bytes[target.name] = highest
+        return [totals[target].figure(target, case) for target in workloads]
 
     async def _run_round(
         self, target: Target, workload: Workload, case: Case, total: _CaseTotals
@@ -182,6 +248,46 @@ class ObjectBench:
         total.client_cpu_seconds += time.process_time() - client_cpu
         total.cpu_seconds += target.cpu_seconds() - cpu
         total.stats.add(stats)
+        if stats.latencies or stats.errors:  # A round without objects to use has no rate.
+            total.round_rates.append(case.rate(len(stats.latencies), stats.seconds))
+        await wait_until_idle(target)
+
+
+def rotated(targets: list[Target], round_number: int) -> list[Target]:
+    """Return the order of the targets in a round. Each round starts one target later."""
+    first = round_number % len(targets) if targets else 0
+    return targets[first:] + targets[:first]
+
+
+async def wait_until_idle(target: Target) -> None:
+    """Flush unsynced data and wait briefly for background work, which slows other targets."""
+    await asyncio.to_thread(os.sync)
+    deadline = time.monotonic() + IDLE_TIMEOUT_S
+    while time.monotonic() < deadline:
+        cpu_before_s = target.cpu_seconds()
+        await asyncio.sleep(IDLE_INTERVAL_S)
+        if target.cpu_seconds() - cpu_before_s < IDLE_CPU_S:
+            return
+
+
+async def create_first_container(target: Target, container: str) -> None:
+    """Create a container with a few objects, or raise Failed.
+
+    A peer listens before all of its servers have joined, so failures are retried for a while.
+    """
+    deadline = time.monotonic() + (READY_TIMEOUT_S if target.disposable else 0)
+    while True:
+        try:
+            (await target.client.create_container(container)).expect(200, 201, 202, 409)
+            for number in range(WARM_UP_PUTS):
+                body = bytes(LISTED_BYTES)
+                (await target.client.put(container, f"warm-up-{number}", body)).expect()
+        except Failed as error:
+            if time.monotonic() >= deadline:
+                raise Failed("NotReady", f"{target.name} accepts no writes: {error}") from error
+            await asyncio.sleep(0.2)
+        else:
+            return
 
 
 async def remove_container(target: Target, container: str) -> None:

@@ -18,8 +18,8 @@ import sys
 import time
 from pathlib import Path
 
-from bench.peer import Peer
-from bench.peer_swift import current_user, free_ports, signal_group
+from bench.peer import Peer, free_ports, signal_group
+from bench.peer_swift import current_user
 from cli.object_client.connection import Failed
 from core.errors import failure_reason
 

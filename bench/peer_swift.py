@@ -20,7 +20,7 @@ import sys
 import time
 from pathlib import Path
 
-from bench.peer import Peer
+from bench.peer import Peer, free_ports, signal_group
 from cli.object_client.connection import Failed
 from core.errors import failure_reason
 
@@ -257,23 +257,6 @@ def current_user() -> str:
     import pwd
 
     return pwd.getpwuid(os.geteuid()).pw_name
-
-
-def signal_group(process: subprocess.Popen[bytes], number: signal.Signals) -> None:
-    """Send a signal to a session leader and its workers."""
-    try:
-        os.killpg(process.pid, number)
-    except ProcessLookupError:
-        return
-
-
-def free_ports(count: int) -> list[int]:
-    """Return `count` TCP ports that are currently free."""
-    probes = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [int(probe.getsockname()[1]) for probe in probes]
-    for probe in probes:
-        probe.close()
-    return ports
 
 
 def install(directory: Path) -> Path:

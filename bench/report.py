@@ -8,13 +8,15 @@ from __future__ import annotations
 import os
 import platform
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from rich.console import Console
 from rich.table import Table
 
-from bench.figure import MIB, Ceilings, Figure
+from bench.comparison import CaseComparison, compare
+from bench.figure import MIB, RINGSTACK, Ceilings, Figure, StoreSetup, number_text
 from bench.mixed import MixedReport
 from bench.verdict import CeilingShare, PeerComparison, by_case, shares, verdicts
 
@@ -24,18 +26,37 @@ MEMORY_FILE_SYSTEMS = {"tmpfs", "ramfs"}
 
 
 class Report(NamedTuple):
-    """All measurements of one run. `memory` is in bytes, by target."""
+    """All measurements of one run.
+
+    `memory` is in bytes, by target. `peer` is the target to which the required ratios apply, if
+    any. `setups` describes the stores that the benchmark started, by name.
+    """
 
     figures: list[Figure]
     ceilings: Ceilings
     memory: dict[str, int]
     setting: dict[str, Any]
     peer: str = ""
+    setups: Mapping[str, StoreSetup] = MappingProxyType({})
 
     @property
     def ringstack_targets(self) -> list[str]:
         """The names of Ringstack's targets, in order."""
-        return [name for name in self.memory if name != self.peer]
+        return [name for name in self.memory if name.startswith(RINGSTACK)]
+
+    @property
+    def peer_targets(self) -> list[str]:
+        """The names of all other targets, in order."""
+        return [name for name in self.memory if not name.startswith(RINGSTACK)]
+
+    @property
+    def comparisons(self) -> list[CaseComparison]:
+        """The comparison with all peers, for each of Ringstack's targets and cases."""
+        return [
+            comparison
+            for target in self.ringstack_targets
+            for comparison in compare(self.figures, target, self.peer_targets)
+        ]
 
     @property
     def verdicts(self) -> list[PeerComparison]:
@@ -61,6 +82,8 @@ class Report(NamedTuple):
         return {
             "setting": self.setting,
             "peer": self.peer,
+            "stores": {name: setup._asdict() for name, setup in self.setups.items()},
+            "comparisons": [each.to_json() for each in self.comparisons if each.peers],
             "verdicts": [verdict.to_json() for verdict in self.verdicts],
             "of_ceilings": [share.to_json() for share in self.shares],
             "ceilings": {name: round(value, 1) for name, value in self.ceilings._asdict().items()},
@@ -94,6 +117,8 @@ def show(report: Report) -> None:
         show_table(
             f"Compared with {report.peer} in this run", headers, verdict_rows(report.verdicts)
         )
+    if set(report.peer_targets) - {report.peer}:
+        show_table("Medians and ranges of the rounds in this run", *comparison_table(report))
     if report.shares:
         headers = ["case and limit", "API", "ringstack", "limit", "share"]
         show_table("Compared with the machine's limits", headers, share_rows(report.shares))
@@ -126,6 +151,29 @@ def show_mixed(report: MixedReport) -> None:
     print(f"memory: {report.memory_bytes / MIB:.0f} MiB")
     for label, number in report.reasons.items():
         print(f"ERRORS {number} of {label}")
+
+
+def comparison_table(report: Report) -> tuple[list[str], Rows]:
+    """Return the headings and rows of a table of all targets' rates and the ratios to the best."""
+    rows = []
+    for comparison in report.comparisons:
+        case, peers = comparison.case, {figure.target: figure for figure in comparison.peers}
+        api = comparison.ringstack.target.rpartition(" ")[2]
+        suffix = f", {api}" if len(report.ringstack_targets) > 1 else ""
+        rows.append(
+            [
+                f"{case.title} x{case.connections}{suffix} ({case.unit})",
+                _rate_text(comparison.ringstack),
+                *(_rate_text(peers[name]) if name in peers else "" for name in report.peer_targets),
+                comparison.ratio_text,
+            ]
+        )
+    return ["case x connections", RINGSTACK, *report.peer_targets, "to best peer"], rows
+
+
+def _rate_text(figure: Figure) -> str:
+    median, lowest, highest = map(number_text, (figure.rate, min(figure.rates), max(figure.rates)))
+    return f"{median} ({lowest}-{highest}){' ERRORS' if figure.errors else ''}"
 
 
 def verdict_rows(results: Sequence[PeerComparison]) -> Rows:
@@ -171,7 +219,7 @@ def figure_rows(report: Report, target: str) -> Rows:
     for figure in report.figures:
         if figure.target != target:
             continue
-        unit = " MB" if figure.case.streamed else ""
+        unit = " MB" if figure.case.in_megabytes else ""
         row = [
             figure.case.title,
             str(figure.case.connections),
@@ -186,15 +234,6 @@ def figure_rows(report: Report, target: str) -> Rows:
             row.append(f"{peer.cpu_ms / figure.cpu_ms:.1f}" if figure.cpu_ms else "")
         rows.append(row)
     return rows
-
-
-def number_text(value: float) -> str:
-    """Format a number with about three significant digits."""
-    if value >= 1000:
-        return f"{value:,.0f}"
-    if value >= 100:
-        return f"{value:.0f}"
-    return f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 
 
 def show_table(title: str, headers: Sequence[str], rows: Rows) -> None:

@@ -8,12 +8,19 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from importlib.metadata import version
 from pathlib import Path
 
+import msgspec
+
+from bench.figure import RINGSTACK, StoreSetup
+from bench.peer_s3 import REGION, S3Peer
 from bench.peer_swift import SwiftPeer
 from bench.processes import cpu_seconds, memory_bytes
 from cli.cloud.env import local_variables
@@ -21,9 +28,15 @@ from cli.locate_data_dir import environment_for
 from cli.object_client.clients import Client, S3Client, SwiftClient
 from cli.object_client.connection import Failed
 from core.installation import Installation
+from core.runtime.daemon_state import DaemonState
 
 S3, SWIFT = "s3", "swift"
 PEER_SWIFT, PEER_S3 = "OpenStack Swift", "peer s3"
+
+RESTART_TIMEOUT_S = 60.0
+TEMPORARY_CLOUD_SETUP = StoreSetup(
+    version("ringstack"), "Three replicas on four devices", "Data and metadata, on a majority."
+)
 
 FillListing = Callable[[str, int], None]
 
@@ -60,10 +73,76 @@ class Target:
         """Return the proportional set size of the server's processes."""
         return memory_bytes(self._pids)
 
+    def bulk_loading(self) -> AbstractContextManager[None]:
+        """Return a context for unmeasured writes, in which the server need not sync."""
+        return nullcontext()
+
+    def drop_record_cache(self) -> None:
+        """Discard the object records that the server has cached, if it has such a cache."""
+
+
+class CloudTarget(Target):
+    """One API of a Ringstack cloud."""
+
+    def __init__(self, api: str, installation: Installation, pid: int, *, disposable: bool) -> None:
+        values = local_variables(installation)
+        client: Client
+        if api == S3:
+            keys = values["AWS_ACCESS_KEY_ID"], values["AWS_SECRET_ACCESS_KEY"]
+            client = S3Client(values["AWS_ENDPOINT_URL"], *keys, values["AWS_DEFAULT_REGION"])
+        else:
+            client = SwiftClient.from_variables(values)
+        name_mark = b"<Key>" if api == S3 else b'"name":'
+        super().__init__(
+            target_name(api), client, [pid], name_mark=name_mark, disposable=disposable
+        )
+        self._installation = installation
+
+    def drop_record_cache(self) -> None:
+        """Restart the cloud's proxies, or raise Failed."""
+        old_pids = {state.pid for state in self._proxies() if state.pid}
+        for pid in old_pids:
+            os.kill(pid, signal.SIGTERM)
+        deadline = time.monotonic() + RESTART_TIMEOUT_S
+        while any(state.pid in old_pids or not state.ready for state in self._proxies()):
+            if time.monotonic() > deadline:
+                raise Failed("CloudFailed", "the supervisor did not restart the proxies")
+            time.sleep(0.05)
+
+    def _proxies(self) -> list[DaemonState]:
+        states = daemon_states(self._installation)
+        proxies = [state for state in states if state.module == "proxy.main"]
+        if not proxies:
+            raise Failed("CloudFailed", "the cloud has no running proxy")
+        return proxies
+
+
+class PeerTarget(Target):
+    """A temporary MinIO, Garage or SeaweedFS, whose processes may be restarted."""
+
+    def __init__(self, peer: S3Peer) -> None:
+        client = S3Client(peer.url, peer.access_key, peer.secret_key, REGION)
+        super().__init__(peer.name, client, [], name_mark=b"<Key>", disposable=True)
+        self._peer = peer
+
+    def cpu_seconds(self) -> float:
+        return cpu_seconds(self._peer.pids)
+
+    def memory_bytes(self) -> int:
+        return memory_bytes(self._peer.pids)
+
+    def bulk_loading(self) -> AbstractContextManager[None]:
+        return self._peer.bulk_loading()
+
+
+def daemon_states(installation: Installation) -> list[DaemonState]:
+    """Return the state of each daemon of a running cloud."""
+    return msgspec.json.decode(installation.state_file.read_bytes(), type=list[DaemonState])
+
 
 def target_name(api: str) -> str:
     """Return the display name of a Ringstack target."""
-    return f"ringstack {api}"
+    return f"{RINGSTACK} {api}"
 
 
 def targets_of(
@@ -75,29 +154,7 @@ def targets_of(
         raise Failed(
             "NotRunning", f"the cloud in {installation.data} is not running; run `ringstack up`"
         )
-    values = local_variables(installation)
-    clients: dict[str, tuple[Client, bytes]] = {
-        S3: (
-            S3Client(
-                values["AWS_ENDPOINT_URL"],
-                values["AWS_ACCESS_KEY_ID"],
-                values["AWS_SECRET_ACCESS_KEY"],
-                values["AWS_DEFAULT_REGION"],
-            ),
-            b"<Key>",
-        ),
-        SWIFT: (SwiftClient.from_variables(values), b'"name":'),
-    }
-    return [
-        Target(
-            target_name(api),
-            clients[api][0],
-            [pid],
-            name_mark=clients[api][1],
-            disposable=disposable,
-        )
-        for api in apis
-    ]
+    return [CloudTarget(api, installation, pid, disposable=disposable) for api in apis]
 
 
 def target_of_peer(peer: SwiftPeer) -> Target:
@@ -132,8 +189,10 @@ def target_of_endpoint(endpoint: str, pids: list[int], variables: Mapping[str, s
 
 
 @contextmanager
-def temporary_cloud(directory: Path) -> Iterator[Installation]:
-    """Run a four-device cloud in `directory`, and delete it on exit.
+def temporary_cloud(directory: Path, *options: str, keep: bool = False) -> Iterator[Installation]:
+    """Run a cloud in `directory`, and delete it on exit unless `keep` is set.
+
+    `options` are further arguments for `ringstack up`. Without any, the cloud has four devices.
 
     Raises:
         Failed: The cloud does not start or stop.
@@ -141,11 +200,12 @@ def temporary_cloud(directory: Path) -> Iterator[Installation]:
     installation = Installation(directory)
     ports = ("--object-port", "0", "--api-port", "0")
     try:
-        _run_ringstack(directory, "up", "--detach", "--without", "compute", *ports)
+        _run_ringstack(directory, "up", "--detach", "--without", "compute", *ports, *options)
         yield installation
     finally:
         _run_ringstack(directory, "down")
-        shutil.rmtree(directory, ignore_errors=True)
+        if not keep:
+            shutil.rmtree(directory, ignore_errors=True)
 
 
 def _run_ringstack(data: Path, *arguments: str) -> None:

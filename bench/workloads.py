@@ -1,25 +1,33 @@
 """The workload and response checks of each benchmark case type.
 
 For small objects, PUT writes new names, and GET and HEAD pick random stored ones. DELETE removes
-them in write order and ends early when none are left.
+them in write order, and a round ends early when it has removed its share.
 
 A listing is read page by page to its end. Each "changed" listing follows a PUT, so that it cannot
-be served from a cache. A stream is one object that is written or read once per round.
+be served from a cache. The first-read cases read each of the listed objects at most once. A stream
+is one object that is written or read once per round.
+
+Measured PUTs never repeat a body or a MiB of a stream, because some stores deduplicate blocks.
+Every body that is read is compared.
 """
 
 from __future__ import annotations
 
 import random
 import time
+from collections import Counter
 from collections.abc import Iterator, Sequence
-from itertools import count, repeat
+from itertools import count, islice, repeat
 from typing import Protocol
 
 from bench import load
 from bench.figure import (
     DELETE,
     GET,
+    GET_FIRST,
     HEAD,
+    HEAD_FIRST,
+    KIB,
     LIST_CHANGED,
     MIB,
     PUT,
@@ -31,11 +39,20 @@ from bench.load import LoadStats
 from bench.target import Target
 from cli.object_client.connection import Failed, Response
 
-COMPARED_BYTES_MAX = 64 * 1024  # Of larger bodies, only one in COMPARED_EVERY is compared.
-COMPARED_EVERY = 8
 FILL_CONNECTIONS = 16
-LISTED_BODY = b"x"
-STREAM_NAME = "stream"
+LISTED_BYTES = 4 * KIB
+STAMP_BYTES = 32
+WARM_UP_REQUESTS = 200
+
+
+def stamp_of(label: str) -> bytes:
+    """Return the last `STAMP_BYTES` bytes of the body that a label of that length identifies."""
+    return label.encode().ljust(STAMP_BYTES)
+
+
+def stamped(template: bytes, label: str) -> bytes:
+    """Return a body of the template's size that is unique to `label`."""
+    return b"".join((memoryview(template)[:-STAMP_BYTES], stamp_of(label)))
 
 
 class Workload(Protocol):
@@ -54,13 +71,21 @@ class SmallObjectWorkload:
     """PUT, GET, HEAD and DELETE of objects of one size."""
 
     def __init__(
-        self, target: Target, container: str, bodies: Sequence[bytes], *, prefix: str, seed: int
+        self,
+        target: Target,
+        container: str,
+        bodies: Sequence[bytes],
+        *,
+        prefix: str,
+        seed: int,
+        rounds: int = 1,
     ) -> None:
         self._client = target.client
         self._container = container
         self._bodies = bodies
         self._size = len(bodies[0])
-        self._length_line = b"\r\ncontent-length: %d\r\n" % self._size
+        self._unstamped = [body[:-STAMP_BYTES] for body in bodies]
+        self._delete_rounds_left = rounds
         self._prefix = prefix
         self._rng = random.Random(seed)
         self._new_numbers = count()
@@ -71,7 +96,7 @@ class SmallObjectWorkload:
 
     async def round(self, case: Case, seconds: float) -> LoadStats:
         action, check, numbers = {
-            PUT: (self._put, self._check_put, self._new_numbers),
+            PUT: (self._put, check_stored, self._new_numbers),
             GET: (self._get, self._check_get, self._random_stored()),
             HEAD: (self._head, self._check_head, self._random_stored()),
             DELETE: (self._delete, self._check_delete, self._pop_stored()),
@@ -89,15 +114,16 @@ class SmallObjectWorkload:
             yield stored[int(draw() * len(stored))]
 
     def _pop_stored(self) -> Iterator[int]:
-        self._stored.reverse()
-        while self._stored:
-            yield self._stored.pop()
+        share = len(self._stored) // max(1, self._delete_rounds_left)
+        self._delete_rounds_left -= 1
+        for _ in range(share):
+            yield self._stored.pop(0)
 
     def _name(self, number: int) -> str:
         return f"{self._prefix}-{number:06}"
 
     def _body(self, number: int) -> bytes:
-        return self._bodies[number % len(self._bodies)]
+        return stamped(self._bodies[number % len(self._bodies)], self._name(number))
 
     async def _put(self, number: int) -> Response:
         return await self._client.put(self._container, self._name(number), self._body(number))
@@ -111,25 +137,20 @@ class SmallObjectWorkload:
     async def _delete(self, number: int) -> Response:
         return await self._client.delete(self._container, self._name(number))
 
-    def _check_put(self, number: int, response: Response) -> str | None:
-        del number
-        return None if response.status in {200, 201} else f"PUT returned {response.status}"
-
     def _check_get(self, number: int, response: Response) -> str | None:
         if response.status != 200:
             return f"GET returned {response.status}"
         if len(response.body) != self._size:
             return "GET returned the wrong length"
-        if self._size > COMPARED_BYTES_MAX and number % COMPARED_EVERY:
-            return None
-        return None if response.body == self._body(number) else "GET returned wrong bytes"
+        # Comparing the two parts avoids a copy of the body.
+        unstamped = self._unstamped[number % len(self._unstamped)]
+        body = response.body
+        is_correct = body.startswith(unstamped) and body.endswith(stamp_of(self._name(number)))
+        return None if is_correct else "GET returned wrong bytes"
 
     def _check_head(self, number: int, response: Response) -> str | None:
         del number
-        if response.status != 200:
-            return f"HEAD returned {response.status}"
-        good = self._length_line in response.head.lower() + b"\r\n"
-        return None if good else "HEAD returned the wrong length"
+        return _check_length(response, self._size)
 
     def _check_delete(self, number: int, response: Response) -> str | None:
         del number
@@ -137,13 +158,16 @@ class SmallObjectWorkload:
 
 
 class ListingWorkload:
-    """Complete listings of a dedicated container."""
+    """Complete listings of a dedicated container, and first reads of its objects."""
 
-    def __init__(self, target: Target, container: str, size: int) -> None:
+    def __init__(self, target: Target, container: str, size: int, *, rounds: int = 1) -> None:
         self._target = target
         self._client = target.client
         self._container = container
         self._names = [f"{number:05}" for number in range(size)]
+        self._bodies = [random.Random(seed).randbytes(LISTED_BYTES) for seed in range(16)]
+        self._reads_per_round = (size - 1) // rounds
+        self._unread: Iterator[int] = iter(())
 
     async def prepare(self) -> None:
         """Create and fill the container, or raise Failed."""
@@ -151,13 +175,14 @@ class ListingWorkload:
         if self._target.fill_listing is not None:
             self._target.fill_listing(self._container, len(self._names))
         else:
-            stats = await load.run(
-                self._put,
-                _check_stored,
-                iter(range(len(self._names))),
-                connections=FILL_CONNECTIONS,
-                seconds=600,
-            )
+            with self._target.bulk_loading():
+                stats = await load.run(
+                    self._put,
+                    check_stored,
+                    iter(range(len(self._names))),
+                    connections=FILL_CONNECTIONS,
+                    seconds=600,
+                )
             if stats.errors:
                 raise Failed(
                     "NotFilled", f"could not store the objects to list: {dict(stats.errors)}"
@@ -169,7 +194,32 @@ class ListingWorkload:
                 f"the listing of {self._target.name} ({len(listed)} names) is incorrect",
             )
 
+    async def reset_reads(self) -> None:
+        """Make all objects unread again, except the first, which warms up the server.
+
+        Raises:
+            Failed: The server does not restart, or does not return the first object.
+        """
+        self._target.drop_record_cache()
+        self._client.disconnect()
+        for action, check in ((self._get, self._check_get), (self._head, _check_listed_length)):
+            numbers = repeat(0, WARM_UP_REQUESTS)
+            stats = await load.run(action, check, numbers, connections=FILL_CONNECTIONS, seconds=60)
+            if stats.errors:
+                raise Failed("NotWarm", f"{self._target.name} failed: {dict(stats.errors)}")
+        count = len(self._names)
+        self._unread = iter(random.Random(0).sample(range(1, count), count - 1))
+
     async def round(self, case: Case, seconds: float) -> LoadStats:
+        if case.operation in {GET_FIRST, HEAD_FIRST}:
+            is_get = case.operation == GET_FIRST
+            return await load.run(
+                self._get if is_get else self._head,
+                self._check_get if is_get else _check_listed_length,
+                islice(self._unread, self._reads_per_round),
+                connections=case.connections,
+                seconds=seconds,
+            )
         if case.operation == LIST_CHANGED:
             return await self._list_after_change(seconds)
         return await load.run(
@@ -186,7 +236,7 @@ class ListingWorkload:
         while True:
             change = await load.run(
                 self._put,
-                _check_stored,
+                check_stored,
                 iter((len(total.succeeded) % len(self._names),)),
                 connections=1,
                 seconds=0,
@@ -198,7 +248,21 @@ class ListingWorkload:
                 return total
 
     async def _put(self, number: int) -> Response:
-        return await self._client.put(self._container, self._names[number], LISTED_BODY)
+        return await self._client.put(self._container, self._names[number], self._body(number))
+
+    async def _get(self, number: int) -> Response:
+        return await self._client.get(self._container, self._names[number])
+
+    async def _head(self, number: int) -> Response:
+        return await self._client.head(self._container, self._names[number])
+
+    def _body(self, number: int) -> bytes:
+        return self._bodies[number % len(self._bodies)]
+
+    def _check_get(self, number: int, response: Response) -> str | None:
+        if response.status != 200:
+            return f"GET returned {response.status}"
+        return None if response.body == self._body(number) else "GET returned wrong bytes"
 
     async def _list(self, number: int) -> Response:
         del number
@@ -214,7 +278,20 @@ class ListingWorkload:
         return page
 
 
-def _check_stored(number: int, response: Response) -> str | None:
+def _check_length(response: Response, size: int) -> str | None:
+    if response.status != 200:
+        return f"HEAD returned {response.status}"
+    is_correct = b"\r\ncontent-length: %d\r\n" % size in response.head.lower() + b"\r\n"
+    return None if is_correct else "HEAD returned the wrong length"
+
+
+def _check_listed_length(number: int, response: Response) -> str | None:
+    del number
+    return _check_length(response, LISTED_BYTES)
+
+
+def check_stored(number: int, response: Response) -> str | None:
+    """Return the reason why a PUT failed, or None if it succeeded."""
     del number
     return None if response.status in {200, 201} else f"PUT returned {response.status}"
 
@@ -225,28 +302,30 @@ def _check_listed(number: int, response: Response) -> str | None:
 
 
 class StreamWorkload:
-    """Streamed writes and reads of one large object that repeats one MiB of data."""
+    """Streamed writes and reads of large objects. Round N of every case uses object N."""
 
     def __init__(self, target: Target, container: str, size: int = STREAM_BYTES) -> None:
         self._client = target.client
         self._container = container
         self._size = size
-        self._piece = random.Random(1).randbytes(MIB)
+        self._template = random.Random(1).randbytes(MIB)
+        self._finished_rounds: Counter[str] = Counter()
 
     async def prepare(self) -> None:
-        """Create the container, or raise Failed."""
-        (await self._client.create_container(self._container)).expect()
+        """Do nothing, because the first case writes the objects."""
 
     async def round(self, case: Case, seconds: float) -> LoadStats:
         """Transfer the object once, ignoring the time limit."""
         del seconds
+        name = f"stream-{self._finished_rounds[case.operation]}"
+        self._finished_rounds[case.operation] += 1
         stats = LoadStats()
         started = time.perf_counter()
         try:
             if case.operation == PUT_STREAM:
-                await self._put()
+                await self._put(name)
             else:
-                await self._get()
+                await self._get(name)
         except Failed as error:
             stats.errors[f"{case.operation}: {error.code}"] += 1
         stats.seconds = time.perf_counter() - started
@@ -254,24 +333,25 @@ class StreamWorkload:
             stats.latencies.append(stats.seconds)
         return stats
 
-    async def _put(self) -> None:
-        pieces = repeat(self._piece, self._size // MIB)
-        response = await self._client.put(self._container, STREAM_NAME, pieces, size=self._size)
-        response.expect()
+    async def _put(self, name: str) -> None:
+        pieces = (stamped(self._template, f"{name} {index}") for index in range(self._size // MIB))
+        (await self._client.put(self._container, name, pieces, size=self._size)).expect()
 
-    async def _get(self) -> None:
-        piece = self._piece * 2
+    async def _get(self, name: str) -> None:
+        expected = bytearray(self._template)
         received = 0
-        async with self._client.stream(self._container, STREAM_NAME) as download:
+        async with self._client.stream(self._container, name) as download:
             if download.status != 200:
-                raise Failed(f"answered {download.status}")
-            async for part in download:
-                if not (received // MIB) % COMPARED_EVERY:
-                    offset = received % MIB
-                    if part != piece[offset : offset + len(part)]:
-                        raise Failed(
-                            f"the downloaded data differs from the upload at offset {received}"
-                        )
-                received += len(part)
+                raise Failed(f"returned {download.status}")
+            async for chunk in download:
+                remaining = memoryview(chunk)
+                while remaining:
+                    index, offset = divmod(received, MIB)
+                    if not offset:
+                        expected[-STAMP_BYTES:] = stamp_of(f"{name} {index}")
+                    part, remaining = remaining[: MIB - offset], remaining[MIB - offset :]
+                    if not expected.startswith(part, offset):
+                        raise Failed(f"wrong bytes in MiB {index}")
+                    received += len(part)
         if received != self._size:
             raise Failed("wrong length")

@@ -5,8 +5,9 @@ import json
 import pytest
 from click.testing import CliRunner
 
-from bench.command import CHOICES, bench
-from bench.object import OPERATIONS, SIZES
+from bench.command import CHOICES, PEER_NAMES, bench
+from bench.object import OPERATIONS, SIZES, rotated
+from bench.peer_s3 import PEERS
 from bench.target import target_of_endpoint
 from cli.main import main
 from cli.object_client.connection import Failed
@@ -18,6 +19,8 @@ from cli.object_client.connection import Failed
         ["object", "--api", "ftp"],
         ["object", "--operations", ""],
         ["object", "--data", "/nowhere", "--own"],
+        ["object", "--peer", "ceph"],
+        ["object", "--svg", "/nowhere/chart.svg"],
         ["mixed", "--data", "/nowhere", "--own"],
     ],
 )
@@ -44,7 +47,7 @@ def test_both_apis_are_measured_on_a_temporary_cloud(tmp_path, sizes):
     result = CliRunner().invoke(main, [*arguments, "--scratch", str(tmp_path)])
     assert result.exit_code == 0, result.output
     report = json.loads(result.output)
-    assert len(report["figures"]) == 2 * (4 * len(sizes) * 2 + 2 + 3)
+    assert len(report["figures"]) == 2 * (4 * len(sizes) * 2 + 3 + 3 + 4)
     assert report["errors"] == {}
     for figure in report["figures"]:
         assert figure["operations"] > 0
@@ -58,6 +61,19 @@ def test_cli_choices_match_benchmark_constants():
     """The lists are duplicated so that `--help` needs no heavy imports."""
     assert CHOICES["operations"] == OPERATIONS
     assert CHOICES["sizes"] == tuple(SIZES)
+    assert tuple(PEERS) == PEER_NAMES
+
+
+def test_every_target_starts_a_round_in_turn():
+    orders = ["".join(rotated(list("abc"), number)) for number in range(4)]
+    assert orders == ["abc", "bca", "cab", "abc"]
+
+
+def test_missing_peer_error_names_its_conda_package(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    result = CliRunner().invoke(main, ["bench", "object", "--peer", "minio"])
+    assert result.exit_code == 1
+    assert "conda-forge minio-server" in result.output
 
 
 def test_peer_without_credentials_is_rejected():
