@@ -26,6 +26,7 @@ def test_compute_benchmark_runs(
 @pytest.mark.parametrize(
     "command",
     [
+        "bench.bucket_scale --checkpoints 500,2000 --fsck-at 2000 --delete",
         "bench.metering --servers 20 --hosts 2 --seconds 1 --rounds 1",
         "bench.repair --mib 8 --registers 2000",
         "bench.ring --part-power 8",
