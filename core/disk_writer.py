@@ -9,7 +9,8 @@ import os
 import queue
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
+from itertools import groupby
 
 from core.env import Buffer
 
@@ -30,10 +31,25 @@ class _Streaming:
     flag = 0x80  # RWF_DONTCACHE, or 0 after the kernel or file system has rejected it.
 
 
-def write_all(fd: int, buffers: Sequence[Buffer], offset: int) -> None:
-    """Write all buffers at `offset` in as few system calls as possible."""
+def write_all(
+    fd: int, buffers: Sequence[Buffer], offset: int, cached: Collection[int] = ()
+) -> None:
+    """Write all buffers at `offset` in as few system calls as possible.
+
+    A large write bypasses the page cache, except for the buffers at the indexes in `cached`.
+    """
+    large = sum(map(len, buffers)) >= STREAMING_BYTES_MIN
+    if not (large and cached):
+        _write_run(fd, buffers, offset, large=large)
+        return
+    for is_cached, indexes in groupby(range(len(buffers)), cached.__contains__):
+        run = [buffers[index] for index in indexes]
+        _write_run(fd, run, offset, large=not is_cached)
+        offset += sum(map(len, run))
+
+
+def _write_run(fd: int, buffers: Sequence[Buffer], offset: int, *, large: bool) -> None:
     left = sum(map(len, buffers))
-    large = left >= STREAMING_BYTES_MIN
     while left:
         written = _write_some(fd, buffers[:IOV_MAX], offset, large=large)
         if written == 0:

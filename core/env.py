@@ -7,7 +7,7 @@ sockets by swapping the event loop. `core.real` implements `Env` on the operatin
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Protocol, TypeVar
 
 Buffer = bytes | bytearray | memoryview
@@ -27,8 +27,10 @@ class File(Protocol):
         """The file's length in bytes, as seen by this handle."""
         ...
 
-    async def append_synced(self, buffers: Sequence[Buffer]) -> None:
+    async def append_synced(self, buffers: Sequence[Buffer], cached: Collection[int] = ()) -> None:
         """Append all buffers in order and sync them.
+
+        A large append bypasses the page cache, except for the buffers at the indexes in `cached`.
 
         Raises:
             OSError: The write failed (ENOSPC, EIO or EROFS).
@@ -120,6 +122,13 @@ class SharedFile(Protocol):
         """
         ...
 
+    async def load(self, offset: int, target: bytearray) -> bool:
+        """Fill `target` from `offset` in a thread, reading from the disk if necessary.
+
+        Return False if the read fails or all threads are busy. The handle may be closed meanwhile.
+        """
+        ...
+
     def close(self) -> None:
         """Close the handle."""
         ...
@@ -146,6 +155,34 @@ class SharedMemory(Protocol):
         Set `unused` if no process will read the memory again. It is then freed immediately, even if
         other processes still have it open.
         """
+        ...
+
+
+class SharedCounters(Protocol):
+    """A table of 64-bit words that this process increments and other local processes read.
+
+    Readers pass `handle` to `Env.open_counters`. Word 0 equals `owner`, which is not 0, until the
+    table is closed or the process ends in any way. The word changes before the process releases any
+    file lock. The counters follow the first `limits.RESERVED_WORDS` words, and start
+    at 0.
+    """
+
+    @property
+    def handle(self) -> str:
+        """The name by which other processes open this table. It is never reused."""
+        ...
+
+    @property
+    def owner(self) -> int:
+        """The value of word 0 while the table is valid."""
+        ...
+
+    def increment(self, word: int) -> None:
+        """Add 1 to a word. Readers see the new value before any later message of this process."""
+        ...
+
+    def close(self) -> None:
+        """Invalidate the table. Call this in the thread that created the table."""
         ...
 
 
@@ -251,4 +288,12 @@ class Env(Protocol):
 
     def open_memory(self, handle: str) -> memoryview | None:
         """Map another process's shared memory, or return None if it is inaccessible."""
+        ...
+
+    def share_counters(self, count: int) -> SharedCounters | None:
+        """Allocate a table of `count` words, or return None if this machine cannot share one."""
+        ...
+
+    def open_counters(self, handle: str) -> Sequence[int] | None:
+        """Map the live words of another process's table, or return None if it is inaccessible."""
         ...

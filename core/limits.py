@@ -75,3 +75,4 @@ assert MULTIPART_PARTS_MAX <= MANIFEST_ENTRIES_MAX
 assert STRIPE_BYTES % SUM_BLOCK_BYTES == 0
 assert MUTATION_DEADLINE_S * 1e6 < LINEAGE_WINDOW_US
 assert BODY_BUFFER_LOW_BYTES < BODY_BUFFER_HIGH_BYTES
+RESERVED_WORDS = 8  # Words at the start of a table of shared counters that are not counters.

@@ -1,7 +1,7 @@
 """Implementations of `Env` and `Disk` on the operating system.
 
-Only this module, `core.disk_writer` and `core.fault_injection` may use clocks, randomness and
-threads.
+Only this module, `core.disk_writer`, `core.shared_file` and `core.fault_injection` may use clocks,
+randomness and threads.
 
 `append_synced` runs writev and fdatasync in the device's own thread, so the event loop can gather
 the next group commit meanwhile. Reads try the page cache first (RWF_NOWAIT) and use a thread only
@@ -19,7 +19,7 @@ import random
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -36,7 +36,13 @@ from core.errors import Refused
 from core.fair_lock import FairLock
 from core.fault_injection import FAULTS
 from core.reserved_space import NO_ROOM, Ballast
-from core.shared_memory import RealSharedMemory, open_memory
+from core.shared_file import Loader, RealSharedFile, fill_cached
+from core.shared_memory import (
+    HAS_ORDERED_MEMORY,
+    RealSharedCounters,
+    RealSharedMemory,
+    open_memory,
+)
 
 T = TypeVar("T")
 # Appends up to this size are small, and zeros are written ahead of them.
@@ -53,7 +59,6 @@ BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 IDLE_NICE = 15
 PUNCH_HOLE = 0x03  # FALLOC_FL_PUNCH_HOLE with the required FALLOC_FL_KEEP_SIZE.
 TOKEN_BYTES = 8
-NOWAIT = getattr(os, "RWF_NOWAIT", 0)
 
 
 def thread_cpu_s() -> float:
@@ -68,6 +73,7 @@ class RealEnv:
         self._pool = ThreadPoolExecutor(workers, thread_name_prefix="offload")
         # On Linux, niceness is per thread.
         self._idle = ThreadPoolExecutor(1, "idle", initializer=os.nice, initargs=(IDLE_NICE,))
+        self._loader = Loader()
         self._pool_locks = {self._pool: FairLock(workers), self._idle: FairLock()}
 
     def wall_us(self) -> int:
@@ -99,7 +105,7 @@ class RealEnv:
     def open_shared(self, path: str) -> RealSharedFile | None:
         """Open another process's file, or return None if it is inaccessible."""
         try:
-            return RealSharedFile(path)
+            return RealSharedFile(path, self._loader)
         except OSError:
             return None
 
@@ -118,45 +124,15 @@ class RealEnv:
         """
         return open_memory(handle)
 
+    def share_counters(self, count: int) -> RealSharedCounters | None:
+        if HAS_ORDERED_MEMORY:
+            with contextlib.suppress(OSError):
+                return RealSharedCounters(count, self.random_bytes(TOKEN_BYTES).hex())
+        return None
 
-def _fill_cached(fd: int, path: str, offset: int, target: bytearray | memoryview) -> bool:
-    """Fill `target` if the whole range is in the page cache, and return True if so.
-
-    Raises:
-        OSError: The read failed.
-    """
-    if FAULTS is not None and FAULTS.disk(path) is not None:
-        return False
-    try:
-        return os.preadv(fd, (target,), offset, NOWAIT) == len(target)
-    except BlockingIOError:
-        return False
-    except OSError as error:
-        # The file system lacks NOWAIT, so fall back to a thread.
-        if error.errno == errno.EOPNOTSUPP:
-            return False
-        raise
-
-
-class RealSharedFile:
-    """Another process's file, read only from the page cache."""
-
-    def __init__(self, path: str) -> None:
-        self._path = path
-        self._fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
-
-    @property
-    def removed(self) -> bool:
-        return os.fstat(self._fd).st_nlink == 0
-
-    def fill(self, offset: int, target: bytearray | memoryview) -> bool:
-        try:
-            return _fill_cached(self._fd, self._path, offset, target)
-        except OSError:
-            return False
-
-    def close(self) -> None:
-        os.close(self._fd)
+    def open_counters(self, handle: str) -> Sequence[int] | None:
+        memory = open_memory(handle) if HAS_ORDERED_MEMORY else None
+        return None if memory is None else memory.cast("Q")
 
 
 class RealFile:
@@ -190,11 +166,11 @@ class RealFile:
         """The number of bytes known to be in the file."""
         return self._size
 
-    async def append_synced(self, buffers: Sequence[Buffer]) -> None:
+    async def append_synced(self, buffers: Sequence[Buffer], cached: Collection[int] = ()) -> None:
         """Append and fdatasync in the writer's thread."""
         total = sum(map(len, buffers))
         self._appending = True
-        await self._writer.submit(lambda: self._append(buffers, total))
+        await self._writer.submit(lambda: self._append(buffers, total, cached))
         self._size += total
         self._appending = False
 
@@ -205,31 +181,33 @@ class RealFile:
             self._size += total
         return done
 
-    def _append(self, buffers: Sequence[Buffer], total: int) -> None:
+    def _append(self, buffers: Sequence[Buffer], total: int, cached: Collection[int] = ()) -> None:
         offset = self._size
         self._small_appends = self._small_appends + 1 if total <= SMALL_BYTES else 0
         if FAULTS is not None:
             FAULTS.inject(self._path, writing=True)
         try:
-            self._write(buffers, offset, total)
+            self._write(buffers, offset, total, cached)
         except OSError as error:
             # A small write may be a deletion that frees space.
             small = total < STREAMING_BYTES_MIN
             if error.errno not in NO_ROOM or not small or not self._ballast.release():
                 raise
-            self._write(buffers, offset, total)
+            self._write(buffers, offset, total, cached)
         os.fdatasync(self._fd)
         if self._needs_directory_sync:
             sync_directory(Path(self._path).parent)
             self._needs_directory_sync = False
 
-    def _write(self, buffers: Sequence[Buffer], offset: int, total: int) -> None:
+    def _write(
+        self, buffers: Sequence[Buffer], offset: int, total: int, cached: Collection[int]
+    ) -> None:
         if offset + total <= self._filled:
             # Write the last page in full, so that the kernel need not read it first.
             rest = min(-(offset + total) % PAGE_BYTES, self._filled - offset - total)
             write_all(self._fd, [*buffers, ZEROS[:rest]], offset)
         elif self._small_appends < SMALL_COUNT:
-            write_all(self._fd, buffers, offset)
+            write_all(self._fd, buffers, offset, cached)
         else:
             self._write_ahead(buffers, offset, total)
 
@@ -246,7 +224,7 @@ class RealFile:
     def read_cached(self, offset: int, length: int) -> bytes | None:
         """Read from the page cache only, or return None."""
         buffer = bytearray(self._clip_length(offset, length))
-        if not _fill_cached(self._fd, self._path, offset, buffer):
+        if not fill_cached(self._fd, self._path, offset, buffer):
             return None
         return bytes(buffer) if length < 65536 else buffer  # type: ignore[return-value]
 
@@ -334,6 +312,7 @@ class RealDisk:
 
     def __init__(self, root: Path, alone: Callable[[], bool] = always) -> None:
         self.root = root
+        self._absolute_root = str(root.absolute())
         self._writer = Writer(alone)
         self._reader = ThreadPoolExecutor(4, thread_name_prefix="read")
         self._ballast = Ballast(root)
@@ -350,7 +329,7 @@ class RealDisk:
 
     def shared_path(self, path: str) -> str:
         """Return the absolute path by which another local process can open a file."""
-        return str((self.root / path).absolute())
+        return f"{self._absolute_root}/{path}"
 
     def open_append(self, path: str) -> RealFile:
         return RealFile(self.root / path, self._writer, self._reader, self._ballast)

@@ -8,12 +8,22 @@ or user cannot be opened.
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import fcntl
 import mmap
 import os
+import platform
+import sys
 from pathlib import Path
 
+from core.limits import RESERVED_WORDS
+
 PREFIX = "ringstack-"
+WORD_BYTES = 8
+PTHREAD_PROCESS_SHARED = PTHREAD_MUTEX_ROBUST = 1
+# Python has no memory barriers. Counters need atomic aligned 64-bit accesses, and stores and loads
+# that each stay in program order. x86-64 guarantees both.
+HAS_ORDERED_MEMORY = platform.machine() == "x86_64" and sys.maxsize > 1 << 32
 
 
 class RealSharedMemory:
@@ -35,6 +45,10 @@ class RealSharedMemory:
     def put(self, data: bytes | memoryview) -> None:
         self._map[: len(data)] = data
 
+    def view(self) -> memoryview:
+        """Return a writable view, which must be released before `close`."""
+        return memoryview(self._map)
+
     def close(self, *, unused: bool) -> None:
         if unused:
             # On failure, the memory is freed when the last reader unmaps it.
@@ -42,6 +56,54 @@ class RealSharedMemory:
                 self._map.madvise(mmap.MADV_REMOVE)
         self._map.close()
         os.close(self._fd)
+
+
+class RealSharedCounters:
+    """A table of 64-bit counters that starts with a robust mutex, which the creating thread holds.
+
+    Word 0 holds the thread ID of the mutex's owner. When the owner dies, even by SIGKILL, the
+    kernel overwrites that ID before it closes the process's files. See set_robust_list(2).
+    """
+
+    def __init__(self, count: int, token: str) -> None:
+        """Allocate `count` words, or raise OSError."""
+        self._memory = RealSharedMemory(count * WORD_BYTES, token)
+        self.handle = self._memory.handle
+        self._words = self._memory.view().cast("Q")
+        self._mutex = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(self._words)))
+        self._libc = libc = ctypes.CDLL(None)
+        attributes = (ctypes.c_uint64 * RESERVED_WORDS)()
+        error = (
+            libc.pthread_mutexattr_init(attributes)
+            or libc.pthread_mutexattr_setpshared(attributes, PTHREAD_PROCESS_SHARED)
+            or libc.pthread_mutexattr_setrobust(attributes, PTHREAD_MUTEX_ROBUST)
+            or libc.pthread_mutex_init(self._mutex, attributes)
+            or libc.pthread_mutex_lock(self._mutex)
+        )
+        if error:
+            self._release()
+            raise OSError(error, os.strerror(error))
+        self.owner = self._words[0]
+        _LOCKED.add(self)
+
+    def increment(self, word: int) -> None:
+        self._words[word] += 1
+
+    def close(self) -> None:
+        if self._libc.pthread_mutex_unlock(self._mutex):
+            self._words[0] = 0  # Another thread owns the mutex, so the memory must stay mapped.
+            return
+        _LOCKED.discard(self)
+        self._release()
+
+    def _release(self) -> None:
+        self._words.release()
+        # Freeing the pages would reset the counters under a reader that has just checked word 0.
+        self._memory.close(unused=False)
+
+
+# The C library and the kernel keep pointers to a locked mutex, so its memory must not be collected.
+_LOCKED: set[RealSharedCounters] = set()
 
 
 def open_memory(handle: str) -> memoryview | None:

@@ -95,6 +95,7 @@ class DamageTracker:
         self.detected_count += 1
         bad = row._replace(flags=row.flags | rows.DAMAGED, summary=b"", meta=b"")
         bad = bad._replace(summary_bytes=0, meta_bytes=0, inline_bytes=row.total_body_bytes)
+        self._device.changes.raise_register(range_id + name)
         self._device.index.put(key, rows.pack_register(bad))
         self._device.count_register(range_id, name, row, bad)
         self.queue_register_repair(range_id, name)

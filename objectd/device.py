@@ -14,7 +14,7 @@ import contextlib
 import errno
 import logging
 import struct
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator
 from typing import NoReturn
 
 import msgspec
@@ -122,6 +122,7 @@ class Device(IndexedLog):
         Raises:
             OSError: The doubt state cannot be stored.
         """
+        self.changes.revoke()
         self.flush_stats()
         highest_clocks = [clock_of(self.stats(range_id).top) for range_id in self.ranges()]
         ceiling_us = max(self._stored_ceiling_us, self.acceptor.ceiling_us, promised_us)
@@ -374,6 +375,7 @@ class Device(IndexedLog):
     def _stop(self) -> None:
         """Stop all writes and commits until a restart, because the index has diverged."""
         self._broken = True
+        self.changes.revoke()
         self.log.failed = OSError(errno.EIO, "the index has diverged from the log")
 
     def on_index_corrupt(self, error: Corrupt) -> None:
@@ -422,7 +424,7 @@ class Device(IndexedLog):
     def _available_bytes(self) -> int:
         return self._free_bytes + self.reserved_bytes - self._written_since_check
 
-    def write(
+    def write(  # noqa: PLR0913
         self,
         kind: int,
         key: bytes,
@@ -432,6 +434,7 @@ class Device(IndexedLog):
         durable: Callable[[], None] | None = None,
         *,
         alone: bool = False,
+        cached: bool = False,
     ) -> None:
         """Append a record, call `durable` once it is synced, apply it, then call `done`."""
         body_bytes = sum(map(len, body))
@@ -442,11 +445,14 @@ class Device(IndexedLog):
             if isinstance(result, OSError):
                 done(result)
                 return
+            if durable is None:
+                self.changes.on_record(kind, key)
             header = records.RecordHeader(kind, len(key), len(head), body_bytes, wall_us, b"")
             body_prefix = bytes(body[0]) if body and kind == records.REGISTER else b""
             done(self._apply_written(ScannedRecord(result, header, key, head), body_prefix))
 
-        self.log.append(prefix, body, appended, durable, alone=alone)
+        acknowledge = durable and self.changes.raising_before(durable, kind, key)
+        self.log.append(prefix, body, appended, acknowledge, alone=alone, cached=cached)
 
     def _apply_written(self, scanned: ScannedRecord, body: bytes) -> OSError | None:
         """Apply a newly durable record, and return an error if it cannot be indexed.
@@ -513,46 +519,19 @@ class Device(IndexedLog):
         self.write(records.REGISTER, key, head, (body,), done, durable, alone=alone)
 
     def write_blob(
-        self, call: wire.PutBlob, body: Buffer, done: Callable[[OSError | None], None]
+        self,
+        call: wire.PutBlob,
+        body: Buffer,
+        done: Callable[[OSError | None], None],
+        *,
+        cached: bool = False,
     ) -> None:
-        """Write a blob piece durably."""
+        """Write a blob piece durably. With `cached`, the piece stays in the page cache."""
         stamp = max(call.stamp, self.generation.number)
         head = records.encode_head(BlobHead(call.owner, call.total, call.sums, call.policy, stamp))
         on_written = track_in_flight(self._incoming, (call.blob,), done)
-        self.write(records.BLOB, call.blob + bytes((call.fragment,)), head, (body,), on_written)
-
-    def write_drop(
-        self,
-        blobs: Sequence[bytes],
-        done: Callable[[OSError | None], None],
-        *,
-        limit: LogPosition | None = None,
-    ) -> None:
-        """Delete blobs by writing a DROP record.
-
-        Only copies before log position `limit` are deleted. The default is the record's own
-        position.
-        """
-        # A rewritten drop has an old limit, so it does not affect new appends.
-        written = track_in_flight(self._dropping, blobs, done) if limit is None else done
-        key = b"" if limit is None else records.encode_drop_limit(limit)
-        self.write(records.DROP, key, b"".join(blobs), (), written)
-
-    def write_drop_pieces(
-        self,
-        pieces: Sequence[bytes],
-        done: Callable[[OSError | None], None],
-        *,
-        limit: LogPosition | None = None,
-    ) -> None:
-        """Delete pieces (blob ID and fragment), as `write_drop` deletes blobs."""
-        written = track_in_flight(self._dropping, pieces, done) if limit is None else done
-        key = b"" if limit is None else records.encode_drop_limit(limit)
-        self.write(records.DROP_PIECES, key, b"".join(pieces), (), written)
-
-    def write_ceiling(self, ceiling_us: int, done: Callable[[OSError | None], None]) -> None:
-        """Write a promise ceiling durably."""
-        self.write(records.CEILING, b"", ceiling_us.to_bytes(8, "big"), (), done)
+        key = call.blob + bytes((call.fragment,))
+        self.write(records.BLOB, key, head, (body,), on_written, cached=cached)
 
     def status(self) -> wire.DeviceStatus:
         """Return the device's usage and health counters."""
@@ -579,6 +558,7 @@ class Device(IndexedLog):
 
     def close(self, *, clean: bool) -> None:
         """Commit the index and close the device, releasing its lock last."""
+        self.changes.revoke()
         self.commit_index()
         if self.log.failed is not None:
             self._distrust_index()

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import xxhash
 
 from core.env import Buffer, Disk, Env
 from objectd import wire
+from objectd.change_counters import ChangeCounters
 from objectd.identity import DeviceIdentity
+from objectd.in_flight import track_in_flight
 from objectd.index import partition_digest, rows
 from objectd.index.interface import Index
 from objectd.index.range_stats import RangeStats
@@ -41,6 +43,7 @@ class IndexedLog(ABC):
         self.index = index
         self.identity = identity
         self.log = Log(disk, log_key)
+        self.changes = ChangeCounters(env)
         # The last written segment list, and the active segment.
         self._listed: tuple[list[int], int] | None = None
         self._ranges = RangeStats(index, self.partition_of)
@@ -74,6 +77,39 @@ class IndexedLog(ABC):
         alone: bool = False,
     ) -> None:
         """Append a record, call `durable` once it is synced, apply it, then call `done`."""
+
+    def write_drop(
+        self,
+        blobs: Sequence[bytes],
+        done: Callable[[OSError | None], None],
+        *,
+        limit: LogPosition | None = None,
+    ) -> None:
+        """Delete blobs by writing a DROP record.
+
+        Only copies before log position `limit` are deleted. The default is the record's own
+        position.
+        """
+        # A rewritten drop has an old limit, so it does not affect new appends.
+        written = track_in_flight(self._dropping, blobs, done) if limit is None else done
+        key = b"" if limit is None else records.encode_drop_limit(limit)
+        self.write(records.DROP, key, b"".join(blobs), (), written)
+
+    def write_drop_pieces(
+        self,
+        pieces: Sequence[bytes],
+        done: Callable[[OSError | None], None],
+        *,
+        limit: LogPosition | None = None,
+    ) -> None:
+        """Delete pieces (blob ID and fragment), as `write_drop` deletes blobs."""
+        written = track_in_flight(self._dropping, pieces, done) if limit is None else done
+        key = b"" if limit is None else records.encode_drop_limit(limit)
+        self.write(records.DROP_PIECES, key, b"".join(pieces), (), written)
+
+    def write_ceiling(self, ceiling_us: int, done: Callable[[OSError | None], None]) -> None:
+        """Write a promise ceiling durably."""
+        self.write(records.CEILING, b"", ceiling_us.to_bytes(8, "big"), (), done)
 
     # -- Lookups ----------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 
 from core.env import Buffer
@@ -29,9 +29,9 @@ class ReadOnlyFile:
         """Length in bytes."""
         return self._size
 
-    async def append_synced(self, buffers: Sequence[Buffer]) -> None:
+    async def append_synced(self, buffers: Sequence[Buffer], cached: Collection[int] = ()) -> None:
         """Raise OSError with EROFS."""
-        del buffers
+        del buffers, cached
         raise OSError(errno.EROFS, "opened for reading only")
 
     def append_now(self, buffers: Sequence[Buffer]) -> bool:

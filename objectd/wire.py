@@ -19,7 +19,7 @@ import msgspec
 import xxhash
 
 from core.ballot import CONFIG_MAX, STAGE_MAX, ZERO
-from core.limits import OBJECT_NAME_BYTES_MAX
+from core.limits import OBJECT_NAME_BYTES_MAX, RESERVED_WORDS
 
 # Operations.
 PREPARE = 1
@@ -61,6 +61,10 @@ ACCEPT_ALL = 42
 RANGE_LOAD = 50
 SCAN = 51
 READ_MANY = 52
+COUNTERS = 60
+# PUT_BLOB for the replica that is read first. The body of an OK reply is empty or a BlobLocation
+# without `sums`.
+PUT_CACHED_BLOB = 61
 
 # Reply statuses.
 OK = 0
@@ -99,6 +103,7 @@ RANGE_BYTES = 16
 BLOB_ID_BYTES = 16
 # Stamp of a record that references only blobs that its parent referenced.
 NOTHING_NEW = 0xFFFFFFFF
+COUNTER_WORDS = 128 * 1024  # Size of a table of change counters.
 ACCEPTS_MAX = 1024  # Maximum per call.
 NAME_BYTES_MAX = OBJECT_NAME_BYTES_MAX + 64  # Parts and uploads append their IDs.
 SUMMARY_BYTES_MAX = 0xFFFF
@@ -224,6 +229,13 @@ class Read(msgspec.Struct, array_like=True, frozen=True):
     stage: Word
     want: Byte
     config: Word
+
+
+class CounterTable(msgspec.Struct, array_like=True, frozen=True):
+    """Reply to COUNTERS: a device's change counters, as in `core.env.SharedCounters`."""
+
+    handle: str
+    owner: int
 
 
 class Fence(msgspec.Struct, array_like=True, frozen=True):
@@ -476,6 +488,11 @@ class DeviceStatus(msgspec.Struct, array_like=True, frozen=True):
     file_system: str = ""
 
 
+def counter_of(key: bytes) -> int:
+    """Return the word of the change counter for a range ID, or a range ID plus a name."""
+    return RESERVED_WORDS + xxhash.xxh3_64_intdigest(key) % (COUNTER_WORDS - RESERVED_WORDS)
+
+
 def digest_of(*parts: bytes | memoryview) -> bytes:
     """Return the 16-byte xxh3-128 digest of the parts in order."""
     if len(parts) == 1:
@@ -495,6 +512,7 @@ decode_accept = msgspec.msgpack.Decoder(Accept).decode
 decode_accept_all = msgspec.msgpack.Decoder(AcceptAll).decode
 decode_rejection = msgspec.msgpack.Decoder(Rejection).decode
 decode_read = msgspec.msgpack.Decoder(Read).decode
+decode_counter_table = msgspec.msgpack.Decoder(CounterTable).decode
 decode_fence = msgspec.msgpack.Decoder(Fence).decode
 decode_touch = msgspec.msgpack.Decoder(TouchCall).decode
 decode_stamps = msgspec.msgpack.Decoder(list[int | None]).decode

@@ -41,6 +41,7 @@ from store.cluster_store import ClusterStore
 from store.connect import connect
 from store.containers import CACHE_S
 from store.contract import Store
+from store.record_cache import RecordCache
 from store.shards import ShardLimits
 
 CONNECT_TIMEOUT_S = 3.0  # Wait for devices that may be down. After that, requests bypass them.
@@ -57,7 +58,9 @@ async def serve(data: Path, number: int) -> None:
     config, secrets = installation.config(), installation.secrets()
     env = RealEnv()
     cluster = connect(installation, env)
-    store = ClusterStore(cluster, shard_limits=ShardLimits(rows=config.shard_rows))
+    store = ClusterStore(
+        cluster, shard_limits=ShardLimits(rows=config.shard_rows), cache=RecordCache(cluster)
+    )
     metrics = Metrics()
     access = AccessLog()
     identity = await identity_link(installation, env, secrets)

@@ -6,13 +6,14 @@ import asyncio
 import random
 from collections.abc import Callable
 
+from core.rpc.link import Link
 from ring.build import build, next_epoch
 from ring.device import Device as RingDevice
 from ring.draft import COPIES, Draft
 from ring.epoch import Epoch
 from ring.policy import Policy
 from ring.settings import Settings
-from sim.env import SimEnv
+from sim.env import SimCounters, SimEnv
 from sim.faults import Faults
 from sim.loop import SimLoop
 from sim.net import Net
@@ -29,6 +30,7 @@ from sim.storage import (
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 from store.rebalance.conductor import Conductor, Progress, run_conductor
+from store.record_cache import RecordCache
 from store.registers import Registers
 from store.repair.agent import PassResult, heal, run_repair_pass
 from store.repair.registers import CompareSchedule
@@ -84,25 +86,33 @@ class ProxyNode:
         self.env = SimEnv(cluster.loop, cluster.fork_rng(), self._skew_us)
         self._links: Cluster | None = None
         self.compared: CompareSchedule = {}
+        # The objectd processes whose change counters this proxy can read.
+        self.local_processes: set[str] = set()
 
     def start(self) -> None:
         """Start the proxy and connect it to the cluster."""
         self._cluster.loop.run_as(self.name, self._start)
 
     def _start(self) -> None:
-        self.env = SimEnv(self._cluster.loop, self._cluster.fork_rng(), self._skew_us)
+        cluster = self._cluster
+        self.env = SimEnv(cluster.loop, cluster.fork_rng(), self._skew_us, cluster.counter_tables)
         self._links = Cluster(self.env, self._cluster.epoch, KEY)
         self._links.start()
         self.compared = {}
+        cache = RecordCache(self._links, is_local=self._is_local)
         self.store = ClusterStore(
             self._links,
             reap_delay_s=5.0,
             long_version_bytes=self._cluster.long_version_bytes,
             shard_limits=self._cluster.shard_limits,
+            cache=cache if self.local_processes else None,
         )
         if self._cluster.repairing:
             asyncio.ensure_future(self._repair_forever())  # noqa: RUF006
             asyncio.ensure_future(self._sweep_forever())  # noqa: RUF006
+
+    def _is_local(self, link: Link) -> bool:
+        return link.address.split(":")[1] in self.local_processes
 
     @property
     def epoch(self) -> Epoch:
@@ -256,6 +266,7 @@ class SimCluster:
         self.broken = broken
         # Records lost by devices that still vote as if their data were complete.
         self.undetected_losses: list[str] = []
+        self.counter_tables: dict[str, SimCounters] = {}
         self._rng = random.Random(seed)
         self.net = Net(loop, self.fork_rng(), faults)
         self.draft = build_draft(nodes, copies, faults.devices_each)
@@ -272,6 +283,16 @@ class SimCluster:
             self.nodes.append(ObjectNode(self, number, self.processes[name]))
         self.proxies = [ProxyNode(self, number) for number in range(proxies)]
         self.primary = PrimaryNode(self) if spares else None
+
+    def share_counters(self) -> None:
+        """Let the proxies read change counters. Call this before `start`.
+
+        The first proxy shares a machine with all devices. Each other proxy may lack one process.
+        """
+        rng = self.fork_rng()
+        for number, proxy in enumerate(self.proxies):
+            remote = rng.sample(sorted(self.processes), rng.randint(0, min(number, 1)))
+            proxy.local_processes = self.processes.keys() - remote
 
     def fork_rng(self) -> random.Random:
         """Return an independent random generator for one component.

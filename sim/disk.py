@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from core.env import Buffer
 from core.errors import Corrupt
@@ -249,8 +249,9 @@ class SimFile:
             raise OSError(errno.EIO, "the process that opened this file has exited")
         return data
 
-    async def append_synced(self, buffers: Sequence[Buffer]) -> None:
+    async def append_synced(self, buffers: Sequence[Buffer], cached: Collection[int] = ()) -> None:
         """Write immediately and sync after a delay. A crash in between tears the write."""
+        del cached
         disk_state = self._disk.state
         blob = b"".join(bytes(buffer) for buffer in buffers)
         data = self._contents()

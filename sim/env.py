@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable
+from array import array
+from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from sim.loop import SimLoop
@@ -13,13 +14,41 @@ T = TypeVar("T")
 EPOCH_US = 1_700_000_000_000_000
 
 
+class SimCounters:
+    """A table of change counters, as `core.env.SharedCounters` specifies."""
+
+    owner = 1
+
+    def __init__(self, handle: str, count: int) -> None:
+        self.handle = handle
+        self.words = array("Q", bytes(8 * count))
+        self.words[0] = self.owner
+
+    def increment(self, word: int) -> None:
+        """Add 1 to a word."""
+        self.words[word] += 1
+
+    def close(self) -> None:
+        """Invalidate the table."""
+        self.words[0] = 0
+
+
 class SimEnv:
     """Clock and random source of one node.
 
-    `skew_us` is added to the true time.
+    `skew_us` is added to the true time. `tables` holds the change counters of all processes that
+    can share them, by handle.
     """
 
-    def __init__(self, loop: SimLoop, rng: random.Random, skew_us: int = 0) -> None:
+    def __init__(
+        self,
+        loop: SimLoop,
+        rng: random.Random,
+        skew_us: int = 0,
+        tables: dict[str, SimCounters] | None = None,
+    ) -> None:
+        self._tables = tables
+        self._own_tables: list[SimCounters] = []
         self._loop = loop
         self._rng = rng
         self.skew_us = skew_us
@@ -56,3 +85,21 @@ class SimEnv:
     def open_memory(self, handle: str) -> None:
         """Return None, because simulated processes cannot share memory."""
         del handle
+
+    def share_counters(self, count: int) -> SimCounters | None:
+        """Create a table of counters, or return None if this process cannot share one."""
+        if self._tables is None:
+            return None
+        table = SimCounters(str(len(self._tables)), count)
+        self._tables[table.handle] = table
+        self._own_tables.append(table)
+        return table
+
+    def open_counters(self, handle: str) -> Sequence[int] | None:
+        """Return the words of another process's table."""
+        return None if self._tables is None else self._tables[handle].words
+
+    def on_exit(self) -> None:
+        """Invalidate the counter tables of a process that has ended, as the kernel does."""
+        while self._own_tables:
+            self._own_tables.pop().close()

@@ -58,6 +58,8 @@ FEW_COPIES_EVERY = (
 )
 # From this seed on, three of five seeds split their containers. The rule spares all pinned seeds.
 SPLITS_FROM, SPLITS_CYCLE, SPLITS_TURNS = 200, 5, frozenset({0, 1, 2})
+# From this seed on, three of seven seeds use change counters. The rule spares all pinned seeds.
+COUNTERS_FROM, COUNTERS_CYCLE, COUNTERS_TURNS = 100, 7, frozenset({2, 3, 4})
 HEAL_TIMEOUT_S = 90.0
 PASSES_MAX = 6
 CLOCK_ERROR_US = 100_000_000  # Larger than any simulated clock error.
@@ -81,22 +83,28 @@ def run_seed(
     *,
     faults: Faults | None = None,
     moving: bool = False,
+    counters: bool | None = None,
 ) -> Outcome:
     """Simulate one seed and return its outcome.
 
-    With `moving`, objects also move between storage policies.
+    With `moving`, objects also move between storage policies. With `counters`, proxies cache
+    records and validate them with change counters. By default, the seed decides that.
     """
+    if counters is None:
+        counters = seed >= COUNTERS_FROM and seed % COUNTERS_CYCLE in COUNTERS_TURNS
     gc.collect()
     gc.disable()  # Otherwise, the timing of garbage collection would depend on earlier runs.
     try:
         with inject(PATCHES, broken):
-            return _run_seed(seed, broken, faults, moving=moving)
+            return _run_seed(seed, broken, faults, moving=moving, counters=counters)
     finally:
         gc.enable()
         gc.collect()
 
 
-def _run_seed(seed: int, broken: frozenset[str], faults: Faults | None, *, moving: bool) -> Outcome:
+def _run_seed(
+    seed: int, broken: frozenset[str], faults: Faults | None, *, moving: bool, counters: bool
+) -> Outcome:
     rng = random.Random(seed)
     chosen_faults = faults or swarm(rng)
     loop = SimLoop()
@@ -117,6 +125,8 @@ def _run_seed(seed: int, broken: frozenset[str], faults: Faults | None, *, movin
         )
         if seed >= SPLITS_FROM and seed % SPLITS_CYCLE in SPLITS_TURNS:
             cluster.shard_limits = splits.LIMITS
+        if counters:
+            cluster.share_counters()
         uploads = 0 if seed % UPLOADS_EVERY else UPLOADS
         version_client_count = (
             versioning_clients.CLIENTS if seed % VERSIONS_EVERY == VERSIONS_EVERY - 1 else 0

@@ -28,7 +28,7 @@ from objectd.rollback_marker import MarkerValues, detect_rollback, marker_values
 from objectd.rpc.server import ObjectServer
 from ring.epoch import Epoch
 from sim.disk import DiskState, SimDisk
-from sim.env import SimEnv
+from sim.env import SimCounters, SimEnv
 from sim.faults import Faults
 from sim.loop import SimLoop
 from sim.mutant_classes import BROKEN_ACCEPTORS, BROKEN_DEVICES
@@ -54,6 +54,7 @@ class Cluster(Protocol):
     broken: frozenset[str]
     undetected_losses: list[str]
     nodes: list[ObjectNode]
+    counter_tables: dict[str, SimCounters]
 
     @property
     def newest(self) -> Epoch:
@@ -85,7 +86,9 @@ class ObjectProcess:
         self._cluster = cluster
         self.name = name
         self.machine = machine
-        self.env = SimEnv(cluster.loop, cluster.fork_rng(), cluster.draw_skew_us())
+        self.env = SimEnv(
+            cluster.loop, cluster.fork_rng(), cluster.draw_skew_us(), cluster.counter_tables
+        )
         self.nodes: list[ObjectNode] = []
         self.server: ObjectServer | None = None
         self._opened: list[Device] = []
@@ -126,6 +129,7 @@ class ObjectProcess:
 
     def kill(self, *, power_loss: bool) -> None:
         """Kill the process immediately. A power loss also discards unsynced data."""
+        self.env.on_exit()
         for node in self.nodes:
             node.release()
         self._cluster.net.cut_node(self.name)

@@ -11,9 +11,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
+
+import msgspec
 
 from core import checksum
 from core.env import Buffer, Env
@@ -40,6 +42,7 @@ WRITE_HEDGE_S = 1.0  # A slower write is also sent to a handoff.
 LAST_PIECE_HEDGE_S = 0.2
 WRITE_TIMEOUT_S = 15.0
 READ_WINDOW_BYTES = 1024 * 1024  # Size of one read request for a replicated blob.
+DIRECT_BYTES_MIN = 64 * 1024  # A shorter part of a blob is first read through objectd.
 OFFLOAD_BYTES = 256 * 1024
 NO_OWNER = bytes(wire.RANGE_BYTES)
 BYTE_RANGES_PER_YIELD = 32  # Ranges read before yielding to the event loop.
@@ -56,9 +59,13 @@ class WrittenBlob(NamedTuple):
 
 
 class Blobs:
-    """Blob client of one process."""
+    """Blob client of one process.
 
-    def __init__(self, cluster: Cluster) -> None:
+    With `keep_cached`, the replica of each new blob that is read first stays in the page cache.
+    """
+
+    def __init__(self, cluster: Cluster, *, keep_cached: bool = False) -> None:
+        self._keep_cached = keep_cached
         self._cluster = cluster
         self._env: Env = cluster.env
         self._health = DeviceHealth()
@@ -80,7 +87,7 @@ class Blobs:
         blob = blob or self._env.random_bytes(wire.BLOB_ID_BYTES)
         layout = layout_of(policy, len(stripe))
         primaries, handoffs = self._primaries_and_handoffs(policy, blob, layout)
-        shared_buffer = None
+        shared_buffer = cached = None
         if layout.coded:
             pieces = await self._fragments(policy, blob, owner, stripe)
         else:
@@ -89,14 +96,25 @@ class Blobs:
             shared_buffer = self._cluster.shared_buffers.acquire(
                 put, stripe, [target.bulk for target in primaries]
             )
+            if self._keep_cached:
+                cached = _read_order(blob, primaries)[0]
         state = BlobWrite(primaries, handoffs, layout.needed)
+        executor = _WriteExecutor(state, pieces, shared_buffer, self._health)
+        if cached is not None:
+            executor.keep_cached(cached, partial(self._on_cached, put, cached))
         try:
-            stamp = await _WriteExecutor(state, pieces, shared_buffer, self._health).run()
+            stamp = await executor.run()
         except BaseException:
             self.drop([(blob, policy.id)])  # Any pieces already stored are useless.
             raise
         self._cluster.observe_generation(stamp)
         return WrittenBlob(Extent(blob, policy.id, len(stripe), 0, len(stripe)), stamp)
+
+    def _on_cached(self, put: wire.PutBlob, target: Target, frame: Frame) -> None:
+        """Remember where a local device has stored the cached replica."""
+        if len(frame.body) and target.link.is_local:
+            location = msgspec.structs.replace(wire.decode_blob_location(frame.body), sums=put.sums)
+            self._local.add((put.blob, put.fragment), target.device, location)
 
     async def touch(self, extents: Sequence[Extent]) -> int:
         """Stamp blobs with the current generation, so that garbage collection keeps them.
@@ -243,7 +261,26 @@ class Blobs:
         layout = layout_of(policy, extent.blob_size)
         if layout.coded:
             return await self._coded.read(policy, extent, extent.start + start, length)
-        return await self._read_replica(policy, extent.blob, layout, extent.start + start, length)
+        blob, piece, start = extent.blob, layout.pieces[0], extent.start + start
+        data = self._local.read(blob, piece, start, length)
+        if data is None and length >= min(DIRECT_BYTES_MIN, extent.blob_size):
+            first = next(self._candidates(policy, blob, layout))
+            data = await self._read_direct(first, (blob, piece), start, length)
+        return (
+            await self._read_replica(policy, blob, layout, start, length) if data is None else data
+        )
+
+    async def _read_direct(
+        self, target: Target, key: tuple[bytes, int], start: int, length: int
+    ) -> memoryview | None:
+        """Read from a local device's file, or return None if the read must go through objectd."""
+        if not target.link.is_local or self._cluster.background:
+            return None
+        try:
+            return await self._local.fetch(target, key, start, length, self._hedge_s)
+        except TimeoutError:
+            self._health.mark_slow(target.device, asyncio.get_running_loop().time())
+            return None
 
     def local_reader(self, extent: Extent) -> LocalPiece | None:
         """Return a full local replica of an extent, if its location is known.
@@ -314,9 +351,9 @@ class Blobs:
     async def _read_replica(
         self, policy: Policy, blob: bytes, layout: Layout, start: int, length: int
     ) -> bytes | memoryview:
-        local_data = self._read_local(policy, blob, layout, start, length)
-        if local_data is not None:
-            return local_data
+        self._local.record_remote_read(
+            blob, layout.pieces[0], self._candidates(policy, blob, layout)
+        )
         head = wire.encode(wire.GetBlob(blob, layout.pieces[0], start, length))
         frame = await HedgedRead(
             self._candidates(policy, blob, layout), head, self._health, self._hedge_s
@@ -328,9 +365,7 @@ class Blobs:
     def _candidates(self, policy: Policy, blob: bytes, layout: Layout) -> Iterator[Target]:
         """Yield replicas to read, connected primaries first, spreading load by blob ID."""
         primaries, handoffs = self._primaries_and_handoffs(policy, blob, layout)
-        rotation = blob[0] % len(primaries)
-        order = primaries[rotation:] + primaries[:rotation]
-        yield from sorted(order, key=partial(preference_key, self._health))
+        yield from sorted(_read_order(blob, primaries), key=partial(preference_key, self._health))
         yield from handoffs
 
     def _primaries_and_handoffs(
@@ -346,6 +381,12 @@ class Blobs:
         policy = self._cluster.policies[extent.policy]
         coded = layout_of(policy, extent.blob_size).coded
         return extent.length if coded else READ_WINDOW_BYTES
+
+
+def _read_order(blob: bytes, primaries: tuple[Target, ...]) -> tuple[Target, ...]:
+    """Return a blob's primary devices in the order in which every reader tries them."""
+    rotation = blob[0] % len(primaries)
+    return primaries[rotation:] + primaries[:rotation]
 
 
 class _WriteExecutor:
@@ -374,6 +415,12 @@ class _WriteExecutor:
         self._slow_timers: dict[Send[Target], asyncio.TimerHandle] = {}
         self._last_piece_timer: asyncio.TimerHandle | None = None
         self._stamp = wire.NOTHING_NEW
+        self._cached: Target | None = None
+        self._on_cached: Callable[[Frame], None] = _ignore
+
+    def keep_cached(self, target: Target, on_stored: Callable[[Frame], None]) -> None:
+        """Request that one device keep its piece in the page cache, and pass on its response."""
+        self._cached, self._on_cached = target, on_stored
 
     async def run(self) -> int:
         """Wait until enough pieces are durable; return their devices' lowest generation."""
@@ -455,16 +502,20 @@ class _WriteExecutor:
 
     async def _put_piece(self, send: Send[Target]) -> int:
         device, _, bulk = send.device
+        is_cached = send.device == self._cached
+        operation = wire.PUT_CACHED_BLOB if is_cached else wire.PUT_BLOB
         self._slow_timers[send] = self._loop.call_later(WRITE_HEDGE_S, self._send_hedge, send)
         try:
             async with asyncio.timeout(WRITE_TIMEOUT_S):
                 frame = (
-                    await self._shared_buffer.send_put(bulk, device)
+                    await self._shared_buffer.send_put(bulk, operation, device)
                     if self._shared_buffer
                     else None
                 )
                 if frame is None:
-                    frame = await bulk.request(wire.PUT_BLOB, device, *self._pieces[send.piece])
+                    frame = await bulk.request(operation, device, *self._pieces[send.piece])
+            if is_cached and frame.status == wire.OK:
+                self._on_cached(frame)
             if frame.status == wire.OK and not self._future.done():
                 self._stamp = min(self._stamp, maintenance_wire.decode_count(frame.head))
             return frame.status
@@ -505,5 +556,5 @@ def _no_quorum(*, full: bool) -> Exception:
 
 
 def _ignore(frame: Frame) -> None:
-    """Discard the response to a drop request."""
+    """Discard a response."""
     del frame

@@ -69,6 +69,7 @@ from store.record import (
     StoredObject,
     VersionSummary,
 )
+from store.record_cache import RecordCache
 from store.register_types import MutationResult, Register, unchanged_record
 from store.registers import Registers
 from store.shard_listing import object_page
@@ -81,7 +82,9 @@ from store.version_listing import VersionListing
 class ClusterStore:
     """Accounts, containers and objects on the ring.
 
-    With `shard_limits`, this process splits the containers to which it writes.
+    With `shard_limits`, this process splits the containers to which it writes. A process that
+    serves client reads passes a `cache` for records. Such a process also keeps one replica of each
+    blob that it writes in the page cache.
     """
 
     def __init__(
@@ -92,13 +95,14 @@ class ClusterStore:
         long_version_bytes: int = versions.LONG_BYTES,
         shard_limits: ShardLimits | None = None,
         page_entries: int = PAGE_ENTRIES,
+        cache: RecordCache | None = None,
     ) -> None:
         self._cluster = cluster
         self._env = cluster.env
-        self.registers = Registers(cluster)
+        self.registers = Registers(cluster, cache)
         self.ranges = Ranges(cluster, self.registers)
         self._containers = Containers(cluster, self.registers, self.ranges)
-        self.blobs = Blobs(cluster)
+        self.blobs = Blobs(cluster, keep_cached=cache is not None)
         self._capacity = capacity = Capacity(cluster) if reap_delay_s > LOW_SPACE_DELAY_S else None
         self.readers = ReaderLeases(
             cluster.env, self.blobs, self.registers, self.ranges, reap_delay_s, capacity

@@ -12,7 +12,7 @@ has checked them.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from core.ballot import ZERO, is_on_all_replicas, is_reached, stage_of
@@ -30,6 +30,7 @@ class QuorumValue(NamedTuple):
         complete: `body` contains the requested data.
         floor: The highest range floor reported. Records at or below it may have been reclaimed.
         generation: The highest generation of the devices that hold the record.
+        holders: The positions of the replicas that hold the record.
     """
 
     state: wire.ReplicaState
@@ -38,6 +39,7 @@ class QuorumValue(NamedTuple):
     complete: bool
     floor: bytes = b""
     generation: int = 0
+    holders: Sequence[int] = ()
 
 
 class Blocked(NamedTuple):
@@ -129,7 +131,9 @@ def evaluate_replies(
             if not complete and _is_complete(frame, state, wants.get(position, wire.WANT_BALLOT)):
                 body, complete = frame.body, True
     assert best is not None
-    return QuorumValue(best, body, majority.is_met_by(holders), complete, floor, generation)
+    return QuorumValue(
+        best, body, majority.is_met_by(holders), complete, floor, generation, holders
+    )
 
 
 def rolled_back_replicas(replies: Mapping[int, Frame]) -> tuple[list[int], bytes]:

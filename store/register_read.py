@@ -10,9 +10,10 @@ from core.ballot import ZERO
 from core.errors import Moved, Stale, Unavailable
 from objectd import wire
 from store import propose
-from store.cluster import Cluster
+from store.cluster import Cluster, Replicas
 from store.mutation_attempt import NO_MAJORITY_S, ROUND_TIMEOUT_S
 from store.propose import Blocked, Fenced, QuorumValue
+from store.record_cache import RecordCache, Sample
 from store.register_types import Register, StoredRecord, envelope_of, stored_of
 from store.round import HEDGE_S, Round, preferred_replicas
 
@@ -22,8 +23,9 @@ RETRY_S = (0.002, 0.005, 0.01, 0.02, 0.04)
 class RegisterReader(ABC):
     """The read path of `store.registers.Registers`, and the retry helpers that mutations share."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, cache: RecordCache | None) -> None:
         self._cluster = cluster
+        self.cache = cache
         self._rotation = 0
 
     @abstractmethod
@@ -37,17 +39,24 @@ class RegisterReader(ABC):
             Stale: The range was fenced at a later stage.
             Unavailable: No majority responds.
         """
+        if self.cache is not None and (stored := self.cache.get(register)) is not None:
+            return stored
         loop = asyncio.get_running_loop()
         start = loop.time()
         tries = 0
         while True:
+            replicas = self._cluster.index_replicas(register.range_id)
+            sample = self._sample(register, replicas) if inline else None
             try:
-                value = await self._read_round(register, inline=inline)
+                value = await self._read_round(register, replicas, inline=inline)
             except Moved as moved:
                 value = await self._wait_for_ring(moved)
             if isinstance(value, QuorumValue):
                 if value.confirmed and value.complete:
-                    return stored_of(value, envelope_of(value))
+                    stored = stored_of(value, envelope_of(value))
+                    if self.cache is not None and sample is not None:
+                        self.cache.put(sample, value.holders, stored, written=False)
+                    return stored
                 return await self._write_back(register, inline=inline)
             waited = loop.time() - start
             give_up = value.lost and (
@@ -57,6 +66,10 @@ class RegisterReader(ABC):
                 raise Unavailable("NoMajority", "no majority of the index replicas is responding")
             await self._back_off(tries)
             tries += 1
+
+    def _sample(self, register: Register, replicas: Replicas) -> Sample | None:
+        """Sample the change counters, which must happen before the round's first message."""
+        return None if self.cache is None else self.cache.sample(register, replicas)
 
     def _majority_unreachable(self, register: Register) -> bool:
         """Return True if no majority has been reachable for at least NO_MAJORITY_S."""
@@ -72,9 +85,11 @@ class RegisterReader(ABC):
         await self._cluster.wait_for_epoch(moved.epoch)
         return Blocked(ZERO, 0, full=False)
 
-    async def _read_round(self, register: Register, *, inline: bool) -> QuorumValue | Blocked:
+    async def _read_round(
+        self, register: Register, replicas: Replicas, *, inline: bool
+    ) -> QuorumValue | Blocked:
         range_id, name, stage, _ = register
-        targets, majority, config = self._cluster.index_replicas(range_id)
+        targets, majority, config = replicas
         self._rotation += 1
         first = preferred_replicas(targets, majority, self._rotation)
         wants = dict.fromkeys(range(len(targets)), wire.WANT_ALL if inline else wire.WANT_META)

@@ -123,6 +123,13 @@ def unchanged_record(current: StoredRecord) -> NewRecord:
     )
 
 
+def written_record(ballot: bytes, new: NewRecord) -> StoredRecord:
+    """Return the value that a read finds after `new`, which is no tombstone, was accepted."""
+    return StoredRecord(
+        ballot, new.flags, new.record, bytes(new.inline), new.summary, new.size, new.expires_s
+    )
+
+
 def envelope_of(value: QuorumValue) -> Envelope:
     """Decode the envelope (lineage and record) of a quorum value."""
     start = value.state.summary_bytes

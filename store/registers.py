@@ -35,6 +35,7 @@ from store.mutation_attempt import (
 )
 from store.propose import Blocked, Fenced, QuorumValue
 from store.range_prepare import SERIES_RETRY_S, SERIES_S, Series, prefix_end
+from store.record_cache import RecordCache
 from store.register_read import RegisterReader
 from store.register_types import (
     ABSENT,
@@ -48,6 +49,7 @@ from store.register_types import (
     envelope_of,
     stored_of,
     unchanged_record,
+    written_record,
 )
 from store.round import HEDGE_S, Replies, Round, preferred_replicas
 
@@ -68,8 +70,8 @@ class PendingAccept(NamedTuple):
 class Registers(RegisterReader):
     """The register proposer of one process. Its base class implements reads."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        super().__init__(cluster)
+    def __init__(self, cluster: Cluster, cache: RecordCache | None = None) -> None:
+        super().__init__(cluster, cache)
         self._locks = KeyedLock()
         self._series: dict[bytes, Series] = {}  # By range ID.
 
@@ -295,7 +297,11 @@ class Registers(RegisterReader):
                 del rejection
         attempt.request_id, attempt.sent = request_id, True
         head = accept_head(register, value.generation, ballot, new=new, body=body)
-        blocked = await self._run_accept(replicas, wire.ACCEPT, head, body)
+        sample = self._sample(register, replicas) if new.record != envelopes.NIL else None
+        accept_round = self._begin_accept(replicas, wire.ACCEPT, head, body)
+        blocked = await self._end_accept(accept_round)
+        if blocked is None and self.cache is not None and sample is not None:
+            self.cache.put(sample, accept_round.granted, written_record(ballot, new), written=True)
         return blocked or MutationResult(current, ballot, new)
 
     async def _prepare_next(self, register: Register, prefix: bytes) -> None:

@@ -129,6 +129,11 @@ class Round:
                 target.link.abandon(number)
         return self.replies
 
+    @property
+    def granted(self) -> list[int]:
+        """The positions of the replicas that replied OK."""
+        return [position for position, frame in self.replies.items() if frame.status == wire.OK]
+
     def notify_rest(self) -> None:
         """Queue the message for the replicas not yet contacted, expecting no response."""
         operation, heads, body = self._message

@@ -33,7 +33,7 @@ class SharedBuffer:
         self.head = wire.encode(msgspec.structs.replace(put, memory=memory.handle))
         self._readers = 0
 
-    async def send_put(self, link: Link, device: int) -> Frame | None:
+    async def send_put(self, link: Link, operation: int, device: int) -> Frame | None:
         """Request that a device store the stripe from shared memory, and return the response.
 
         Return None if the device cannot read shared memory. The caller must then send the stripe
@@ -42,7 +42,7 @@ class SharedBuffer:
         if not self._pool.can_share_with(link):
             return None
         self._readers += 1  # Never decremented if no response arrives.
-        frame = await link.request(wire.PUT_BLOB, device, self.head)
+        frame = await link.request(operation, device, self.head)
         if frame.status != LOST:
             self._readers -= 1
         if frame.status == wire.NO_SHARED_MEMORY:

@@ -51,6 +51,7 @@ class _PendingRecord(NamedTuple):
     length: int
     done: Done
     durable: Callable[[], None] | None
+    cached: bool
 
 
 def segment_path(number: int) -> str:
@@ -104,6 +105,7 @@ class Log:
         durable: Callable[[], None] | None = None,
         *,
         alone: bool = False,
+        cached: bool = False,
     ) -> None:
         """Queue a record for the next group commit.
 
@@ -115,13 +117,14 @@ class Log:
                 Use it to reply to the client without waiting for those callbacks.
             alone: True if no concurrent request is likely. The record may then be written, and
                 both callbacks called, before this method returns.
+            cached: True if the record should stay in the page cache even in a large group.
         """
         if self.failed is not None:
             done(self.failed)
             return
         self._open_group |= bool(prefix)
         length = len(prefix) + sum(map(len, body))
-        pending = _PendingRecord((prefix, *body), length, done, durable)
+        pending = _PendingRecord((prefix, *body), length, done, durable, cached)
         if self._task is not None:
             self._pending.append(pending)
         elif not (alone and self._commit_now(pending)):
@@ -179,8 +182,13 @@ class Log:
             if offset >= limits.SEGMENT_BYTES or self._roll_requested:
                 await file.seal()  # A sealed segment ends with its last record.
                 file, offset = self._open(self.active + 1), 0
-            parts = [part for pending in group for part in pending.buffers]
-            await file.append_synced([self._encode_mark(group, offset), *parts])
+            parts: list[Buffer] = [self._encode_mark(group, offset)]
+            cached: set[int] = set()
+            for pending in group:
+                if pending.cached:
+                    cached.update(range(len(parts), len(parts) + len(pending.buffers)))
+                parts += pending.buffers
+            await file.append_synced(parts, cached)
         except OSError as error:
             self._roll_back_group(file, offset, group, error)
             return

@@ -47,6 +47,7 @@ class BlobCalls:
         self._epoch = epoch
         self.operations = {
             wire.PUT_BLOB: self._put_blob,
+            wire.PUT_CACHED_BLOB: self._put_blob,
             wire.GET_BLOB: self._get_blob,
             wire.GET_BYTE_RANGES: self._get_byte_ranges,
             wire.LOCATE_BLOB: self._locate_blob,
@@ -69,9 +70,13 @@ class BlobCalls:
             connection.reply(call, wire.FULL)
             return
         stamp = wire.encode(max(message.stamp, device.generation.number))
-        device.write_blob(
-            message, body, lambda error: connection.reply(call, status_of(error), stamp)
-        )
+        cached = call.operation == wire.PUT_CACHED_BLOB
+
+        def written(error: OSError | None) -> None:
+            location = _encode_location(device, message) if cached and error is None else b""
+            connection.reply(call, status_of(error), stamp, location)
+
+        device.write_blob(message, body, written, cached=cached)
 
     def _get_blob(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_get_blob(call.head)
@@ -281,6 +286,18 @@ class BlobCalls:
         device.write_drop_pieces(
             stored_pieces, lambda error: connection.reply(call, status_of(error))
         )
+
+
+def _encode_location(device: Device, message: wire.PutBlob) -> bytes:
+    """Encode the location of a piece that was just written, or return b"" if it has none."""
+    try:
+        row = device.blob(message.blob, message.fragment)
+    except Corrupt:  # The next call that reads this row reports the damaged index.
+        return b""
+    path = "" if row is None else device.log.shared_path(row.position.segment)
+    if row is None or not path:
+        return b""
+    return wire.encode(wire.BlobLocation(path, row.body_offset, row.body_bytes, b""))
 
 
 def status_of(error: OSError | None) -> int:

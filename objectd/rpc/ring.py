@@ -10,7 +10,7 @@ import asyncio
 import errno
 import itertools
 import logging
-from collections.abc import Callable, Coroutine, MutableMapping
+from collections.abc import Callable, Coroutine, Iterable, MutableMapping
 from collections.abc import Set as AbstractSet
 from typing import Any, NamedTuple
 
@@ -167,6 +167,7 @@ class RingCalls:
             for (number, _), adopted in zip(devices, followed, strict=True):
                 if not adopted:
                     self._devices.pop(number, None)
+            _revoke_counters(device for _, device in devices)
             self.placement.install(epoch)
             self._start_drain()
 
@@ -261,6 +262,12 @@ class RingCalls:
             connection.reply(call, wire.FAILED)
         else:
             connection.reply(call, wire.OK)
+
+
+def _revoke_counters(devices: Iterable[Device]) -> None:
+    """Invalidate cached records, because later writes may go to other replicas."""
+    for device in devices:
+        device.changes.revoke()
 
 
 def is_member(epoch: Epoch, device: Device, partition: int) -> bool:

@@ -71,6 +71,7 @@ class ObjectServer:
             **inventory.OPERATIONS,
             **self.ring.operations,
             wire.RELEARNED: self._relearned,
+            wire.COUNTERS: self._share_counters,
             **ReclaimCalls(self.ring.reject_misplaced).operations,
             **SweepCalls(self._spawn).operations,
             **BlobCalls(env, self._spawn, lambda: self.frames.epoch).operations,
@@ -129,6 +130,14 @@ class ObjectServer:
                 raise
             device.on_index_corrupt(error)
             connection.reply(call, wire.FAILED)
+
+    @staticmethod
+    def _share_counters(device: Device, connection: ServerConnection, call: Frame) -> None:
+        table = device.changes.share()
+        if table is None:
+            connection.reply(call, wire.NO_SHARED_MEMORY)
+        else:
+            connection.reply(call, wire.OK, wire.encode(table))
 
     # -- Resynchronisation ------------------------------------------------------------------------
 

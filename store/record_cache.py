@@ -1,0 +1,198 @@
+"""Cache of confirmed records, which the change counters of local devices keep linearizable.
+
+The client samples the counters of a register's local replicas before it sends a read or an accept.
+If a majority of those replicas confirms the record, the record is cached with their counters. While
+the counters are unchanged, that majority would confirm the record again, so a read needs no
+message. docs/internals/local-reads.md has the proof and the assumptions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Sequence
+from operator import attrgetter
+from typing import NamedTuple
+
+import msgspec
+
+from core.limits import MIB
+from core.rpc.frame import Frame
+from core.rpc.link import Link
+from objectd import wire
+from store.cluster import Cluster, Replicas, Target
+from store.majority import Majority
+from store.register_types import Register, StoredRecord
+
+CACHE_BYTES = 128 * MIB
+ENTRY_OVERHEAD_BYTES = 700  # The Python objects of one entry, without the bytes that they hold.
+ATTACH_RETRY_S = 1.0
+UNSHARED_RETRY_S = 60.0  # For a device whose table this process cannot map.
+_REVOKED = (0,)
+
+
+class CounterTable:
+    """A device's change counters, which are valid while `words[0]` equals `owner`."""
+
+    __slots__ = ("owner", "words")
+
+    def __init__(self, words: Sequence[int], owner: int) -> None:
+        self.words = words
+        self.owner = owner
+
+
+class Sample(NamedTuple):
+    """The counters of a register's local replicas at one moment.
+
+    `counts` maps a replica's position to its table, and to the sum of the range's and the
+    register's counter in that table.
+    """
+
+    key: bytes
+    stage: int
+    range_word: int
+    register_word: int
+    majority: Majority
+    counts: dict[int, tuple[CounterTable, int]]
+
+
+class _Entry(msgspec.Struct, gc=False):
+    """A record, the tables of the replicas that confirmed it, and the sum of their counters."""
+
+    record: StoredRecord
+    stage: int
+    range_word: int
+    register_word: int
+    tables: tuple[CounterTable, ...]
+    total: int
+    size_bytes: int
+
+
+class RecordCache:
+    """An LRU cache of at most `bytes_max` bytes of records.
+
+    `is_local` returns True for a link to an objectd on this machine.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        bytes_max: int = CACHE_BYTES,
+        is_local: Callable[[Link], bool] = attrgetter("is_local"),
+    ) -> None:
+        self._cluster = cluster
+        self._bytes_max = bytes_max
+        self._is_local = is_local
+        self._entries: OrderedDict[bytes, _Entry] = OrderedDict()  # By range ID plus name.
+        self._placement = cluster.placement
+        # A device ID can be reused at another address, so the key includes the links.
+        self._tables: dict[Target, CounterTable] = {}
+        self._next_attach_s: dict[Target, float] = {}
+        self.size_bytes = 0
+        self.hits = 0
+
+    def get(self, register: Register) -> StoredRecord | None:
+        """Return the register's current record, or None if a quorum read is required."""
+        key = register.range_id + register.name
+        entry = self._entries.get(key)
+        if entry is None:
+            return None
+        if entry.stage != register.stage or not _is_unchanged(entry):
+            self._remove(key)
+            return None
+        self._entries.move_to_end(key)
+        self.hits += 1
+        return entry.record
+
+    def sample(self, register: Register, replicas: Replicas) -> Sample | None:
+        """Sample the counters before a round, or return None without a local majority."""
+        if self._placement is not self._cluster.placement:
+            self._placement = self._cluster.placement
+            self._tables.clear()
+            self._next_attach_s.clear()
+        key = register.range_id + register.name
+        range_word, register_word = wire.counter_of(register.range_id), wire.counter_of(key)
+        counts = {}
+        for position, target in enumerate(replicas.targets):
+            table = self._tables.get(target)
+            if table is not None and _is_valid(table):
+                counts[position] = table, table.words[range_word] + table.words[register_word]
+            elif self._is_local(target.link):
+                self._attach(target)
+        if not replicas.majority.is_met_by(counts):
+            return None
+        return Sample(key, register.stage, range_word, register_word, replicas.majority, counts)
+
+    def put(
+        self, sample: Sample, holders: Iterable[int], record: StoredRecord, *, written: bool
+    ) -> None:
+        """Cache a record that the replicas at the positions `holders` confirmed after `sample`.
+
+        With `written`, those replicas accepted the record at a ballot that was first sent after the
+        sample. Each of them has then raised the register's counter once for that record.
+        """
+        positions = [position for position in holders if position in sample.counts]
+        if not _is_quorum(sample.majority, positions):
+            return
+        key = sample.key
+        tables, counts = zip(*[sample.counts[position] for position in positions], strict=True)
+        size_bytes = ENTRY_OVERHEAD_BYTES + len(key)
+        size_bytes += len(record.record) + len(record.inline) + len(record.summary)
+        total = sum(counts) + written * len(tables)
+        self._remove(key)
+        self._entries[key] = _Entry(
+            record, sample.stage, sample.range_word, sample.register_word, tables, total, size_bytes
+        )
+        self.size_bytes += size_bytes
+        while self.size_bytes > self._bytes_max:
+            self.size_bytes -= self._entries.popitem(last=False)[1].size_bytes
+
+    def _remove(self, key: bytes) -> None:
+        entry = self._entries.pop(key, None)
+        if entry is not None:
+            self.size_bytes -= entry.size_bytes
+
+    def _attach(self, target: Target) -> None:
+        """Request a device's table in the background, unless it was requested recently."""
+        revoked = self._tables.pop(target, None)
+        if revoked is not None:
+            revoked.words = _REVOKED  # Unmap the memory, although entries still refer to the table.
+        now_s = asyncio.get_running_loop().time()
+        if not target.link.up or now_s < self._next_attach_s.get(target, now_s):
+            return
+        self._next_attach_s[target] = now_s + ATTACH_RETRY_S
+
+        def reply(frame: Frame) -> None:
+            if frame.status != wire.OK:
+                return
+            shared = wire.decode_counter_table(frame.head)
+            words = self._cluster.env.open_counters(shared.handle)
+            if words is None or len(words) != wire.COUNTER_WORDS:
+                self._next_attach_s[target] = now_s + UNSHARED_RETRY_S
+            else:
+                self._tables[target] = CounterTable(words, shared.owner)
+                self._next_attach_s.pop(target, None)
+
+        target.link.call(wire.COUNTERS, target.device, b"", b"", reply)
+
+
+def _is_valid(table: CounterTable) -> bool:
+    """Return False if the table was revoked or its objectd has ended."""
+    return table.words[0] == table.owner
+
+
+def _is_quorum(majority: Majority, positions: Sequence[int]) -> bool:
+    return majority.is_met_by(positions)
+
+
+def _is_unchanged(entry: _Entry) -> bool:
+    """Return True if no confirming replica has changed.
+
+    Counters never decrease, so their sum is unchanged only if each counter is.
+    """
+    total = 0
+    for table in entry.tables:
+        if not _is_valid(table):
+            return False
+        total += table.words[entry.range_word] + table.words[entry.register_word]
+    return total == entry.total
