@@ -12,12 +12,13 @@ from typing import NamedTuple, Protocol
 
 from core.auth.access_rules import permits
 from core.auth.identity_client import IdentityLink
-from core.auth.identity_wire import PrincipalName
+from core.auth.identity_wire import KeyReply, PrincipalName
 from proxy.access.principal import ACCOUNT_PREFIX, PrincipalIds
 from proxy.accounts import Accounts
 from proxy.caller import NO_IAM_ATTRIBUTES, AccessKey, IamAttributes, Identity, caller_of
 
 SERVICE_TYPE = "object-store"
+CONVERTED_MAX = 1024
 
 
 class Login(NamedTuple):
@@ -60,6 +61,7 @@ class RpcAuthenticator:
 
     def __init__(self, link: IdentityLink) -> None:
         self._link = link
+        self._converted: dict[str, tuple[KeyReply, AccessKey | None]] = {}
 
     async def identify(self, token: str) -> Identity:
         """Verify a token locally and return the caller's identity.
@@ -93,13 +95,22 @@ class RpcAuthenticator:
         The key stays cached until a revocation affects it. A key restricted by Keystone access
         rules is treated as unknown, because those rules name API paths that S3 requests do not use.
         """
-        key_record = await self._link.access_key(access, token)
-        if key_record is None or key_record.identity.access_limited:
+        return self._convert(access, await self._link.access_key(access, token))
+
+    def cached_access_key(self, access: str) -> AccessKey | None:
+        """Return a permanent key if `access_key` would return it without a lookup, else None."""
+        return self._convert(access, self._link.cached_access_key(access))
+
+    def _convert(self, access: str, key_record: KeyReply | None) -> AccessKey | None:
+        """Return `_access_key_of(key_record)`, which is cached while the record is the same."""
+        if key_record is None:
             return None
-        iam = NO_IAM_ATTRIBUTES
-        if key_record.policies is not None or key_record.account_number:
-            iam = IamAttributes(key_record.policies, key_record.role, key_record.account_number)
-        return AccessKey(key_record.secret, caller_of(key_record.identity, iam), key_record.ends_us)
+        converted = self._converted.get(access)
+        if converted is None or converted[0] is not key_record:
+            if len(self._converted) >= CONVERTED_MAX:
+                self._converted.clear()
+            converted = self._converted[access] = key_record, _access_key_of(key_record)
+        return converted[1]
 
     async def login(self, user: str, key: str, source: str) -> Login | None:
         """Log in through the identity service."""
@@ -107,3 +118,12 @@ class RpcAuthenticator:
         if reply is None:
             return None
         return Login(reply.token, caller_of(reply.identity), reply.identity.expires_us)
+
+
+def _access_key_of(key_record: KeyReply) -> AccessKey | None:
+    if key_record.identity.access_limited:
+        return None
+    iam = NO_IAM_ATTRIBUTES
+    if key_record.policies is not None or key_record.account_number:
+        iam = IamAttributes(key_record.policies, key_record.role, key_record.account_number)
+    return AccessKey(key_record.secret, caller_of(key_record.identity, iam), key_record.ends_us)

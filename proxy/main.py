@@ -36,7 +36,9 @@ from proxy.iam_relay import IamRelay
 from proxy.router import Router
 from proxy.s3 import storage_class
 from proxy.s3.app import S3Api
+from proxy.s3.short_path import ShortPath
 from proxy.swift.app import SwiftApi
+from store.cached_read import CachedReads
 from store.cluster_store import ClusterStore
 from store.connect import connect
 from store.containers import CACHE_S
@@ -84,11 +86,13 @@ async def serve(data: Path, number: int) -> None:
         metrics,
         access,
         is_healthy=cluster.is_mostly_reachable,
+        cached=store.cached,
     )
     router.relay = IamRelay(api)
     server = HttpServer(
         router.handle, tls=tls_context(config), proxies=TrustedProxies(config.trusted_proxies)
     )
+    server.immediate = router.handle_immediately
     await asyncio.gather(
         cluster.wait_up(CONNECT_TIMEOUT_S), identity.wait_synced(IDENTITY_TIMEOUT_S)
     )
@@ -126,7 +130,7 @@ async def identity_link(installation: Installation, env: RealEnv, secrets: Secre
     return IdentityLink(env, address, secrets.cluster_key, keyring, trust=trust)
 
 
-def create_router(
+def create_router(  # noqa: PLR0913
     env: RealEnv,
     store: Store,
     config: Config,
@@ -135,25 +139,33 @@ def create_router(
     access: AccessLog,
     *,
     is_healthy: Callable[[], bool] = lambda: True,
+    cached: CachedReads | None = None,
 ) -> Router:
-    """Create the router that serves S3 and Swift from one store."""
+    """Create the router that serves S3 and Swift from one store.
+
+    `cached` enables the short path. It must belong to the store that `store` wraps.
+    """
     public = urlsplit(config.public_object_url)
     domains = (*config.domains, *filter(None, [public.hostname]))
-    return Router(
+    s3 = S3Api(
+        store,
         env,
-        S3Api(
-            store,
-            env,
-            authenticator,
-            region=config.region,
-            domains=domains,
-            classes=storage_class.validate_mapping(config.storage_classes, store.policies),
-        ),
+        authenticator,
+        region=config.region,
+        domains=domains,
+        classes=storage_class.validate_mapping(config.storage_classes, store.policies),
+    )
+    router = Router(
+        env,
+        s3,
         SwiftApi(store, env, authenticator, is_healthy=is_healthy),
         metrics=metrics,
         access=access,
         public_url=config.public_object_url,
     )
+    if cached is not None:
+        router.short_path = ShortPath(s3, cached, authenticator.cached_access_key).respond
+    return router
 
 
 def main() -> None:

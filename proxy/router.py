@@ -9,6 +9,7 @@ S3. Of the rest, Swift paths go to Swift, and all others to S3.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 from urllib.parse import urlsplit
 
@@ -18,6 +19,7 @@ from core.http.server import Request, Response
 from core.observability.log import AccessLog
 from core.observability.metrics import Metrics
 from proxy.iam_relay import service_of
+from proxy.s3.app import add_request_id
 from proxy.traffic import Traffic
 
 SWIFT_PATHS = ("/v1", "/v1.0", "/auth", "/info", "/healthcheck")
@@ -57,13 +59,14 @@ class Router:
         self._s3 = s3
         self._swift = swift
         self.relay: ApiHandler | None = None  # Handler for IAM and STS requests.
+        # Serves some S3 reads from memory, given the request and the time. See `ShortPath`.
+        self.short_path: Callable[[Request, int], Response | None] | None = None
         self.traffic = Traffic(env)
         self._recorder = RequestRecorder(env, metrics, access)
 
     async def handle(self, request: Request) -> Response:
         """Pass a request to the handler of its API."""
-        second = self._env.wall_us() // 1_000_000
-        request.context["id"] = f"tx{self._env.random_bytes(10).hex()}0-{second:010x}"
+        self._assign_id(request, self._env.wall_us())
         if self._public_host and request.headers.get(b"host") == self._public_host:
             request.scheme = self._public_scheme
         name, handler = ("swift", self._swift) if is_swift(request) else ("s3", self._s3)
@@ -72,6 +75,24 @@ class Router:
         response = await self._recorder.handle(name, handler.handle, request)
         self.traffic.count(request, response)
         return response
+
+    def handle_immediately(self, request: Request) -> Response | None:
+        """Return the response that `handle` would return, or None if that requires waiting.
+
+        The recorded duration is 0, because the event loop's clock is too coarse to measure it.
+        """
+        wall_us = self._env.wall_us()
+        response = self.short_path(request, wall_us) if self.short_path else None
+        if response is not None:
+            add_request_id(response, self._assign_id(request, wall_us))
+            self._recorder.record("s3", request, response, wall_us, 0.0)
+            self.traffic.count(request, response)
+        return response
+
+    def _assign_id(self, request: Request, wall_us: int) -> str:
+        request_id = f"tx{self._env.random_bytes(10).hex()}0-{wall_us // 1_000_000:010x}"
+        request.context["id"] = request_id
+        return request_id
 
 
 def is_swift(request: Request) -> bool:

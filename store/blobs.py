@@ -508,7 +508,7 @@ class _WriteExecutor:
         try:
             async with asyncio.timeout(WRITE_TIMEOUT_S):
                 frame = (
-                    await self._shared_buffer.send_put(bulk, operation, device)
+                    await self._shared_buffer.send_put(bulk, device, operation)
                     if self._shared_buffer
                     else None
                 )

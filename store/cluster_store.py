@@ -19,6 +19,7 @@ from store import names, versions
 from store.batch_read import ByteRange
 from store.blobs import Blobs
 from store.body import BodyWriter, StoredBody, read_extents, slice_extents
+from store.cached_read import CachedReads
 from store.capacity import LOW_SPACE_DELAY_S, Capacity
 from store.cluster import Cluster
 from store.containers import ContainerHandle, Containers, find_policy
@@ -130,6 +131,7 @@ class ClusterStore:
         self.splitter = Splitter(cluster, self.registers, self._containers, limits)
         if shard_limits is not None:
             self.records.monitor = ShardMonitor(cluster, self.splitter, limits)
+        self.cached = CachedReads(self._containers, cache, self.blobs)
         self.time = self.records.deletion_clock
         # Bound directly, so that reads pass through no extra coroutine.
         self.get_object = self.records.get_object

@@ -18,12 +18,14 @@ import msgspec
 from core.checksum import SUM_BYTES, block_bytes_of, block_sums, blocks_around
 from core.limits import MIB
 from core.rpc.frame import Frame
+from core.runtime.malloc_tuning import uninitialized_buffer
 from objectd import wire
 from store.cluster import Cluster, Target
 from store.local_files import SharedFiles
 
 LOCATIONS_BYTES_MAX = 32 * MIB  # A location has up to 16 KiB of checksums.
 LOCATION_OVERHEAD_BYTES = 500
+UNINITIALIZED_BYTES_MIN = 64 * 1024  # Zeroing a smaller buffer is cheaper than avoiding it.
 READ_ONCE_MAX = 2048  # Pieces whose first small read is remembered.
 
 Key = tuple[bytes, int]  # Blob ID and piece number.
@@ -73,7 +75,7 @@ class LocalPiece:
         if file is None or start + length > location.size:
             return None
         around = blocks_around(location.size, location.sums, start, start + length)
-        data = bytearray(around.end - around.start)
+        data = _buffer(around.end - around.start)
         if await file.load(location.start + around.start, data) and self._verify(
             around.start, data
         ):
@@ -110,7 +112,7 @@ class LocalPieces:
         local_piece = self._located.get((blob, piece))
         if local_piece is None:
             return None
-        data = bytearray(length)
+        data = _buffer(length)
         if local_piece.fill(start, data):
             return memoryview(data)
         if local_piece.lost:
@@ -184,3 +186,7 @@ class LocalPieces:
 
         call = wire.encode(wire.LocateBlob(blob, piece))
         target.link.call(wire.LOCATE_BLOB, target.device, call, b"", reply)
+
+
+def _buffer(length: int) -> bytearray:
+    return uninitialized_buffer(length) if length >= UNINITIALIZED_BYTES_MIN else bytearray(length)

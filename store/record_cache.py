@@ -97,7 +97,7 @@ class RecordCache:
         entry = self._entries.get(key)
         if entry is None:
             return None
-        if entry.stage != register.stage or not _is_unchanged(entry):
+        if register.stage < entry.stage or not _is_unchanged(entry):
             self._remove(key)
             return None
         self._entries.move_to_end(key)

@@ -33,7 +33,9 @@ class SharedBuffer:
         self.head = wire.encode(msgspec.structs.replace(put, memory=memory.handle))
         self._readers = 0
 
-    async def send_put(self, link: Link, operation: int, device: int) -> Frame | None:
+    async def send_put(
+        self, link: Link, device: int, operation: int = wire.PUT_BLOB
+    ) -> Frame | None:
         """Request that a device store the stripe from shared memory, and return the response.
 
         Return None if the device cannot read shared memory. The caller must then send the stripe

@@ -104,6 +104,10 @@ class IdentityLink:
         self._require_contact()
         return await self._keys.get(access, token, allow_stale=True)
 
+    def cached_access_key(self, access: str) -> wire.KeyReply | None:
+        """Return a permanent access key if it is valid and needs no lookup, otherwise None."""
+        return self._keys.peek(access)
+
     async def _fetch_key(self, access: str, token: str) -> wire.KeyReply | None:
         status, head = await self._call(wire.ACCESS_KEY, wire.KeyCall(access, token))
         return msgspec.msgpack.decode(head, type=wire.KeyReply) if status == wire.OK else None

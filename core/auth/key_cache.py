@@ -75,6 +75,11 @@ class KeyCache:
             self._entries[name] = _Entry(key, self._now_us(), last_event)
         return key
 
+    def peek(self, access: str) -> KeyReply | None:
+        """Return a permanent key if `get` would return it without a lookup, otherwise None."""
+        entry = self._entries.get((access, b""))
+        return entry.key if entry is not None and self._is_fresh(entry) else None
+
     def _is_fresh(self, entry: _Entry) -> bool:
         key, fetched_us, last_event = entry
         now_us = self._now_us()

@@ -40,12 +40,19 @@ class RequestRecorder:
                 trace.is_over = True
                 TRACE.reset(token)
         seconds = loop.time() - start_s - trace.long_poll_s
-        self._metrics.request(api, request.method, response.status, seconds)
-        request_id = str(request.context.get("id", ""))
-        took = response.status, int(seconds * 1e6), request.peer
-        self._access.add((str(wall_us), request_id, request.method, request.path, *took))
+        request_id = self.record(api, request, response, wall_us, seconds)
         if trace.notes:
             self._access.add_notes(request_id, trace.notes)
         if seconds >= SLOW_S and trace.calls:
             self._access.add_trace(request_id, trace, start_s)
         return response
+
+    def record(
+        self, api: str, request: Request, response: Response, wall_us: int, seconds: float
+    ) -> str:
+        """Count and log a request that began at `wall_us`, and return its ID."""
+        self._metrics.request(api, request.method, response.status, seconds)
+        request_id = str(request.context.get("id", ""))
+        took = response.status, int(seconds * 1e6), request.peer
+        self._access.add((str(wall_us), request_id, request.method, request.path, *took))
+        return request_id

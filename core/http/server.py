@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import collections
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from email.utils import formatdate
 from typing import Any
 
@@ -75,13 +75,13 @@ class _DateCache:
     """A cache of the Date header, which is formatted once per second."""
 
     second = -1.0
-    line = b""
+    line = ""
 
     @classmethod
-    def get(cls, now: float) -> bytes:
+    def get(cls, now: float) -> str:
         if now - cls.second >= 1.0 or cls.second < 0:
             cls.second = now
-            cls.line = b"\r\nDate: " + formatdate(usegmt=True).encode()
+            cls.line = "Date: " + formatdate(usegmt=True)
         return cls.line
 
 
@@ -90,6 +90,10 @@ class HttpConnection(Connection):
 
     def __init__(self, server: HttpServer) -> None:
         super().__init__(server)
+        self._immediate = server.immediate
+        # One immediate response is allowed per received chunk, so that a client that pipelines
+        # requests cannot occupy the event loop.
+        self._may_respond = False
         self._parser: Any = httptools.HttpRequestParser(self)
         self._queue: collections.deque[Request] = collections.deque()
         self._incoming: Request | None = None  # The request whose body is still arriving.
@@ -133,6 +137,7 @@ class HttpConnection(Connection):
 
     def _feed(self, data: bytes) -> None:
         """Feed the parser; a parse error ends the connection with a 400 response."""
+        self._may_respond = True
         if self._between_requests and not data.isascii():
             data = ascii_request_line(data)
         try:
@@ -250,6 +255,8 @@ class HttpConnection(Connection):
         request.body = Body(self, size)
         self._incoming = request
         self._body_start, self._body_bytes = self._loop.time(), 0
+        if size == 0 and self._respond_immediately(request):
+            return
         self._queue.append(request)
         if headers.get(b"expect", b"").lower() == b"100-continue":
             self._expects_continue = request
@@ -317,6 +324,36 @@ class HttpConnection(Connection):
             self._transport.pause_reading()
 
     # -- handling ------------------------------------------------------------------------------
+
+    def _respond_immediately(self, request: Request) -> bool:
+        """Respond to a request without a body through `HttpServer.immediate`, if possible."""
+        if (
+            self._immediate is None
+            or not (self._may_respond and request.keep_alive and self._writable.is_set())
+            or self._task is not None
+            or self._queue
+            or self._closing
+            or self._server.draining
+            or self._handler() is not self._server.handler
+        ):
+            return False
+        assert self._transport is not None
+        try:
+            response = self._immediate(request)
+            if response is None:
+                return False
+            body = response.body
+            assert isinstance(body, bytes)
+            size = len(body) if response.length is None else response.length
+            head = self._encode_head(request, response, size, keep=True)
+            self._transport.write(head if request.method == "HEAD" else head + body)
+        except Exception as error:
+            report_failure(request, error)
+            self.close()
+            return True
+        self._may_respond = False
+        self._arm(limits.IDLE_TIMEOUT_S)
+        return True
 
     def _start_next(self) -> None:
         if self._task is None and self._queue and not self._closing:
@@ -389,7 +426,6 @@ class HttpConnection(Connection):
             or (not unread.complete and (unread.length or 0) > limits.BODY_DRAIN_BYTES_MAX)
         ):
             keep = False
-        lines = _lines_of(response)
         bodyless = response.status in BODYLESS or request.method == "HEAD"
         chunked = False
         if isinstance(body, bytes):
@@ -399,15 +435,7 @@ class HttpConnection(Connection):
             chunked = size is None and not bodyless
             if chunked and request.version == "1.0":
                 chunked = keep = False  # Closing the connection marks the end of the body.
-        if chunked:
-            lines.append(b"Transfer-Encoding: chunked")
-        elif size is not None and response.status not in BODYLESS:
-            lines.append(b"Content-Length: %d" % size)
-        if not keep:
-            lines.append(b"Connection: close")
-        elif request.version == "1.0" or b"connection" in request.headers:
-            lines.append(b"Connection: keep-alive")
-        head = _head_of(lines) + _DateCache.get(self._loop.time()) + b"\r\n\r\n"
+        head = self._encode_head(request, response, size, keep=keep, chunked=chunked)
         if isinstance(body, bytes):
             self._transport.write(head if bodyless or not body else head + body)
             if not self._writable.is_set():
@@ -418,6 +446,31 @@ class HttpConnection(Connection):
             await close_body(body)
             return keep
         return await self._stream(body, chunked=chunked, size=size) and keep
+
+    def _encode_head(
+        self,
+        request: Request,
+        response: Response,
+        size: int | None,
+        *,
+        keep: bool,
+        chunked: bool = False,
+    ) -> bytes:
+        """Return the status line and headers, raising Refused if a header has a line break."""
+        lines = [f"{name}: {value}" for name, value in response.headers]
+        if chunked:
+            lines.append("Transfer-Encoding: chunked")
+        elif size is not None and response.status not in BODYLESS:
+            lines.append(f"Content-Length: {size}")
+        if not keep:
+            lines.append("Connection: close")
+        elif request.version == "1.0" or b"connection" in request.headers:
+            lines.append("Connection: keep-alive")
+        lines.append(_DateCache.get(self._loop.time()))
+        fields = "\r\n".join(lines).encode()
+        if not fields.count(b"\n") == fields.count(b"\r") == len(lines) - 1:
+            raise Refused("BadHeader", "a response header contains a line break")
+        return b"HTTP/1.1 %d %s\r\n%s\r\n\r\n" % (response.status, reason(response.status), fields)
 
     async def _stream(self, body: AsyncIterator[bytes], *, chunked: bool, size: int | None) -> bool:
         """Stream a response body, aborting the connection if it fails or ends early."""
@@ -498,25 +551,16 @@ class HttpConnection(Connection):
 
 
 class HttpServer(Listener):
-    """A listener that serves `handler` with `HttpConnection`."""
+    """A listener that serves `handler` with `HttpConnection`.
+
+    The optional `immediate` is offered requests without a body first, outside any task. It returns
+    the response that `handler` would return, with a body of bytes, or None to decline.
+    """
+
+    immediate: Callable[[Request], Response | None] | None = None
 
     def _connection(self) -> HttpConnection:
         return HttpConnection(self)
-
-
-def _lines_of(response: Response) -> list[bytes]:
-    lines = [b"HTTP/1.1 %d %s" % (response.status, reason(response.status))]
-    for name, value in response.headers:
-        lines.append(f"{name}: {value}".encode())
-    return lines
-
-
-def _head_of(lines: list[bytes]) -> bytes:
-    """Join the header lines, raising Refused if one contains a line break."""
-    head = b"\r\n".join(lines)
-    if not head.count(b"\n") == head.count(b"\r") == len(lines) - 1:
-        raise Refused("BadHeader", "a response header contains a line break")
-    return head
 
 
 def _path_of_absolute(target: bytes) -> bytes:

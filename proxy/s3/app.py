@@ -183,7 +183,7 @@ class S3Api:
         self._quotas = Quotas(store)
         self._env = env
         self._authenticator = authenticator
-        self._region = region
+        self.region = region
         self._classes = classes
         self._domains = tuple(domain.lower() for domain in domains)
         self._hosts: dict[bytes, str] = {}
@@ -203,17 +203,16 @@ class S3Api:
         if request_id is None:
             request_id = self._env.random_bytes(8).hex().upper()
             request.context["id"] = request_id
-        host, host_id = request.headers.get(b"host", b""), _host_id(request_id)
+        host = request.headers.get(b"host", b"")
         website = ""
         if website_endpoint.HOST_MARKER in host:
             website = self._websites.bucket_of(self._host(host))
         if website:
-            ids = (("RequestId", request_id), ("HostId", host_id))
+            ids = (("RequestId", request_id), ("HostId", _host_id(request_id)))
             response = await self._websites.respond(request, website, ids)
         else:
             response = await self._respond(request, request_id)
-        response.headers.append(("x-amz-request-id", request_id))
-        response.headers.append(("x-amz-id-2", host_id))
+        add_request_id(response, request_id)
         return response
 
     async def _respond(self, request: Request, request_id: str) -> Response:
@@ -243,7 +242,7 @@ class S3Api:
         pairs = query_pairs(request.query)
         if request.method == "OPTIONS":
             account = await self._claimed_account(request)
-            return await self._cross_origin.preflight(request, self._target(request), account)
+            return await self._cross_origin.preflight(request, self.target(request), account)
         message = Message(request.method, request.path, pairs, request.headers)
         authenticated = await self._verify(message)
         headers: Mapping[bytes, bytes] = request.headers
@@ -258,7 +257,7 @@ class S3Api:
         if control.is_control_request(request.path, request.headers):
             return await self._handle_control(request, identity, verified, pairs)
         query = parameters(pairs)
-        target = self._target(request)
+        target = self.target(request)
         operation = operation_of(request.method, target.level, query, headers)
         metadata.check_supported(headers)
         call = self._new_call(request, target, identity, verified)
@@ -310,7 +309,7 @@ class S3Api:
         call.accounts = self._authenticator
         call.method = request.method
         call.peer = request.peer
-        call.region = self._region
+        call.region = self.region
         call.storage_classes = self._classes
         call.base_url, call.tls_version = request.site, request.tls_version
         call.headers = {
@@ -328,7 +327,7 @@ class S3Api:
 
     async def _handle_form(self, request: Request) -> Response:
         """Handle a browser form upload, which carries its own signature."""
-        target = self._target(request)
+        target = self.target(request)
         if target.level != BUCKET:
             raise S3Error("AccessDenied")
 
@@ -344,7 +343,7 @@ class S3Api:
             call_of,
             self._env,
             self._lookup_key,
-            self._region,
+            self.region,
             target.bucket,
             request.body,
             self._classes,
@@ -354,7 +353,7 @@ class S3Api:
     async def _cors_headers(self, request: Request) -> Sequence[tuple[str, str]]:
         """Return the CORS headers for the response, if the origin is allowed."""
         try:
-            account, target = await self._claimed_account(request), self._target(request)
+            account, target = await self._claimed_account(request), self.target(request)
         except RingstackError:
             return ()
         return await self._cross_origin.headers(request, target, account)
@@ -377,7 +376,8 @@ class S3Api:
             return ""
         return key.identity.account if key else ""
 
-    def _target(self, request: Request) -> Target:
+    def target(self, request: Request) -> Target:
+        """Return the bucket and key that a request addresses, or raise S3Error."""
         host = self._host(request.headers.get(b"host", b""))
         return target_of(request.path, host, self._domains)
 
@@ -405,7 +405,7 @@ class S3Api:
                 message,
                 signed,
                 secret=key.secret if key else None,
-                region=self._region,
+                region=self.region,
                 now_s=now_s,
             )
         assert key is not None, "a signature without a secret never verifies"
@@ -440,12 +440,12 @@ class S3Api:
     def _resource_fields(self, request: Request, code: str) -> tuple[tuple[str, str], ...]:
         """Return the error fields that identify the resource, for codes that have them."""
         if code == "NoSuchKey":
-            return (("Key", self._target(request).key),)
+            return (("Key", self.target(request).key),)
         if code == "NoSuchVersion":
             version_id = dict(query_pairs(request.query)).get("versionId", "")
-            return (("Key", self._target(request).key), ("VersionId", version_id))
+            return (("Key", self.target(request).key), ("VersionId", version_id))
         if code in {"NoSuchBucket", "BucketNotEmpty"}:
-            return (("BucketName", self._target(request).bucket),)
+            return (("BucketName", self.target(request).bucket),)
         return ()
 
     def _error_response(self, request: Request, error: S3Error, request_id: str) -> Response:
@@ -453,7 +453,7 @@ class S3Api:
         headers = [XML_TYPE, *error.headers]
         # Clients configured for another region read the correct one from this header.
         if error.status in {400, 403}:
-            headers.append(("x-amz-bucket-region", self._region))
+            headers.append(("x-amz-bucket-region", self.region))
         if request.method == "HEAD":
             return Response(error.status, headers)
         wrapped = control.is_control_request(request.path, request.headers)
@@ -463,6 +463,11 @@ class S3Api:
             error.code, error.message, fields, request_id, _host_id(request_id), wrapped=wrapped
         )
         return Response(error.status, headers, body)
+
+
+def add_request_id(response: Response, request_id: str) -> None:
+    """Add the headers that identify the request."""
+    response.headers += (("x-amz-request-id", request_id), ("x-amz-id-2", _host_id(request_id)))
 
 
 def _host_id(request_id: str) -> str:

@@ -28,6 +28,7 @@ from proxy.authorization import (
     write_context,
 )
 from proxy.bucket_directory import BucketLocation
+from proxy.caller import Identity
 from proxy.encryption.envelope import kms_key_name
 from proxy.s3 import lock, upload
 from proxy.s3.call import Call
@@ -142,14 +143,14 @@ async def authorize_with_body(
     return parsed
 
 
+def has_full_access(identity: Identity, account: str, attributes: Mapping[str, str]) -> bool:
+    """Return True if the caller's role allows every action in a bucket of `account`."""
+    return identity.operator and identity.account == account and not is_restricted(attributes)
+
+
 async def _authorize_operation(call: Call, operation: str) -> None:
     identity, location = call.identity, call.location
-    if (
-        identity.operator
-        and identity.account == location.account
-        and not is_restricted(location.attributes)
-    ):
-        # Fast path for the usual case: the caller's role allows every action in this bucket.
+    if has_full_access(identity, location.account, location.attributes):  # The usual case.
         return
     name = ACTIONS.get(operation, operation)
     version_id = None

@@ -81,8 +81,8 @@ async def _read(call: Call, *, with_body: bool) -> Response:
     if query:
         _apply_overrides(call, headers)
     span, part = _select_span(call, source, headers)
-    if call.headers.get(b"x-amz-checksum-mode", b"").upper() == b"ENABLED":
-        _add_checksum_headers(headers, record, part=part, whole=span is None)
+    if wants_checksum(call.headers):
+        add_checksum_headers(headers, record, part=part, whole=span is None)
     if span is None:
         status, start, length = 200, 0, source.size
     else:
@@ -188,7 +188,12 @@ def _apply_overrides(call: Call, headers: list[tuple[str, str]]) -> None:
             headers.append((header, value))
 
 
-def _add_checksum_headers(
+def wants_checksum(headers: Mapping[bytes, bytes]) -> bool:
+    """Return True if a read requests the object's stored checksum."""
+    return headers.get(b"x-amz-checksum-mode", b"").upper() == b"ENABLED"
+
+
+def add_checksum_headers(
     headers: list[tuple[str, str]], record: ObjectRecord, *, part: PartMark | None, whole: bool
 ) -> None:
     """Add the checksum headers for a whole object or part. Other ranges have none."""
