@@ -25,6 +25,7 @@ from proxy.traffic import Traffic
 SWIFT_PATHS = ("/v1", "/v1.0", "/auth", "/info", "/healthcheck")
 FORM_UPLOAD_PATHS = ("/auth", "/info", "/healthcheck")  # Paths where Swift accepts no POST.
 WEBSITE = b".s3-website"  # Marks website hosts, where every path belongs to a bucket.
+ID_BYTES, IDS_PER_DRAW = 10, 256
 S3_QUERY_MARKS = ("X-Amz-Algorithm=", "X-Amz-Signature=", "AWSAccessKeyId=")
 
 
@@ -56,6 +57,7 @@ class Router:
         public = urlsplit(public_url)
         self._public_host, self._public_scheme = public.netloc.encode(), public.scheme
         self._env = env
+        self._random_ids: list[str] = []
         self._s3 = s3
         self._swift = swift
         self.relay: ApiHandler | None = None  # Handler for IAM and STS requests.
@@ -90,7 +92,11 @@ class Router:
         return response
 
     def _assign_id(self, request: Request, wall_us: int) -> str:
-        request_id = f"tx{self._env.random_bytes(10).hex()}0-{wall_us // 1_000_000:010x}"
+        if not self._random_ids:  # One system call supplies many requests.
+            self._random_ids = (
+                self._env.random_bytes(ID_BYTES * IDS_PER_DRAW).hex(" ", ID_BYTES).split()
+            )
+        request_id = f"tx{self._random_ids.pop()}0-{wall_us // 1_000_000:010x}"
         request.context["id"] = request_id
         return request_id
 

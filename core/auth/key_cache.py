@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Awaitable, Callable, Iterator
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from core.auth.identity import Identity
 from core.auth.identity_wire import KeyReply
@@ -26,10 +26,12 @@ ABSENT_FRESH_US = 1_000_000
 KeyLookup = Callable[[str, str], Awaitable[KeyReply | None]]
 
 
-class _Entry(NamedTuple):
+@dataclass(slots=True)
+class _Entry:
     key: KeyReply | None
     fetched_us: int
     last_event: int
+    checked_count: int = -1  # The number of applied events at the last check that passed.
 
 
 class KeyCache:
@@ -81,7 +83,7 @@ class KeyCache:
         return entry.key if entry is not None and self._is_fresh(entry) else None
 
     def _is_fresh(self, entry: _Entry) -> bool:
-        key, fetched_us, last_event = entry
+        key, fetched_us = entry.key, entry.fetched_us
         now_us = self._now_us()
         if key is None:
             return abs(now_us - fetched_us) < ABSENT_FRESH_US
@@ -89,8 +91,16 @@ class KeyCache:
             abs(now_us - fetched_us) < KEY_FRESH_US
             and now_us < key.identity.expires_us
             and (key.parent is None or now_us < key.parent.expires_us)
-            and not self._revoked.has_event_after(last_event, _outdating_marks(key))
+            and not self._is_outdated(entry, key)
         )
+
+    def _is_outdated(self, entry: _Entry, key: KeyReply) -> bool:
+        count = self._revoked.applied_count
+        if entry.checked_count != count:
+            if self._revoked.has_event_after(entry.last_event, _outdating_marks(key)):
+                return True
+            entry.checked_count = count
+        return False
 
 
 def _identities(key: KeyReply) -> tuple[Identity, ...]:

@@ -96,6 +96,7 @@ class RevocationList:
         self._until: dict[tuple[str, str], int] = {}
         self._numbers: dict[tuple[str, str], int] = {}  # Newest event of each mark.
         self.last = 0  # Number of the newest applied event.
+        self.applied_count = 0
 
     def __len__(self) -> int:
         return len(self._until)
@@ -106,6 +107,7 @@ class RevocationList:
         self._until[mark] = max(event.until_us, self._until.get(mark, 0))
         self._numbers[mark] = max(event.number, self._numbers.get(mark, 0))
         self.last = max(self.last, event.number)
+        self.applied_count += 1
 
     def revoked(self, identity: Identity) -> bool:
         """Return True if the token has been revoked."""

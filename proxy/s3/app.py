@@ -71,6 +71,8 @@ log = logging.getLogger("ringstack.s3")
 
 Handler = Callable[[Call], Awaitable[Response]]
 HOSTS_MAX = 1024
+# Request context key for the result of `_verify`, if the short path has verified and then declined.
+VERIFIED_CONTEXT_KEY = "verified"
 # Headers that policy conditions may use for any request.
 CONDITION_HEADERS = (b"referer", b"user-agent")
 # Pages of all buckets share one origin. A page must not find the response to another page's signed
@@ -244,7 +246,7 @@ class S3Api:
             account = await self._claimed_account(request)
             return await self._cross_origin.preflight(request, self.target(request), account)
         message = Message(request.method, request.path, pairs, request.headers)
-        authenticated = await self._verify(message)
+        authenticated = request.context.get(VERIFIED_CONTEXT_KEY) or await self._verify(message)
         headers: Mapping[bytes, bytes] = request.headers
         if authenticated is None:
             if request.method == "POST" and not request.query and post.is_form(headers):

@@ -18,7 +18,7 @@ from core.limits import KIB
 from proxy.caller import AccessKey
 from proxy.encryption import envelope
 from proxy.s3 import metadata, sigv4, tagging, website_endpoint
-from proxy.s3.app import S3Api
+from proxy.s3.app import VERIFIED_CONTEXT_KEY, S3Api
 from proxy.s3.authorization import has_full_access
 from proxy.s3.call import http_date
 from proxy.s3.lifecycle import expiration_headers
@@ -77,6 +77,10 @@ class ShortPath:
         key = None if signed is None else self._cached_key(signed.scope.access_key)
         if signed is None or key is None or key.expires_us:
             return None
+        verified = sigv4.verify(
+            message, signed, secret=key.secret, region=self._api.region, now_s=now_us // 1_000_000
+        )
+        request.context[VERIFIED_CONTEXT_KEY] = verified, key
         account = key.identity.account
         bucket, name = self._api.target(request)
         handle = self._store.container(account, bucket)
@@ -88,7 +92,6 @@ class ShortPath:
             and DECLINED_BUCKET_ATTRIBUTES.isdisjoint(settings)
         ):
             return None
-        # The signature is verified after this lookup, so that a miss does not verify it twice.
         stored_object = self._store.get_object(handle, ObjectName(account, bucket, name))
         if stored_object is None:
             return None
@@ -99,9 +102,6 @@ class ShortPath:
             or (is_get and record.body_size > BODY_BYTES_MAX)
         ):
             return None
-        sigv4.verify(
-            message, signed, secret=key.secret, region=self._api.region, now_s=now_us // 1_000_000
-        )
         body = self._store.body(stored_object) if is_get else b""
         if body is None or (is_get and len(body) != record.size):
             return None
