@@ -1,4 +1,4 @@
-"""Seeded faults against real daemons: SIGKILL, SIGSTOP and network partitions.
+"""Seeded faults against real daemons: SIGKILL, SIGSTOP, network partitions and ring changes.
 
 The supervisor is never targeted, because it restarts killed daemons as it would in production.
 """
@@ -10,13 +10,20 @@ import contextlib
 import os
 import random
 import signal
+import sys
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
+from pathlib import Path
+
+from core.installation import Installation
+from ring.store import RingStore
 
 KILL = "kill"
 PAUSE = "pause"
 PARTITION = "partition"
-KINDS = (KILL, PAUSE, PARTITION)
+RING = "ring"
+KINDS = (KILL, PAUSE, PARTITION, RING)
+RING_WEIGHTS = (40, 70, 100)
 INTERVAL_S = 1.5
 PAUSE_S = 2.5
 PARTITION_S = 6.0
@@ -41,7 +48,7 @@ class LiveNemesis:
         self._every_s, self._pause_s = every_s, pause_s
         self._pids = pids
         self._partition = partition
-        self._kinds = list(kinds)
+        self._kinds = [kind for kind in kinds if kind != RING]  # See `RingChanger`.
         self._random = random.Random(seed)
         self.fault_counts: dict[str, int] = dict.fromkeys(kinds, 0)
 
@@ -72,3 +79,45 @@ class LiveNemesis:
             await asyncio.sleep(self._pause_s * self._random.random())
         finally:
             os.kill(pid, signal.SIGCONT)
+
+
+class RingChanger:
+    """Nemesis that changes the weight of a random device whenever no rebalance is running.
+
+    It runs beside `LiveNemesis`, so that daemons also fail during the changes.
+    """
+
+    def __init__(self, primary: Installation, seed: int) -> None:
+        self._primary = primary
+        self._store = RingStore(primary.ring)
+        self._random = random.Random(seed)
+        self._first_epoch = max(self._store.numbers())
+
+    @property
+    def epoch_count(self) -> int:
+        """The number of ring epochs that were published since the start."""
+        return max(self._store.numbers()) - self._first_epoch
+
+    async def run(self) -> None:
+        """Change the ring with the operator's commands until cancelled."""
+        while True:
+            await asyncio.sleep(INTERVAL_S)
+            device = self._random.choice(self._store.draft().devices)
+            weight = self._random.choice([w for w in RING_WEIGHTS if w != device.weight])
+            await self._command("set-weight", device.name, str(weight))
+            await self._command("apply")
+
+    async def _command(self, *arguments: str) -> None:
+        """Run a `ringstack ring` command, which may fail while a daemon is down."""
+        process = await asyncio.create_subprocess_exec(
+            Path(sys.executable).with_name("ringstack"),
+            *("ring", *arguments, "--data", str(self._primary.data)),
+            stdout=asyncio.subprocess.DEVNULL,
+            stderr=asyncio.subprocess.DEVNULL,
+        )
+        try:
+            await process.wait()
+        finally:
+            if process.returncode is None:
+                process.kill()
+                await process.wait()

@@ -25,6 +25,7 @@ KINDS = (
     *([h.DELETE_IF_MATCH] * 1),
 )
 SIZES = (64, 64, 512, 4096, 20_000)
+HEAD_SHARE = 0.25  # Of the reads. Like plain S3 GETs, these can take the proxy's short path.
 TIMEOUT_S = 25.0
 
 
@@ -87,16 +88,19 @@ class LiveClient:
     async def _step(self, s3: S3Client, swift: SwiftClient) -> None:
         kind = self._random.choice(KINDS)
         key = self._random.choice(self._keys)
+        is_head = kind == h.GET and self._random.random() < HEAD_SHARE
         loop = asyncio.get_running_loop()
         operation = self._history.call(self._name, kind, key, loop.time())
         operation.expected = self._last_etags.get(key) or "0" * 32
         try:
             async with asyncio.timeout(TIMEOUT_S):
-                response = await self._send(s3, swift, operation)
+                response = await (
+                    s3.head(CONTAINER, key) if is_head else self._send(s3, swift, operation)
+                )
         except (Failed, OSError, TimeoutError):
             await asyncio.sleep(0.02)
             return
-        self._record_outcome(operation, response, loop.time())
+        self._record_outcome(operation, response, loop.time(), is_head=is_head)
 
     async def _send(self, s3: S3Client, swift: SwiftClient, operation: Operation) -> Response:
         kind, key = operation.kind, operation.key
@@ -123,13 +127,16 @@ class LiveClient:
         size = self._random.choice(SIZES)
         return (tag * (size // len(tag) + 1))[:size]
 
-    def _record_outcome(self, operation: Operation, response: Response, now: float) -> None:
+    def _record_outcome(
+        self, operation: Operation, response: Response, now: float, *, is_head: bool
+    ) -> None:
         """Record a response as the operation's outcome in the history."""
         kind, key = operation.kind, operation.key
         if kind == h.GET:
             if response.status == 200:
-                operation.value = hashlib.md5(response.body, usedforsecurity=False).hexdigest()
-                if response.fields.get("etag", "").strip('"') != operation.value:
+                operation.value = response.fields.get("etag", "").strip('"')
+                md5 = hashlib.md5(response.body, usedforsecurity=False).hexdigest()
+                if not is_head and md5 != operation.value:
                     self.violations.append(f"{key}: the body does not match its ETag")
             elif response.status != 404:
                 return

@@ -31,7 +31,7 @@ from sim import history as h
 from sim import linearizability, versions
 from sim.chaos import versions as live_versions
 from sim.chaos.faults import KINDS as FAULT_KINDS
-from sim.chaos.nemesis import KINDS, PARTITION, LiveNemesis, Partition
+from sim.chaos.nemesis import KINDS, PARTITION, RING, LiveNemesis, Partition, RingChanger
 from sim.chaos.workload import CONTAINER, Endpoints, LiveClient
 from sim.commands.block_crash import block_crash
 from sim.commands.check_plane import plane
@@ -100,6 +100,8 @@ def linear(
     options = LinearizabilityOptions(clients, seconds, keys, nemesis, seed)
     if PARTITION in nemesis and not nodes:
         raise click.UsageError("a network partition requires several nodes: use --nodes 3")
+    if RING in nemesis and nodes:
+        raise click.UsageError("ring changes require one machine: use `check rebalance` for nodes")
     with tempfile.TemporaryDirectory(prefix="ringstack-check-") as directory:
         if nodes:
             outcome = run_on_nodes(Path(directory), nodes, options)
@@ -373,13 +375,19 @@ async def run_clients(
         )
         for number in range(max(2, options.clients // VERSIONING_CLIENT_EVERY))
     ]
-    nemesis_task = asyncio.create_task(faults.run())
+    nemesis_tasks = [asyncio.create_task(faults.run())]
+    ring_changer = RingChanger(installations[0], options.seed)
+    if RING in options.nemesis:
+        nemesis_tasks.append(asyncio.create_task(ring_changer.run()))
     await asyncio.gather(
         *(worker.run(until) for worker in workers),
         *(version_client.run(until) for version_client in version_clients),
     )
-    nemesis_task.cancel()
-    await asyncio.gather(nemesis_task, return_exceptions=True)
+    for task in nemesis_tasks:
+        task.cancel()
+    await asyncio.gather(*nemesis_tasks, return_exceptions=True)
+    if RING in options.nemesis:
+        faults.fault_counts[RING] = ring_changer.epoch_count
     violations = [text for worker in workers for text in worker.violations]
     violations += [text for version_client in version_clients for text in version_client.violations]
     violations += await live_versions.verify_final_state(endpoints[0], version_history)
