@@ -11,10 +11,14 @@ import msgspec
 
 from core.ballot import ZERO
 from objectd import wire
+from objectd.change_counters import ChangeCounters
+from objectd.device import Device as ObjectDevice
+from objectd.rpc import ring as ring_calls
 from ring.device import Device
 from sim import split_mutants
+from sim.env import SimEnv
 from sim.injection import Patch, Patches, returning, skip
-from store import registers
+from store import record_cache, registers
 from store.cluster import Placement, Replicas, Target
 from store.cluster_store import ClusterStore
 from store.containers import Containers
@@ -23,6 +27,7 @@ from store.majority import simple_majority
 from store.object_records import ObjectRecords
 from store.propose import QuorumValue
 from store.rebalance.catchup import CatchUp
+from store.record_cache import RecordCache, Sample
 from store.register_read import RegisterReader
 from store.round import Replies
 from store.sweep import tombstones
@@ -116,7 +121,34 @@ async def _call_majority(
     return dict.fromkeys(decoded, majority_votes)
 
 
+def _without_revocation(original: Original, device: ObjectDevice, *args: Any, **kwargs: Any) -> Any:
+    changes, device.changes = device.changes, ChangeCounters(device.env)
+    try:
+        return original(device, *args, **kwargs)
+    finally:
+        device.changes = changes
+
+
+def _put_with_current_counts(
+    original: Original, cache: RecordCache, sample: Sample, *arguments: Any, written: bool
+) -> None:
+    del written
+    counts = {
+        position: (table, table.words[sample.range_word] + table.words[sample.register_word])
+        for position, (table, _) in sample.counts.items()
+    }
+    original(cache, sample._replace(counts=counts), *arguments, written=False)
+
+
 PATCHES: Patches = {
+    "accept-not-counted": [Patch(ChangeCounters, "raise_register", returning(None))],
+    "fence-not-counted": [Patch(ChangeCounters, "raise_range", returning(None))],
+    "ring-not-counted": [Patch(ring_calls, "_revoke_counters", returning(None))],
+    "doubt-not-counted": [Patch(ObjectDevice, "begin_doubt", _without_revocation)],
+    "close-not-counted": [Patch(ObjectDevice, "close", _without_revocation)],
+    "table-outlives-process": [Patch(SimEnv, "on_exit", returning(None))],
+    "minority-watched": [Patch(record_cache, "_is_quorum", lambda _, __, held: bool(held))],
+    "sampled-after-replies": [Patch(RecordCache, "put", _put_with_current_counts)],
     **split_mutants.PATCHES,
     "write-quorum-1": [Patch(registers, "_accept_condition", returning(_any_granted))],
     "no-lineage": [Patch(registers.Registers, "_already_applied", returning(False))],

@@ -52,3 +52,15 @@ SCHEDULED = {
     "split-expires-copies": "the expirer acts on an outdated copy instead of the current shard",
     "shards-unfenced": "a change of versioning or a deletion fences only the first shard",
 }
+
+# Rules of the change counters, each with a fixed schedule in tests/sim/test_cached_reads.py.
+COUNTER_MUTANTS = {
+    "accept-not-counted": "a device stores a register without raising its counter",
+    "fence-not-counted": "a device stores a fence without raising the range's counter",
+    "ring-not-counted": "a device keeps its counter table when it adopts a ring",
+    "doubt-not-counted": "a device keeps its counter table when it may have lost records",
+    "close-not-counted": "the counter table of a closed device stays valid",
+    "table-outlives-process": "the counter table of a killed objectd stays valid",
+    "minority-watched": "a record is cached although only a minority of its holders is local",
+    "sampled-after-replies": "a record is cached with the counters at the end of its round",
+}

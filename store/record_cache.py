@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -119,7 +119,7 @@ class RecordCache:
                 counts[position] = table, table.words[range_word] + table.words[register_word]
             elif self._is_local(target.link):
                 self._attach(target)
-        if not replicas.majority.is_met_by(counts):
+        if not _is_quorum(replicas.majority, counts):
             return None
         return Sample(key, register.stage, range_word, register_word, replicas.majority, counts)
 
@@ -181,7 +181,7 @@ def _is_valid(table: CounterTable) -> bool:
     return table.words[0] == table.owner
 
 
-def _is_quorum(majority: Majority, positions: Sequence[int]) -> bool:
+def _is_quorum(majority: Majority, positions: Collection[int]) -> bool:
     return majority.is_met_by(positions)
 
 

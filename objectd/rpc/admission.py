@@ -24,6 +24,7 @@ _VOTES = frozenset(
         wire.REFERENCES,
         wire.SCAN,
         wire.READ_MANY,
+        wire.COUNTERS,
     }
 )
 
