@@ -115,7 +115,7 @@ class RecordCache:
         counts = {}
         for position, target in enumerate(replicas.targets):
             table = self._tables.get(target)
-            if table is not None and _is_valid(table):
+            if table is not None and table.words[0] == table.owner:
                 counts[position] = table, table.words[range_word] + table.words[register_word]
             elif self._is_local(target.link):
                 self._attach(target)
@@ -176,11 +176,6 @@ class RecordCache:
         target.link.call(wire.COUNTERS, target.device, b"", b"", reply)
 
 
-def _is_valid(table: CounterTable) -> bool:
-    """Return False if the table was revoked or its objectd has ended."""
-    return table.words[0] == table.owner
-
-
 def _is_quorum(majority: Majority, positions: Collection[int]) -> bool:
     return majority.is_met_by(positions)
 
@@ -192,7 +187,8 @@ def _is_unchanged(entry: _Entry) -> bool:
     """
     total = 0
     for table in entry.tables:
-        if not _is_valid(table):
+        words = table.words
+        if words[0] != table.owner:
             return False
-        total += table.words[entry.range_word] + table.words[entry.register_word]
+        total += words[entry.range_word] + words[entry.register_word]
     return total == entry.total

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+from binascii import hexlify
 from collections.abc import Iterable, Mapping
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
@@ -18,6 +19,9 @@ SKEW_MAX_S = 15 * 60
 
 _UNRESERVED = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~"
 _PATH_SAFE = _UNRESERVED + b"/"
+_SPACE = ord(" ")  # Searching bytes for an int is several times faster than for bytes.
+_INNER_PAD = bytes(byte ^ 0x36 for byte in range(256))
+_OUTER_PAD = bytes(byte ^ 0x5C for byte in range(256))
 
 
 def encode_path(path: str) -> str:
@@ -60,7 +64,7 @@ def canonical_request(
     lines = [method.encode(), path, query.encode()]
     for name in signed_headers.lower().split(b";"):
         value = headers.get(name, b"").strip()
-        if b"  " in value:
+        if _SPACE in value:
             value = b" ".join([word for word in value.split(b" ") if word])
         lines.append(name + b":" + value)
     lines += (b"", signed_headers, payload_hash.encode("latin-1", "replace"))
@@ -82,6 +86,30 @@ def signing_key(secret: str, date: str, region: str, service: str) -> bytes:
     for part in (date, region, service, "aws4_request"):
         key = hmac.digest(key, part.encode("utf-8", "replace"), "sha256")
     return key
+
+
+class RequestSigner:
+    """A signer of canonical requests that share a signing key, a timestamp and a scope.
+
+    `sign(canonical)` equals `sign(key, string_to_sign(canonical, timestamp, scope))`. It is faster,
+    because the two HMAC states of RFC 2104 already contain the shared input.
+    """
+
+    __slots__ = ("_inner", "_outer", "key")
+
+    def __init__(self, key: bytes, timestamp: str, scope: str) -> None:
+        self.key = key
+        block = key.ljust(hashlib.sha256().block_size, b"\0")
+        prefix = f"{ALGORITHM}\n{timestamp}\n{scope}\n".encode("utf-8", "replace")
+        self._inner = hashlib.sha256(block.translate(_INNER_PAD) + prefix)
+        self._outer = hashlib.sha256(block.translate(_OUTER_PAD))
+
+    def sign(self, canonical: bytes) -> bytes:
+        """Return the hexadecimal signature of a canonical request, in ASCII."""
+        inner, outer = self._inner.copy(), self._outer.copy()
+        inner.update(hexlify(hashlib.sha256(canonical).digest()))
+        outer.update(inner.digest())
+        return hexlify(outer.digest())
 
 
 def sign(key: bytes, to_sign: bytes) -> str:

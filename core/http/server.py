@@ -68,6 +68,7 @@ __all__ = [
 
 log = logging.getLogger("ringstack.http")
 
+_LF, _CR = b"\n\r"  # Searching bytes for an int is several times faster than for bytes.
 SINGLE_HEADERS = frozenset({b"host", b"content-length", b"transfer-encoding"})
 
 
@@ -222,7 +223,7 @@ class HttpConnection(Connection):
             or self._header_count > limits.HEADER_COUNT_MAX
         ):
             self._reject(431, "the request headers are too large")
-        if b"\n" in value or b"\r" in value or b"\0" in value:
+        if _LF in value or _CR in value or 0 in value:
             self._reject(400, "a header value contains a line break or NUL")
         name = name.lower()
         previous = self._headers.get(name)
@@ -252,7 +253,8 @@ class HttpConnection(Connection):
         size = None if chunked else int(headers.get(b"content-length", b"0"))
         request.keep_alive = self._parser.should_keep_alive()
         self._set_peer(request)
-        request.body = Body(self, size)
+        if size != 0:  # A request starts with an empty body.
+            request.body = Body(self, size)
         self._incoming = request
         self._body_start, self._body_bytes = self._loop.time(), 0
         if size == 0 and self._respond_immediately(request):

@@ -11,8 +11,8 @@ identify such requests with a header.
 
 from __future__ import annotations
 
-import base64
 import logging
+from binascii import b2a_base64
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
@@ -473,4 +473,4 @@ def add_request_id(response: Response, request_id: str) -> None:
 
 
 def _host_id(request_id: str) -> str:
-    return base64.b64encode(request_id.encode()).decode()
+    return b2a_base64(request_id.encode(), newline=False).decode()

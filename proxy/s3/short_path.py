@@ -1,8 +1,9 @@
 """The short path, which serves a plain GetObject or HeadObject from memory, without a task.
 
-The short path stores nothing. For each request, it verifies the signature and checks the same
-caches of access keys, buckets and records as the normal path. It returns only status 200, and
-declines every request that could need more: another header, a policy, a lookup or an error.
+For each request, the short path verifies the signature and checks the same caches of access keys,
+buckets and records as the normal path. It reuses response headers only while the ballots of both
+records are unchanged. It returns only status 200, and declines every request that could need more:
+another header, a policy, a lookup or an error.
 
 tests/property/test_short_path.py checks that both paths give the same result. A feature that
 changes the response to a plain read must be added here, or be declined here.
@@ -10,12 +11,14 @@ changes the response to a plain read must be added here, or be declined here.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+
+import msgspec
 
 from core.errors import RingstackError
-from core.http.server import Request, Response
+from core.http.server import Headers, Request, Response
 from core.limits import KIB
-from proxy.caller import AccessKey
+from proxy.caller import AccessKey, Identity
 from proxy.encryption import envelope
 from proxy.s3 import metadata, sigv4, tagging, website_endpoint
 from proxy.s3.app import VERIFIED_CONTEXT_KEY, S3Api
@@ -23,15 +26,22 @@ from proxy.s3.authorization import has_full_access
 from proxy.s3.call import http_date
 from proxy.s3.lifecycle import expiration_headers
 from proxy.s3.object import add_checksum_headers, wants_checksum
-from proxy.s3.route import query_pairs
 from proxy.traffic import BUCKET_CONTEXT_KEY
 from store import object_lock, versions
 from store.cached_read import CachedReads
-from store.record import ObjectName
+from store.decision import stored_record
+from store.record import OBJECTS, Extent, ObjectRecord
+from store.register_types import Register
 
 BODY_BYTES_MAX = 64 * KIB
-# Method and query string. Several AWS SDKs name the operation in the query.
-OPERATIONS = frozenset({("GET", ""), ("HEAD", ""), ("GET", "x-id=GetObject")})
+DESCRIPTIONS_MAX = 16_384
+DESCRIBED_BYTES_MAX = KIB  # Of the URL and the record, which bounds the memory of a description.
+# Parameters by method and query string. Several AWS SDKs name the operation in the query.
+QUERIES: dict[tuple[str, str], sigv4.Pairs] = {
+    ("GET", ""): (),
+    ("HEAD", ""): (),
+    ("GET", "x-id=GetObject"): (("x-id", "GetObject"),),
+}
 HEADERS = frozenset(
     {
         b"accept", b"accept-encoding", b"amz-sdk-invocation-id", b"amz-sdk-request",
@@ -46,6 +56,19 @@ DECLINED_OBJECT_ATTRIBUTES = frozenset(
 )
 
 
+class _Description(msgspec.Struct, gc=False):
+    """The response to a plain read, which depends only on two records with these ballots."""
+
+    bucket_key: tuple[str, str]
+    bucket_ballot: bytes
+    register: Register
+    ballot: bytes
+    manifest: tuple[Extent, ...]
+    size: int
+    headers: Headers
+    checksum_headers: Headers
+
+
 class ShortPath:
     """The short path of one `S3Api`. `cached_key` returns an access key that needs no lookup."""
 
@@ -55,64 +78,102 @@ class ShortPath:
         self._api = api
         self._store = store
         self._cached_key = cached_key
+        self._descriptions: dict[tuple[str, bytes, str], _Description] = {}  # By account and URL.
 
     def respond(self, request: Request, now_us: int) -> Response | None:
         """Return the response without its request ID headers, or None to decline the request."""
-        headers = request.headers
-        if (
-            (request.method, request.query) not in OPERATIONS
-            or not HEADERS.issuperset(headers)
-            or website_endpoint.HOST_MARKER in headers.get(b"host", b"")
-        ):
+        headers, pairs = request.headers, QUERIES.get((request.method, request.query))
+        if pairs is None or not HEADERS.issuperset(headers):
             return None
         try:
-            return self._respond(request, now_us)
+            message = sigv4.Message(request.method, request.path, pairs, headers)
+            signed = sigv4.parse(message)
+            key = None if signed is None else self._cached_key(signed.scope.access_key)
+            if signed is None or key is None or key.expires_us:
+                return None
+            region, now_s = self._api.region, now_us // 1_000_000
+            verified = sigv4.verify(message, signed, secret=key.secret, region=region, now_s=now_s)
+            request.context[VERIFIED_CONTEXT_KEY] = verified, key
+            return self._read(request, key.identity)
         except RingstackError:  # The normal path reports the error.
             return None
 
-    def _respond(self, request: Request, now_us: int) -> Response | None:
-        pairs = query_pairs(request.query)
-        message = sigv4.Message(request.method, request.path, pairs, request.headers)
-        signed = sigv4.parse(message)
-        key = None if signed is None else self._cached_key(signed.scope.access_key)
-        if signed is None or key is None or key.expires_us:
+    def _read(self, request: Request, identity: Identity) -> Response | None:
+        store, account = self._store, identity.account
+        url = account, request.headers.get(b"host", b""), request.path
+        known = self._descriptions.get(url) or self._describe(request, url)
+        if known is None:
             return None
-        verified = sigv4.verify(
-            message, signed, secret=key.secret, region=self._api.region, now_s=now_us // 1_000_000
-        )
-        request.context[VERIFIED_CONTEXT_KEY] = verified, key
-        account = key.identity.account
+        handle = store.container(*known.bucket_key)
+        if handle is None:
+            return None
+        stored = store.record(known.register) if handle.version == known.bucket_ballot else None
+        if stored is None or stored.ballot != known.ballot:
+            del self._descriptions[url]
+            return self._read(request, identity)
+        if not has_full_access(identity, account, handle.record.attributes):
+            return None
+        body: bytes | None = b""
+        if request.method == "GET":
+            if known.size > BODY_BYTES_MAX:
+                return None
+            body = store.blob_body(known.manifest) if known.manifest else stored.inline
+            if body is None or len(body) != known.size:
+                return None
+        response = Response(200, known.headers, body or b"", length=known.size)
+        if known.checksum_headers and wants_checksum(request.headers):
+            response.headers += known.checksum_headers
+        request.context[BUCKET_CONTEXT_KEY] = known.bucket_key
+        return response
+
+    def _describe(self, request: Request, url: tuple[str, bytes, str]) -> _Description | None:
+        """Derive and store the description of an object, or return None if it is not plain."""
+        account, host, path = url
         bucket, name = self._api.target(request)
         handle = self._store.container(account, bucket)
         if handle is None or not name:
             return None
-        settings = handle.record.attributes
-        if not (
-            has_full_access(key.identity, account, settings)
-            and DECLINED_BUCKET_ATTRIBUTES.isdisjoint(settings)
-        ):
+        register, settings = handle.register(name.encode(), OBJECTS), handle.record.attributes
+        stored = self._store.record(register)
+        if stored is None or len(host) + len(path) + len(stored.record) > DESCRIBED_BYTES_MAX:
             return None
-        stored_object = self._store.get_object(handle, ObjectName(account, bucket, name))
-        if stored_object is None:
-            return None
-        record, is_get = stored_object.record, request.method == "GET"
+        record = stored_record(stored)
         if (
-            record.versions is not None
-            or not DECLINED_OBJECT_ATTRIBUTES.isdisjoint(record.attributes)
-            or (is_get and record.body_size > BODY_BYTES_MAX)
+            record is None
+            or website_endpoint.HOST_MARKER in host
+            or not _is_plain(settings, record)
         ):
-            return None
-        body = self._store.body(stored_object) if is_get else b""
-        if body is None or (is_get and len(body) != record.size):
             return None
         headers = metadata.response_headers(record)
         headers += (
             ("ETag", f'"{record.etag}"'),
             ("Last-Modified", http_date(record.modified_us)),
             ("Accept-Ranges", "bytes"),
+            *expiration_headers(settings, name, record),
         )
-        headers += expiration_headers(settings, name, record)
-        if wants_checksum(request.headers):
-            add_checksum_headers(headers, record, part=None, whole=True)
-        request.context[BUCKET_CONTEXT_KEY] = account, bucket
-        return Response(200, headers, body, length=record.size)
+        checksum_headers: list[tuple[str, str]] = []
+        add_checksum_headers(checksum_headers, record, part=None, whole=True)
+        if len(self._descriptions) >= DESCRIPTIONS_MAX:
+            self._descriptions.clear()
+        description = self._descriptions[url] = _Description(
+            (account, bucket),
+            handle.version,
+            register,
+            stored.ballot,
+            record.manifest,
+            record.size,
+            tuple(headers),
+            tuple(checksum_headers),
+        )
+        return description
+
+
+def _is_plain(settings: Mapping[str, str], record: ObjectRecord) -> bool:
+    """Return True if a read depends on no clock, other record, secret or further permission."""
+    return (
+        record.versions is None
+        and not (record.is_marker or record.expires_s or record.overflow)
+        and record.size == record.body_size
+        and DECLINED_BUCKET_ATTRIBUTES.isdisjoint(settings)
+        and DECLINED_OBJECT_ATTRIBUTES.isdisjoint(record.attributes)
+    )

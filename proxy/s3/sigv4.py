@@ -164,7 +164,7 @@ def _parse_header(authorization: bytes, headers: Mapping[bytes, bytes]) -> Parse
     if not authorization.startswith(_PREFIX):
         raise _unsupported(authorization)
     prefix, separator, tail = authorization.rpartition(b"Signature=")
-    if not separator or b"," in tail:  # The components are not in the usual order.
+    if not separator or tail.find(b",") >= 0:  # The components are not in the usual order.
         prefix, tail = _split_reordered(authorization)
     # Cache only headers of realistic size, so that the cache stays small.
     read = _scope_of_header if len(prefix) <= CACHED_BYTES_MAX else _scope_of_header.__wrapped__
@@ -392,32 +392,44 @@ def verify(
 
     `secret` is the secret of the scope's access key, or None if the key is unknown.
     """
-    scope = signed.scope
-    _check_scope(signed, region)
+    scope, timestamp, signature, _, expires_s = signed
+    # Cache only scopes of realistic size, so that the cache stays small.
+    is_small = len(scope.access_key) + len(scope.joined) <= CACHED_BYTES_MAX
+    prepare = _prepare if is_small else _prepare.__wrapped__
+    signer, signed_s = prepare(scope, timestamp, expires_s, secret, region)
     _check_signed_headers(message.headers, scope)
-    _check_time(signed, now_s)
-    key = _signing_key(secret or _NO_SECRET, scope.date, scope.region, scope.service)
+    _check_time(signed, signed_s, now_s)
     canonical = canonical_request(message, signed)
-    to_sign = sigv4.string_to_sign(canonical, signed.timestamp, scope.text)
-    is_valid = _matches(key, to_sign, signed)
-    if not is_valid:
-        # Many clients sign the path exactly as they send it, which covers the same bytes.
-        raw = message.path.encode("latin-1", "replace")
-        as_sent = canonical_request(message, signed, raw)
-        is_valid = _matches(
-            key, sigv4.string_to_sign(as_sent, signed.timestamp, scope.text), signed
-        )
+    provided = signature.encode("latin-1", "replace")
+    # Many clients sign the path exactly as they send it, which covers the same bytes.
+    is_valid = hmac.compare_digest(signer.sign(canonical), provided) or hmac.compare_digest(
+        signer.sign(canonical_request(message, signed, message.path.encode("latin-1", "replace"))),
+        provided,
+    )
     if secret is None:
         raise S3Error("InvalidAccessKeyId", fields=(("AWSAccessKeyId", scope.access_key),))
     if not is_valid:
-        raise _mismatch(signed, canonical, to_sign)
-    return Verified(signed, key)
+        raise _mismatch(signed, canonical, sigv4.string_to_sign(canonical, timestamp, scope.text))
+    return Verified(signed, signer.key)
 
 
-def _matches(key: bytes, to_sign: bytes, signed: ParsedSignature) -> bool:
-    """Compare a signature with the expected one in constant time."""
-    expected = sigv4.sign(key, to_sign)
-    return hmac.compare_digest(expected.encode(), signed.signature.encode("latin-1", "replace"))
+@lru_cache(maxsize=CACHE_ENTRIES_MAX)
+def _prepare(
+    scope: Scope,
+    timestamp: str,
+    expires_s: int | None,
+    secret: str | None,
+    region: str,
+) -> tuple[sigv4.RequestSigner, int]:
+    """Check a scope, and return its signer and the timestamp in seconds.
+
+    The result is cached, because a client's requests of one second share it.
+    """
+    _check_scope(scope, timestamp, _malformed if expires_s is None else _bad_credential, region)
+    key = _signing_key(secret or _NO_SECRET, scope.date, scope.region, scope.service)
+    seconds = parse_time(timestamp)
+    assert seconds is not None
+    return sigv4.RequestSigner(key, timestamp, scope.text), seconds
 
 
 def region_matches(signed_region: str, region: str) -> bool:
@@ -428,26 +440,29 @@ def region_matches(signed_region: str, region: str) -> bool:
     return signed_region in {region, "", "auto"}
 
 
-def _check_scope(signed: ParsedSignature, region: str) -> None:
-    scope = signed.scope
-    malformed = _bad_credential if signed.presigned else _malformed
+def _check_scope(
+    scope: Scope, timestamp: str, malformed: Callable[..., S3Error], region: str
+) -> None:
     if not region_matches(scope.region, region):
         raise malformed(
             f"the region '{scope.region}' is wrong; expecting '{region}'", ("Region", region)
         )
     if scope.service != "s3":
         raise malformed(f'incorrect service "{scope.service}". This endpoint belongs to "s3".')
-    if scope.date != signed.timestamp[:8]:
+    if scope.date != timestamp[:8]:
         raise malformed(
             f'Invalid credential date "{scope.date}". This date is not the same as '
-            f'X-Amz-Date: "{signed.timestamp[:8]}".'
+            f'X-Amz-Date: "{timestamp[:8]}".'
         )
 
 
 def _check_signed_headers(headers: Mapping[bytes, bytes], scope: Scope) -> None:
     """Raise AccessDenied unless `host` and every x-amz-* header are signed."""
     signed = scope.signed_set
-    missing = [name for name in headers if name.startswith(b"x-amz-") and name not in signed]
+    missing = []
+    for name in headers:
+        if name not in signed and name.startswith(b"x-amz-"):
+            missing.append(name)  # noqa: PERF401 - a comprehension costs a call on every request
     if b"host" not in signed:
         missing.insert(0, b"host")
     if missing:
@@ -458,9 +473,7 @@ def _check_signed_headers(headers: Mapping[bytes, bytes], scope: Scope) -> None:
         )
 
 
-def _check_time(signed: ParsedSignature, now_s: int) -> None:
-    seconds = parse_time(signed.timestamp)
-    assert seconds is not None
+def _check_time(signed: ParsedSignature, seconds: int, now_s: int) -> None:
     if signed.expires_s is None:
         if abs(now_s - seconds) > SKEW_MAX_S:
             raise S3Error(
