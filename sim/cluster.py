@@ -29,6 +29,7 @@ from sim.storage import (
 )
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
+from store.paged_history import PAGE_ENTRIES
 from store.rebalance.conductor import Conductor, Progress, run_conductor
 from store.record_cache import RecordCache
 from store.registers import Registers
@@ -106,6 +107,7 @@ class ProxyNode:
             long_version_bytes=self._cluster.long_version_bytes,
             shard_limits=self._cluster.shard_limits,
             cache=cache if self.local_processes else None,
+            page_entries=self._cluster.page_entries,
         )
         if self._cluster.repairing:
             asyncio.ensure_future(self._repair_forever())  # noqa: RUF006
@@ -260,6 +262,7 @@ class SimCluster:
         self.loop = loop
         self.long_version_bytes = long_version_bytes
         self.shard_limits: ShardLimits | None = None  # Set before `start` to enable splits.
+        self.page_entries = PAGE_ENTRIES  # Applies to proxies that start later.
         self.repairing = repairing
         self.sweeping = repairing
         self.faults = faults

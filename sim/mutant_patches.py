@@ -18,17 +18,21 @@ from ring.device import Device
 from sim import split_mutants
 from sim.env import SimEnv
 from sim.injection import Patch, Patches, returning, skip
-from store import record_cache, registers
+from store import reaper, record_cache, registers
 from store.cluster import Placement, Replicas, Target
 from store.cluster_store import ClusterStore
 from store.containers import Containers
 from store.envelope import Envelope
 from store.majority import simple_majority
 from store.object_records import ObjectRecords
+from store.paged_history import PagedHistory
 from store.propose import QuorumValue
+from store.purge import Purge
 from store.rebalance.catchup import CatchUp
+from store.record import ObjectRecord
 from store.record_cache import RecordCache, Sample
 from store.register_read import RegisterReader
+from store.register_types import MutationResult
 from store.round import Replies
 from store.sweep import tombstones
 from store.sweep.orphans import OrphanSweep
@@ -140,6 +144,16 @@ def _put_with_current_counts(
     original(cache, sample._replace(counts=counts), *arguments, written=False)
 
 
+def _page_as_object(original: Original, old: ObjectRecord, *arguments: Any) -> Any:
+    return original(msgspec.structs.replace(old, part_of=None), *arguments)
+
+
+def _unapplied_if_uncertain(
+    original: Original, pages: PagedHistory, outcome: MutationResult | None
+) -> Any:
+    return original(pages, outcome and outcome._replace(certain=True))
+
+
 PATCHES: Patches = {
     "accept-not-counted": [Patch(ChangeCounters, "raise_register", returning(None))],
     "fence-not-counted": [Patch(ChangeCounters, "raise_range", returning(None))],
@@ -161,6 +175,9 @@ PATCHES: Patches = {
     "versions-unfenced": [Patch(Containers, "_after_update", _evict_without_fence)],
     "locks-by-own-clock": [Patch(ObjectRecords, "lock_time_us", _local_time_us)],
     "names-untold": [Patch(ObjectRecords, "share", skip)],
+    "page-unfenced": [Patch(Purge, "_raise_page_fence", skip)],
+    "page-owns-blobs": [Patch(reaper, "dropped_versions", _page_as_object)],
+    "page-outcome-assumed": [Patch(PagedHistory, "take_unused", _unapplied_if_uncertain)],
     "no-catch-up": [Patch(CatchUp, "run", _skip_waiting_partitions)],
     "sweep-without-grace": [
         Patch(OrphanSweep, "_is_young", returning(False)),

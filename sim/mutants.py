@@ -32,13 +32,16 @@ MUTANTS = {
 }
 
 # Random histories rarely or never expose these mutants. They are tested with fixed schedules in
-# tests/sim/test_ring_change.py, test_exactly_once.py and test_split.py.
+# tests/sim/test_ring_change.py, test_exactly_once.py, test_split.py and test_version_pages.py.
 SCHEDULED = {
     "no-joint-majority": "only the old replicas form the quorum while a range moves",
     "sweep-without-grace": "the sweep deletes unreferenced blobs regardless of age",
     "no-write-back": "a read returns a value without confirming it",
     "names-untold": "a second record references blobs without updating the first record",
     "request-repeated": "a repeated or late completion creates the object again",
+    "page-unfenced": "an unreferenced version page is deleted while its writer may still commit",
+    "page-owns-blobs": "deleting an unreferenced version page also deletes the blobs that it lists",
+    "page-outcome-assumed": "new version pages are deleted although an earlier attempt took effect",
     "overwrite-untold": "a blind write records neither its writer nor the record it supersedes",
     "split-ignores-cancel": "a split is published although it has been cancelled",
     "split-unfenced": "the final copy of a split does not fence the parent",

@@ -31,7 +31,7 @@ from objectd.device import Device
 from objectd.index import rows
 from ring.draft import COPIES
 from sim import history as h
-from sim import linearizability, splits, versioning_clients, versions
+from sim import linearizability, splits, version_pages, versioning_clients, versions
 from sim.cluster import SimCluster
 from sim.faults import Faults, loses_records, swarm
 from sim.history import History, Operation
@@ -60,6 +60,8 @@ FEW_COPIES_EVERY = (
 SPLITS_FROM, SPLITS_CYCLE, SPLITS_TURNS = 200, 5, frozenset({0, 1, 2})
 # From this seed on, three of seven seeds use change counters. The rule spares all pinned seeds.
 COUNTERS_FROM, COUNTERS_CYCLE, COUNTERS_TURNS = 100, 7, frozenset({2, 3, 4})
+# From this seed on, one of eleven seeds has tiny version pages. This also spares all pinned seeds.
+PAGED_FROM, PAGED_CYCLE, PAGED_TURN = 200, 11, 3
 HEAL_TIMEOUT_S = 90.0
 PASSES_MAX = 6
 CLOCK_ERROR_US = 100_000_000  # Larger than any simulated clock error.
@@ -83,12 +85,14 @@ def run_seed(
     *,
     faults: Faults | None = None,
     moving: bool = False,
+    paged: bool = False,
     counters: bool | None = None,
 ) -> Outcome:
     """Simulate one seed and return its outcome.
 
     With `moving`, objects also move between storage policies. With `counters`, proxies cache
     records and validate them with change counters. By default, the seed decides that.
+    With `paged`, versioning clients run, and their older versions move to tiny pages.
     """
     if counters is None:
         counters = seed >= COUNTERS_FROM and seed % COUNTERS_CYCLE in COUNTERS_TURNS
@@ -96,14 +100,14 @@ def run_seed(
     gc.disable()  # Otherwise, the timing of garbage collection would depend on earlier runs.
     try:
         with inject(PATCHES, broken):
-            return _run_seed(seed, broken, faults, moving=moving, counters=counters)
+            return _run_seed(seed, broken, faults, moving=moving, counters=counters, paged=paged)
     finally:
         gc.enable()
         gc.collect()
 
 
 def _run_seed(
-    seed: int, broken: frozenset[str], faults: Faults | None, *, moving: bool, counters: bool
+    seed: int, broken: frozenset[str], faults: Faults | None, *, moving: bool, counters: bool, paged: bool
 ) -> Outcome:
     rng = random.Random(seed)
     chosen_faults = faults or swarm(rng)
@@ -127,9 +131,14 @@ def _run_seed(
             cluster.shard_limits = splits.LIMITS
         if counters:
             cluster.share_counters()
+        paged = paged or (seed >= PAGED_FROM and seed % PAGED_CYCLE == PAGED_TURN)
+        if paged:
+            cluster.page_entries = version_pages.PAGE_ENTRIES
         uploads = 0 if seed % UPLOADS_EVERY else UPLOADS
         version_client_count = (
-            versioning_clients.CLIENTS if seed % VERSIONS_EVERY == VERSIONS_EVERY - 1 else 0
+            versioning_clients.CLIENTS
+            if paged or seed % VERSIONS_EVERY == VERSIONS_EVERY - 1
+            else 0
         )
         live = _run_workload(
             cluster, history, log, uploads, version_history, version_client_count, moving=moving
@@ -212,6 +221,8 @@ async def _run_workload(
         workloads.append(
             versioning_clients.LifecycleRunner(cluster).run(versioning_clients.OPERATIONS)
         )
+    if cluster.page_entries == version_pages.PAGE_ENTRIES:
+        workloads.append(version_pages.run_page_checks(cluster))
     if moving and not loses_records(cluster.faults):
         workloads.append(Mover(cluster, keys, kept=bool(version_client_count)).run())
     grown: list[ObjectName] = []

@@ -20,6 +20,7 @@ from sim.versions import ENABLE, LIST, LOCKED, MARKER, NEWER_KEPT, REMOVE
 from sim.workload import ACCOUNT, OPERATION_TIMEOUT_S, InvariantViolation, iter_chunks
 from store import object_lock
 from store.cluster_store import ClusterStore
+from store.paged_history import PAGE_ENTRIES
 from store.record import Draft, ListQuery, ObjectName
 from store.versions import ATTRIBUTE, ENABLED
 
@@ -50,9 +51,11 @@ class VersioningClient:
 
     async def run(self, *, enables: bool) -> None:
         """Run operations sequentially. With `enables`, also enable versioning partway."""
-        for number in range(OPERATIONS):
+        # With tiny pages, all clients use one key, so that its history gets several page heights.
+        keys = KEYS if self._cluster.page_entries == PAGE_ENTRIES else KEYS[:1]
+        for number in range(OPERATIONS * len(KEYS) // len(keys)):
             await asyncio.sleep(self._rng.random() * 0.1)
-            key = self._rng.choice(KEYS)
+            key = self._rng.choice(keys)
             if enables and number == OPERATIONS // 3:
                 await self._run_on_proxy(self._enable)
             else:

@@ -46,6 +46,7 @@ def on_store(request: pytest.FixtureRequest, tmp_path: Path) -> OnStore:
 
     async def on_cluster(work: Work) -> Any:
         async with LocalCluster(tmp_path) as local:
+            local.store.pages.page_entries = 2  # The encrypted store has the default page size.
             await local.store.create_container(A, C, policy=None, change={})
             return await work(local.store)
 

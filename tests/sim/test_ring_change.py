@@ -28,6 +28,7 @@ from store.repair.peers import call_for_body
 from store.repair.resync import resync_device
 from store.repair.throttle import Throttle
 from tests.sim.test_exactly_once import HISTORIES
+from tests.sim.test_version_pages import HISTORIES as PAGE_HISTORIES
 from tests.support.virtual_time import World, run
 
 ACCOUNT = "AUTH_story"
@@ -283,7 +284,7 @@ def run_schedule(schedule: Schedule, broken: frozenset[str]) -> tuple[str | None
 
 
 def test_every_scheduled_mutant_has_a_schedule() -> None:
-    assert SCHEDULES.keys() | HISTORIES.keys() == SCHEDULED.keys()
+    assert SCHEDULES.keys() | HISTORIES.keys() | PAGE_HISTORIES.keys() == SCHEDULED.keys()
 
 
 @pytest.mark.parametrize(

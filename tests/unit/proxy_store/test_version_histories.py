@@ -213,8 +213,15 @@ class History:
         assert not sum(node.device().blob_count for node in self.cloud.cluster.nodes)
 
 
-@pytest.mark.parametrize("seed", range(4))
-def test_random_history_matches_the_version_model(seed: int) -> None:
+@pytest.mark.parametrize(
+    ("seed", "paged"),
+    [
+        *((seed, False) for seed in range(4)),
+        *((seed, True) for seed in range(2)),
+        *(pytest.param(seed, True, marks=pytest.mark.long) for seed in range(2, 20)),
+    ],
+)
+def test_random_history_matches_the_version_model(seed: int, *, paged: bool) -> None:
     """The steps include suspended versioning, expiry, copies, pruning and the sweep."""
 
     async def scenario(cloud: Cloud) -> None:
@@ -222,6 +229,14 @@ def test_random_history_matches_the_version_model(seed: int) -> None:
             for number in range(2):
                 cloud.store_of(number).records._long_version_bytes = 0
         history = History(cloud, seed)
+        if paged:
+            for number in range(2):
+                cloud.store_of(number).pages.page_entries = 2
+            await history.put(KEYS[0])  # The null version ends up in a page.
+            history.state = "enabled"
+            await cloud.store.update_container(A, C, {"versioning": history.state})
+            for _ in range(6):
+                await history.put(KEYS[0])
         for _ in range(30):
             await history.step()
         await history.end()
