@@ -107,7 +107,13 @@ def run_seed(
 
 
 def _run_seed(
-    seed: int, broken: frozenset[str], faults: Faults | None, *, moving: bool, counters: bool, paged: bool
+    seed: int,
+    broken: frozenset[str],
+    faults: Faults | None,
+    *,
+    moving: bool,
+    counters: bool,
+    paged: bool,
 ) -> Outcome:
     rng = random.Random(seed)
     chosen_faults = faults or swarm(rng)

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Protocol
+from typing import Any, Protocol
 
 from core.errors import Corrupt, Unavailable
 from objectd import wire
@@ -24,6 +25,7 @@ from objectd.maintenance import compact
 from objectd.maintenance.device_recovery import DeviceMaintenance
 from objectd.maintenance.scrub import Scrub
 from objectd.placement import Placement
+from objectd.reclaim import Done, Name
 from objectd.rollback_marker import MarkerValues, detect_rollback, marker_values
 from objectd.rpc.server import ObjectServer
 from ring.epoch import Epoch
@@ -165,6 +167,7 @@ class ObjectNode:
         self._marker_values = MarkerValues()
         # Register ballots when the device was last closed.
         self._ballots_at_close: dict[bytes, bytes] = {}
+        self._maybe_forgotten: set[Name] = set()
         self.lost = False  # The device lost all data and has not been replaced yet.
         self.scrub: Scrub | None = None
         self._disk: SimDisk | None = None
@@ -238,6 +241,7 @@ class ObjectNode:
             self.index = self.index.crash()  # Retry as the next open attempt would.
             device = device_class(env, self._disk, self.index, identity)
         device.release = self.release
+        self._watch_failed_forgets(device)
         for mutant in broken & BROKEN_ACCEPTORS.keys():
             device.acceptor = BROKEN_ACCEPTORS[mutant](device.acceptor.floor_us)
         # With these mutants, the machine's own record would hide the bug.
@@ -255,6 +259,20 @@ class ObjectNode:
             self._tasks.append(asyncio.ensure_future(self._compact_forever(device)))
         return device
 
+    def _watch_failed_forgets(self, device: Device) -> None:
+        """Collect the registers of failed FORGET writes, which may have reached the disk anyway."""
+        write_forget = device.reclaim.write_forget
+
+        def watched(range_id: bytes, names: Sequence[Name], done: Done, **options: Any) -> None:
+            def written(error: OSError | None) -> None:
+                if error is not None:
+                    self._maybe_forgotten |= {(range_id + name, ballot) for name, ballot in names}
+                done(error)
+
+            write_forget(range_id, names, written, **options)
+
+        device.reclaim.write_forget = watched  # type: ignore[method-assign]
+
     def release(self) -> None:
         """Release the device after it was closed or its process ended."""
         if self._disk is None or self._device is None:
@@ -264,7 +282,9 @@ class ObjectNode:
             forgetting = self._device.reclaim.is_forgetting
             registers = registers_of(self._device).items()
             self._ballots_at_close = {
-                name: ballot for name, ballot in registers if not forgetting(name[1:])
+                name: ballot
+                for name, ballot in registers
+                if not forgetting(name[1:]) and (name[1:], ballot) not in self._maybe_forgotten
             }
         self._disk.dead = True
         self._disk = self._device = None
