@@ -22,7 +22,8 @@ KILL = "kill"
 PAUSE = "pause"
 PARTITION = "partition"
 RING = "ring"
-KINDS = (KILL, PAUSE, PARTITION, RING)
+SPLIT = "split"
+KINDS = (KILL, PAUSE, PARTITION, RING, SPLIT)
 RING_WEIGHTS = (40, 70, 100)
 INTERVAL_S = 1.5
 PAUSE_S = 2.5
@@ -48,7 +49,8 @@ class LiveNemesis:
         self._every_s, self._pause_s = every_s, pause_s
         self._pids = pids
         self._partition = partition
-        self._kinds = [kind for kind in kinds if kind != RING]  # See `RingChanger`.
+        # `RingChanger` and `sim.chaos.growth` cause the other two.
+        self._kinds = [kind for kind in kinds if kind not in {RING, SPLIT}]
         self._random = random.Random(seed)
         self.fault_counts: dict[str, int] = dict.fromkeys(kinds, 0)
 

@@ -29,9 +29,10 @@ from cli.cloud.up import start
 from core.installation import Installation
 from sim import history as h
 from sim import linearizability, versions
+from sim.chaos import growth
 from sim.chaos import versions as live_versions
 from sim.chaos.faults import KINDS as FAULT_KINDS
-from sim.chaos.nemesis import KINDS, PARTITION, RING, LiveNemesis, Partition, RingChanger
+from sim.chaos.nemesis import KINDS, PARTITION, RING, SPLIT, LiveNemesis, Partition, RingChanger
 from sim.chaos.workload import CONTAINER, Endpoints, LiveClient
 from sim.commands.block_crash import block_crash
 from sim.commands.check_plane import plane
@@ -102,6 +103,8 @@ def linear(
         raise click.UsageError("a network partition requires several nodes: use --nodes 3")
     if RING in nemesis and nodes:
         raise click.UsageError("ring changes require one machine: use `check rebalance` for nodes")
+    if SPLIT in nemesis and nodes:
+        raise click.UsageError("bucket splits require one machine: omit --nodes")
     with tempfile.TemporaryDirectory(prefix="ringstack-check-") as directory:
         if nodes:
             outcome = run_on_nodes(Path(directory), nodes, options)
@@ -141,7 +144,10 @@ def run_on_single_node(directory: Path, options: LinearizabilityOptions) -> Outc
         without=(COMPUTE,),
     )
     config = installation.config()
-    installation.write_config(msgspec.structs.replace(config, lifecycle_day_s=RULE_DAY_S))
+    shard_rows = growth.SHARD_ROWS if SPLIT in options.nemesis else config.shard_rows
+    installation.write_config(
+        msgspec.structs.replace(config, lifecycle_day_s=RULE_DAY_S, shard_rows=shard_rows)
+    )
     supervisor = start(installation, detach=False)
     try:
         return asyncio.run(run_clients([endpoints_of(installation)], [installation], options))
@@ -379,16 +385,23 @@ async def run_clients(
     ring_changer = RingChanger(installations[0], options.seed)
     if RING in options.nemesis:
         nemesis_tasks.append(asyncio.create_task(ring_changer.run()))
+    grower = growth.GrowthClient(endpoints[0], keys=options.keys, seed=options.seed)
+    if SPLIT in options.nemesis:
+        nemesis_tasks.append(asyncio.create_task(grower.run()))
     await asyncio.gather(
         *(worker.run(until) for worker in workers),
         *(version_client.run(until) for version_client in version_clients),
     )
     for task in nemesis_tasks:
         task.cancel()
-    await asyncio.gather(*nemesis_tasks, return_exceptions=True)
+    for result in await asyncio.gather(*nemesis_tasks, return_exceptions=True):
+        if isinstance(result, Exception):  # A nemesis that failed would make the verdict worthless.
+            raise result
+    if SPLIT in options.nemesis:
+        faults.fault_counts[SPLIT] = growth.count_splits(installations[0])
     if RING in options.nemesis:
         faults.fault_counts[RING] = ring_changer.epoch_count
-    violations = [text for worker in workers for text in worker.violations]
+    violations = [text for worker in workers for text in worker.violations] + grower.violations
     violations += [text for version_client in version_clients for text in version_client.violations]
     violations += await live_versions.verify_final_state(endpoints[0], version_history)
     return history, version_history, violations, faults.fault_counts
