@@ -20,8 +20,8 @@ from rich.table import Table
 
 from cli.fsck import offline
 from cli.fsck.checker import Checker
-from cli.fsck.checker import Progress as ProgressCallback
 from cli.fsck.findings import KINDS, Report
+from cli.fsck.survey import Progress as ProgressCallback
 from cli.options import data_option, json_option
 from core.errors import Unavailable
 from core.installation import Installation
@@ -104,8 +104,7 @@ async def _check_offline(
         try:
             await cluster.wait_up(RESPONSE_TIMEOUT_S)
             checker = Checker(cluster, report_progress, deep=False, down=True)
-            checker.report = report
-            await checker.run()
+            report.merge(await checker.run())
         finally:
             cluster.close()
             server.frames.close()

@@ -46,6 +46,15 @@ class Report:
         if self.counts[kind] <= FINDINGS_PER_KIND_MAX:
             self.findings.append(Finding(kind, text))
 
+    def merge(self, other: Report) -> None:
+        """Add the findings, notes and counts of another report."""
+        for finding in other.findings:
+            self.add_finding(*finding)
+        self.counts += other.counts - Counter(finding.kind for finding in other.findings)
+        self.notes += other.notes
+        for item, count in other.checked.items():
+            self.checked[item] += count
+
     @property
     def clean(self) -> bool:
         """True if there are no findings."""

@@ -14,13 +14,14 @@ from typing import Self
 import msgspec
 
 from cli.fsck.findings import Report
+from cli.fsck.scratch_index import MemoryBudget, ScratchIndex
 from core.errors import Conflict, Corrupt, NotFound
 from core.installation import Installation
 from core.real import RealDisk, RealEnv, sync_directory
 from objectd.device import Device
 from objectd.identity import DeviceIdentity, read_identity
 from objectd.index.interface import LOST_LOG, REBUILD_CODES
-from objectd.index.lmdb import LmdbIndex, copy_trusted
+from objectd.index.lmdb import copy_trusted
 from objectd.log.segment_list import write_list
 from objectd.maintenance.verify import REPORTED_MAX, differences, verify_device
 from objectd.readonly import ReadOnlyDisk
@@ -64,6 +65,7 @@ class OfflineDevices:
         self._epoch = epoch
         self._report = report
         self._stack = contextlib.ExitStack()
+        self._budget = MemoryBudget()
         self.devices: dict[int, Device] = {}
 
     def __enter__(self) -> Self:
@@ -96,14 +98,15 @@ class OfflineDevices:
             raise Corrupt("WrongDevice", f"{path} belongs to device {identity.device}")
         self._stack.enter_context(lock_device(path))
         scratch = self.scratch / f"d{ring_device.id}"
-        device, _ = _open_on_index_copy(path, scratch, identity, self._report)
+        device, _ = _open_on_index_copy(path, scratch, identity, self._report, self._budget)
         if device is None:
             text = (
                 f"{ring_device.name}: the index is not trusted; it will be rebuilt from the "
                 "log at the next start"
             )
             self._report.notes.append(text)
-            device = Device(RealEnv(), ReadOnlyDisk(path), LmdbIndex(scratch), identity)
+            index = ScratchIndex(scratch, self._budget)
+            device = Device(RealEnv(), ReadOnlyDisk(path), index, identity)
         _report_lost(device, self._report)
         return device
 
@@ -147,8 +150,9 @@ def rebuild(installation: Installation, device_name: str, report: Report) -> int
     with lock_device(path), tempfile.TemporaryDirectory(prefix="fsck-") as scratch:
         shutil.rmtree(path / NEW_INDEX, ignore_errors=True)
         disk = ReadOnlyDisk(path, REBUILT_FREE_BYTES)
-        new = Device(RealEnv(), disk, LmdbIndex(path / NEW_INDEX), identity)
-        old, has_lost = _open_on_index_copy(path, Path(scratch) / "old", identity, report)
+        budget = MemoryBudget()
+        new = Device(RealEnv(), disk, ScratchIndex(path / NEW_INDEX, budget), identity)
+        old, has_lost = _open_on_index_copy(path, Path(scratch) / "old", identity, report, budget)
         if old is not None:
             old.write_counters()
             new.write_counters()
@@ -171,7 +175,7 @@ def rebuild(installation: Installation, device_name: str, report: Report) -> int
 
 
 def _open_on_index_copy(
-    path: Path, scratch: Path, identity: DeviceIdentity, report: Report
+    path: Path, scratch: Path, identity: DeviceIdentity, report: Report, budget: MemoryBudget
 ) -> tuple[Device | None, bool]:
     """Open a device read-only, using a copy of its index in `scratch`.
 
@@ -184,7 +188,7 @@ def _open_on_index_copy(
     """
     if not copy_trusted(path / "index", scratch):
         return None, False
-    index = LmdbIndex(scratch)
+    index = ScratchIndex(scratch, budget)
     try:
         return Device(RealEnv(), ReadOnlyDisk(path), index, identity), False
     except Corrupt as error:

@@ -2,29 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
-
-import msgspec
 
 from cli.fsck.findings import Finding
 from ring.policy import Policy
 from store.layout import layout_of
-from store.record import Extent
 
-
-class BlobPieces(msgspec.Struct, gc=False):
-    """The stored replicas or erasure-coded fragments (pieces) that were found for one blob.
-
-    Attributes:
-        places: Pairs of device ID and piece number.
-        stamp: The latest garbage collection pass in which any piece was written or touched.
-        named: True if a record references the blob.
-    """
-
-    places: list[tuple[int, int]]
-    stamp: int = 0
-    named: bool = False
+Place = tuple[int, int]  # Device ID and piece number of a stored replica or fragment.
 
 
 class MissingPieces(NamedTuple):
@@ -43,21 +28,19 @@ class MissingPieces(NamedTuple):
 
 
 def missing_pieces(
-    extent: Extent, pieces: BlobPieces | None, policy: Policy, primaries: Mapping[int, str]
+    policy: Policy, blob_size: int, locations: Sequence[Place], primary_of: Callable[[int], str]
 ) -> MissingPieces | None:
-    """Describe the replicas or fragments that an extent's blob lacks, or return None if complete.
+    """Describe the replicas or fragments that a blob lacks, or return None if it is complete.
 
-    `pieces` holds those that were found. `primaries` maps each fragment number to the name of the
-    device that should store it.
+    `primary_of` returns the name of the device that should store a fragment number.
     """
-    layout = layout_of(policy, extent.blob_size)
-    locations = [] if pieces is None else pieces.places
+    layout = layout_of(policy, blob_size)
     if layout.coded:
         present = {number for _, number in locations}
         missing = [number for number in layout.pieces if number not in present]
         if not missing:
             return None
-        where = ", ".join(f"{number} (of {primaries[number]})" for number in missing)
+        where = ", ".join(f"{number} (of {primary_of(number)})" for number in missing)
         good = len(layout.pieces) - len(missing)
         return MissingPieces(
             good < layout.enough, f"{good} of {len(layout.pieces)} fragments, without {where}"

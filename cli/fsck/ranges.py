@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
@@ -14,99 +15,101 @@ from store.majority import Majority
 NAMES_SHOWN = 3
 
 
-class ReplicaListing(NamedTuple):
-    """One replica's listing of a range of records, such as the objects of a bucket.
+class ReplicaSummary(NamedTuple):
+    """The counts and the digest of the records that one replica of a range has listed.
 
-    `ballots` maps each record's name to its version (Paxos ballot). `live` and `digest` are
-    computed from the listing, for comparison with the `stats` that the replica reports.
+    `stored` includes tombstones, and `live` does not.
     """
 
-    ballots: dict[str, bytes]
-    live: int
-    digest: bytes
-    stats: wire.RangeStats
+    stored: int = 0
+    live: int = 0
+    digest: bytes = bytes(16)
 
-
-def summarize_listing(listed: Sequence[wire.Row[object]], stats: wire.RangeStats) -> ReplicaListing:
-    """Summarize the records that one replica listed, for comparison with other replicas.
-
-    The summary has each record's version (Paxos ballot), the number of records that are not
-    deleted, a digest of all records, and the replica's own `stats`.
-    """
-    digest = rows.xor_digests(
-        bytes(16),
-        *(
+    def including(self, page: Sequence[wire.Row[object]]) -> ReplicaSummary:
+        """Return the summary with one more page of rows."""
+        digests = (
             rows.register_digest(
                 row.name.encode(), row.ballot, damaged=bool(row.flags & wire.DAMAGED)
             )
-            for row in listed
-        ),
-    )
-    live = sum(bool(row.flags & wire.LIVE) for row in listed)
-    return ReplicaListing({row.name: row.ballot for row in listed}, live, digest, stats)
-
-
-def check_statistics(device: str, range_id: bytes, listing: ReplicaListing) -> list[Finding]:
-    """Return a finding if a replica's statistics disagree with its listing."""
-    reported = (listing.stats.stored_count, listing.stats.count, listing.stats.digest)
-    if reported == (len(listing.ballots), listing.live, listing.digest):
-        return []
-    return [
-        Finding(
-            "count",
-            (
-                f"{device}: statistics of range {range_id.hex()} report {reported[0]} "
-                f"registers, {reported[1]} live; the actual counts are "
-                f"{len(listing.ballots)}, {listing.live}"
-            ),
+            for row in page
         )
-    ]
+        live = sum(bool(row.flags & wire.LIVE) for row in page)
+        return ReplicaSummary(
+            self.stored + len(page), self.live + live, rows.xor_digests(self.digest, *digests)
+        )
 
 
-def disputed_names(replicas: Mapping[int, ReplicaListing], total: int) -> list[str]:
-    """Return the sorted names of the records whose version (ballot) differs between replicas.
-
-    `total` is the number of replicas that the range should have. If `replicas` holds fewer
-    listings, every listed name is returned.
-    """
-    if len({listing.digest for listing in replicas.values()}) == 1 and len(replicas) == total:
-        return []
-    all_names = {name for listing in replicas.values() for name in listing.ballots}
-    return sorted(
-        name
-        for name in all_names
-        if len(replicas) < total
-        or len({replica.ballots.get(name) for replica in replicas.values()}) > 1
+def check_statistics(
+    device: str, range_id: bytes, summary: ReplicaSummary, stats: wire.RangeStats
+) -> Finding | None:
+    """Return a finding if a replica's statistics disagree with its listing."""
+    if (stats.stored_count, stats.count, stats.digest) == summary:
+        return None
+    text = (
+        f"{device}: statistics of range {range_id.hex()} report {stats.stored_count} registers, "
+        f"{stats.count} live; the actual counts are {summary.stored}, {summary.live}"
     )
+    return Finding("count", text)
 
 
-def find_lagging_replicas(
-    range_id: bytes,
-    ballots: Mapping[str, Mapping[int, bytes]],
-    names: Mapping[int, str],
-    majority: Majority,
-) -> list[Finding]:
-    """Return findings for records whose newest version is missing from some replicas.
+def disputed_names(pages: Sequence[wire.Page[object]], total: int) -> tuple[list[str], str | None]:
+    """Compare the pages that the replicas of a range have listed after the same marker.
 
-    `ballots` maps each record's name to its version (Paxos ballot) at each replica position.
-    `names` maps replica positions to device names.
+    `total` is the number of replicas that the range should have. With fewer pages, every name is
+    disputed.
+
+    Returns:
+        The sorted names whose version (ballot) differs between replicas, and the marker for the
+        next pages or None at the end of the range.
     """
-    findings: list[Finding] = []
-    lacking: dict[int, list[str]] = {}
-    for name, replica_ballots in ballots.items():
-        best = max(replica_ballots.values(), default=ZERO)
-        holders = [position for position, ballot in replica_ballots.items() if ballot == best]
-        if best == ZERO or len(holders) == majority.total:
-            continue
-        if not majority.is_met_by(holders):
-            where = ", ".join(names[p] for p in holders)
-            text = f"{name!r} in range {range_id.hex()}: only on {where}"
-            findings.append(Finding("minority", text))
-            continue
-        for position in replica_ballots.keys() - set(holders):
-            lacking.setdefault(position, []).append(name)
-    for position, missing in lacking.items():
-        examples = ", ".join(repr(name) for name in sorted(missing)[:NAMES_SHOWN])
-        text = f"{names[position]} lacks {len(missing)} of range {range_id.hex()}: {examples}"
-        findings.append(Finding("behind", text))
-    return findings
+    end = min((page.rows[-1].name for page in pages if page.truncated), default=None)
+    ballots: dict[str, list[bytes]] = defaultdict(list)
+    for page in pages:
+        for row in page.rows:
+            if end is None or row.name <= end:
+                ballots[row.name].append(row.ballot)
+    names = [name for name, held in ballots.items() if held.count(held[0]) < total]
+    return sorted(names), end
+
+
+class LagTally:
+    """Tally of the records of a range whose newest version is missing from some replicas.
+
+    `devices` holds the device name at each replica position.
+    """
+
+    def __init__(self, range_id: bytes, devices: Sequence[str], majority: Majority) -> None:
+        self._range_id = range_id
+        self._devices = devices
+        self._majority = majority
+        self._lacking: Counter[int] = Counter()
+        self._examples: dict[int, list[str]] = defaultdict(list)
+
+    def add(self, name: str, ballots: Mapping[int, bytes]) -> Finding | None:
+        """Add a record with its version (ballot) at each replica position.
+
+        Return a finding if no majority holds the newest version.
+        """
+        best = max(ballots.values(), default=ZERO)
+        holders = [position for position, ballot in ballots.items() if ballot == best]
+        if best == ZERO:
+            return None
+        if not self._majority.is_met_by(holders):
+            where = ", ".join(self._devices[position] for position in holders)
+            return Finding("minority", f"{name!r} in range {self._range_id.hex()}: only on {where}")
+        for position in ballots.keys() - set(holders):
+            self._lacking[position] += 1
+            if len(self._examples[position]) < NAMES_SHOWN:
+                self._examples[position].append(name)
+        return None
+
+    def lagging_replicas(self) -> list[Finding]:
+        """Return a finding for each replica that lacks versions that a majority holds."""
+        return [
+            Finding(
+                "behind",
+                f"{self._devices[position]} lacks {count} of range {self._range_id.hex()}: "
+                + ", ".join(map(repr, self._examples[position])),
+            )
+            for position, count in self._lacking.items()
+        ]

@@ -71,8 +71,11 @@ class LmdbIndex:
             write_durably(marker, _marker_contents(page_cache_id(path)))
         except OSError:
             marker.unlink(missing_ok=True)
+        self._open()
+
+    def _open(self) -> None:
         self._env: Any = lmdb.open(
-            str(path),
+            str(self._path),
             map_size=MAP_BYTES,
             sync=False,
             metasync=False,
@@ -173,6 +176,16 @@ class LmdbIndex:
             self._record_change_time()
             self._txn = self._env.begin(write=True)
 
+    def reopen(self) -> None:
+        """Commit, then open the file again, which releases all mapped and buffered pages.
+
+        No scan may be in progress. Raises OSError as `commit` does.
+        """
+        self.commit()
+        self._txn.abort()
+        self._env.close()
+        self._open()
+
     def distrust(self) -> None:
         """Delete the file that marks the index as valid, so that the next start rebuilds it."""
         self._distrusted = True
@@ -207,11 +220,8 @@ def copy_trusted(path: Path, destination: Path) -> bool:
     if not _is_trusted(path):
         return False
     make_directory(destination)
-    env = lmdb.open(str(path), readonly=True, lock=False, max_dbs=0)
-    try:
-        env.copy(str(destination), compact=False)
-    finally:
-        env.close()
+    # LMDB's own copy would map the whole file into this process's memory.
+    shutil.copyfile(path / DATA, destination / DATA)
     _mark_clean(destination)
     return True
 

@@ -183,14 +183,17 @@ def _check_tallies(
 
 
 def _check_expiries(device: Device) -> Iterator[Problem]:
-    recorded = {key for key, _ in device.index.scan(rows.EXPIRY_TABLE, b"F")}
-    expected = set()
+    """Look up the expiry entry of every register, and count the entries that are left over."""
+    recorded = sum(1 for _ in device.index.scan(rows.EXPIRY_TABLE, b"F"))
+    expected = matched = 0
     for key, value in device.index.scan(rows.REGISTER_TABLE, b"S"):
         row = rows.unpack_register(value)
         if row.expires_s and row.flags & wire.LIVE:
-            expected.add(rows.expiry_key(row.expires_s, key[1:17], row.name or key[17:]))
-    if recorded != expected:
-        yield "count", f"{len(recorded ^ expected)} expiry entries do not match the registers"
+            expiry_key = rows.expiry_key(row.expires_s, key[1:17], row.name or key[17:])
+            expected += 1
+            matched += device.index.get(expiry_key) is not None
+    if wrong := recorded + expected - 2 * matched:
+        yield "count", f"{wrong} expiry entries do not match the registers"
 
 
 def differences(old: Index, new: Index, generation: int) -> Iterator[str]:

@@ -1,0 +1,92 @@
+"""The state that the phases of an fsck run share, and their queries to the devices."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+
+from cli.fsck.findings import Report
+from core.errors import Corrupt, Unavailable
+from objectd import wire
+from store.cluster import Cluster, Target
+from store.repair.peers import call_for_body
+
+PAGE_SIZE = 1_000
+ATTEMPTS = 4
+READ_CONCURRENCY = 16
+
+# Called with the phase, the completed count and the total.
+Progress = Callable[[str, int, int], None]
+
+
+class Survey:
+    """The devices and index ranges that one fsck run examines.
+
+    Attributes:
+        recheck_s: The pause before an apparent problem is checked again.
+        targets: The devices that respond, by ID.
+        ranges: The IDs of the devices that hold each index range.
+    """
+
+    def __init__(
+        self, cluster: Cluster, report: Report, progress: Progress, recheck_s: float
+    ) -> None:
+        # Captured once, because the ring may change during the check.
+        self.placement = cluster.placement
+        self.report = report
+        self.progress = progress
+        self.recheck_s = recheck_s
+        self.device_names = {device.id: device.name for device in cluster.epoch.devices}
+        self.targets: dict[int, Target] = {}
+        self.ranges: dict[bytes, set[int]] = defaultdict(set)
+
+    async def on_each_device(self, check: Callable[[Target], Awaitable[None]]) -> None:
+        """Run `check` on every device, and record a finding for each that stops responding."""
+        for target in self.targets.values():
+            try:
+                await check(target)
+            except (Unavailable, Corrupt) as error:
+                name = self.device_names[target.device]
+                self.report.add_finding("away", f"{name}: {error.message}")
+
+    def ranges_of(self, target: Target) -> list[bytes]:
+        """Return the IDs of the ranges that a device holds."""
+        return [range_id for range_id, devices in self.ranges.items() if target.device in devices]
+
+
+async def fetch_stats(target: Target, range_ids: Sequence[bytes]) -> list[wire.RangeStats]:
+    """Return a device's statistics of the given ranges, or raise Unavailable."""
+    head = wire.encode(wire.StatsCall(list(range_ids), [wire.ANY_CONFIG] * len(range_ids)))
+    return wire.decode_stats(await call_for_body(target.link, wire.STATS, target.device, head))
+
+
+async def list_rows(
+    target: Target, range_id: bytes, marker: str = "", limit: int = PAGE_SIZE
+) -> wire.Page[object]:
+    """Return a device's rows of a range after `marker`, with tombstones, or raise Unavailable."""
+    call = wire.ListCall(
+        range_id,
+        wire.ANY_STAGE,
+        wire.ANY_CONFIG,
+        b"",
+        b"",
+        marker.encode(),
+        b"",
+        limit,
+        reverse=False,
+        dead=True,
+    )
+    body = await call_for_body(target.link, wire.LIST, target.device, wire.encode(call))
+    page: wire.Page[object] = wire.page_decoder(object).decode(body)
+    return page
+
+
+async def row_pages(target: Target, range_id: bytes) -> AsyncIterator[list[wire.Row[object]]]:
+    """Yield all of a device's rows of a range page by page, or raise Unavailable."""
+    marker = ""
+    while True:
+        page = await list_rows(target, range_id, marker)
+        yield page.rows
+        if not page.truncated:
+            return
+        marker = page.rows[-1].name
