@@ -11,7 +11,7 @@ from meterd.accounting.record import UsageRecorder
 from meterd.alarms import app as alarms
 from meterd.alarms import events
 from meterd.alarms.evaluator import Evaluator
-from meterd.collection.object_usage import get_account_usage
+from meterd.collection.object_usage import get_account_usage, list_bucket_names
 from meterd.collection.pollsters import Pollsters
 from meterd.collection.requests import RequestCounter
 from meterd.contract import Measures
@@ -45,6 +45,7 @@ async def open_service(context: ServiceContext) -> Service:
         roles_of,
         policy_dir=context.installation.policy,
         account_of=None if store is None else partial(get_account_usage, store),
+        buckets_of=None if store is None else partial(list_bucket_names, store),
     )
     await insert_defaults(service)
     recorder, counter = UsageRecorder(service), RequestCounter(service)

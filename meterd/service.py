@@ -33,6 +33,8 @@ class Account(NamedTuple):
 
 # Returns the usage of a project. Raises Unavailable.
 AccountOf = Callable[[str], Awaitable[Account]]
+# Returns the names of a project's first `BUCKETS_MAX` buckets. Raises Unavailable.
+BucketsOf = Callable[[str], Awaitable[frozenset[str]]]
 
 
 @dataclass(frozen=True)
@@ -50,6 +52,7 @@ class Service(base.BaseService):
     roles_of: RolesOf
     policy_dir: Path | None = None  # Directory of `metering.yaml` and `prices.yaml`.
     account_of: AccountOf | None = None  # None if there is no object store.
+    buckets_of: BucketsOf | None = None  # None if there is no object store.
     searches: SearchLimiter = field(default_factory=SearchLimiter)
 
     def context(self, project_id: str, user_id: str) -> RequestContext:

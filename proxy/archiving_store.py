@@ -78,6 +78,7 @@ class ArchivingStore:
         self.account_attributes = store.account_attributes
         self.update_account = store.update_account
         self.list_containers = store.list_containers
+        self.list_container_records = store.list_container_records
         self.part_bytes = store.part_bytes
         self.get_container = store.get_container
         self.count_container = store.count_container

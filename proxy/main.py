@@ -33,6 +33,7 @@ from proxy.encryption.bucket_default import BucketEncryption
 from proxy.encryption.master_keys import FileMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.iam_relay import IamRelay
+from proxy.quota import Quotas
 from proxy.router import Router
 from proxy.s3 import storage_class
 from proxy.s3.app import S3Api
@@ -147,6 +148,7 @@ def create_router(  # noqa: PLR0913
     """
     public = urlsplit(config.public_object_url)
     domains = (*config.domains, *filter(None, [public.hostname]))
+    quotas = Quotas(store)
     s3 = S3Api(
         store,
         env,
@@ -154,11 +156,12 @@ def create_router(  # noqa: PLR0913
         region=config.region,
         domains=domains,
         classes=storage_class.validate_mapping(config.storage_classes, store.policies),
+        quotas=quotas,
     )
     router = Router(
         env,
         s3,
-        SwiftApi(store, env, authenticator, is_healthy=is_healthy),
+        SwiftApi(store, env, authenticator, is_healthy=is_healthy, quotas=quotas),
         metrics=metrics,
         access=access,
         public_url=config.public_object_url,

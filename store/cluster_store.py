@@ -103,6 +103,7 @@ class ClusterStore:
         self.registers = Registers(cluster, cache)
         self.ranges = Ranges(cluster, self.registers)
         self._containers = Containers(cluster, self.registers, self.ranges)
+        self.list_container_records = self._containers.list_records
         self.blobs = Blobs(cluster, keep_cached=cache is not None)
         self._capacity = capacity = Capacity(cluster) if reap_delay_s > LOW_SPACE_DELAY_S else None
         self.readers = ReaderLeases(

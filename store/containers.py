@@ -47,8 +47,10 @@ from store.record import (
     ContainerInfo,
     ContainerPage,
     ContainerRecord,
+    ContainerRecordPage,
     ContainerRow,
     ListQuery,
+    PolicyTotals,
     Summary,
 )
 from store.register_types import NewRecord, Register, StoredRecord
@@ -62,6 +64,7 @@ CACHE_S = (
     1.0
 )
 CACHE_MAX = 10_000
+SCAN_PAGE = 1000  # Containers per page when a whole account is scanned.
 STALE_TRIES = 8
 # Attributes that govern new objects and the versions they replace. Writers must use their latest
 # values.
@@ -127,20 +130,17 @@ class Containers:
     async def get_account(self, account: str) -> AccountInfo:
         """Return an account's record and the totals over all its containers."""
         record = await self.account_record(account)
-        range_id = account_range_id(account)
-        (account_stats,) = await self._ranges.stats([(range_id, 0)])
-        objects = size = 0
+        by_policy: dict[int, PolicyTotals] = {}
         marker = ""
-        while account_stats.live_count:
-            page = await self.list_containers(account, ListQuery(marker=marker))
-            for row in page.rows:
-                if row.info is not None:
-                    objects += row.info.object_count
-                    size += row.info.bytes_used
+        while True:
+            page = await self.list_containers(account, ListQuery(marker=marker, limit=SCAN_PAGE))
+            for _, info in page.rows:
+                if info is not None:
+                    policy = info.record.policy
+                    by_policy[policy] = by_policy.get(policy, PolicyTotals()).including(info)
             if not page.truncated:
-                break
+                return AccountInfo(account, record, by_policy)
             marker = page.rows[-1].name
-        return AccountInfo(account, record, account_stats.live_count, objects, size)
 
     async def update_account(self, account: str, change: AttributeChange) -> None:
         """Merge `change` into an account's metadata. A value of None removes its key."""
@@ -155,6 +155,13 @@ class Containers:
 
         register = Register(account_range_id(account), names.ACCOUNT_NAME, 0)
         await self._registers.mutate(register, merge)
+
+    async def list_records(self, account: str, query: ListQuery) -> ContainerRecordPage:
+        """Return a page of container records, without common prefixes and statistics."""
+        names.check_names(account)
+        listed = await self._ranges.page(account_range_id(account), 0, query, ContainerRecord)
+        records = {row.name: row.summary for row in listed.rows if row.summary is not None}
+        return ContainerRecordPage(records, listed.truncated)
 
     async def list_containers(self, account: str, query: ListQuery) -> ContainerPage:
         """Return a page of containers with their statistics."""
@@ -212,10 +219,9 @@ class Containers:
         bytes_by_container: dict[str, int] = {}
         marker = ""
         while True:
-            page: ListedPage[ContainerRecord] = await self._ranges.page(
-                account_range_id(account), 0, ListQuery(marker=marker), ContainerRecord
+            summaries, truncated = await self.list_records(
+                account, ListQuery(marker=marker, limit=SCAN_PAGE)
             )
-            summaries = {row.name: row.summary for row in page.rows if row.summary is not None}
             stats = await self._ranges.stats(
                 [(names.container_range(r.incarnation, PARTS), r.stage) for r in summaries.values()]
             )
@@ -224,9 +230,9 @@ class Containers:
                 for name, part_stats in zip(summaries, stats, strict=True)
                 if part_stats.size_bytes
             }
-            if not page.truncated:
+            if not truncated:
                 return bytes_by_container
-            marker = page.rows[-1].name
+            marker = next(reversed(summaries))
 
     # -- Containers -------------------------------------------------------------------------------
 

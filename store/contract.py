@@ -31,6 +31,7 @@ from store.record import (
     ContainerInfo,
     ContainerPage,
     ContainerRecord,
+    ContainerRecordPage,
     Draft,
     ListQuery,
     ObjectName,
@@ -93,7 +94,7 @@ class Store(Protocol):
     # -- Accounts ---------------------------------------------------------------------------------
 
     async def get_account(self, account: str) -> AccountInfo:
-        """Return an account's metadata and totals.
+        """Return an account's metadata and totals, which reads the statistics of every container.
 
         An account that was never written is empty and does not raise NotFound.
         """
@@ -109,6 +110,10 @@ class Store(Protocol):
 
     async def list_containers(self, account: str, query: ListQuery) -> ContainerPage:
         """List an account's containers with their statistics."""
+        ...
+
+    async def list_container_records(self, account: str, query: ListQuery) -> ContainerRecordPage:
+        """List an account's containers without reading statistics. Common prefixes are omitted."""
         ...
 
     async def part_bytes(self, account: str, container: str = "") -> Mapping[str, int]:
@@ -145,7 +150,7 @@ class Store(Protocol):
     async def count_container(self, account: str, container: str) -> ContainerInfo:
         """Return a container's record and statistics.
 
-        During concurrent writes, this may scan all of its names.
+        The statistics of a large container are approximate while it is being written.
 
         Raises:
             NotFound: The container does not exist (NoSuchContainer).

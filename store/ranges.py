@@ -12,12 +12,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import statistics
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast
 
 import msgspec
 
-from core.ballot import stage_of
+from core.ballot import clock_of, stage_of
 from core.errors import Moved, Stale, Unavailable
 from core.rpc.frame import Frame
 from objectd import wire
@@ -33,10 +34,8 @@ LIST_TIMEOUT_S = 10.0
 STATS_TIMEOUT_S = 1.0
 MERGE_WAIT_S = 0.2
 MOVED_TRIES = 5
-AGREE_S, AGREE_S_MAX = (
-    0.001,
-    0.04,
-)  # First and last pause while waiting for replicas to agree.
+STATS_BATCH = 1000  # Ranges per call, so that a device responds well within the timeout.
+QUIET_US = 5_000_000  # Time without a write after which a range counts as quiet.
 MERGE_ROWS = 1000  # Rows fetched at a time while replicas differ.
 RESOLVE_CONCURRENCY = 16
 CACHED_ROWS_MIN = 50  # Shorter pages are not worth caching.
@@ -242,42 +241,46 @@ class Ranges:
     async def stats(self, ranges: Sequence[tuple[bytes, int]]) -> list[Totals]:
         """Return the statistics of (range ID, stage) pairs, in order.
 
-        Replicas that agree on a range's digest agree on its statistics. They differ briefly during
-        writes, so large ranges are queried again. If no majority agrees, the range is counted row
-        by row, as a listing would show it.
+        Replicas that agree on a range's digest agree on its statistics. If no majority agrees, a
+        small or quiet range is counted row by row, as a listing would show it. A large range that
+        is being written gets the median of its replicas' statistics instead. A replica's statistics
+        lack only the writes that are in progress, or that it has missed and that await repair.
 
         Raises:
             Stale: A split has retired one of the ranges.
+            Unavailable: No majority of a range's replicas responds.
         """
-        stages = dict(ranges)
-        totals: dict[bytes, Totals] = {}
-        pause_s = AGREE_S
-        while True:
-            rows = await self._fetch_stats(
-                [range_id for range_id in stages if range_id not in totals]
+        totals: list[Totals] = []
+        for start in range(0, len(ranges), STATS_BATCH):
+            batch = ranges[start : start + STATS_BATCH]
+            rows = await self._fetch_stats([range_id for range_id, _ in batch])
+            for range_id, stage in batch:
+                agreed = self._agreed_totals(range_id, rows[range_id])
+                if agreed is None:
+                    agreed = await self._disputed_totals(range_id, stage, rows[range_id])
+                totals.append(agreed)
+        return totals
+
+    async def _disputed_totals(
+        self, range_id: bytes, stage: int, rows: Mapping[int, wire.RangeStats]
+    ) -> Totals:
+        """Return the statistics of a range for which `rows` holds no agreeing majority."""
+        if not self._has_majority(range_id, rows):
+            # Unlike a call for statistics, a listing waits for slow devices and for a new ring.
+            with contextlib.suppress(Stale):
+                await self.page(range_id, stage, ListQuery(limit=1), SizeFields)
+            rows = (await self._fetch_stats([range_id]))[range_id]
+            agreed = self._agreed_totals(range_id, rows)
+            if agreed is not None:
+                return agreed
+        replicas = list(rows.values())
+        now_us = self._cluster.env.wall_us()
+        if self._has_majority(range_id, rows) and _is_large_and_busy(replicas, now_us):
+            return Totals(
+                statistics.median_high(replica.count for replica in replicas),
+                statistics.median_high(replica.size_bytes for replica in replicas),
             )
-            for range_id, by_device in rows.items():
-                if any(row.stage == wire.RETIRED_STAGE for row in by_device.values()):
-                    raise Stale(wire.RETIRED_STAGE)
-                agreed = self._agreed_totals(range_id, by_device)
-                if agreed is not None:
-                    totals[range_id] = agreed
-            disputed = {
-                range_id: by_device
-                for range_id, by_device in rows.items()
-                if range_id not in totals
-            }
-            largest_count = max(
-                (row.count for by_device in disputed.values() for row in by_device.values()),
-                default=0,
-            )
-            if largest_count <= MERGE_ROWS or pause_s > AGREE_S_MAX:
-                break
-            await asyncio.sleep(pause_s * (0.5 + self._cluster.env.random()))
-            pause_s *= 2
-        for range_id in disputed:
-            totals[range_id] = await self._count(range_id, stages[range_id])
-        return [totals[range_id] for range_id, _ in ranges]
+        return await self._count(range_id, stage)
 
     async def _fetch_stats(
         self, range_ids: Sequence[bytes]
@@ -316,6 +319,8 @@ class Ranges:
         return majority.is_met_by([p for p, target in enumerate(targets) if target.device in rows])
 
     def _agreed_totals(self, range_id: bytes, rows: Mapping[int, wire.RangeStats]) -> Totals | None:
+        if any(row.stage == wire.RETIRED_STAGE for row in rows.values()):
+            raise Stale(wire.RETIRED_STAGE)
         targets, majority, _ = self._cluster.index_replicas(range_id)
         digests = {
             position: rows[target.device].digest
@@ -498,6 +503,15 @@ class _Merge(Generic[S]):
         if self._call.reverse:
             return common.encode()
         return common.encode() + "\U0010ffff".encode() * 256
+
+
+def _is_large_and_busy(replicas: Sequence[wire.RangeStats], now_us: int) -> bool:
+    """Return True if a range takes several pages to count and was written recently.
+
+    A ballot that is dated in the future counts as recent, because its age is unknown.
+    """
+    is_large = any(replica.stored_count > MERGE_ROWS for replica in replicas)
+    return is_large and any(clock_of(replica.top) > now_us - QUIET_US for replica in replicas)
 
 
 def _is_damaged(row: wire.Row[S]) -> bool:

@@ -312,14 +312,43 @@ class ContainerInfo(NamedTuple):
     bytes_used: int
 
 
+class PolicyTotals(NamedTuple):
+    """The statistics of an account's containers that have one storage policy."""
+
+    container_count: int = 0
+    object_count: int = 0
+    bytes_used: int = 0
+
+    def including(self, container: ContainerInfo) -> PolicyTotals:
+        """Return the totals with one more container."""
+        return PolicyTotals(
+            self.container_count + 1,
+            self.object_count + container.object_count,
+            self.bytes_used + container.bytes_used,
+        )
+
+
 class AccountInfo(NamedTuple):
-    """An account with its statistics (sizes in bytes)."""
+    """An account with the statistics of its containers, by storage policy ID."""
 
     name: str
     record: AccountRecord
-    container_count: int
-    object_count: int
-    bytes_used: int
+    by_policy: dict[int, PolicyTotals]
+
+    @property
+    def container_count(self) -> int:
+        """The number of containers."""
+        return sum(totals.container_count for totals in self.by_policy.values())
+
+    @property
+    def object_count(self) -> int:
+        """The number of objects in all containers."""
+        return sum(totals.object_count for totals in self.by_policy.values())
+
+    @property
+    def bytes_used(self) -> int:
+        """The size of all objects in bytes."""
+        return sum(totals.bytes_used for totals in self.by_policy.values())
 
 
 class StoredObject(NamedTuple):
@@ -396,6 +425,13 @@ class ContainerPage(NamedTuple):
     """A page of a container listing. `truncated` means that more names follow."""
 
     rows: list[ContainerRow]
+    truncated: bool
+
+
+class ContainerRecordPage(NamedTuple):
+    """A page of container records by name, in listing order and without statistics."""
+
+    records: dict[str, ContainerRecord]
     truncated: bool
 
 

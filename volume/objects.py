@@ -139,10 +139,10 @@ class StoreObjects:
         return names.get(record.policy, "")
 
     async def volumes(self, after: str, limit: int) -> list[str]:
-        page = await self._store.list_containers(
+        page = await self._store.list_container_records(
             self._account, ListQuery(marker=after, limit=limit)
         )
-        return [row.name for row in page.rows]
+        return list(page.records)
 
     async def drop(self, volume: str) -> None:
         try:

@@ -25,3 +25,10 @@ async def get_account_usage(store: Store, project_id: str) -> Account:
         return Account(totals.container_count, totals.object_count, totals.bytes_used, buckets)
     objects, size = (sum(usage[at] for usage in buckets.values()) for at in (0, 1))
     return Account(len(buckets), objects, size, buckets)
+
+
+async def list_bucket_names(store: Store, project_id: str) -> frozenset[str]:
+    """Return the names of the buckets that are measured individually, or raise Unavailable."""
+    query = ListQuery(limit=BUCKETS_MAX)
+    page = await store.list_container_records(ACCOUNT_PREFIX + project_id, query)
+    return frozenset(page.records)

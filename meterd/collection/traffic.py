@@ -62,11 +62,11 @@ class TrafficCalls:
         self, entries: Sequence[BucketTraffic], taken_us: int
     ) -> list[ResourceSample]:
         """Return samples for a project's total and its buckets, or raise Unavailable."""
-        project_id, fetch_account = entries[0].project_id, self._service.account_of
+        project_id, list_buckets = entries[0].project_id, self._service.buckets_of
         by_bucket = {entry.bucket: entry for entry in entries if entry.bucket}
         buckets = bucket_resources(project_id, by_bucket, taken_us)
         if not all(map(self._registry.is_cached, buckets.values())):
-            existing = (await fetch_account(project_id)).buckets if fetch_account else {}
+            existing = await list_buckets(project_id) if list_buckets else frozenset[str]()
             buckets = {name: bucket for name, bucket in buckets.items() if name in existing}
         return [
             self._sum(account_resource(project_id, taken_us), ACCOUNT_METERS, entries),

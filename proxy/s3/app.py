@@ -178,11 +178,12 @@ class S3Api:
         region: str = "us-east-1",
         domains: Sequence[str] = ("localhost", "s3.localhost"),
         classes: PolicyByClass = MappingProxyType({}),
+        quotas: Quotas | None = None,
     ) -> None:
         self._store = encryption.s3_view(store)
         self._directory = BucketDirectory(env, store)
         self._cross_origin = cors_handlers.CorsHandler(self._directory)
-        self._quotas = Quotas(store)
+        self._quotas = quotas or Quotas(store)
         self._env = env
         self._authenticator = authenticator
         self.region = region

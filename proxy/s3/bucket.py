@@ -22,7 +22,7 @@ from proxy.s3.continuation_token import decode_token, encode_token
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.s3.xml import document, element, optional
 from store import object_lock
-from store.record import ContainerInfo, ListQuery
+from store.record import ContainerRecord, ListQuery
 from store.versions import ATTRIBUTE, ENABLED
 
 BUCKETS_MAX = 10_000
@@ -92,15 +92,15 @@ async def list_buckets(call: Call) -> Response:
     token = query.get("continuation-token")
     marker = "" if token is None else decode_token(token)
     region = query.get("bucket-region", call.region)
-    page = await call.store.list_containers(
+    records, truncated = await call.store.list_container_records(
         call.account, ListQuery(prefix=prefix, marker=marker, limit=limit)
     )
-    rows = [_render_bucket(call, row.info) for row in page.rows if row.info is not None]
+    rows = [_render_bucket(call, name, record) for name, record in records.items()]
     if region != call.region:
         rows = []
     more = ""
-    if page.truncated and page.rows:
-        more = element("ContinuationToken", encode_token(page.rows[-1].name))
+    if truncated and records:
+        more = element("ContinuationToken", encode_token(next(reversed(records))))
     owner = element("ID", canonical_id(call.account)) + element("DisplayName", call.identity.user)
     return xml_response(
         document(
@@ -112,9 +112,9 @@ async def list_buckets(call: Call) -> Response:
     )
 
 
-def _render_bucket(call: Call, info: ContainerInfo) -> str:
-    created = xml_date(info.record.created_us)
-    fields = element("Name", info.name) + element("CreationDate", created)
+def _render_bucket(call: Call, name: str, record: ContainerRecord) -> str:
+    created = xml_date(record.created_us)
+    fields = element("Name", name) + element("CreationDate", created)
     return f"<Bucket>{fields}{element('BucketRegion', call.region)}</Bucket>"
 
 

@@ -7,7 +7,6 @@ operator (405), as in a Swift cluster without account management.
 from __future__ import annotations
 
 from core.http.server import Response
-from proxy.quota import POLICY_SCAN_MAX
 from proxy.swift import accept, account_acl, listing, metadata, quota
 from proxy.swift.auth import denied
 from proxy.swift.call import Call
@@ -24,7 +23,7 @@ async def get(call: Call) -> Response:
     query = list_query(call.params)
     info = await call.store.get_account(call.account)
     headers = account_headers(call, info)
-    headers += await policy_headers(call, info)
+    headers += policy_headers(call, info)
     headers.append(("Content-Type", f"{content_type}; charset=utf-8"))
     if "format" not in call.params:
         headers.append(("Vary", "Accept"))
@@ -58,12 +57,10 @@ def account_headers(call: Call, info: AccountInfo) -> list[tuple[str, str]]:
     return [(n, v) for n, v in headers if not n.lower().startswith("x-account-meta-temp-url-key")]
 
 
-async def policy_headers(call: Call, info: AccountInfo) -> list[tuple[str, str]]:
-    """Return the headers for per-policy totals, unless there are too many containers."""
-    if not info.container_count or info.container_count > POLICY_SCAN_MAX:
-        return []
+def policy_headers(call: Call, info: AccountInfo) -> list[tuple[str, str]]:
+    """Return the headers for per-policy totals."""
     headers: list[tuple[str, str]] = []
-    for policy_id, totals in (await call.context.quotas.policy_totals(info)).items():
+    for policy_id, totals in info.by_policy.items():
         prefix = f"X-Account-Storage-Policy-{call.context.policy_name(policy_id).title()}-"
         names = ("Container-Count", "Object-Count", "Bytes-Used")
         headers += [(prefix + n, str(v)) for n, v in zip(names, totals, strict=True)]

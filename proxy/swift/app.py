@@ -17,6 +17,7 @@ from core.env import Env
 from core.errors import Refused, Unavailable
 from core.http.server import Request, Response
 from proxy.authenticator import Authenticator
+from proxy.quota import Quotas
 from proxy.swift import (
     account,
     bulk,
@@ -94,8 +95,9 @@ class SwiftApi:
         authenticator: Authenticator,
         *,
         is_healthy: Callable[[], bool] = lambda: True,
+        quotas: Quotas | None = None,
     ) -> None:
-        self._context = SwiftContext(store, env, authenticator)
+        self._context = SwiftContext(store, env, authenticator, quotas or Quotas(store))
         self._auth = SwiftAuth(self._context, authenticator)
         self._is_healthy = is_healthy
         self._info = msgspec.json.encode(info.capabilities(store.policies))

@@ -26,11 +26,11 @@ from store.record import ObjectName
 class SwiftContext:
     """State shared by all requests: store, environment, account lookups and quotas."""
 
-    def __init__(self, store: Store, env: Env, accounts: Accounts) -> None:
+    def __init__(self, store: Store, env: Env, accounts: Accounts, quotas: Quotas) -> None:
         self.store = store
         self.accounts = accounts
         self.env = env
-        self.quotas = Quotas(store)
+        self.quotas = quotas
 
     def policy_name(self, policy_id: int) -> str:
         """Return a storage policy's name, or its number if it is no longer in the ring."""

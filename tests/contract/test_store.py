@@ -231,7 +231,8 @@ def test_statistics_follow_every_change(on_store: OnStore) -> None:
     async def work(store: Store) -> None:
         async def usage() -> tuple[int, int]:
             info, account = await store.count_container(A, C), await store.get_account(A)
-            assert account[3:] == (info.object_count, info.bytes_used)
+            assert (account.object_count, account.bytes_used) == info[2:]
+            assert account.by_policy == {info.record.policy: (1, *info[2:])}
             [row] = (await store.list_containers(A, ListQuery())).rows
             assert row.info is not None
             assert row.info[2:] == info[2:]
@@ -858,6 +859,10 @@ def test_containers_are_listed_like_objects(on_store: OnStore) -> None:
             rows, truncated = select_rows(names, query)
             assert [(row.name, row.info is None) for row in page.rows] == rows
             assert page.truncated == truncated
+            records = [(name, info.record) for name, info in page.rows if info is not None]
+            record_page = await store.list_container_records(A, query)
+            assert list(record_page.records.items()) == records
+            assert record_page.truncated == truncated
         page = await store.list_containers(A, ListQuery())
         infos = {row.name: row.info for row in page.rows if row.info is not None}
         assert infos["logs-2"].object_count == 1

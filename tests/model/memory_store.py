@@ -38,6 +38,7 @@ from store.record import (
     ContainerInfo,
     ContainerPage,
     ContainerRecord,
+    ContainerRecordPage,
     ContainerRow,
     Draft,
     ListQuery,
@@ -45,6 +46,7 @@ from store.record import (
     ObjectPage,
     ObjectRecord,
     ObjectRow,
+    PolicyTotals,
     StoredObject,
     VersionPage,
     VersionRow,
@@ -126,17 +128,15 @@ class MemoryStore:
     async def get_account(self, account: str) -> AccountInfo:
         check_names(account)
         record = self._accounts.get(account) or AccountRecord(0, 0, {})
-        infos = [self._info(*key) for key in self._containers if key[0] == account]
-        return AccountInfo(
-            account,
-            record,
-            len(infos),
-            sum(info.object_count for info in infos),
-            sum(info.bytes_used for info in infos),
-        )
+        by_policy: dict[int, PolicyTotals] = {}
+        for info in [self._info(*key) for key in self._containers if key[0] == account]:
+            policy = info.record.policy
+            by_policy[policy] = by_policy.get(policy, PolicyTotals()).including(info)
+        return AccountInfo(account, record, by_policy)
 
     async def account_attributes(self, account: str) -> Mapping[str, str]:
-        return (await self.get_account(account)).record.attributes
+        check_names(account)
+        return self._accounts.get(account, AccountRecord(0, 0, {})).attributes
 
     async def update_account(self, account: str, change: AttributeChange) -> None:
         check_names(account)
@@ -153,6 +153,13 @@ class MemoryStore:
         return ContainerPage(
             [ContainerRow(n, None if p else self._info(account, n)) for n, p in rows], truncated
         )
+
+    async def list_container_records(self, account: str, query: ListQuery) -> ContainerRecordPage:
+        check_names(account)
+        names = [name for owner, name in self._containers if owner == account]
+        rows, truncated = select_rows(names, query)
+        records = {name: self._containers[account, name] for name, prefix in rows if not prefix}
+        return ContainerRecordPage(records, truncated)
 
     async def part_bytes(self, account: str, container: str = "") -> dict[str, int]:
         check_names(account)

@@ -23,7 +23,7 @@ from meterd.alarms import events
 from meterd.alarms.evaluator import Evaluator
 from meterd.alarms.rules import RULES as ALARM_RULES
 from meterd.app import DEFINITION
-from meterd.collection.object_usage import get_account_usage
+from meterd.collection.object_usage import get_account_usage, list_bucket_names
 from meterd.local_measures import LocalMeasures
 from meterd.metrics import rules as metric_rules
 from meterd.metrics.defaults import insert_defaults
@@ -70,6 +70,7 @@ class TelemetryHarness(OrchestrationHarness):
             self.roles_of,
             policy_dir=directory / "policy",
             account_of=partial(get_account_usage, self.objects),
+            buckets_of=partial(list_bucket_names, self.objects),
         )
         self.choose()
         self.run(migrate(self.database, SCHEMA))
