@@ -96,7 +96,8 @@ class UsageEstimate:
 
     def record_upload(self, container: str, policy: int, size: int | None, *, part: bool) -> None:
         """Add an admitted upload of `size` bytes, or of unknown size, as if it were a new name."""
-        usage = Usage(part_bytes=size or 0) if part else Usage(1, size or 0)
+        # A part counts as at least one byte, so that the next count includes the container's parts.
+        usage = Usage(part_bytes=size or 1) if part else Usage(1, size or 0)
         self.usage.add(container, policy, usage)
         self._growth.add(container, policy, usage)
         self._uploads += 1

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from cli.fsck.findings import Finding, Report
 from cli.fsck.ledger import Ledger
 from cli.fsck.pieces import MissingPieces, Place, missing_pieces
+from cli.fsck.shard_check import is_stale
 from cli.fsck.survey import ATTEMPTS, PAGE_SIZE, Survey, fetch_stats
 from core.ballot import clock_of
 from core.errors import Corrupt
@@ -177,8 +178,15 @@ class BlobCheck:
         """Read the suspect records again, and report those whose blobs remain incomplete."""
         for attempt in range(ATTEMPTS):
             has_suspects = False
+            stale: dict[bytes, bool] = {}  # By range. A split may finish between two attempts.
             for record, range_id, name in self._ledger.suspects(attempt):
+                if stale.get(range_id):
+                    continue
                 findings = await self._incomplete_blobs(range_id, name)
+                if findings and range_id not in stale:
+                    stale[range_id] = await is_stale(self._survey, range_id)
+                if stale.get(range_id):
+                    continue
                 if attempt == ATTEMPTS - 1:
                     for finding in findings:
                         self._report.add_finding(*finding)
@@ -190,7 +198,7 @@ class BlobCheck:
             await asyncio.sleep(self._survey.recheck_s)
 
     async def _incomplete_blobs(self, range_id: bytes, name: bytes) -> list[Finding]:
-        meta = await self._newest_meta(range_id, name)
+        meta = await self._survey.newest_meta(range_id, name, wire.HAS_BLOBS)
         extents = {} if meta is None else {e.blob: e for e in self._blobs(name, meta)}
         findings = []
         for blob, extent in extents.items():
@@ -199,24 +207,6 @@ class BlobCheck:
             if missing is not None:
                 findings.append(missing.finding(repr(name.decode()), blob))
         return findings
-
-    async def _newest_meta(self, range_id: bytes, name: bytes) -> bytes | None:
-        """Return the newest version of a record, or None if it references no blobs."""
-        meta, highest_ballot = None, b""
-        call = wire.Read(range_id, name, wire.ANY_STAGE, wire.WANT_META, wire.ANY_CONFIG)
-        for target in self._survey.placement.index_replicas(range_id).targets:
-            if target.device not in self._survey.targets:
-                continue
-            frame = await target.link.request(wire.READ, target.device, wire.encode(call))
-            if frame.status != wire.OK:
-                continue
-            register = wire.decode_replica_state(frame.head)
-            if register.ballot > highest_ballot:
-                highest_ballot, meta = register.ballot, None
-                if register.flags & wire.HAS_BLOBS:
-                    start = register.summary_bytes
-                    meta = bytes(frame.body[start : start + register.meta_bytes])
-        return meta
 
     async def _piece_locations(self, extent: Extent) -> list[Place]:
         """Query every device for the replicas or fragments of an extent's blob."""

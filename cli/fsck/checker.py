@@ -16,6 +16,7 @@ from cli.fsck.deep_check import read_everything
 from cli.fsck.findings import Report
 from cli.fsck.ledger import Ledger
 from cli.fsck.replica_check import ReplicaCheck
+from cli.fsck.shard_check import check_shards
 from cli.fsck.survey import PAGE_SIZE, Progress, Survey
 from core.errors import Unavailable
 from objectd import maintenance_wire, wire
@@ -53,6 +54,7 @@ class Checker:
         await survey.on_each_device(self._list_ranges)
         replicas = ReplicaCheck(survey)
         await replicas.run()
+        await check_shards(survey)
         with contextlib.closing(Ledger()) as ledger:
             await BlobCheck(survey, ledger, replicas.reference_devices, self._sweeps).run()
             if self._deep:

@@ -15,6 +15,7 @@ KINDS = {
     "minority": "a register's newest version is not on a majority",
     "behind": "a replica lacks the newest version of registers",
     "stray": "a device holds misplaced registers",
+    "misplaced": "a shard holds names that belong in another shard",
     "bad": "data fails verification",
     "lost": "a blob cannot be reconstructed from its remaining pieces",
     "incomplete": "a blob is missing pieces",

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Sequence
 
 from cli.fsck.findings import Report
 from cli.fsck.ranges import LagTally, ReplicaSummary, check_statistics, disputed_names
+from cli.fsck.shard_check import is_stale
 from cli.fsck.survey import ATTEMPTS, READ_CONCURRENCY, Survey, fetch_stats, list_rows, row_pages
 from core.ballot import ZERO
 from core.errors import RingstackError
@@ -53,6 +54,8 @@ class ReplicaCheck:
             report = await self._compare(range_id)
             if report.clean:
                 break
+            if await is_stale(self._survey, range_id):
+                return Report()
             if attempt < ATTEMPTS - 1:
                 await asyncio.sleep(self._survey.recheck_s)
         return report
@@ -60,8 +63,7 @@ class ReplicaCheck:
     async def _compare(self, range_id: bytes) -> Report:
         survey, report = self._survey, Report()
         targets = survey.placement.index_replicas(range_id).targets
-        # An unreachable device has already been reported.
-        reachable = [target for target in targets if target.device in survey.targets]
+        reachable = survey.reachable_replicas(range_id)  # The others are already reported.
         results = await asyncio.gather(
             *(self._summarize(target, range_id, report) for target in reachable)
         )
@@ -70,6 +72,8 @@ class ReplicaCheck:
         self.reference_devices.pop(range_id, None)
         if len(listed) == len(targets) and len(summaries) == 1:
             self.reference_devices[range_id] = listed[0].device
+        elif await is_stale(survey, range_id):
+            return Report()
         else:
             try:
                 await self._find_lagging_replicas(range_id, listed, report)

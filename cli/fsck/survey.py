@@ -53,6 +53,27 @@ class Survey:
         """Return the IDs of the ranges that a device holds."""
         return [range_id for range_id, devices in self.ranges.items() if target.device in devices]
 
+    def reachable_replicas(self, range_id: bytes) -> list[Target]:
+        """Return the replicas of a range on devices that respond."""
+        targets = self.placement.index_replicas(range_id).targets
+        return [target for target in targets if target.device in self.targets]
+
+    async def newest_meta(self, range_id: bytes, name: bytes, flag: int) -> bytes | None:
+        """Return the meta of a register's newest version on any replica, if that has `flag`."""
+        meta, highest_ballot = None, b""
+        call = wire.Read(range_id, name, wire.ANY_STAGE, wire.WANT_META, wire.ANY_CONFIG)
+        for target in self.reachable_replicas(range_id):
+            frame = await target.link.request(wire.READ, target.device, wire.encode(call))
+            if frame.status != wire.OK:
+                continue
+            register = wire.decode_replica_state(frame.head)
+            if register.ballot > highest_ballot:
+                highest_ballot, meta = register.ballot, None
+                if register.flags & flag:
+                    start = register.summary_bytes
+                    meta = bytes(frame.body[start : start + register.meta_bytes])
+        return meta
+
 
 async def fetch_stats(target: Target, range_ids: Sequence[bytes]) -> list[wire.RangeStats]:
     """Return a device's statistics of the given ranges, or raise Unavailable."""
@@ -61,9 +82,18 @@ async def fetch_stats(target: Target, range_ids: Sequence[bytes]) -> list[wire.R
 
 
 async def list_rows(
-    target: Target, range_id: bytes, marker: str = "", limit: int = PAGE_SIZE
+    target: Target,
+    range_id: bytes,
+    marker: str = "",
+    *,
+    limit: int = PAGE_SIZE,
+    reverse: bool = False,
+    dead: bool = True,
 ) -> wire.Page[object]:
-    """Return a device's rows of a range after `marker`, with tombstones, or raise Unavailable."""
+    """Return a device's rows of a range after `marker`, or raise Unavailable.
+
+    `dead` includes tombstones.
+    """
     call = wire.ListCall(
         range_id,
         wire.ANY_STAGE,
@@ -73,8 +103,8 @@ async def list_rows(
         marker.encode(),
         b"",
         limit,
-        reverse=False,
-        dead=True,
+        reverse=reverse,
+        dead=dead,
     )
     body = await call_for_body(target.link, wire.LIST, target.device, wire.encode(call))
     page: wire.Page[object] = wire.page_decoder(object).decode(body)

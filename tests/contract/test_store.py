@@ -115,7 +115,7 @@ def test_unused_account_is_empty(on_store: OnStore) -> None:
     async def work(store: Store) -> None:
         info = await store.get_account("AUTH_new")
         assert info.record.attributes == {}
-        assert info[2:] == (0, 0, 0)
+        assert (info.container_count, info.object_count, info.bytes_used) == (0, 0, 0)
         assert (await store.list_containers("AUTH_new", ListQuery())).rows == []
 
     on_store(work)

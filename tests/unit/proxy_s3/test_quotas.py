@@ -133,3 +133,19 @@ def test_containers_without_a_quota_are_not_counted():
         return await Quotas(store).remaining_bytes("a", "c", 5, now_us=1)
 
     assert asyncio.run(scenario()) is None
+
+
+class NoStatisticsStore(NoCountingStore):
+    """Store that also fails the test if containers are listed with their statistics."""
+
+    async def list_containers(self, account, query):
+        raise AssertionError(query)
+
+
+def test_list_buckets_reads_no_statistics():
+    site = Site(NoStatisticsStore(RealEnv().wall_us, POLICIES))
+    try:
+        site.run(site.store.create_container(ACCOUNT, "one", policy=None, change={}))
+        assert b"<Name>one</Name>" in site.call("GET", "/").body
+    finally:
+        site.stop()
