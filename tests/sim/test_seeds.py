@@ -107,7 +107,7 @@ CAUGHT_BY = {
     "damage-is-torn": 5,
     "digest-ignores-versions": 3,
     "index-trusted": 5,
-    "locks-by-own-clock": 39,
+    "locks-by-own-clock": 143,
     "no-catch-up": 1,
     "no-doubt": 5,
     "series-not-kept": 13,
