@@ -59,7 +59,8 @@ class Connection(asyncio.Protocol, ABC):
         self._server = server
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
-        self._task: asyncio.Task[object] | None = None
+        # The task or scheduled callback that handles the current request.
+        self._task: asyncio.Task[object] | asyncio.Handle | None = None
         self._current_request: Request | None = None  # The request that the task is handling.
         # Loop time at which an inactive client is disconnected; 0 means none.
         self._deadline = 0.0

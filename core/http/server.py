@@ -69,6 +69,7 @@ __all__ = [
 log = logging.getLogger("ringstack.http")
 
 _LF, _CR = b"\n\r"  # Searching bytes for an int is several times faster than for bytes.
+READ_METHODS = frozenset({"GET", "HEAD"})
 SINGLE_HEADERS = frozenset({b"host", b"content-length", b"transfer-encoding"})
 
 
@@ -92,9 +93,6 @@ class HttpConnection(Connection):
     def __init__(self, server: HttpServer) -> None:
         super().__init__(server)
         self._immediate = server.immediate
-        # One immediate response is allowed per received chunk, so that a client that pipelines
-        # requests cannot occupy the event loop.
-        self._may_respond = False
         self._parser: Any = httptools.HttpRequestParser(self)
         self._queue: collections.deque[Request] = collections.deque()
         self._incoming: Request | None = None  # The request whose body is still arriving.
@@ -138,7 +136,6 @@ class HttpConnection(Connection):
 
     def _feed(self, data: bytes) -> None:
         """Feed the parser; a parse error ends the connection with a 400 response."""
-        self._may_respond = True
         if self._between_requests and not data.isascii():
             data = ascii_request_line(data)
         try:
@@ -257,8 +254,6 @@ class HttpConnection(Connection):
             request.body = Body(self, size)
         self._incoming = request
         self._body_start, self._body_bytes = self._loop.time(), 0
-        if size == 0 and self._respond_immediately(request):
-            return
         self._queue.append(request)
         if headers.get(b"expect", b"").lower() == b"100-continue":
             self._expects_continue = request
@@ -327,41 +322,51 @@ class HttpConnection(Connection):
 
     # -- handling ------------------------------------------------------------------------------
 
-    def _respond_immediately(self, request: Request) -> bool:
-        """Respond to a request without a body through `HttpServer.immediate`, if possible."""
-        if (
-            self._immediate is None
-            or not (self._may_respond and request.keep_alive and self._writable.is_set())
-            or self._task is not None
-            or self._queue
-            or self._closing
-            or self._server.draining
-            or self._handler() is not self._server.handler
-        ):
-            return False
-        assert self._transport is not None
-        try:
-            response = self._immediate(request)
-            if response is None:
-                return False
-            body = response.body
-            assert isinstance(body, bytes)
-            size = len(body) if response.length is None else response.length
-            head = self._encode_head(request, response, size, keep=True)
-            self._transport.write(head if request.method == "HEAD" else head + body)
-        except Exception as error:
-            report_failure(request, error)
-            self.close()
-            return True
-        self._may_respond = False
-        self._arm(limits.IDLE_TIMEOUT_S)
-        return True
-
     def _start_next(self) -> None:
         if self._task is None and self._queue and not self._closing:
             self._disarm()
-            self._current_request = self._queue.popleft()
-            self._task = self._loop.create_task(self._serve(self._current_request))
+            request = self._current_request = self._queue.popleft()
+            if self._immediate is not None and request.method in READ_METHODS:
+                # The loop first parses the requests of all ready connections, and then responds to
+                # them. Repeating each stage uses the CPU's caches better than alternating.
+                self._task = self._loop.call_soon(self._serve_immediately, request)
+            else:
+                self._task = self._loop.create_task(self._serve(request))
+
+    def _serve_immediately(self, request: Request) -> None:
+        """Respond through `HttpServer.immediate`, or start the normal handler."""
+        try:
+            keep = self._respond_immediately(request)
+        except Exception as error:
+            report_failure(request, error)
+            keep = False
+        else:
+            if not keep:
+                self._task = self._loop.create_task(self._serve(request))
+                return
+        self._clear_request()
+        self._finish_request(keep=keep)
+
+    def _respond_immediately(self, request: Request) -> bool:
+        server, transport = self._server, self._transport
+        assert self._immediate is not None
+        if (
+            transport is None
+            or request.body.length != 0
+            or not (request.keep_alive and self._writable.is_set())
+            or self._closing
+            or self._parse_error is not None
+            or server.draining
+            or (server.tls is not None and self._handler() is not server.handler)
+            or (response := self._immediate(request)) is None
+        ):
+            return False
+        body = response.body
+        assert isinstance(body, bytes)
+        size = len(body) if response.length is None else response.length
+        head = self._encode_head(request, response, size, keep=True)
+        transport.write(head if request.method == "HEAD" else head + body)
+        return True
 
     async def _serve(self, request: Request) -> None:
         keep = False
@@ -555,7 +560,7 @@ class HttpConnection(Connection):
 class HttpServer(Listener):
     """A listener that serves `handler` with `HttpConnection`.
 
-    The optional `immediate` is offered requests without a body first, outside any task. It returns
+    The optional `immediate` is offered GET and HEAD requests first, outside any task. It returns
     the response that `handler` would return, with a body of bytes, or None to decline.
     """
 

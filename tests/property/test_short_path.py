@@ -208,17 +208,23 @@ class Front:
             env, store, config, authenticator, self.metrics, self.log, cached=cached
         )
         self.server = HttpServer(self.router.handle)
-        self.server.immediate = self.router.handle_immediately
+        self.server.immediate = self._immediate
         self.was_immediate = False
+
+    def _immediate(self, request):
+        response = self.router.handle_immediately(request)
+        self.was_immediate = response is not None
+        return response
 
     async def send(self, request: RawRequest) -> tuple[bytes, bool]:
         """Return the response without its varying parts, and whether the connection closed."""
         lines = [f"{request.method} {request.target} HTTP/1.1"]
         lines += [f"{name}: {value}" for name, value in request.headers.items()]
+        self.was_immediate = False
         wire, connection = Wire(), HttpConnection(self.server)
         connection.connection_made(wire)
         connection.data_received("\r\n".join([*lines, "", ""]).encode() + request.body)
-        self.was_immediate = connection._task is None
+        await asyncio.sleep(0)
         if connection._task is not None:
             await connection._task
         connection.connection_lost(None)
