@@ -43,6 +43,7 @@ REQUEST_LINE = re.compile(rb"[A-Z]+ (/|http)")
 # llhttp accepts any number of leading zeros in a length, but `int` does not.
 LENGTH_DIGITS_MAX = 64
 REASONS = {status.value: status.phrase for status in HTTPStatus}
+_ENCODED_REASONS = {status: phrase.encode() for status, phrase in REASONS.items()}
 SWEEP_S = 1.0
 BODYLESS = frozenset({204, 304})
 # The safe methods of RFC 9110, section 9.2.1.
@@ -316,7 +317,7 @@ def connection_limit() -> int:
 
 def reason(status: int) -> bytes:
     """Return the reason phrase of a status code."""
-    return REASONS.get(status, "Status").encode()
+    return _ENCODED_REASONS.get(status, b"Status")
 
 
 def raw_error_response(status: int, message: str) -> bytes:

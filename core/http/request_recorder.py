@@ -53,6 +53,8 @@ class RequestRecorder:
         """Count and log a request that began at `wall_us`, and return its ID."""
         self._metrics.request(api, request.method, response.status, seconds)
         request_id = str(request.context.get("id", ""))
-        took = response.status, int(seconds * 1e6), request.peer
-        self._access.add((str(wall_us), request_id, request.method, request.path, *took))
+        method, path, took_us = request.method, request.path, int(seconds * 1e6)
+        self._access.add(
+            (str(wall_us), request_id, method, path, response.status, took_us, request.peer)
+        )
         return request_id

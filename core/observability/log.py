@@ -62,10 +62,8 @@ class AccessLog:
 
     def add(self, fields: tuple[str, str, str, str, int, int, str]) -> None:
         """Queue a line of (time, request ID, method, path, status, microseconds, peer)."""
-        time, request_id, method, path, *rest = fields
-        if len(path) > PATH_CHARS_MAX:
-            path = path[:PATH_CHARS_MAX]
-        self._queue(_encode((time, request_id, method, redacted(path), *rest)))
+        path = redacted(fields[3][:PATH_CHARS_MAX])
+        self._queue(_encode(fields if path is fields[3] else (*fields[:3], path, *fields[4:])))
 
     def add_trace(self, request_id: str, trace: Trace, start_s: float) -> None:
         """Queue the trace of a request.

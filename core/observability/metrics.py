@@ -16,6 +16,7 @@ from itertools import accumulate
 
 from core.http.server import Request, Response
 
+_STATUS_CLASSES = tuple(f"{digit}xx" for digit in range(10))
 BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -37,7 +38,7 @@ class Metrics:
 
     def request(self, api: str, method: str, status: int, seconds: float) -> None:
         """Record the status and duration of one request."""
-        labels = (api, method, f"{status // 100}xx")
+        labels = (api, method, _STATUS_CLASSES[status // 100])
         row = self._requests.get(labels)
         if row is None:
             row = self._requests[labels] = [0.0] * (len(BUCKETS_S) + 2)
