@@ -182,6 +182,11 @@ class BodyWriter:
         self._blobs.drop((stripe.extent.blob, stripe.extent.policy) for stripe in written)
 
 
+async def read_inline(body: bytes) -> AsyncIterator[bytes]:
+    """Yield an inline body as one chunk."""
+    yield body
+
+
 async def read_extents(
     blobs: Blobs, manifest: Sequence[Extent], start: int, length: int
 ) -> AsyncGenerator[bytes | memoryview, None]:

@@ -18,7 +18,7 @@ from ring.policy import Policy
 from store import names, versions
 from store.batch_read import ByteRange
 from store.blobs import Blobs
-from store.body import BodyWriter, StoredBody, read_extents, slice_extents
+from store.body import BodyWriter, StoredBody, read_extents, read_inline, slice_extents
 from store.cached_read import CachedReads
 from store.capacity import LOW_SPACE_DELAY_S, Capacity
 from store.cluster import Cluster
@@ -141,12 +141,8 @@ class ClusterStore:
             self.registers, self.ranges, self._containers, self.pages
         ).list_versions
         policies = cluster.epoch.policies
-        self._policies = tuple(sorted(policies, key=lambda policy: not policy.is_default))
-
-    @property
-    def policies(self) -> Sequence[Policy]:
-        """Storage policies, the default first."""
-        return self._policies
+        # The default policy comes first.
+        self.policies = tuple(sorted(policies, key=lambda policy: not policy.is_default))
 
     # -- Accounts and containers ------------------------------------------------------------------
 
@@ -226,7 +222,7 @@ class ClusterStore:
         size, manifest = stored_object.record.body_size, stored_object.record.manifest
         length = size - start if length is None else min(length, size - start)
         if not manifest:
-            return _inline(stored_object.inline[start : start + length])
+            return read_inline(stored_object.inline[start : start + length])
         pieces: Any = read_extents(
             self.blobs, manifest, start, length
         )  # Transports accept any buffer type.
@@ -469,7 +465,7 @@ class ClusterStore:
         self, register: Register, now_us: int
     ) -> tuple[MutationResult, ObjectRecord | None]:
         """Delete an expired object, as `ObjectRecords.expire` describes."""
-        return await self.records.expire(register, now_us, self._policies[0])
+        return await self.records.expire(register, now_us, self.policies[0])
 
     # -- Copies -----------------------------------------------------------------------------------
 
@@ -600,7 +596,3 @@ class ClusterStore:
                 manifest.append(written.extent)
                 stamp = min(stamp, written.stamp)
         return manifest, stamp
-
-
-async def _inline(body: bytes) -> AsyncIterator[bytes]:
-    yield body
