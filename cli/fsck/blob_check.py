@@ -206,6 +206,8 @@ class BlobCheck:
             missing = self._missing_pieces(blob, extent.policy, extent.blob_size, places)
             if missing is not None:
                 findings.append(missing.finding(repr(name.decode()), blob))
+        if findings and meta is not None and await self._survey.is_orphan(range_id, name, meta):
+            return []
         return findings
 
     async def _piece_locations(self, extent: Extent) -> list[Place]:

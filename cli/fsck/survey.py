@@ -6,9 +6,12 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
 from cli.fsck.findings import Report
-from core.errors import Corrupt, Unavailable
+from core.errors import Corrupt, RingstackError, Unavailable
 from objectd import wire
+from store import envelope, names
 from store.cluster import Cluster, Target
+from store.cluster_store import ClusterStore
+from store.register_types import Register
 from store.repair.peers import call_for_body
 
 PAGE_SIZE = 1_000
@@ -33,6 +36,7 @@ class Survey:
     ) -> None:
         # Captured once, because the ring may change during the check.
         self.placement = cluster.placement
+        self._cluster = cluster
         self.report = report
         self.progress = progress
         self.recheck_s = recheck_s
@@ -57,6 +61,18 @@ class Survey:
         """Return the replicas of a range on devices that respond."""
         targets = self.placement.index_replicas(range_id).targets
         return [target for target in targets if target.device in self.targets]
+
+    async def is_orphan(self, range_id: bytes, name: bytes, meta: bytes) -> bool:
+        """Return True if a record is known to be a part, overflow record or page without an owner.
+
+        Such a record awaits its daily check, and its blobs may already be deleted.
+        """
+        record = names.decode_object(envelope.decode_envelope(meta).record)
+        try:
+            purge = ClusterStore(self._cluster).purge
+            return await purge.is_orphan(Register(range_id, name, 0), record)
+        except RingstackError:
+            return False
 
     async def newest_meta(self, range_id: bytes, name: bytes, flag: int) -> bytes | None:
         """Return the meta of a register's newest version on any replica, if that has `flag`."""

@@ -131,6 +131,25 @@ def test_incomplete_blobs_are_distinguished_from_lost_blobs(tmp_path: Path, cont
     on_cluster(tmp_path, scenario)
 
 
+def test_lost_blob_is_reported_only_for_a_version_page_in_use(tmp_path: Path) -> None:
+    async def scenario(cluster: LocalCluster) -> None:
+        store, key = cluster.store, ObjectName(ACCOUNT, "plain", "large0")
+        extent = await extent_of(cluster, "plain", "large0")
+        await store.update_container(ACCOUNT, "plain", {"versioning": "enabled"})
+        store.pages.page_entries = 2
+        for _ in range(2):
+            await store.put_object(key, pieces(BODY), draft)
+        await repair(cluster)
+        store.blobs.drop([(extent.blob, extent.policy)])
+        while any(device(cluster, number).blob(extent.blob, 0) for number in range(4)):
+            await asyncio.sleep(0)
+        assert (await check(cluster)).counts["lost"] == 1
+        await store.discard_objects(ACCOUNT, "plain", ["large0"])  # This orphans the page.
+        assert (await check(cluster)).counts["lost"] == 0
+
+    on_cluster(tmp_path, scenario)
+
+
 def test_registers_missing_from_replicas_are_reported(tmp_path: Path) -> None:
     """A register missing on one replica is "behind"; missing on two, "minority"."""
 
