@@ -21,11 +21,14 @@ from sim import history as h
 from sim.chaos.workload import SIZES, TIMEOUT_S, Endpoints, log_in
 from sim.history import History, Operation
 from sim.versions import BLIND_REMOVE, ENABLE, LIST, LOCKED, MARKER, NEWER_KEPT
+from store.paged_history import PAGE_ENTRIES
 
 CONTAINER = "versions"
 KEYS = 12
 KINDS = (*([h.PUT] * 5), h.DELETE, *([BLIND_REMOVE] * 3), *([h.GET] * 4), *([LIST] * 3))
 LOCKED_EVERY = 5
+# The first keys start with enough versions for two pages. Every second version is locked.
+PAGED_KEYS, PAGED_VERSIONS = 3, 5 * PAGE_ENTRIES // 2
 FINAL_READ_TIMEOUT_S = 60.0
 RULE = f"""<LifecycleConfiguration><Rule><ID>old</ID><Status>Enabled</Status><Filter/>
 <NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays>
@@ -186,7 +189,7 @@ def parse_versions(response: Response) -> list[Row]:
 
 
 async def create_bucket(endpoints: Endpoints, history: History) -> None:
-    """Create the bucket with object lock, versioning and the lifecycle rule.
+    """Create the bucket with object lock, versioning, the lifecycle rule and some long histories.
 
     Raises:
         Failed: A request failed.
@@ -203,8 +206,23 @@ async def create_bucket(endpoints: Endpoints, history: History) -> None:
                 "PUT", CONTAINER, query=query, body=rule, headers=content_md5_header(rule)
             )
         ).expect()
-    for operation in operations:
-        operation.finish(loop.time(), h.OK)
+        for operation in operations:
+            operation.finish(loop.time(), h.OK)
+        for key in KEY_NAMES[:PAGED_KEYS]:
+            for number in range(PAGED_VERSIONS):
+                await _put_initial_version(s3, history, key, number)
+
+
+async def _put_initial_version(s3: S3Client, history: History, key: str, number: int) -> None:
+    loop = asyncio.get_running_loop()
+    body = f"start/{key}/{number}".encode()
+    operation = history.call("start", h.PUT, key, loop.time())
+    operation.value = hashlib.md5(body, usedforsecurity=False).hexdigest()
+    headers = {}
+    if number % 2:
+        operation.expected, headers = LOCKED, object_lock_headers(body)
+    (await s3.put(CONTAINER, key, body, headers=headers)).expect()
+    operation.finish(loop.time(), h.OK)
 
 
 async def verify_final_state(endpoints: Endpoints, history: History) -> list[str]:
