@@ -272,8 +272,12 @@ class RegisterRepair:
         )
         head, body = wire.encode(accept), bytes(frame.body)
         reply = await call_with_timeout(device.link, wire.ACCEPT, device.device, head, body)
-        # Unless the device has something newer, the next pass retries the copy.
-        if reply.status == wire.REFUSED:
+        if reply.status != wire.REFUSED:
+            return
+        if damaged and wire.decode_rejection(reply.head).ballot > state.ballot:
+            # Only this device accepted the damaged record, whose ballot blocks every copy.
+            await self._registers.renew(register)
+        else:  # Unless the device has something newer, the next pass retries the copy.
             await share_generation(device, peer)
 
     async def _floor_if_chosen(

@@ -8,9 +8,11 @@ import random
 import pytest
 
 from core.errors import Refused
+from objectd import wire
 from objectd.index import rows
 from store.layout import layout_of
 from store.record import ListQuery
+from store.register_types import NewRecord, Register, accept_head
 from tests.unit.proxy_store.cloud import A, C, Cloud, on_cloud
 
 
@@ -54,6 +56,33 @@ def test_a_damaged_register_is_read_listed_and_healed() -> None:
         for name, body in bodies.items():
             await cloud.put(name, body + b"new")
             assert await cloud.get(name) == body + b"new"
+
+    on_cloud(scenario)
+
+
+def test_damaged_record_that_only_one_replica_accepted_is_repaired() -> None:
+    """Its ballot is above that of the other replicas, so it blocks a copy of their record."""
+
+    async def scenario(cloud: Cloud) -> None:
+        registers, register = cloud.store.registers, Register(b"r" * 16, b"name", 0)
+        await registers.mutate(register, lambda _: NewRecord(b"\xa3old"))
+        target = cloud.store._cluster.index_replicas(register.range_id).targets[0]
+        ballot = await registers.new_request(register)
+        body = b"an unchosen record" * 20
+        head = accept_head(register, 0, ballot, new=NewRecord(body), body=body)
+        assert (await target.link.request(wire.ACCEPT, target.device, head, body)).status == wire.OK
+        node = cloud.cluster.nodes[target.device]
+        node.device().log.roll()
+        await registers.mutate(register._replace(name=b"last"), lambda _: NewRecord(b"\xa3old"))
+        assert cloud.spoil(target.device, body)
+        node.kill(power_loss=True)
+        node.start()
+        await asyncio.sleep(10)  # The restarted device rejects ballots below its promise ceiling.
+        assert damaged_rows(cloud) == 1
+        await cloud.cluster.proxies[0].heal()
+        await asyncio.sleep(1)
+        assert damaged_rows(cloud) == 0
+        assert (await registers.read(register)).record == b"\xa3old"
 
     on_cloud(scenario)
 
