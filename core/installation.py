@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
+from typing import Annotated, TypeVar
 from urllib.parse import quote, urlsplit
 
 import msgspec
@@ -81,7 +81,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     certificate: str = ""
     certificate_key: str = ""
     lifecycle_day_s: int = 86_400  # Length of a day in bucket lifecycle rules; tests shorten it.
-    shard_rows: int = SHARD_ROWS  # Objects at which a bucket's index is split; tests lower it.
+    # Objects at which a bucket's index is split; tests lower it.
+    shard_rows: Annotated[int, msgspec.Meta(ge=2)] = SHARD_ROWS
     # Encrypt objects even in containers that do not request it.
     encrypt_objects: bool = False
     storage_classes: dict[str, str] = {}  # Maps S3 storage classes to storage policies.

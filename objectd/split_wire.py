@@ -9,7 +9,10 @@ from typing import Annotated
 
 import msgspec
 
-from objectd.wire import ACCEPTS_MAX, Count, Id, Name, ReplicaState, Word
+from objectd.wire import ACCEPTS_MAX, RETIRED_STAGE, Count, Id, Name, ReplicaState, Word
+
+# These calls fence the range, and only an explicit FENCE may retire one.
+Stage = Annotated[int, msgspec.Meta(ge=0, lt=RETIRED_STAGE)]
 
 
 class LoadCall(msgspec.Struct, array_like=True, frozen=True):
@@ -38,7 +41,7 @@ class ScanCall(msgspec.Struct, array_like=True, frozen=True):
     """
 
     range_id: Id
-    stage: Word
+    stage: Stage
     config: Word
     after: bytes
     limit: Count
@@ -51,6 +54,7 @@ class ScannedName(msgspec.Struct, array_like=True, frozen=True, gc=False):
     long_name: bytes
     ballot: bytes
     flags: int
+    body_bytes: int
 
 
 class Scan(msgspec.Struct, array_like=True, frozen=True):
@@ -69,7 +73,7 @@ class ReadManyCall(msgspec.Struct, array_like=True, frozen=True):
     """
 
     range_id: Id
-    stage: Word
+    stage: Stage
     config: Word
     generation: Word
     names: Annotated[list[Name], msgspec.Meta(min_length=1, max_length=ACCEPTS_MAX)]

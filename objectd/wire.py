@@ -337,10 +337,14 @@ class RangeStats(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ExpiredCall(msgspec.Struct, array_like=True, frozen=True):
-    """Request for the registers that expire before `before_s`."""
+    """Request for the registers that expire before `before_s`, from the cursor `after` on.
+
+    The reply's head is the cursor of the next page, or empty after the last page.
+    """
 
     before_s: Count
     limit: Count
+    after: bytes = b""
 
 
 class ExpiredRow(msgspec.Struct, array_like=True, frozen=True):

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import AsyncIterator
 
 from core.errors import PreconditionFailed, RingstackError, Stale, Unavailable
 from core.jump_safe_clock import SECOND_US
@@ -40,8 +41,7 @@ async def run_forever(cluster: Cluster, store: ClusterStore) -> None:
         for target in cluster.targets:
             try:
                 now_s = await store.time.now_us() // SECOND_US
-                while await expire_device(cluster, store, target, now_s) == BATCH_MAX:
-                    pass
+                await expire_device(cluster, store, target, now_s)
                 if early_s:
                     await expire_device(cluster, store, target, now_s + early_s, early=True)
             except RingstackError as error:
@@ -58,18 +58,10 @@ async def expire_device(
     With `early`, process only the queue of replaced blobs (`store.reaper`). When space is low, the
     caller sets `early` and passes a future `now_s` to release those blobs sooner.
     """
-    head = wire.encode(wire.ExpiredCall(now_s + 1, BATCH_MAX))
-    try:
-        async with asyncio.timeout(QUERY_TIMEOUT_S):
-            frame = await target.link.request(wire.EXPIRED, target.device, head)
-    except TimeoutError:
-        raise Unavailable("NoAnswer", "a device did not respond") from None
-    if frame.status != wire.OK:
-        return 0
     deleted = 0
     # Failing partitions, which are skipped so that they do not delay the others.
     failing_partitions: set[int] = set()
-    for row in wire.decode_expired(frame.body):
+    async for row in _expired_rows(target, now_s):
         partition = cluster.epoch.partition(row.range_id)
         if partition in failing_partitions or (early and row.range_id != RETIRED_RANGE):
             continue
@@ -83,6 +75,29 @@ async def expire_device(
             )
             failing_partitions.add(partition)
     return deleted
+
+
+async def _expired_rows(target: Target, now_s: int) -> AsyncIterator[wire.ExpiredRow]:
+    """Yield all expired registers of a device.
+
+    The cursor passes rows that cannot be deleted yet, such as the copies of an unfinished split.
+    They would otherwise hide every later row, including that split's own cleanup record.
+    """
+    cursor = b""
+    while True:
+        head = wire.encode(wire.ExpiredCall(now_s + 1, BATCH_MAX, cursor))
+        try:
+            async with asyncio.timeout(QUERY_TIMEOUT_S):
+                frame = await target.link.request(wire.EXPIRED, target.device, head)
+        except TimeoutError:
+            raise Unavailable("NoAnswer", "a device did not respond") from None
+        if frame.status != wire.OK:
+            return
+        for row in wire.decode_expired(frame.body):
+            yield row
+        cursor = bytes(frame.head)
+        if not cursor:
+            return
 
 
 async def _expire_fenced(store: ClusterStore, row: wire.ExpiredRow, now_us: int) -> bool:

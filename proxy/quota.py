@@ -18,7 +18,8 @@ import logging
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from core.errors import NotFound, Refused, RingstackError
+from core.errors import NotFound, Refused, RingstackError, Unavailable
+from core.limits import PUT_BYTES_MAX
 from proxy.usage_estimate import AccountUsage, Usage, UsageEstimate
 from store.contract import Store
 from store.record import ContainerPage, ListQuery
@@ -84,7 +85,7 @@ class Quotas:
         # Only containers without a container quota are cached.
         self._settings: dict[tuple[str, str], _Settings] = {}
         self._estimates: dict[str, UsageEstimate] = {}
-        self._scans: dict[str, asyncio.Task[None]] = {}
+        self._scans: dict[str, asyncio.Task[bool]] = {}
 
     async def remaining_bytes(
         self, account: str, container: str, size: int | None, *, now_us: int, part: bool = False
@@ -98,6 +99,7 @@ class Quotas:
         Raises:
             QuotaExceeded: The upload exceeds a quota.
             NotFound: The container is missing.
+            Unavailable: The usage cannot be counted.
         """
         settings = self._settings.get((account, container))
         if settings is not None and 0 <= now_us - settings.read_us < SETTINGS_TTL_US:
@@ -171,6 +173,8 @@ class Quotas:
         if container_usage is None or with_parts != upload.part:
             container_usage = await self._count(account, container, with_parts=with_parts)
         estimate.record_count(container, settings.policy, container_usage)
+        if _must_await_scan(estimate, settings, upload):
+            await self._await_scan(estimate, upload)
         if not _suffices(estimate, settings, upload):
             await self._recount_recent(account, estimate)
         return self._admit(estimate, settings, upload)
@@ -216,13 +220,22 @@ class Quotas:
         for limit in settings.account_limits:
             if estimate.has_grown_by_share_of(limit.size_bytes, limit.objects):
                 estimate.request_scan()
-        account = upload.account
-        if account not in self._scans and estimate.is_scan_due(upload.now_us):
-            estimate.begin_scan(upload.now_us)
-            self._scans[account] = asyncio.create_task(self._scan(account, estimate))
+        if upload.account not in self._scans and estimate.is_scan_due(upload.now_us):
+            self._start_scan(estimate, upload)
 
-    async def _scan(self, account: str, estimate: UsageEstimate) -> None:
-        """Read the statistics of every container, and base the account's estimate on them."""
+    async def _await_scan(self, estimate: UsageEstimate, upload: _Upload) -> None:
+        """Wait for a scan, which concurrent uploads share. Raise Unavailable if it fails."""
+        if upload.account not in self._scans:
+            self._start_scan(estimate, upload)
+        if not await asyncio.shield(self._scans[upload.account]):
+            raise Unavailable("UsageUnknown", "the account's usage cannot be counted; try again")
+
+    def _start_scan(self, estimate: UsageEstimate, upload: _Upload) -> None:
+        estimate.begin_scan(upload.now_us)
+        self._scans[upload.account] = asyncio.create_task(self._scan(upload.account, estimate))
+
+    async def _scan(self, account: str, estimate: UsageEstimate) -> bool:
+        """Base the account's estimate on the statistics of every container; False on failure."""
         usage, marker, containers = AccountUsage(), "", 0
         try:
             part_bytes = await self._store.part_bytes(account)
@@ -237,12 +250,13 @@ class Quotas:
         except RingstackError as error:
             log.warning("the usage scan of %s will be retried: %s", account, error.message)
             estimate.request_scan()
-            return
+            return False
         finally:
             del self._scans[account]
         estimate.finish_scan(usage, containers)
         if containers <= EXACT_CONTAINERS_MAX:
             self._estimates.pop(account, None)
+        return True
 
     def invalidate(self, account: str, container: str = "") -> None:
         """Invalidate the cached settings after a metadata change.
@@ -264,9 +278,19 @@ def _add_page(usage: AccountUsage, page: ContainerPage, part_bytes: Mapping[str,
             usage.replace(name, info.record.policy, counted)
 
 
+def _must_await_scan(estimate: UsageEstimate, settings: _Settings, upload: _Upload) -> bool:
+    size = PUT_BYTES_MAX if upload.size is None else upload.size
+    return any(
+        estimate.must_await_scan(size, limit.size_bytes, limit.objects, upload.now_us)
+        for limit in settings.account_limits
+    )
+
+
 def _suffices(estimate: UsageEstimate, settings: _Settings, upload: _Upload) -> bool:
     """Return True if an upload can be admitted on the estimate, without any recount."""
     if upload.size is None or estimate.has_unsized_upload:
+        return False
+    if _must_await_scan(estimate, settings, upload):
         return False
     try:
         _remaining_in_account(estimate.usage, settings, upload)

@@ -19,6 +19,8 @@ CONTAINERS_PER_UPLOAD = 5
 # The minimum interval between scans grows with the account, which bounds their share of a core.
 INTERVAL_US_MIN = 1_000_000
 INTERVAL_US_PER_CONTAINER = 1_000
+# An older scan may lack any amount that other proxies have admitted since.
+TRUSTED_FOR_US = 300_000_000
 
 
 class Usage(NamedTuple):
@@ -93,6 +95,9 @@ class UsageEstimate:
         self._containers = 0
         self._scan_began_us: int | None = None
         self._is_scan_requested = True
+        self._counted: set[str] = set()  # Containers counted since the last scan began.
+        self._adopted_us: int | None = None  # Start of the last scan that has finished.
+        self._unscanned = NO_USAGE  # Uploads that this scan may lack.
 
     def record_upload(self, container: str, policy: int, size: int | None, *, part: bool) -> None:
         """Add an admitted upload of `size` bytes, or of unknown size, as if it were a new name."""
@@ -100,6 +105,7 @@ class UsageEstimate:
         usage = Usage(part_bytes=size or 1) if part else Usage(1, size or 0)
         self.usage.add(container, policy, usage)
         self._growth.add(container, policy, usage)
+        self._unscanned = self._unscanned.plus(usage)
         self._uploads += 1
         self._uncounted.pop(container, None)
         self._uncounted[container] = policy
@@ -111,6 +117,7 @@ class UsageEstimate:
             difference = counted.plus(self.usage.of(container), -1)
             self._growth.add(container, policy, Usage(*(max(0, field) for field in difference)))
         self.usage.replace(container, policy, counted)
+        self._counted.add(container)
         self._uncounted.pop(container, None)
 
     def has_parts(self, container: str) -> bool:
@@ -125,11 +132,18 @@ class UsageEstimate:
 
     def has_grown_by_share_of(self, size_bytes: int | None, objects: int | None) -> bool:
         """Return True if the growth since the last scan exceeds one share of either quota."""
-        growth = self._growth.total()
-        grown_bytes = growth.size_bytes + growth.part_bytes
-        return (size_bytes is not None and grown_bytes * QUOTA_SHARES > size_bytes) or (
-            objects is not None and growth.objects * QUOTA_SHARES > objects
-        )
+        return _exceeds_share(self._growth.total(), size_bytes, objects)
+
+    def must_await_scan(
+        self, size: int, size_bytes: int | None, objects: int | None, now_us: int
+    ) -> bool:
+        """Return True if no recent scan has finished, and an upload would exceed the one share.
+
+        `size` is the upload's size in bytes. `size_bytes` and `objects` are the quotas.
+        """
+        if self._adopted_us is not None and 0 <= now_us - self._adopted_us < TRUSTED_FOR_US:
+            return False
+        return _exceeds_share(self._unscanned.plus(Usage(1, size)), size_bytes, objects)
 
     def request_scan(self) -> None:
         """Make a scan due as soon as the minimum interval has passed."""
@@ -147,15 +161,29 @@ class UsageEstimate:
         self._scan_began_us = now_us
         self._is_scan_requested = False
         self._growth = AccountUsage()
+        self._counted = set()
         self._uploads = 0
 
     def finish_scan(self, scanned: AccountUsage, containers: int) -> None:
         """Adopt the result of a scan over `containers` containers.
 
-        The scan may have missed the growth since its start, so that growth is added again.
+        The scan may have missed the growth since its start, so that growth is added again. A
+        container that was counted meanwhile already includes it, and gets the larger usage.
         """
         for container, (policy, usage) in self._growth.containers.items():
-            scanned.add(container, policy, usage)
+            if container in self._counted:
+                larger = map(max, scanned.of(container), self.usage.of(container))
+                scanned.replace(container, policy, Usage(*larger))
+            else:
+                scanned.add(container, policy, usage)
+        self._adopted_us, self._unscanned = self._scan_began_us, self._growth.total()
         self._uncounted = {name: entry[0] for name, entry in self._growth.containers.items()}
         self.usage = scanned
         self._containers = containers
+
+
+def _exceeds_share(usage: Usage, size_bytes: int | None, objects: int | None) -> bool:
+    used_bytes = usage.size_bytes + usage.part_bytes
+    return (size_bytes is not None and used_bytes * QUOTA_SHARES > size_bytes) or (
+        objects is not None and usage.objects * QUOTA_SHARES > objects
+    )

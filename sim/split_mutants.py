@@ -31,7 +31,7 @@ async def _final_pass_unfenced(
 async def _fence_without_copy(
     _original: Original, _splitter: Splitter, range_copy: RangeCopy, children: Children
 ) -> None:
-    await range_copy.live_names(children.stage)
+    await range_copy.survey(children.stage)
 
 
 def _any_replica(_original: Original, _replicas: Replicas) -> Majority:

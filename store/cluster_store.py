@@ -412,7 +412,7 @@ class ClusterStore:
     ) -> None:
         for name in objects:
             names.check_names(account, container, name)
-        await self.records.discard(account, container, objects, space)
+        await self.records.writes.discard(account, container, objects, space)
 
     async def delete_object(
         self, where: ObjectName, *, check: Check | None = None

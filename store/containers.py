@@ -328,8 +328,12 @@ class Containers:
         account: str,
         container: str,
         change: Callable[[ContainerRecord], ContainerRecord | None],
+        *,
+        reopens: bool = False,
     ) -> None:
         """Atomically replace a container's record with `change(record)`. None keeps the record.
+
+        With `reopens`, a fenced range depends on the change, which may then use a disk's reserve.
 
         Raises:
             NotFound: The container does not exist.
@@ -339,7 +343,7 @@ class Containers:
             if not current.exists:
                 raise _no_container(container)
             new = change(names.decode_container(current.record))
-            return None if new is None else names.container_entry(new)
+            return None if new is None else names.container_entry(new)._replace(frees_space=reopens)
 
         await self._registers.mutate(self._register(account, container), decide)
         self.evict(account, container)
@@ -457,7 +461,7 @@ class Containers:
                 return None
             return msgspec.structs.replace(old, stage=stage, split=None)
 
-        await self.change_record(account, container, lift)
+        await self.change_record(account, container, lift, reopens=True)
 
     async def _handle_after(
         self, account: str, container: str, rejected: ContainerHandle, stage: int

@@ -8,15 +8,14 @@ retries the mutation.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from core.errors import Conflict, Corrupt, NotFound, PreconditionFailed, Refused, RingstackError
 from core.limits import INLINE_BYTES_MAX
-from objectd import wire
 from ring.policy import Policy
 from store import envelope, names, object_lock, versions
 from store.blobs import Blobs
@@ -46,7 +45,7 @@ from store.decision import (
     stored_record,
 )
 from store.deletion_clock import DeletionClock
-from store.mutation_attempt import Attempt, container_changed
+from store.mutation_attempt import Attempt
 from store.page_store import PageStore
 from store.paged_history import PagedHistory
 from store.reaper import Reaper
@@ -60,6 +59,7 @@ from store.record import (
 )
 from store.register_types import MutationResult, NewRecord, Register, StoredRecord
 from store.registers import Registers
+from store.resumable import ResumableWrites
 from store.split.monitor import ShardMonitor
 
 log = logging.getLogger("ringstack.store")
@@ -69,8 +69,6 @@ PRESERVING_MUTATIONS = (
     PruneMutation,
 )  # Mutations that may leave the newest version unchanged.
 SHARE_CONCURRENCY = 16  # Records marked concurrently as sharing their blobs.
-
-T = TypeVar("T")
 
 
 class ObjectRecords:
@@ -90,6 +88,7 @@ class ObjectRecords:
         self._env = cluster.env
         self._registers = registers
         self._containers = containers
+        self.writes = ResumableWrites(registers, containers)
         self._blobs = blobs
         self._reaper = reaper
         self._pages = pages
@@ -166,9 +165,8 @@ class ObjectRecords:
         If the cached container settings prove outdated, they are reloaded and the mutation is
         resumed. `Registers.mutate` describes the other arguments.
         """
-        attempt = Attempt(wire.WANT_META, request_id, resumable=True)
 
-        async def use(handle: ContainerHandle) -> MutationResult:
+        async def use(handle: ContainerHandle, attempt: Attempt) -> MutationResult:
             register = register_of(handle, where)
             if self.monitor is not None and where.space == OBJECTS:
                 self.monitor.count_write(where, register.range_id)
@@ -188,54 +186,12 @@ class ObjectRecords:
                 attempt=attempt,
             )
 
-        return await self._resume(where.account, where.container, use, lambda: attempt.sent)
+        return await self.writes.run(where, use, request_id)
 
     def inline_bytes_max(self, handle: ContainerHandle, where: ObjectName) -> int:
         """Return the size of the largest body that may be stored in the register of `where`."""
         may_inline = self.monitor is None or self.monitor.may_inline(handle, where)
         return INLINE_BYTES_MAX if may_inline else 0
-
-    async def discard(self, account: str, container: str, keys: Sequence[str], space: str) -> None:
-        """Replace records with tombstones without reading them; see `Store.discard_objects`."""
-        attempts: dict[bytes, Attempt] = {}
-
-        async def use(handle: ContainerHandle) -> None:
-            by_range: dict[bytes, list[Register]] = {}
-            for key in keys:
-                register = handle.register(key.encode(), space)
-                by_range.setdefault(register.range_id, []).append(register)
-            for registers in by_range.values():
-                await self._registers.overwrite(registers, NewRecord(envelope.NIL), attempts)
-
-        await self._resume(account, container, use, lambda: bool(attempts))
-
-    async def _resume(
-        self,
-        account: str,
-        container: str,
-        use: Callable[[ContainerHandle], Awaitable[T]],
-        has_sent: Callable[[], bool],
-    ) -> T:
-        """Call `use` as `Containers.with_handle` does, for a write that resumes after a fence.
-
-        Once the write has sent an accept, only the same container can show its outcome. It fails
-        with UnknownOutcome if that container has been deleted.
-        """
-        incarnation = b""
-
-        def use_same(handle: ContainerHandle) -> Awaitable[T]:
-            nonlocal incarnation
-            if handle.record.incarnation != incarnation and has_sent():
-                raise container_changed()
-            incarnation = handle.record.incarnation
-            return use(handle)
-
-        try:
-            return await self._containers.with_handle(account, container, use_same)
-        except NotFound as error:
-            if error.code == "NoSuchContainer" and has_sent():
-                raise container_changed() from None
-            raise
 
     async def mutate_version(
         self,

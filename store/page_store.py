@@ -15,15 +15,15 @@ from typing import TypeVar
 from core import limits
 from core.env import Env
 from core.errors import Corrupt, Refused, RingstackError, Unavailable
-from objectd import wire
-from store import envelope, names, versions
+from store import names, versions
 from store.concurrent import map_concurrently
 from store.containers import ContainerHandle, Containers
 from store.keyed_lock import KeyedLock
 from store.paged_history import PagedHistory, PagesNeeded, PagesUnwritten
 from store.record import VERSIONS, ObjectName, PageRef
-from store.register_types import MutationResult, NewRecord, Register, StoredRecord
+from store.register_types import MutationResult, Register, StoredRecord
 from store.registers import Registers
+from store.resumable import ResumableWrites
 
 log = logging.getLogger("ringstack.store")
 
@@ -42,6 +42,7 @@ class PageStore:
         self._env = env
         self._registers = registers
         self._containers = containers
+        self._writes = ResumableWrites(registers, containers)
         self.page_entries = page_entries
         self._locks = KeyedLock()
 
@@ -151,25 +152,18 @@ class PageStore:
         async def write(page_id: bytes) -> None:
             record = versions.page_record(where, new.pages[page_id], self._env.wall_us())
             entry = names.object_entry(record, b"")._replace(frees_space=new.frees_space)
-
-            async def use(handle: ContainerHandle) -> None:
-                await self._registers.mutate(_register(handle, page_id), lambda _: entry)
-
-            await self._containers.with_handle(where.account, where.container, use)
+            await self._writes.mutate(
+                where._replace(name=page_id.hex(), space=VERSIONS), lambda _: entry
+            )
             pages.on_written(page_id)
 
         await map_concurrently(new.pages, write, concurrency=CONCURRENCY)
 
     async def _delete(self, where: ObjectName, page_ids: Sequence[bytes]) -> None:
-        async def use(handle: ContainerHandle) -> None:
-            for start in range(0, len(page_ids), wire.ACCEPTS_MAX):
-                batch = page_ids[start : start + wire.ACCEPTS_MAX]
-                registers = [_register(handle, page_id) for page_id in batch]
-                await self._registers.overwrite(registers, NewRecord(envelope.NIL))
-
         try:
             if page_ids:
-                await self._containers.with_handle(where.account, where.container, use)
+                keys = [page_id.hex() for page_id in page_ids]
+                await self._writes.discard(where.account, where.container, keys, VERSIONS)
         except RingstackError as error:
             log.info("unused version pages are deleted later: %s", error.message)
 

@@ -39,6 +39,7 @@ from store.record import (
 )
 from store.register_types import NewRecord, Register, StoredRecord, unchanged_record
 from store.registers import Registers
+from store.resumable import ResumableWrites
 
 log = logging.getLogger("ringstack.store")
 
@@ -61,6 +62,7 @@ class Purge:
         self._registers = registers
         self._ranges = ranges
         self._containers = containers
+        self._writes = ResumableWrites(registers, containers)
         self._reaper = reaper
         self._pages = pages
         self._tasks: set[asyncio.Task[None]] = set()
@@ -199,13 +201,8 @@ class Purge:
             record = versions.raise_page_fence(names.decode_object(current.record))
             return unchanged_record(current)._replace(record=names.encode_object(record))
 
-        async def use(handle: ContainerHandle) -> None:
-            await self._registers.mutate(
-                handle.register(owner.name.encode(), owner.space), decide, needs_inline=True
-            )
-
         with contextlib.suppress(NotFound):
-            await self._containers.with_handle(owner.account, owner.container, use)
+            await self._writes.mutate(owner, decide, needs_inline=True)
 
     async def _purge_container(self, incarnation: bytes, stage: int) -> None:
         for space in (PARTS, VERSIONS, UPLOADS):

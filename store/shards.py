@@ -38,13 +38,13 @@ class ShardLimits(NamedTuple):
         rows: Objects at which a range is split.
         record_bytes: Total size of its records at which a range is split.
         inline_bytes: Total size of its records at which a range stops storing bodies inline.
-        lease_s: Time after which an unfinished split counts as abandoned, for a range of `rows`.
+        lease_s: Time without progress after which a split counts as abandoned.
     """
 
     rows: int = SHARD_ROWS
     record_bytes: int = 256 * MIB
     inline_bytes: int = 128 * MIB
-    lease_s: float = 120.0
+    lease_s: float = 60.0
 
 
 # -- The map --------------------------------------------------------------------------------------
@@ -89,7 +89,8 @@ def pending_split(record: ContainerRecord) -> Split | None:
 
 def is_pending(record: ContainerRecord, split: Split) -> bool:
     """Return True if `split` has been neither published nor cancelled."""
-    return pending_split(record) == split
+    pending = pending_split(record)
+    return pending is not None and pending.children == split.children
 
 
 def with_children(
@@ -126,7 +127,8 @@ def unused_ranges(record: ContainerRecord | None, range_ids: Sequence[bytes]) ->
 
 def may_inline(load: Load, limits: ShardLimits) -> bool:
     """Return True if a range is small enough, also for its devices, to store bodies inline."""
-    return load.record_bytes < min(limits.inline_bytes, load.free_bytes // 8)
+    bytes_max = min(limits.inline_bytes, load.free_bytes // 8)
+    return load.rows < limits.rows and load.record_bytes < bytes_max
 
 
 def child_count(load: Load, limits: ShardLimits) -> int:
@@ -157,7 +159,7 @@ def choose_children(
     candidates: Mapping[bytes, Sequence[int]],
     free_bytes: Mapping[int, int],
     occupied: Sequence[int],
-    parent: Load,
+    parent_bytes: int,
     count: int,
 ) -> list[bytes]:
     """Return `count` range IDs on devices with room and few shards, or [] if there are too few.
@@ -167,7 +169,7 @@ def choose_children(
     """
     shard_counts = Counter(occupied)
     remaining = dict(free_bytes)
-    child_bytes = parent.record_bytes // count
+    child_bytes = parent_bytes // count
     chosen: list[bytes] = []
     for _ in range(count):
         costs = [

@@ -294,6 +294,11 @@ def peek_name(value: bytes) -> bytes:
     return value[_REGISTER.size : _REGISTER.size + name_bytes]
 
 
+def peek_body_bytes(value: bytes) -> int:
+    """Return the size of the summary, meta and inline data of a packed register row."""
+    return sum(_REGISTER.unpack_from(value)[-3:])
+
+
 def peek_summary(value: bytes) -> bytes:
     """Return the summary of a packed register row."""
     name_bytes, summary_bytes = _LENGTHS.unpack_from(value, _NAME_LENGTH_OFFSET)

@@ -126,8 +126,10 @@ class RangeCalls:
         message = wire.decode_expired_call(call.head)
         end = rows.EXPIRY_TABLE + message.before_s.to_bytes(8, "big")
         expired_rows: list[wire.ExpiredRow] = []
-        for key, _ in device.index.scan(rows.EXPIRY_TABLE, end):
+        cursor = b""
+        for key, _ in device.index.scan(rows.EXPIRY_TABLE + message.after, end):
             if len(expired_rows) >= message.limit:
+                cursor = key[1:]
                 break
             range_id = key[9 : 9 + wire.RANGE_BYTES]
             value = device.index.get(rows.REGISTER_TABLE + key[9:])
@@ -137,7 +139,7 @@ class RangeCalls:
             name = row.name or key[9 + wire.RANGE_BYTES :]
             stage = device.stats(range_id).stage
             expired_rows.append(wire.ExpiredRow(range_id, name, row.ballot, stage))
-        connection.reply(call, wire.OK, b"", wire.encode(expired_rows))
+        connection.reply(call, wire.OK, cursor, wire.encode(expired_rows))
 
 
 def _version(device: Device, message: wire.ListCall) -> tuple[bytes, bytes]:

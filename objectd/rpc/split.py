@@ -72,6 +72,7 @@ class SplitCalls:
                     rows.peek_name(value),
                     rows.peek_ballot(value),
                     rows.peek_flags(value),
+                    rows.peek_body_bytes(value),
                 )
             )
         head = _range_head(range_fence_of(device, message.range_id))

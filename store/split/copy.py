@@ -32,7 +32,7 @@ from store.round import Round, preferred_replicas
 from store.split.load import fetch_loads
 
 SCAN_NAMES = 2000  # The device serves no other request while it scans a page.
-COPY_NAMES = 250
+COPY_NAMES = 500
 ROUND_TIMEOUT_S = 5.0
 HEDGE_S = 0.5
 TRIES = 5
@@ -46,7 +46,8 @@ class RangeCopy:
     """The state of the copy of one range of the container `location` (account and name).
 
     The copier keeps each name and ballot in memory, about 200 bytes per row. `floor` is the highest
-    tombstone floor that a replica of the parent has reported.
+    tombstone floor that a replica of the parent has reported. `keep_alive`, if set, is awaited
+    between batches.
     """
 
     def __init__(self, cluster: Cluster, location: tuple[str, str], parent: bytes) -> None:
@@ -55,11 +56,16 @@ class RangeCopy:
         self._parent = parent
         self._copied: dict[bytes, bytes] = {}  # The parent's ballot of each copied name.
         self.floor = b""
+        self.keep_alive: Callable[[], Awaitable[None]] | None = None
 
-    async def live_names(self, stage: int) -> list[bytes]:
-        """Return the sorted names that are not tombstones. The errors are those of `run_pass`."""
+    async def survey(self, stage: int) -> tuple[list[bytes], int]:
+        """Return the sorted names that are not tombstones, and the size of all records in bytes.
+
+        The errors are those of `run_pass`.
+        """
         scanned = await self._scan(stage)
-        return sorted(name for name, row in scanned.items() if not row.flags & wire.TOMBSTONE)
+        live = sorted(name for name, row in scanned.items() if not row.flags & wire.TOMBSTONE)
+        return live, sum(row.body_bytes for row in scanned.values())
 
     async def run_pass(self, stage: int, children: Children) -> int:
         """Copy every name that has changed since the last pass, and return their number.
@@ -77,6 +83,8 @@ class RangeCopy:
         return len(changed)
 
     async def _retry(self, action: Callable[[], Awaitable[T]]) -> T:
+        if self.keep_alive is not None:
+            await self.keep_alive()
         for _ in range(TRIES):
             try:
                 return await action()

@@ -24,6 +24,7 @@ WRITES_PER_CHECK = 64
 RANGES_MAX = 50_000  # Tracked ranges.
 SPLITS_MAX = 2  # Concurrent splits per process, which bounds their memory.
 RETRIES_PER_LEASE = 24  # A range that could not be split is left alone for this part of a lease.
+BACKOFF_STEPS = 10  # That pause doubles with each failure, up to this many times.
 
 
 class ShardMonitor:
@@ -36,6 +37,8 @@ class ShardMonitor:
         self._writes_per_check = min(WRITES_PER_CHECK, limits.rows)
         self._writes: dict[bytes, int] = {}  # Since the last check, by range ID.
         self._too_large_to_inline: set[bytes] = set()
+        self._failures: dict[bytes, int] = {}
+        self._retry_s: dict[bytes, float] = {}  # Monotonic time of the next attempt to split.
         self._checks: dict[bytes, asyncio.Task[None]] = {}
         self._splitting: set[tuple[str, str]] = set()
 
@@ -52,6 +55,8 @@ class ShardMonitor:
             if len(self._writes) >= RANGES_MAX:
                 self._writes.clear()
                 self._too_large_to_inline.clear()
+                self._failures.clear()
+                self._retry_s.clear()
             self._writes[range_id] = writes
             return
         task = asyncio.get_running_loop().create_task(self._check(where, range_id))
@@ -70,13 +75,20 @@ class ShardMonitor:
         location = where.account, where.container
         if count == 1 or location in self._splitting or len(self._splitting) >= SPLITS_MAX:
             return
+        loop = asyncio.get_running_loop()
+        if loop.time() < self._retry_s.get(range_id, 0.0):
+            return
+        self._retry_s.pop(range_id, None)
         self._splitting.add(location)
         try:
-            if await self._splitter.split(*location, range_id, load, count):
+            if await self._splitter.split(*location, range_id, count):
                 self._too_large_to_inline.discard(range_id)
+                self._failures.pop(range_id, None)
                 return
         except RingstackError as error:
+            self._failures[range_id] = min(self._failures.get(range_id, 0) + 1, BACKOFF_STEPS)
             log.warning("a split of %s/%s failed and will be retried: %s", *location, error.message)
         finally:
             self._splitting.discard(location)
-        await asyncio.sleep(self._limits.lease_s / RETRIES_PER_LEASE)
+        retry_s = self._limits.lease_s / RETRIES_PER_LEASE * 2 ** self._failures.get(range_id, 0)
+        self._retry_s[range_id] = loop.time() + retry_s

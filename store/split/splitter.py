@@ -21,10 +21,9 @@ from typing import NamedTuple
 import msgspec
 import xxhash
 
-from core.errors import Conflict, NotFound, RingstackError
+from core.errors import Conflict, Full, NotFound, RingstackError
 from core.jump_safe_clock import SECOND_US
 from objectd import wire
-from objectd.split_wire import Load
 from store import envelope, names, shards
 from store.cluster import Cluster
 from store.containers import Containers
@@ -39,9 +38,9 @@ log = logging.getLogger("ringstack.split")
 
 CLEANUP_RANGE = xxhash.xxh3_128_digest(b"split cleanup")
 CANDIDATES_PER_CHILD = 16
-LIVE_PASSES_MAX = 3
+LIVE_PASSES_MAX = 4
 FINAL_NAMES = 500  # A pass that copies fewer names is followed by the final pass.
-PAUSE_S = 5.0  # Clients wait this long for the final pass over a range of the usual size.
+PAUSE_S = 5.0  # Clients wait at least this long for the final pass.
 PAUSE_S_MAX = 25.0  # Below the timeouts of common clients.
 
 
@@ -70,27 +69,30 @@ class Splitter:
         self._containers = containers
         self._limits = limits
 
-    async def split(
-        self, account: str, container: str, parent: bytes, load: Load, count: int
-    ) -> bool:
-        """Split the range `parent`, whose size is `load`, into at most `count` ranges.
+    async def split(self, account: str, container: str, parent: bytes, count: int) -> bool:
+        """Split the range `parent` into at most `count` ranges.
 
-        Return False if the range is no longer a shard, another split is running, the range has too
-        few names, or too few devices have room. Store errors propagate, and leave the container
-        usable.
+        Return False if the range is no longer a shard, another split is running, or the range has
+        too few names. After an error, the container remains usable.
+
+        Raises:
+            Full: Too few devices have room for the children.
+            Conflict: The split was cancelled, or would make requests wait too long.
+            Unavailable: No majority of a range responds.
         """
         record = (await self._containers.read(account, container)).record
         if not self._may_start(record, parent):
             return False
-        range_ids = await self._place_children(record, parent, load, count)
-        if not range_ids:
-            return False
         copy = RangeCopy(self._cluster, (account, container), parent)
-        bounds = shards.choose_bounds(await copy.live_names(record.stage), count)
+        # The devices' own count of the bytes is too low for a range from data format 2.
+        live_names, parent_bytes = await copy.survey(record.stage)
+        bounds = shards.choose_bounds(live_names, count)
+        del live_names
         if not bounds:
             return False
-        split = self._new_split(record, parent, range_ids[: len(bounds) + 1], load)
-        cleanup = Cleanup(account, container, record.incarnation, (parent, *split.children))
+        children = await self._place_children(record, parent, parent_bytes, len(bounds) + 1)
+        split = Split(parent, tuple(children), record.stage, self._deadline_s(), PAUSE_S)
+        cleanup = Cleanup(account, container, record.incarnation, (parent, *children))
 
         def begin(current: ContainerRecord) -> ContainerRecord:
             is_same = (current.incarnation, current.stage) == (record.incarnation, record.stage)
@@ -98,9 +100,12 @@ class Splitter:
                 raise _cancelled()
             return msgspec.structs.replace(current, split=split)
 
-        await self._containers.change_record(account, container, begin)
         try:
-            await self._write_cleanup(cleanup, split)
+            await self._containers.change_record(account, container, begin)
+        except Conflict:  # Another proxy was faster.
+            return False
+        try:
+            await self._write_cleanup(cleanup, split.deadline_s)
             await self._copy_and_publish(cleanup, split, bounds, copy)
         except RingstackError:
             with contextlib.suppress(RingstackError):  # The expirer retries the cleanup.
@@ -117,16 +122,11 @@ class Splitter:
             and len(names.encode(record)) < shards.MAP_BYTES_MAX
         )
 
-    def _new_split(
-        self, record: ContainerRecord, parent: bytes, children: list[bytes], load: Load
-    ) -> Split:
-        scale = max(1.0, load.rows / self._limits.rows)
-        deadline_s = self._cluster.env.wall_us() / SECOND_US + self._limits.lease_s * scale
-        pause_s = min(PAUSE_S * scale, PAUSE_S_MAX)
-        return Split(parent, tuple(children), record.stage, math.ceil(deadline_s), pause_s)
+    def _deadline_s(self) -> int:
+        return math.ceil(self._cluster.env.wall_us() / SECOND_US + self._limits.lease_s)
 
     async def _place_children(
-        self, record: ContainerRecord, parent: bytes, load: Load, count: int
+        self, record: ContainerRecord, parent: bytes, parent_bytes: int, count: int
     ) -> list[bytes]:
         """Return new random range IDs that the ring places on suitable devices."""
         placement = self._cluster.placement
@@ -149,16 +149,36 @@ class Splitter:
             for device in devices_of(shard.range_id)
         ]
         free_bytes = {device: report.free_bytes for device, report in loads.items()}
-        return shards.choose_children(candidates, free_bytes, occupied, load, count)
+        children = shards.choose_children(candidates, free_bytes, occupied, parent_bytes, count)
+        if not children:
+            raise Full("InsufficientStorage", "too few devices are up and have room for new shards")
+        return children
 
     async def _copy_and_publish(
         self, cleanup: Cleanup, split: Split, bounds: list[bytes], copy: RangeCopy
     ) -> None:
         children = Children(split.children, bounds, split.stage + 1)
+        loop = asyncio.get_running_loop()
+        renewed_s = loop.time()
+
+        async def keep_alive() -> None:
+            nonlocal renewed_s
+            if loop.time() - renewed_s > self._limits.lease_s / 3:
+                renewed_s = loop.time()
+                await self._renew(cleanup, split, PAUSE_S)
+
+        copy.keep_alive = keep_alive
         for _ in range(LIVE_PASSES_MAX):
+            began_s = loop.time()
             if await copy.run_pass(split.stage, children) < FINAL_NAMES:
                 break
-        loop = asyncio.get_running_loop()
+        copy.keep_alive = None
+        # The final pass is no slower than the last live one, which competed with the clients.
+        pass_s = loop.time() - began_s
+        if pass_s > PAUSE_S_MAX:
+            raise Conflict("SplitTooSlow", f"requests would have to wait for {pass_s:.0f} s")
+        if 2 * pass_s > PAUSE_S:
+            await self._renew(cleanup, split, min(2 * pass_s, PAUSE_S_MAX))
         fenced_s = loop.time()
 
         def publish(current: ContainerRecord) -> ContainerRecord:
@@ -167,18 +187,32 @@ class Splitter:
             return shards.with_children(current, split, bounds, copy.floor)
 
         await self._copy_fenced(copy, children)
-        await self._containers.change_record(cleanup.account, cleanup.container, publish)
+        await self._containers.change_record(
+            cleanup.account, cleanup.container, publish, reopens=True
+        )
         log.info(
             "split an index range of %s/%s into %d shards; requests for it waited up to %.2f s",
             *(cleanup.account, cleanup.container, len(split.children), loop.time() - fenced_s),
         )
+
+    async def _renew(self, cleanup: Cleanup, split: Split, pause_s: float) -> None:
+        """Postpone the deadline of a split, and set how long requests will wait for its fence."""
+        renewed = msgspec.structs.replace(split, deadline_s=self._deadline_s(), pause_s=pause_s)
+
+        def renew(current: ContainerRecord) -> ContainerRecord:
+            if not shards.is_pending(current, split):
+                raise _cancelled()
+            return msgspec.structs.replace(current, split=renewed)
+
+        await self._containers.change_record(cleanup.account, cleanup.container, renew)
+        await self._write_cleanup(cleanup, renewed.deadline_s)
 
     async def _copy_fenced(self, copy: RangeCopy, children: Children) -> None:
         await copy.run_pass(children.stage, children)
 
     # -- Cleanup ----------------------------------------------------------------------------------
 
-    async def _write_cleanup(self, cleanup: Cleanup, split: Split) -> None:
+    async def _write_cleanup(self, cleanup: Cleanup, deadline_s: int) -> None:
         attributes = {
             "account": cleanup.account,
             "container": cleanup.container,
@@ -186,7 +220,7 @@ class Splitter:
             "ranges": " ".join(range_id.hex() for range_id in cleanup.range_ids),
         }
         now_us = self._cluster.env.wall_us()
-        record = ObjectRecord(now_us, 0, "", "", attributes, (), 0, split.deadline_s)
+        record = ObjectRecord(now_us, 0, "", "", attributes, (), 0, deadline_s)
         entry = names.object_entry(record, b"")
         await self._registers.mutate(cleanup.register, lambda _: entry)
 
@@ -223,7 +257,9 @@ class Splitter:
 
         try:
             # Even an unchanged record is written, to supersede a publication that is in flight.
-            await self._containers.change_record(cleanup.account, cleanup.container, cancel)
+            await self._containers.change_record(
+                cleanup.account, cleanup.container, cancel, reopens=True
+            )
             return (await self._containers.read(cleanup.account, cleanup.container)).record
         except NotFound:
             return None

@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 
 from core.ballot import CONFIG_MAX, pack_ballot
-from core.errors import Conflict, NotFound, RingstackError, UnknownOutcome
+from core.errors import Conflict, Full, NotFound, RingstackError, UnknownOutcome
 from core.jump_safe_clock import SECOND_US
+from core.limits import MIB
 from objectd import wire
-from objectd.split_wire import Load
 from proxy import expirer
 from sim import splits
 from sim.injection import Patch, inject
@@ -63,7 +63,7 @@ async def split(cloud: Cloud, *, before: Step | None = None, after: Step | None 
     with around(Splitter, "_copy_fenced", before=before, after=after):
         try:
             parent = await parent_of(cloud)
-            return await cloud.store.splitter.split(A, C, parent, Load(2, 0, 1 << 30), 2)
+            return await cloud.store.splitter.split(A, C, parent, 2)
         except RingstackError:
             return False
 
@@ -306,3 +306,79 @@ def test_expirer_removes_the_copies_of_a_dead_splitter() -> None:
         assert await cloud.get("z", store=survivor) == b"old"
 
     on_cloud(scenario)
+
+
+def test_expiring_copies_of_a_dead_splitter_do_not_block_the_expirer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(expirer, "BATCH_MAX", 4)
+
+    async def scenario(cloud: Cloud) -> None:
+        for number in range(10):
+            draft = Draft("a/b", {}, now_s(cloud) + 10, etag="e")
+            await cloud.store.put_bytes(object_name(f"o{number}"), b"x", draft)
+        task = cloud.as_proxy(0, lambda: split(cloud, before=asyncio.Event().wait))
+        await asyncio.sleep(100)
+        task.cancel()
+        links = cloud.cluster.proxies[1]._links
+        for target in links.targets:
+            await expirer.expire_device(links, cloud.store_of(1), target, now_s(cloud))
+        assert (await cloud.store.get_container(A, C)).split is None
+
+    on_cloud(scenario, nodes=3)
+
+
+def test_shard_stays_usable_if_the_disks_fill_during_the_final_copy() -> None:
+    async def scenario(cloud: Cloud) -> None:
+        await cloud.store.update_container(A, C, {f"meta:k{n}": "v" * 200 for n in range(12)})
+        await fill(cloud)
+
+        async def fill_disks() -> None:
+            await cloud.put("y", bytes(1500))
+            for node in cloud.cluster.nodes:
+                cloud.fill(node.number, leave_bytes=40 * MIB - node.device().reserved_bytes)
+
+        assert not await split(cloud, before=fill_disks)
+        assert await read(cloud, "a") == b"old"
+        await cloud.store.delete_object(object_name("a"))
+
+    on_cloud(scenario, nodes=3)
+
+
+def test_room_is_checked_against_the_scanned_size() -> None:
+    """The statistics of a range from data format 2 report a size of zero."""
+
+    async def scenario(cloud: Cloud) -> None:
+        for number in range(40):
+            await cloud.put(f"o{number}", bytes(8000))
+        parent = await parent_of(cloud)
+        for node in cloud.cluster.nodes:
+            device = node.device()
+            device.put_stats(parent, device.stats(parent)._replace(record_bytes=0))
+            cloud.fill(node.number, leave_bytes=64 * MIB + 700_000 - device.reserved_bytes)
+        with pytest.raises(Full, match="room"):
+            await cloud.store.splitter.split(A, C, parent, 2)
+
+    on_cloud(scenario, nodes=3)
+
+
+@pytest.mark.parametrize(("scan_s", "stage"), [(10, 1), (30, 0)])
+def test_slow_split_extends_its_pause_or_does_not_fence(scan_s: int, stage: int) -> None:
+    async def slow(original: Callable[..., Any], *arguments: Any) -> Any:
+        scanned = await original(*arguments)
+        await asyncio.sleep(scan_s)
+        return scanned
+
+    async def scenario(cloud: Cloud) -> None:
+        await fill(cloud)
+        links = cloud.cluster.proxies[1]._links
+        cloud.as_proxy(1, lambda: expirer.run_forever(links, cloud.store_of(1)))
+        task = cloud.as_proxy(0, lambda: split(cloud))
+        while not task.done():
+            assert await cloud.get("z", store=cloud.store_of(1)) == b"old"
+            await asyncio.sleep(1)
+        assert task.result() == bool(stage)
+        assert (await cloud.store.get_container(A, C)).stage == stage
+
+    with inject({"slow": [Patch(RangeCopy, "_scan", slow)]}, ["slow"]):
+        on_cloud(scenario)

@@ -117,8 +117,12 @@ def test_scans_cost_a_constant_per_upload_at_any_rate() -> None:
 
 def test_uploads_neither_wait_for_a_scan_nor_get_lost_in_it() -> None:
     async def scenario(proxy: Proxy) -> None:
+        assert await proxy.put(FIRST, "empty", 0)  # Only a proxy without a recent scan may wait.
+        proxy.now_us += SECOND_US
+        proxy.quotas.invalidate(ACCOUNT)
         proxy.store.may_scan.clear()
         assert await proxy.put(LAST, "a", 60)
+        assert proxy.quotas._scans
         assert not await proxy.put(LAST, "b", 60)
         proxy.store.may_scan.set()
         await asyncio.sleep(0)
@@ -204,3 +208,45 @@ def test_small_accounts_are_exact_across_proxies() -> None:
         assert await proxy.put("c000", "b", 999)
 
     on_account({BYTES: 1000}, scenario, EXACT_CONTAINERS_MAX)
+
+
+async def store_elsewhere(proxy: Proxy, container: str, size: int) -> None:
+    """Store an object as another proxy would."""
+    where = ObjectName(ACCOUNT, container, "elsewhere")
+    await proxy.store.put_bytes(where, bytes(size), Draft("a/b", {}, etag="e"))
+
+
+def test_old_estimate_does_not_admit_a_large_upload() -> None:
+    async def scenario(proxy: Proxy) -> None:
+        assert await proxy.put(FIRST, "small", 1)
+        await store_elsewhere(proxy, LAST, 99_999)
+        proxy.now_us += 86_400 * SECOND_US
+        assert not await proxy.put(FIRST, "large", 99_000)
+
+    on_account({BYTES: 100_000}, scenario)
+
+
+def test_failing_scans_admit_only_one_share_of_the_quota() -> None:
+    async def scenario(proxy: Proxy) -> None:
+        proxy.store.is_failing = True
+        assert await proxy.put(FIRST, "first", 600)
+        proxy.now_us += 60 * SECOND_US
+        with pytest.raises(Unavailable):
+            await proxy.put(FIRST, "second", 600)
+
+    on_account({BYTES: 100_000}, scenario)
+
+
+def test_containers_counted_during_a_scan_are_not_counted_twice() -> None:
+    async def scenario(proxy: Proxy) -> None:
+        containers = [f"c{number:03}" for number in range(50, CONTAINERS)]
+        for container in containers:
+            await store_elsewhere(proxy, container, 1200)
+        proxy.store.may_scan.clear()
+        for container in containers:
+            assert await proxy.put(container, "small", 1)
+        proxy.store.may_scan.set()
+        await asyncio.gather(*proxy.quotas._scans.values())
+        assert await proxy.put(FIRST, "large", 39_000)
+
+    on_account({BYTES: 100_000}, scenario)

@@ -18,6 +18,7 @@ from sim.workload import require_absent
 from store import shards
 from store.record import PARTS, UPLOADS, Draft, ListQuery
 from store.shards import ShardLimits
+from store.versions import ATTRIBUTE, ENABLED
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud, pieces
 
 SMALL = ShardLimits(rows=4, lease_s=3.0)
@@ -90,6 +91,27 @@ def test_no_write_fails_or_repeats_during_splits() -> None:
     on_cloud(scenario, shard_limits=SMALL)
 
 
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_no_versioned_write_fails_during_splits(seed: int) -> None:
+    """A split also interrupts the writes of version pages, although those are not sharded."""
+
+    async def scenario(cloud: Cloud) -> None:
+        await cloud.store.update_container(A, C, {ATTRIBUTE: ENABLED})
+
+        async def write(writer: int) -> None:
+            store = cloud.store_of(writer % 2)
+            store.pages.page_entries = 2
+            for number in range(12):
+                await cloud.put(f"key{writer}", b"x", store=store)
+                await cloud.put(f"z{number}-{writer}", b"x", store=store)
+
+        await asyncio.gather(*(cloud.as_proxy(n % 2, lambda n=n: write(n)) for n in range(6)))
+        assert await shard_count(cloud) > 2
+        assert len((await cloud.store.list_versions(A, C, ListQuery(prefix="key"))).rows) == 72
+
+    on_cloud(scenario, seed, shard_limits=SMALL)
+
+
 def test_objects_and_uploads_of_a_sharded_container_expire() -> None:
     async def scenario(cloud: Cloud) -> None:
         draft = Draft("a/b", {}, now_s(cloud) + 30)
@@ -139,7 +161,7 @@ def test_purge_of_a_retired_range_resumes_after_a_restart() -> None:
     ("load", "count", "is_inline"),
     [
         (Load(49_999, 20 * MIB, 100 * GIB), 1, True),
-        (Load(50_000, 20 * MIB, 100 * GIB), 2, True),
+        (Load(50_000, 20 * MIB, 100 * GIB), 2, False),
         (Load(500_000, 200 * MIB, 100 * GIB), 20, False),
         (Load(30, 300 * MIB, 100 * GIB), 2, False),
         (Load(1, 300 * MIB, 100 * GIB), 1, False),
@@ -157,7 +179,7 @@ def test_decisions_consider_rows_bytes_and_free_space(
 def test_children_avoid_full_silent_and_occupied_devices() -> None:
     candidates = {b"full": [0], b"silent": [1], b"occupied": [2], b"x": [3], b"y": [4]}
     free_bytes = {0: MIB, 2: GIB, 3: GIB, 4: GIB}
-    parent = Load(50_000, 20 * MIB, GIB)
+    parent = 20 * MIB
     assert shards.choose_children(candidates, free_bytes, [2], parent, 2) == [b"x", b"y"]
     assert shards.choose_children(candidates, free_bytes, [], parent, 4) == []
 
