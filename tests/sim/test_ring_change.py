@@ -20,7 +20,7 @@ from sim.cluster import ObjectNode, PrimaryNode, SimCluster, ring_device
 from sim.faults import no_faults
 from sim.injection import inject
 from sim.mutant_patches import PATCHES
-from sim.mutants import SCHEDULED
+from sim.mutants import MUTANTS, SCHEDULED
 from store import names
 from store.cluster_store import ClusterStore
 from store.record import OBJECTS, BodyDigest, Draft, ObjectName
@@ -28,6 +28,7 @@ from store.repair.peers import call_for_body
 from store.repair.resync import resync_device
 from store.repair.throttle import Throttle
 from tests.sim.test_exactly_once import HISTORIES
+from tests.sim.test_split import HISTORIES as SPLIT_HISTORIES
 from tests.sim.test_version_pages import HISTORIES as PAGE_HISTORIES
 from tests.support.virtual_time import World, run
 
@@ -284,7 +285,8 @@ def run_schedule(schedule: Schedule, broken: frozenset[str]) -> tuple[str | None
 
 
 def test_every_scheduled_mutant_has_a_schedule() -> None:
-    assert SCHEDULES.keys() | HISTORIES.keys() | PAGE_HISTORIES.keys() == SCHEDULED.keys()
+    scripted = {*SCHEDULES, *HISTORIES, *PAGE_HISTORIES, *dict(SPLIT_HISTORIES)}
+    assert scripted - MUTANTS.keys() == SCHEDULED.keys()
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,6 @@ from objectd import wire
 from proxy import expirer
 from sim import splits
 from sim.injection import Patch, inject
-from sim.mutants import SCHEDULED
 from store import envelope, shards
 from store.record import OBJECTS, Draft, ListQuery
 from store.register_types import NewRecord
@@ -271,11 +270,6 @@ HISTORIES: list[tuple[str, History]] = [
 def test_history_is_correct_only_with_the_rule(mutant: str, history: History) -> None:
     assert on_cloud(history)
     assert not on_cloud(history, broken=frozenset({mutant}))
-
-
-def test_every_scheduled_mutant_of_splits_has_a_history() -> None:
-    scheduled = {name for name in SCHEDULED if name.startswith(("split-", "shards-"))}
-    assert scheduled <= {mutant for mutant, _ in HISTORIES}
 
 
 def test_expirer_removes_the_copies_of_a_dead_splitter() -> None:
