@@ -35,7 +35,7 @@ from ring.exact_rebalance import rebalance_exactly
 from ring.exchange import Exchange
 from ring.grid import Grid, Table, build_grid
 from ring.initial_placement import initial_table
-from ring.moves import Moves, moves_between
+from ring.moves import Moves
 from ring.policy import Policy
 from ring.seeded_random import SeededRandom
 from ring.step import add_replica, take_step
@@ -88,10 +88,22 @@ def build(draft: Draft, previous: Epoch | None) -> Change:
         width: _table_before(draft, previous, width, devices) for width in draft.widths
     }
     joint = _create_epoch(draft, number, devices, tables, _Before(previous, previous_tables))
-    moves = moves_between(previous, joint)
+    moves = _moves_of(joint)
     if joint.joint:
         return Change(joint.settled(), moves, pending, joint)
     return Change(joint, moves, pending)
+
+
+def _moves_of(joint: Epoch) -> Moves:
+    """Return the moves that begin in a newly built epoch."""
+    ids = np.array([device.id for device in joint.devices])
+    moves = Moves()
+    for width, rows in sorted(joint.sources.items()):
+        table = np.asarray(joint.tables[width]).reshape(-1, width)
+        partitions, replicas, positions = map(np.asarray, rows)
+        columns = (partitions, replicas, ids[positions], ids[table[partitions, replicas]])
+        moves.extend([width] * len(partitions), *(column.tolist() for column in columns))
+    return moves
 
 
 def build_all(draft: Draft, previous: Epoch | None) -> list[Change]:
@@ -101,7 +113,7 @@ def build_all(draft: Draft, previous: Epoch | None) -> list[Change]:
     already matches the draft.
     """
     changes = [build(draft, previous)]
-    if previous is not None and not changes[0].moves and _is_described_by(draft, previous):
+    if previous is not None and _changes_nothing(changes[0], draft, previous):
         return []
     while changes[-1].pending and (len(changes) == 1 or len(changes[-1].moves)):
         changes.append(build(draft, changes[-1].epoch))
@@ -116,8 +128,12 @@ def next_epoch(draft: Draft, previous: Epoch) -> Epoch | None:
 
     `previous` must be a stable epoch, which means that no replica move is in progress.
     """
-    changes = build_all(draft, previous)
-    return None if not changes else changes[0].joint or changes[0].epoch
+    change = build(draft, previous)
+    return None if _changes_nothing(change, draft, previous) else change.joint or change.epoch
+
+
+def _changes_nothing(change: Change, draft: Draft, previous: Epoch) -> bool:
+    return not change.moves and _is_described_by(draft, previous)
 
 
 def _is_described_by(draft: Draft, epoch: Epoch) -> bool:
@@ -281,9 +297,9 @@ def _create_epoch(
     changed = {} if before is None else _changed(tables, before)
     used = np.zeros(len(devices), dtype=np.bool_)
     for table in tables.values():
-        used[np.unique(table)] = True
+        used[table] = True
     for rows in changed.values():
-        used[np.unique(rows.positions)] = True
+        used[rows.positions] = True
     draft_ids = {device.id for device in draft.devices}
     keep_mask = np.array([device.id in draft_ids for device in devices]) | used
     renumber = (np.cumsum(keep_mask) - 1).astype(np.uint16)

@@ -20,9 +20,10 @@ from __future__ import annotations
 import dataclasses
 from array import array
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
-from itertools import islice
+from itertools import compress, count, islice
 from typing import NamedTuple
 
 import xxhash
@@ -205,6 +206,33 @@ class Epoch:
         old = self._surviving((*new[: source.replica], *left, *new[source.replica + 1 :]))
         return (self._surviving(new), old) if old else (self._surviving(new),)
 
+    def index_partitions_of(self, device_id: int) -> set[int]:
+        """Return the partitions in which a device is, or has just been, an index replica."""
+        ids = [device.id for device in self.devices]
+        if device_id not in ids:
+            return set()
+        is_device, width = ids.index(device_id).__eq__, self.index_replicas
+        offsets = compress(count(), map(is_device, self.tables[width]))
+        partitions = {offset // width for offset in offsets}
+        rows = self.sources.get(width)
+        if rows is not None:
+            partitions.update(compress(rows.partitions, map(is_device, rows.positions)))
+        return partitions
+
+    def index_groups(self) -> list[list[int]]:
+        """Return all partitions, grouped so that those in one group have the same `index_sets`."""
+        width = self.index_replicas
+        table, rows = self.tables[width], self.sources.get(width)
+        origins: list[object] = [None] * self.part_count
+        if rows is not None and self.joint:
+            for partition, replica, position in zip(*rows, strict=True):
+                origins[partition] = replica, position
+        groups: dict[object, list[int]] = defaultdict(list)
+        columns = (table[replica::width] for replica in range(width))
+        for partition, key in enumerate(zip(origins, *columns, strict=True)):
+            groups[key].append(partition)
+        return list(groups.values())
+
     def _surviving(self, members: tuple[Device, ...]) -> tuple[Device, ...]:
         return tuple(device for device in members if device.id not in self.lost)
 
@@ -215,12 +243,13 @@ class Epoch:
         """
         missing = {*lost, *doubtful}
         return sum(
-            any(
+            len(partitions)
+            for partitions in self.index_groups()
+            if any(
                 any(device.id in lost for device in members)
                 and sum(device.id in missing for device in members) * 2 >= len(members)
-                for members in self.index_sets(partition)
+                for members in self.index_sets(partitions[0])
             )
-            for partition in range(self.part_count)
         )
 
     def with_lost_devices(self, lost: Collection[int]) -> Epoch:

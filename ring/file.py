@@ -8,10 +8,10 @@ on failure. Decoding does not copy: the epoch's tables are views into the input 
 from __future__ import annotations
 
 import dataclasses
+import operator
 import struct
 import sys
 from array import array
-from itertools import pairwise
 from typing import Any, Literal, NamedTuple
 
 import msgspec
@@ -226,19 +226,29 @@ class _Contents:
 
     def _check_positions(self, positions: memoryview) -> None:
         _require(
-            not len(positions) or max(positions) < self._device_count,
-            "a table names a device that is not listed",
+            _are_below(positions, self._device_count), "a table names a device that is not listed"
         )
 
     def _check_sources(self, width: int, rows: Sources) -> None:
         self._check_positions(rows.positions)
         partitions = rows.partitions.tolist()
         _require(
-            all(earlier < later for earlier, later in pairwise(partitions))
+            all(map(operator.lt, partitions, partitions[1:]))
             and (not partitions or partitions[-1] < self._part_count)
-            and all(replica < width for replica in rows.replicas),
+            and _are_below(rows.replicas, width),
             "moved replicas out of range or out of order",
         )
+
+
+def _are_below(numbers: memoryview, limit: int) -> bool:
+    """Return True if all 16-bit `numbers` are below `limit`.
+
+    Every process checks whole tables when it loads a ring, so small limits use byte operations.
+    """
+    if limit > 256:
+        return max(numbers, default=0) < limit
+    data = _little_endian(numbers)
+    return not (data[1::2].translate(None, b"\0") or data[::2].translate(None, bytes(range(limit))))
 
 
 def _aligned(size: int) -> int:

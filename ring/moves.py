@@ -7,7 +7,7 @@ thousands of moves, so they are stored as integer columns and converted to `Move
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from core.errors import Refused
@@ -38,6 +38,11 @@ class Moves:
     def append(self, move: Move) -> None:
         for column, value in zip(self._columns, move, strict=True):
             column.append(value)
+
+    def extend(self, *columns: Iterable[int]) -> None:
+        """Append moves that are given as one column for each field of `Move`."""
+        for column, values in zip(self._columns, columns, strict=True):
+            column.extend(values)
 
     def __len__(self) -> int:
         return len(self._columns[0])

@@ -106,7 +106,8 @@ def count_undispersed(
     """
     check = _DispersionCheck(tree, weights)
     columns = [table[replica::width] for replica in range(width)]
-    return sum(not check.is_farthest(row) for row in zip(*columns, strict=True))
+    rows = Counter(zip(*columns, strict=True))
+    return sum(count for row, count in rows.items() if not check.is_farthest(row))
 
 
 class _DispersionCheck:

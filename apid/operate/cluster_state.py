@@ -72,8 +72,11 @@ def bytes_of_moves(epoch: Epoch, tables: Mapping[int, DeviceSummary]) -> Replica
     The function adds up the sizes that the source device reports in `tables` for that replica. If
     the move adds a replica that does not exist yet, the size of the first replica is used.
     """
+    occupied = {partition for table in tables.values() for _, partition, _ in table.pieces}
 
     def size(move: Move) -> int:
+        if move.partition not in occupied:
+            return 0
         total = 0
         # A move in a new, wider table adds a replica to data that currently has fewer.
         added = move.width not in epoch.tables

@@ -52,9 +52,10 @@ def missing(live: ClusterState, moving: Moving) -> Copies:
         source = epoch.source(partition, width)
         if source is None or source.device.id not in unavailable:
             copies.discard((partition, device))
-    for partition in range(epoch.part_count) if unavailable else ():
-        primaries = epoch.primaries(partition, width)
-        copies |= {(partition, primary.id) for primary in primaries if primary.id in unavailable}
+    ids = [device.id for device in epoch.devices]
+    for offset, position in enumerate(epoch.tables[width]) if unavailable else ():
+        if ids[position] in unavailable:
+            copies.add((offset // width, ids[position]))
     return frozenset(copies)
 
 
@@ -68,6 +69,7 @@ def report(live: ClusterState, moving: Moving) -> dict[str, Any]:
     arriving.update(target for _, _, target in moving.later)
     leaving = Counter(source for _, source, _ in moving.later)
     missing_by_partition = Counter(partition for partition, _ in lost)
+    missing_by_device = Counter(device for _, device in lost)
     disks = disks_of(epoch.devices, live.statuses)
     return {
         "epoch": epoch.number,
@@ -92,7 +94,7 @@ def report(live: ClusterState, moving: Moving) -> dict[str, Any]:
                 "path": ring_device.path,
                 "weight": ring_device.weight,
                 "partitions": assigned[ring_device.id],
-                "missing": sum(device == ring_device.id for _, device in lost),
+                "missing": missing_by_device[ring_device.id],
                 "arriving": arriving[ring_device.id],
                 "leaving": leaving[ring_device.id],
                 **_device_usage(ring_device, live, disks),
