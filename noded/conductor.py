@@ -113,8 +113,10 @@ async def conduct(conductor: Conductor) -> None:
             last = await conductor.step()
         except (RingstackError, OSError) as error:
             log.warning("cannot advance the ring change: %s", error)
-        idle = last is None or last.idle
-        await asyncio.sleep(IDLE_EVERY_S if idle else ACTIVE_EVERY_S)
+        if last is None or last.idle:
+            await asyncio.sleep(IDLE_EVERY_S)
+        else:
+            await asyncio.sleep(max(ACTIVE_EVERY_S, last.pause_s))
 
 
 async def follow_throttle(store: RingStore, agent: Agent) -> None:

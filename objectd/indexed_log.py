@@ -21,6 +21,7 @@ from objectd.index import partition_digest, rows
 from objectd.index.interface import Index
 from objectd.index.range_stats import RangeStats
 from objectd.index.rows import BlobRow, RegisterRow, StatsRow
+from objectd.index.tally_changes import TallyChanges
 from objectd.log import record as records
 from objectd.log.hints import hint_path
 from objectd.log.record import LogPosition
@@ -46,7 +47,8 @@ class IndexedLog(ABC):
         self.changes = ChangeCounters(env)
         # The last written segment list, and the active segment.
         self._listed: tuple[list[int], int] | None = None
-        self._ranges = RangeStats(index, self.partition_of)
+        self.tally_changes = TallyChanges(env.wall_us())
+        self._ranges = RangeStats(index, self.tally_changes, self.partition_of)
         self._segment_live: dict[int, int] = {}
         self._segments_dirty: set[int] = set()
         self._uncommitted = 0
@@ -218,7 +220,7 @@ class IndexedLog(ABC):
     def mark_bad(self, key: bytes, row: BlobRow) -> None:
         """Mark a piece as corrupt, so that it counts as missing until it is rewritten."""
         partition = self.partition_of(key[: wire.BLOB_ID_BYTES])
-        partition_digest.count_piece(self.index, partition, key, row, sign=-1)
+        partition_digest.count_piece(self.index, self.tally_changes, partition, key, row, sign=-1)
         self.index.put(rows.blob_prefix(partition, key), rows.pack_blob(row._replace(bad=True)))
         self._uncommitted += 1
 

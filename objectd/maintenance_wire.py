@@ -16,6 +16,11 @@ from objectd.wire import Byte, Count, Id, Name, Short, Word
 # An ID with an optional fragment number. Empty means from the start.
 After = Annotated[bytes, msgspec.Meta(max_length=17)]
 
+INDEX = -1  # Stands for the tallies of index ranges where a policy ID is expected.
+# Partition numbers by policy ID or INDEX.
+PartitionLists = dict[Annotated[int, msgspec.Meta(ge=INDEX, le=0xFFFF)], list[Word]]
+TallyCursor = tuple[int, int]  # The time (µs) at which a device was opened, and a change count.
+
 
 class Floor(msgspec.Struct, array_like=True, frozen=True):
     """Request to raise a range's tombstone floor durably to `floor`.
@@ -113,6 +118,17 @@ class BlobRow(msgspec.Struct, array_like=True, frozen=True):
     stamp: int = 0
 
 
+class PartitionBlobsCall(msgspec.Struct, array_like=True, frozen=True):
+    """Request for the intact fragments of one policy in several partitions.
+
+    The reply maps partitions to complete lists. It omits the partitions that do not fit in `limit`.
+    """
+
+    policy: Short
+    partitions: list[Word]
+    limit: Count
+
+
 class PartitionsCall(msgspec.Struct, array_like=True, frozen=True):
     """Request for a page of per-partition tallies, in key order.
 
@@ -158,6 +174,35 @@ class RangeTallyRow(msgspec.Struct, array_like=True, frozen=True):
     def key(self) -> bytes:
         """Cursor for the next page."""
         return self.partition.to_bytes(4, "big")
+
+
+class ChangedTalliesCall(msgspec.Struct, array_like=True, frozen=True):
+    """Request for the partitions whose tallies changed after `cursor`.
+
+    `among` restricts the reply to these partitions.
+    """
+
+    cursor: TallyCursor | None
+    among: PartitionLists | None = None
+
+
+class ChangedTallies(msgspec.Struct, array_like=True, frozen=True):
+    """The changed partitions, and the cursor for the next request.
+
+    `full` means that the device could not serve the cursor. It then lists the partitions that hold
+    data instead.
+    """
+
+    cursor: TallyCursor
+    full: bool
+    partitions: PartitionLists
+
+
+class Tallies(msgspec.Struct, array_like=True, frozen=True):
+    """The stored tallies of the requested partitions."""
+
+    pieces: list[PiecesRow]
+    ranges: list[RangeTallyRow]
 
 
 class HaveCall(msgspec.Struct, array_like=True, frozen=True):
@@ -299,9 +344,16 @@ decode_ranges_call = msgspec.msgpack.Decoder(RangesCall).decode
 decode_ranges = msgspec.msgpack.Decoder(list[RangeRow]).decode
 decode_blobs_call = msgspec.msgpack.Decoder(BlobsCall).decode
 decode_blobs = msgspec.msgpack.Decoder(list[BlobRow]).decode
+decode_partition_blobs_call = msgspec.msgpack.Decoder(PartitionBlobsCall).decode
+decode_partition_blobs = msgspec.msgpack.Decoder(dict[int, list[BlobRow]]).decode
 decode_partitions_call = msgspec.msgpack.Decoder(PartitionsCall).decode
 decode_pieces = msgspec.msgpack.Decoder(list[PiecesRow]).decode
 decode_range_tallies = msgspec.msgpack.Decoder(list[RangeTallyRow]).decode
+decode_changed_tallies_call = msgspec.msgpack.Decoder(ChangedTalliesCall).decode
+decode_changed_tallies = msgspec.msgpack.Decoder(ChangedTallies).decode
+decode_partition_lists = msgspec.msgpack.Decoder(PartitionLists).decode
+decode_tallies = msgspec.msgpack.Decoder(Tallies).decode
+decode_flag = msgspec.msgpack.Decoder(bool).decode
 decode_have_call = msgspec.msgpack.Decoder(HaveCall).decode
 decode_have = msgspec.msgpack.Decoder(list[bool]).decode
 decode_drop_pieces = msgspec.msgpack.Decoder(DropPieces).decode

@@ -33,12 +33,16 @@ BATCH_MAX = 500
 QUERY_TIMEOUT_S = 5.0
 
 
-async def run_forever(cluster: Cluster, store: ClusterStore) -> None:
-    """Periodically delete expired objects. This is idempotent, so any proxy may run it."""
+async def run_forever(cluster: Cluster, store: ClusterStore, node: str | None = None) -> None:
+    """Periodically delete the expired objects that the devices of `node` (default all) report.
+
+    This is idempotent, so the nodes of all replicas of a record may run it.
+    """
     while True:
         await asyncio.sleep(CHECK_S * (0.75 + 0.5 * cluster.env.random()))
         early_s = int(await store.reaper.early_s())
-        for target in cluster.targets:
+        targets, devices = cluster.placement.targets, cluster.epoch.devices
+        for target in [targets[device.id] for device in devices if node in {None, device.node}]:
             try:
                 now_s = await store.time.now_us() // SECOND_US
                 await expire_device(cluster, store, target, now_s)

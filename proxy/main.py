@@ -107,7 +107,7 @@ async def serve(data: Path, number: int) -> None:
         send = partial(api.call, "POST", path)
         tasks.append(asyncio.create_task(router.traffic.report_forever(send)))
     if number == 0:
-        tasks.append(asyncio.create_task(expirer.run_forever(cluster, store)))
+        tasks.append(asyncio.create_task(expirer.run_forever(cluster, store, config.node)))
     daemon.report_ready({"http": port, "metrics": metrics_port})
     await daemon.wait_for_signal(asyncio.Event())
     for task in tasks:

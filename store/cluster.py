@@ -77,6 +77,8 @@ class Placement:
     def __init__(self, epoch: Epoch, targets: Mapping[int, Target]) -> None:
         self.epoch = epoch
         self.targets = dict(targets)  # By device ID.
+        # One device of each objectd process.
+        self.processes = list({target.link: target for target in targets.values()}.values())
         self.policies = {policy.id: policy for policy in epoch.policies}
         self._replicas: dict[bytes, Replicas] = {}
 

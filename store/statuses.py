@@ -12,8 +12,7 @@ TIMEOUT_S = 2.0
 
 async def statuses_of(cluster: Cluster) -> list[wire.DeviceStatus]:
     """Return the status of every device that responds promptly, in any order."""
-    processes = {target.link: target for target in cluster.targets}
-    by_process = await asyncio.gather(*map(_fetch_statuses, processes.values()))
+    by_process = await asyncio.gather(*map(_fetch_statuses, cluster.placement.processes))
     return [status for statuses in by_process for status in statuses]
 
 

@@ -24,7 +24,7 @@ from store.rebalance.estimate import Estimate
 from store.rebalance.measure import measure, movement
 from store.repair.plan import DeviceSummary
 from store.repair.resync import doubts_of
-from store.repair.tables import fetch_all
+from store.repair.tables import fetch_all, pause_s_after
 from store.statuses import statuses_of
 
 SAMPLE_INTERVAL_S = 2.0
@@ -71,6 +71,7 @@ class RebalanceMonitor:
         self._store = store
         self._cluster = cluster
         self._estimate = Estimate()
+        self.pause_s = 0.0  # The least time that should pass before the next call of `progress`.
         self._future = _FutureMoves(0, 0, 0)
 
     @property
@@ -95,6 +96,7 @@ class RebalanceMonitor:
             return None
         if tables is None:
             tables = await fetch_all(self._cluster.targets)
+        self.pause_s = pause_s_after(tables)
         left = movement(epoch, tables)
         if goal is not None and self._future.after != epoch.number:
             self._future = await asyncio.to_thread(_future_moves, goal, epoch, tables)

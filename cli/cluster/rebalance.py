@@ -96,7 +96,7 @@ def follow(data: Path, goal: Goal) -> bool:
                 if plain and time.monotonic() - last_printed > PLAIN_OUTPUT_INTERVAL_S:
                     last_printed = time.monotonic()
                     click.echo(f"{done} of {goal.planned_parts} replicas; {text}")
-                await asyncio.sleep(POLL_INTERVAL_S)
+                await asyncio.sleep(max(POLL_INTERVAL_S, monitor.pause_s))
         finally:
             cluster.close()
 

@@ -22,7 +22,9 @@ def apply_blob(device: IndexedLog, damage: DamageTracker, scanned: ScannedRecord
         if old.position == scanned.position:
             return
         device.account_segment(old.position, -1)
-        partition_digest.count_piece(device.index, partition, scanned.key, old, sign=-1)
+        partition_digest.count_piece(
+            device.index, device.tally_changes, partition, scanned.key, old, sign=-1
+        )
     else:
         device.blob_count += 1
     header = scanned.header
@@ -38,7 +40,9 @@ def apply_blob(device: IndexedLog, damage: DamageTracker, scanned: ScannedRecord
         stamp=stamp,
     )
     device.index.put(key, rows.pack_blob(row))
-    partition_digest.count_piece(device.index, partition, scanned.key, row, sign=1)
+    partition_digest.count_piece(
+        device.index, device.tally_changes, partition, scanned.key, row, sign=1
+    )
     device.account_segment(scanned.position, 1)
 
 
@@ -60,5 +64,7 @@ def apply_drop(
             device.account_segment(row.position, -1)
             device.index.delete(key)
             device.blob_count -= 1
-            partition_digest.count_piece(device.index, partition, piece, row, sign=-1)
+            partition_digest.count_piece(
+                device.index, device.tally_changes, partition, piece, row, sign=-1
+            )
             damage.clear_piece(piece)

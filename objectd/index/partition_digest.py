@@ -8,19 +8,32 @@ are not stored.
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
+
 from objectd.index import rows
 from objectd.index.interface import Index
 from objectd.index.rows import BlobRow, PartitionDigest, StatsRow
+from objectd.index.tally_changes import TallyChanges
+from objectd.maintenance_wire import INDEX
 
 _EMPTY_TALLY = PartitionDigest()
+_BEYOND = b"\xff" * 18  # Sorts after every key suffix.
 
 
 def count_piece(
-    index: Index, partition: int, blob_fragment: bytes, row: BlobRow, *, sign: int
+    index: Index,
+    changes: TallyChanges,
+    partition: int,
+    blob_fragment: bytes,
+    row: BlobRow,
+    *,
+    sign: int,
 ) -> None:
     """Add (`sign` 1) or subtract (`sign` -1) a blob piece. Corrupt pieces are ignored."""
     if row.bad:
         return
+    changes.record(row.policy, partition)
     key = rows.piece_tally_key(row.policy, partition, blob_fragment[-1])
     tally = _load_tally(index, key)
     digest = rows.xor_digests(tally.digest, rows.piece_digest(blob_fragment[:-1]))
@@ -32,11 +45,18 @@ def count_piece(
 
 
 def count_range(
-    index: Index, partition: int, range_id: bytes, *, old: StatsRow, new: StatsRow
+    index: Index,
+    changes: TallyChanges,
+    partition: int,
+    range_id: bytes,
+    *,
+    old: StatsRow,
+    new: StatsRow,
 ) -> None:
     """Update a partition's counts and digest when a range's statistics go from `old` to `new`."""
     if old == new:
         return
+    changes.record(INDEX, partition)
     key = rows.range_tally_key(partition)
     tally = _load_tally(index, key)
     digest = rows.xor_digests(
@@ -48,6 +68,43 @@ def count_range(
         key,
         PartitionDigest(members, tally.size + new.stored_count - old.stored_count, digest),
     )
+
+
+def scan_partitions(
+    index: Index, prefix: bytes, partitions: Iterable[int]
+) -> Iterator[tuple[int, bytes, bytes]]:
+    """Yield (partition, key, value) for the rows of `partitions`, in key order.
+
+    Keys must consist of `prefix`, a 4-byte partition and any suffix. The scan skips ahead on both
+    sides, so its cost depends on the smaller of the table and the list. The index must not change
+    during the iteration.
+    """
+    ordered, position, offset = sorted(partitions), 0, len(prefix)
+    while position < len(ordered):
+        start = prefix + ordered[position].to_bytes(4, "big")
+        for key, value in index.scan(start, prefix + ordered[-1].to_bytes(4, "big") + _BEYOND):
+            partition = int.from_bytes(key[offset : offset + 4], "big")
+            position = bisect_left(ordered, partition, position)
+            if ordered[position] != partition:
+                break
+            yield partition, key, value
+        else:
+            return
+
+
+def tally_prefix(policy: int) -> bytes:
+    """Return the key prefix of a policy's piece tallies, or of the range tallies for INDEX."""
+    if policy == INDEX:
+        return rows.RANGE_TALLY_TABLE
+    return rows.PIECE_TALLY_TABLE + policy.to_bytes(2, "big")
+
+
+def tallied_partitions(index: Index) -> Iterator[tuple[int, int]]:
+    """Yield the policy (or INDEX) and the partition of every stored tally."""
+    for key, _ in index.scan(rows.PIECE_TALLY_TABLE, rows.after_table(rows.PIECE_TALLY_TABLE)):
+        yield int.from_bytes(key[1:3], "big"), int.from_bytes(key[3:7], "big")
+    for key, _ in index.scan(rows.RANGE_TALLY_TABLE, rows.after_table(rows.RANGE_TALLY_TABLE)):
+        yield INDEX, int.from_bytes(key[1:], "big")
 
 
 def _load_tally(index: Index, key: bytes) -> PartitionDigest:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from objectd.index import partition_digest, rows
 from objectd.index.interface import Index
 from objectd.index.rows import StatsRow
+from objectd.index.tally_changes import TallyChanges
 
 CACHED_MAX = 50_000
 
@@ -14,8 +15,11 @@ CACHED_MAX = 50_000
 class RangeStats:
     """Write-back cache of statistics rows by range. `flush` writes changes to the index."""
 
-    def __init__(self, index: Index, partition_of: Callable[[bytes], int]) -> None:
+    def __init__(
+        self, index: Index, changes: TallyChanges, partition_of: Callable[[bytes], int]
+    ) -> None:
         self._index = index
+        self._changes = changes
         self._partition_of = partition_of
         self._rows: dict[bytes, StatsRow] = {}
         self._dirty: set[bytes] = set()
@@ -41,7 +45,7 @@ class RangeStats:
         for range_id in sorted(self._dirty):
             partition, new = self._partition_of(range_id), self._rows[range_id]
             partition_digest.count_range(
-                self._index, partition, range_id, old=self._stored(range_id), new=new
+                self._index, self._changes, partition, range_id, old=self._stored(range_id), new=new
             )
             self._index.put(rows.stats_key(partition, range_id), rows.pack_stats(new))
         self._dirty.clear()

@@ -6,12 +6,15 @@ Background jobs (repair, rebalance, sweep, fsck) walk and compare these listings
 from __future__ import annotations
 
 import itertools
+from collections import defaultdict
+from collections.abc import Iterable
 
 from core.rpc.frame import Frame
 from core.rpc.link import ServerConnection
 from objectd import maintenance_wire, wire
 from objectd.device import Device
 from objectd.index import rows
+from objectd.index.partition_digest import scan_partitions, tallied_partitions, tally_prefix
 
 _BEYOND_IDS = b"\xff" * (wire.BLOB_ID_BYTES + 2)
 
@@ -43,6 +46,46 @@ def handle_range_partitions(device: Device, connection: ServerConnection, call: 
     connection.reply(call, wire.OK, b"", wire.encode(tallies))
 
 
+def handle_changed_tallies(device: Device, connection: ServerConnection, call: Frame) -> None:
+    """Handle CHANGED_TALLIES: list the partitions whose tallies changed after a cursor."""
+    message = maintenance_wire.decode_changed_tallies_call(call.head)
+    device.flush_stats()
+    changed, among = device.tally_changes.since(message.cursor), message.among
+    pairs: Iterable[tuple[int, int]]
+    if among is None:
+        pairs = dict.fromkeys(tallied_partitions(device.index)) if changed is None else changed
+    elif changed is None:
+        pairs = {
+            (policy, partition)
+            for policy, partitions in among.items()
+            for partition, _, _ in scan_partitions(device.index, tally_prefix(policy), partitions)
+        }
+    else:
+        pairs = {(policy, partition) for policy in among for partition in among[policy]}
+        pairs = pairs.intersection(changed)
+    by_policy: dict[int, list[int]] = defaultdict(list)
+    for policy, partition in pairs:
+        by_policy[policy].append(partition)
+    reply = maintenance_wire.ChangedTallies(device.tally_changes.cursor, changed is None, by_policy)
+    connection.reply(call, wire.OK, b"", wire.encode(reply))
+
+
+def handle_tallies(device: Device, connection: ServerConnection, call: Frame) -> None:
+    """Handle TALLIES: list the tallies of the given partitions."""
+    device.flush_stats()
+    reply = maintenance_wire.Tallies([], [])
+    for policy, partitions in maintenance_wire.decode_partition_lists(call.head).items():
+        for partition, key, value in scan_partitions(
+            device.index, tally_prefix(policy), partitions
+        ):
+            tally = rows.unpack_tally(value)
+            if policy == maintenance_wire.INDEX:
+                reply.ranges.append(maintenance_wire.RangeTallyRow(partition, *tally))
+            else:
+                reply.pieces.append(maintenance_wire.PiecesRow(policy, partition, key[-1], *tally))
+    connection.reply(call, wire.OK, b"", wire.encode(reply))
+
+
 def handle_ranges(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle RANGES: list the IDs, digests and stages of index ranges."""
     message = maintenance_wire.decode_ranges_call(call.head)
@@ -69,13 +112,30 @@ def handle_blobs(device: Device, connection: ServerConnection, call: Frame) -> N
             break
         row = rows.unpack_blob(value)
         if message.policy in {None, row.policy} and (message.bad or not row.bad):
-            blob = key[rows.PARTITIONED_BYTES : -1]
-            blob_rows.append(
-                maintenance_wire.BlobRow(
-                    blob, key[-1], row.policy, row.total, row.body_bytes, row.stamp
-                )
-            )
+            blob_rows.append(_blob_row(key, row))
     connection.reply(call, wire.OK, b"", wire.encode(blob_rows))
+
+
+def handle_partition_blobs(device: Device, connection: ServerConnection, call: Frame) -> None:
+    """Handle PARTITION_BLOBS: list the stored fragments of several small partitions."""
+    message = maintenance_wire.decode_partition_blobs_call(call.head)
+    listed: dict[int, list[maintenance_wire.BlobRow]] = {
+        number: [] for number in message.partitions
+    }
+    index_rows = scan_partitions(device.index, rows.BLOB_TABLE, message.partitions)
+    for count, (partition, key, value) in enumerate(index_rows):
+        if count >= message.limit:
+            listed = {number: found for number, found in listed.items() if number < partition}
+            break
+        row = rows.unpack_blob(value)
+        if row.policy == message.policy and not row.bad:
+            listed[partition].append(_blob_row(key, row))
+    connection.reply(call, wire.OK, b"", wire.encode(listed))
+
+
+def _blob_row(key: bytes, row: rows.BlobRow) -> maintenance_wire.BlobRow:
+    blob = key[rows.PARTITIONED_BYTES : -1]
+    return maintenance_wire.BlobRow(blob, key[-1], row.policy, row.total, row.body_bytes, row.stamp)
 
 
 def handle_have(device: Device, connection: ServerConnection, call: Frame) -> None:
@@ -120,8 +180,11 @@ def _bounds(
 OPERATIONS = {
     wire.PARTITIONS: handle_partitions,
     wire.RANGE_PARTITIONS: handle_range_partitions,
+    wire.CHANGED_TALLIES: handle_changed_tallies,
+    wire.TALLIES: handle_tallies,
     wire.RANGES: handle_ranges,
     wire.BLOBS: handle_blobs,
+    wire.PARTITION_BLOBS: handle_partition_blobs,
     wire.HAVE: handle_have,
     wire.DAMAGES: handle_damages,
     wire.SCRUB: handle_scrub,

@@ -10,7 +10,8 @@ import asyncio
 import errno
 import itertools
 import logging
-from collections.abc import Callable, Coroutine, Iterable, MutableMapping
+from bisect import bisect_right
+from collections.abc import Callable, Coroutine, Iterable, MutableMapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Any, NamedTuple
 
@@ -20,6 +21,7 @@ from core.rpc.link import FrameServer, ReplySink, ServerConnection
 from objectd import maintenance_wire, wire
 from objectd.device import Device
 from objectd.index import rows
+from objectd.index.partition_digest import scan_partitions
 from objectd.placement import Placement
 from objectd.state import followed_ring
 from ring.epoch import Epoch
@@ -134,8 +136,7 @@ class RingCalls:
         On error, mark the device as failed and return False.
         """
         try:
-            for partition in _newly_joined_partitions(device, epoch):
-                await purge_partition(device, partition)
+            await _purge_partitions(device, _newly_joined_partitions(device, epoch))
             async with asyncio.timeout(WRITE_TIMEOUT_S):
                 await device.env.offload(lambda: device.adopt_ring(epoch))
         except OSError as error:  # This includes TimeoutError.
@@ -295,12 +296,14 @@ def _is_unexpectedly_empty(device: Device, epoch: Epoch) -> bool:
     Partitions that are still moving to the device are ignored. So are partitions unchanged since
     the first ring epoch, because no backup predates their devices.
     """
-    if device.state.epoch or device.log.synced != (0, 0):
+    if device.state.epoch or device.log.synced != (0, 0) or epoch.number == 1:
         return False
     joining = set(joined_partitions(epoch, device.identity.device, 0)) if epoch.joint else set()
     return any(
-        since > 1 and partition not in joining and is_member(epoch, device, partition)
-        for partition, since in enumerate(epoch.since)
+        epoch.since[partition] > 1
+        and partition not in joining
+        and is_member(epoch, device, partition)
+        for partition in epoch.index_partitions_of(device.identity.device)
     )
 
 
@@ -326,12 +329,24 @@ def joined_partitions(epoch: Epoch, device: int, followed_epoch: int) -> list[in
         return []
     width = epoch.index_replicas
     settled = not epoch.joint  # A change settles one epoch after it began.
+    table, devices = epoch.tables[width], epoch.devices
     return [
         partition
         for partition, replica in zip(sources.partitions, sources.replicas, strict=True)
         if epoch.since[partition] - settled > followed_epoch
-        and epoch.primaries(partition, width)[replica].id == device
+        and devices[table[partition * width + replica]].id == device
     ]
+
+
+async def _purge_partitions(device: Device, partitions: Sequence[int]) -> None:
+    """Purge the sorted `partitions`, at no cost for those in which the device has no range."""
+    while partitions:
+        device.flush_stats()
+        stored = next(scan_partitions(device.index, rows.STATS_TABLE, partitions), None)
+        if stored is None:
+            return
+        await purge_partition(device, stored[0])
+        partitions = partitions[bisect_right(partitions, stored[0]) :]
 
 
 async def purge_partition(device: Device, partition: int) -> None:

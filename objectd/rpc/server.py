@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable
 
 import msgspec
@@ -59,6 +60,7 @@ class ObjectServer:
         self.frames = FrameServer(env, key, self.handle, trust=trust)
         self.calls: dict[int, int] = {}
         self.client_calls = 0
+        self._low_space_until_s = -math.inf
         self._writing: dict[tuple[int, bytes], list[Callable[[], None]]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self.ring = RingCalls(self.frames, self.devices, placement, self._writing.keys, self._spawn)
@@ -78,6 +80,7 @@ class ObjectServer:
         }
         self._process_operations: dict[int, Callable[[ServerConnection, Frame], None]] = {
             wire.STATUS: self._status_all,
+            wire.LOW_SPACE: self._low_space,
             **self.ring.process_operations,
         }
         for device in devices.values():
@@ -168,6 +171,13 @@ class ObjectServer:
     def _status_all(self, connection: ServerConnection, call: Frame) -> None:
         statuses = [self._status_of(device) for device in self.devices.values()]
         connection.reply(call, wire.OK, b"", wire.encode(statuses))
+
+    def _low_space(self, connection: ServerConnection, call: Frame) -> None:
+        """Handle LOW_SPACE: store or return the announcement that some device is nearly full."""
+        now_s, valid_s = asyncio.get_running_loop().time(), maintenance_wire.decode_count(call.head)
+        if valid_s:
+            self._low_space_until_s = now_s + valid_s
+        connection.reply(call, wire.OK, b"", wire.encode(now_s < self._low_space_until_s))
 
     def _status_of(self, device: Device) -> wire.DeviceStatus:
         return msgspec.structs.replace(device.status(), client_calls=self.client_calls)

@@ -14,8 +14,9 @@ already known to both sets.
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
+from functools import cached_property
 from typing import NamedTuple
 
 from core.ballot import ZERO
@@ -33,6 +34,8 @@ RANGES_PAGE = 1000
 ROWS_PAGE = 1000
 RANGE_CONCURRENCY = 8
 NAME_CONCURRENCY = 32
+# A device with more waiting partitions lists all its ranges once, which reveals the empty ones.
+SURVEY_PARTITIONS_MIN = 32
 
 Rows = dict[str, wire.Row[object]]
 
@@ -85,13 +88,60 @@ class CatchUp:
         Partitions that cannot be completed now are left for the next call.
         """
         by_device: dict[int, list[PartitionMove]] = defaultdict(list)
-        for number in sorted(self.waiting):
+        for number in sorted(await self._survey()):
             partition = self._partition_move(number)
             by_device[partition.joiner.device].append(partition)
         await asyncio.gather(
             *(self._catch_up_joiner(partitions) for partitions in by_device.values())
         )
         return not self.waiting
+
+    async def _survey(self) -> set[int]:
+        """Complete the empty partitions in bulk, and return the partitions to catch up one by one.
+
+        Most partitions of a large ring hold no range. One listing of a whole device is the same
+        evidence as a listing of each of its partitions.
+        """
+        if len(self.waiting) <= SURVEY_PARTITIONS_MIN:
+            return self.waiting
+        groups = [
+            (self._partition_move(min(numbers)), numbers)
+            for group in self._index_groups
+            if (numbers := self.waiting.intersection(group))
+        ]
+        load: Counter[tuple[Target, bool]] = Counter()
+        for move, numbers in groups:
+            for listing in self._listings(move):
+                load[listing] += len(numbers)
+        surveyed = [listing for listing, count in load.items() if count > SURVEY_PARTITIONS_MIN]
+        replies = await asyncio.gather(*(self._occupied(*listing) for listing in surveyed))
+        occupied = dict(zip(surveyed, replies, strict=True))
+        remaining: set[int] = set()
+        for move, numbers in groups:
+            if not all(listing in occupied for listing in self._listings(move)):
+                remaining |= numbers
+                continue
+            on_joiner, *on_old = (occupied[listing] for listing in self._listings(move))
+            responses = [partitions for partitions in on_old if partitions is not None]
+            if on_joiner is None or not move.is_majority(len(responses)):
+                continue
+            used = set().union(*(numbers & partitions for partitions in (on_joiner, *responses)))
+            self.waiting -= numbers - used
+            remaining |= used
+        return remaining
+
+    @cached_property
+    def _index_groups(self) -> list[list[int]]:
+        return self._epoch.index_groups()
+
+    def _listings(self, move: PartitionMove) -> list[tuple[Target, bool]]:
+        """Return the joiner and the old replicas, each with whether its reply counts as a vote."""
+        return [(move.joiner, False), *((replica, self._voters_only) for replica in move.old)]
+
+    async def _occupied(self, target: Target, counted: bool) -> set[int] | None:  # noqa: FBT001
+        """Return the partitions in which a device holds ranges, or None as `_list_ranges` does."""
+        ranges = await self._list_ranges(target, None, counted=counted)
+        return None if ranges is None else set(map(self._epoch.partition, ranges))
 
     def _partition_move(self, number: int) -> PartitionMove:
         new, *rest = self._epoch.index_sets(number)
@@ -291,9 +341,9 @@ class CatchUp:
     # -- Calls ------------------------------------------------------------------------------------
 
     async def _list_ranges(
-        self, target: Target, partition: int, *, counted: bool = False
+        self, target: Target, partition: int | None, *, counted: bool = False
     ) -> dict[bytes, maintenance_wire.RangeRow] | None:
-        """Return the ranges that a device holds for a partition, keyed by range ID.
+        """Return the ranges that a device holds for a partition (None: all), keyed by range ID.
 
         Return None if the device does not respond or has not installed the joint epoch. `counted`
         means that the response counts towards a majority. The result is then also None for a device

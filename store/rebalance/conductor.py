@@ -30,7 +30,7 @@ from store.rebalance.measure import Movement, movement
 from store.registers import Registers
 from store.repair.peers import call_with_timeout
 from store.repair.plan import DeviceSummary
-from store.repair.tables import fetch_all
+from store.repair.tables import fetch_all, pause_s_after
 from store.repair.throttle import Throttle
 
 log = logging.getLogger("ringstack.rebalance")
@@ -86,6 +86,7 @@ class Progress(NamedTuple):
     """Progress of a ring change at the conductor's last step.
 
     `waiting` counts the partitions whose registers must still be copied to a new replica.
+    `pause_s` is the least time that should pass before the next step.
     """
 
     epoch: int
@@ -94,6 +95,7 @@ class Progress(NamedTuple):
     movement: Movement
     silent: int
     idle: bool = False
+    pause_s: float = 0.0
 
 
 IDLE = Movement(0, 0, 0, 0)
@@ -225,7 +227,8 @@ class Conductor:
         self, epoch: Epoch, waiting: int, remaining: Movement, tables: dict[int, DeviceSummary]
     ) -> Progress:
         silent = len(self._cluster.targets) - len(tables)
-        return Progress(epoch.number, epoch.joint, waiting, remaining, silent)
+        pause_s = 0.0 if epoch.joint and not waiting else pause_s_after(tables)
+        return Progress(epoch.number, epoch.joint, waiting, remaining, silent, pause_s=pause_s)
 
     def _publish(self, epoch: Epoch) -> None:
         """Publish and install the successor of the ring in force.

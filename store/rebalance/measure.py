@@ -11,14 +11,20 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from ring.epoch import Epoch
+from objectd.maintenance_wire import PiecesRow
+from ring.epoch import Epoch, Source
 from ring.policy import Policy
-from store.layout import FULL_COPY, Layout, layout_of_piece, layouts_of
+from store.layout import FULL_COPY, Layout, layout_for
 from store.repair.plan import FULL_SHARE, DeviceSummary
 
 Copies = frozenset[tuple[int, int]]  # Pairs of partition and device ID.
 
 SLACK_PIECES = 8  # Tolerance for leftovers of crashed writers, which can never be completed.
+# The same tolerance for all partitions together. In a ring with many partitions, most partitions
+# hold fewer than SLACK_PIECES pieces.
+SLACK_TOTAL_PIECES = 1024
+
+Group = tuple[int, int, bool]  # Comparable pieces: policy ID, partition and full-copy flag.
 
 
 class Lagging(NamedTuple):
@@ -82,104 +88,114 @@ def movement(
     `goal_devices` are the devices that hold data in the goal ring. A move is ignored if its
     destination is not among them and does not respond, because the next change redirects it.
     """
-    parts = pieces = size = registers = 0
     abandoned = {
         device.id
         for device in epoch.devices
         if goal_devices is not None and device.id not in goal_devices
     }
-    abandoned -= tables.keys()
-    for policy in epoch.policies:
-        rows = epoch.sources.get(policy.width)
-        for partition in () if rows is None else rows.partitions:
-            if abandoned and _new_primary(epoch, policy, partition) in abandoned:
-                continue
-            by_layout = [
-                _remaining(epoch, policy, partition, layout, tables)
-                for layout in layouts_of(policy)
-            ]
-            remaining = [amount for amount in by_layout if amount is not None]
-            parts += bool(remaining)
-            pieces += sum(amount[0] for amount in remaining)
-            size += sum(amount[1] for amount in remaining)
-    rows = epoch.sources.get(epoch.index_replicas)
-    for partition in () if rows is None else rows.partitions:
-        source = epoch.source(partition, epoch.index_replicas)
-        assert source is not None
-        if source.stays:
-            continue
-        table = tables.get(source.device.id)
-        row = None if table is None else table.ranges.get(partition)
-        registers += 0 if row is None or epoch.joint else row.registers
-    return Movement(parts, pieces, size, registers)
-
-
-def _new_primary(epoch: Epoch, policy: Policy, partition: int) -> int:
-    source = epoch.source(partition, policy.width)
-    assert source is not None
-    return epoch.primaries(partition, policy.width)[source.replica].id
+    backlog = _backlog(epoch, tables, abandoned - tables.keys())
+    registers = 0
+    for device, table in () if epoch.joint else tables.items():
+        for partition, row in table.ranges.items():
+            source = epoch.source(partition, epoch.index_replicas)
+            if source is not None and source.device.id == device and not source.stays:
+                registers += row.registers
+    return Movement(
+        len({(entry.policy, entry.partition) for entry in backlog}),
+        sum(entry.pieces for entry in backlog),
+        sum(entry.size_bytes for entry in backlog),
+        registers,
+    )
 
 
 def pending_copies(epoch: Epoch, tables: Mapping[int, DeviceSummary]) -> Copies:
     """Return the copies that the last change assigned but that have not arrived."""
-    copies = set()
-    for policy in epoch.policies:
-        rows = epoch.sources.get(policy.width)
-        for partition in () if rows is None else rows.partitions:
-            if any(
-                _remaining(epoch, policy, partition, layout, tables)
-                for layout in layouts_of(policy)
-            ):
-                copies.add((partition, _new_primary(epoch, policy, partition)))
-    return frozenset(copies)
+    return frozenset((entry.partition, entry.device) for entry in _backlog(epoch, tables, ()))
+
+
+class _Backlog(NamedTuple):
+    """The pieces of one layout that must still move to a partition's new device.
+
+    `is_slight` means that the shortfall is small enough to consist of leftovers.
+    """
+
+    policy: int
+    partition: int
+    device: int
+    pieces: int
+    size_bytes: int
+    is_slight: bool = False
+
+
+def _backlog(
+    epoch: Epoch, tables: Mapping[int, DeviceSummary], abandoned: Collection[int]
+) -> list[_Backlog]:
+    """Return the unfinished moves, except those to `abandoned` devices."""
+    policies = {policy.id: policy for policy in epoch.policies if policy.width in epoch.sources}
+    entries, moving_pieces = [], 0
+    for (policy_id, partition, is_full_copy), fullest in _fullest_rows(tables).items():
+        policy = policies.get(policy_id)
+        source = None if policy is None else epoch.source(partition, policy.width)
+        if policy is None or source is None:
+            continue
+        layout = layout_for(policy, full_copy=is_full_copy)
+        entry = _remaining(epoch, policy, source, layout, fullest, tables)
+        moving_pieces += fullest.pieces
+        if entry is not None and entry.device not in abandoned:
+            entries.append(entry)
+    slight_pieces = sum(entry.pieces for entry in entries if entry.is_slight)
+    if slight_pieces > SLACK_TOTAL_PIECES + (1 - FULL_SHARE) * moving_pieces:
+        return entries
+    return [entry for entry in entries if not entry.is_slight]
 
 
 def _remaining(
     epoch: Epoch,
     policy: Policy,
-    partition: int,
+    source: Source,
     layout: Layout,
+    fullest: PiecesRow,
     tables: Mapping[int, DeviceSummary],
-) -> tuple[int, int] | None:
-    """Return the (pieces, bytes) of one layout that must still move to a partition's new device.
-
-    Return None if there is nothing to wait for.
-    """
-    source = epoch.source(partition, policy.width)
-    assert source is not None
+) -> _Backlog | None:
+    """Return the backlog of the partition of `fullest`, or None if there is nothing to wait for."""
     if source.replica >= len(layout.pieces):
         return None
+    partition = fullest.partition
     key = (policy.id, partition, layout.pieces[source.replica])
     primaries = [device.id for device in epoch.primaries(partition, policy.width)]
     new_primary = primaries[source.replica]
     old = tables.get(source.device.id)
     row = None if old is None else old.pieces.get(key)
     if row is not None and not source.stays and all(device in tables for device in primaries):
-        return row.pieces, row.size_bytes
+        return _Backlog(policy.id, partition, new_primary, row.pieces, row.size_bytes)
     if row is None and old is not None:
         return None  # The old device has released everything.
     if source.stays and new_primary not in tables:
         return None  # This is an extra copy, which repair creates once the device is back.
-    fullest = max(
-        (
-            (other.pieces, other.size_bytes)
-            for table in tables.values()
-            for other_key, other in table.pieces.items()
-            if _group(other_key) == _group(key)
-        ),
-        default=(0, 0),
-    )
     new = tables[new_primary].pieces.get(key) if new_primary in tables else None
-    arrived = (0, 0) if new is None else (new.pieces, new.size_bytes)
-    if arrived[0] >= min(fullest[0] * FULL_SHARE, fullest[0] - SLACK_PIECES):
+    pieces, size_bytes = (0, 0) if new is None else (new.pieces, new.size_bytes)
+    if pieces >= fullest.pieces:
         return None
-    return fullest[0] - arrived[0], max(0, fullest[1] - arrived[1])
+    return _Backlog(
+        policy.id,
+        partition,
+        new_primary,
+        fullest.pieces - pieces,
+        max(0, fullest.size_bytes - size_bytes),
+        is_slight=pieces >= min(fullest.pieces * FULL_SHARE, fullest.pieces - SLACK_PIECES),
+    )
 
 
-def _group(key: tuple[int, int, int]) -> tuple[int, int, bool]:
-    """Return the key of comparable pieces: policy, partition and full-copy flag."""
-    policy, partition, piece = key
-    return policy, partition, piece == FULL_COPY
+def _fullest_rows(tables: Mapping[int, DeviceSummary]) -> dict[Group, PiecesRow]:
+    """Return the row with the most pieces, and then bytes, for each group of comparable pieces."""
+    fullest: dict[Group, PiecesRow] = {}
+    for table in tables.values():
+        for (policy, partition, piece), row in table.pieces.items():
+            group = policy, partition, piece == FULL_COPY
+            other = fullest.get(group)
+            if other is None or (row.pieces, row.size_bytes) > (other.pieces, other.size_bytes):
+                fullest[group] = row
+    return fullest
 
 
 def measure(epoch: Epoch, tables: Mapping[int, DeviceSummary]) -> PlacementState:
@@ -196,56 +212,41 @@ def _compare_pieces(
     epoch: Epoch, tables: Mapping[int, DeviceSummary]
 ) -> tuple[int, int, list[Lagging]]:
     policies = {policy.id: policy for policy in epoch.policies}
-    stray_pieces = stray_bytes = 0
-    touched: set[tuple[int, int, int]] = set()
-    for device, table in tables.items():
-        for key, row in table.pieces.items():
-            policy_id, partition, piece = key
-            policy = policies[policy_id]
-            layout = layout_of_piece(policy, piece)
-            touched.add((policy_id, partition, layouts_of(policy).index(layout)))
-            assigned = zip(epoch.primaries(partition, policy.width), layout.pieces, strict=False)
-            if not any((primary.id, number) == (device, piece) for primary, number in assigned):
-                stray_pieces += row.pieces
-                stray_bytes += row.size_bytes
+    # Start with all pieces, and subtract those that are in place.
+    all_rows = [row for table in tables.values() for row in table.pieces.values()]
+    stray_pieces = sum(row.pieces for row in all_rows)
+    stray_bytes = sum(row.size_bytes for row in all_rows)
     lagging: list[Lagging] = []
-    for policy_id, partition, number in sorted(touched):
+    for (policy_id, partition, is_full_copy), fullest in sorted(_fullest_rows(tables).items()):
         policy = policies[policy_id]
-        layout = layouts_of(policy)[number]
+        layout = layout_for(policy, full_copy=is_full_copy)
         assigned = zip(epoch.primaries(partition, policy.width), layout.pieces, strict=False)
-        pieces = {primary.id: piece for primary, piece in assigned if primary.id in tables}
-        lagging += _lagging(policy_id, partition, pieces, tables)
+        rows = {
+            primary.id: tables[primary.id].pieces.get((policy_id, partition, piece))
+            for primary, piece in assigned
+            if primary.id in tables
+        }
+        for row in rows.values():
+            if row is not None:
+                stray_pieces -= row.pieces
+                stray_bytes -= row.size_bytes
+        lagging += _lagging(rows, fullest)
     return stray_pieces, stray_bytes, lagging
 
 
-def _lagging(
-    policy: int,
-    partition: int,
-    piece_by_device: Mapping[int, int],
-    tables: Mapping[int, DeviceSummary],
-) -> list[Lagging]:
+def _lagging(rows: Mapping[int, PiecesRow | None], fullest: PiecesRow) -> list[Lagging]:
     """Return the primaries whose digest differs from that of the fullest device."""
-    rows = {
-        device: tables[device].pieces.get((policy, partition, fragment))
-        for device, fragment in piece_by_device.items()
-    }
-    present_rows = [row for row in rows.values() if row is not None]
-    groups = {_group((policy, partition, piece)) for piece in piece_by_device.values()}
-    if len({row.digest for row in present_rows}) <= 1 and len(present_rows) == len(rows):
+    digests = {None if row is None else row.digest for row in rows.values()}
+    if len(digests) <= 1 and None not in digests:
         return []
-    everywhere = [
-        row
-        for table in tables.values()
-        for key, row in table.pieces.items()
-        if _group(key) in groups
-    ]
-    fullest = max(everywhere, key=lambda row: (row.pieces, row.size_bytes))
     lagging = []
     for device, row in rows.items():
         if row is None or row.digest != fullest.digest:
             missing = fullest.pieces - (0 if row is None else row.pieces)
             size = fullest.size_bytes - (0 if row is None else row.size_bytes)
-            lagging.append(Lagging(policy, partition, device, max(1, missing), max(0, size)))
+            lagging.append(
+                Lagging(fullest.policy, fullest.partition, device, max(1, missing), max(0, size))
+            )
     return lagging
 
 

@@ -1,4 +1,4 @@
-"""The repair loop, which compares all devices' tables and repairs differences.
+"""The repair loop, which compares the devices' tables and repairs differences.
 
 An agent works for the devices of its own node. Damage that a device reports, whether a reader or
 the scrub found it, is repaired within a second. Everything else waits for the next pass.
@@ -11,6 +11,7 @@ import contextlib
 import logging
 from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from itertools import chain
 from typing import NamedTuple
 
 from core.errors import RingstackError
@@ -20,11 +21,18 @@ from store.cluster import Cluster, Target
 from store.cluster_store import ClusterStore
 from store.repair.blobs import BlobRepair
 from store.repair.peers import call_for_body
-from store.repair.plan import DeviceSummary, moving_pieces, plan_piece_repair, plan_range_repair
+from store.repair.plan import (
+    DeviceSummary,
+    moving_pieces,
+    plan_piece_repair,
+    plan_pushes,
+    plan_range_repair,
+)
 from store.repair.registers import CompareSchedule, RegisterRepair
 from store.repair.resync import resync_device
 from store.repair.tables import fetch_all
 from store.repair.throttle import Throttle
+from store.repair.tracker import TableTracker
 
 log = logging.getLogger("ringstack.repair")
 
@@ -40,8 +48,8 @@ PARTITION_CONCURRENCY = 8  # Index partitions repaired concurrently on one devic
 class PassResult(NamedTuple):
     """The counts of one repair pass.
 
-    `complete` means that every device responded. `postponed` counts pieces that could not be
-    restored because a device did not respond or too few other pieces exist, as after a writer
+    `complete` means that every queried device responded. `postponed` counts pieces that could not
+    be restored because a device did not respond or too few other pieces exist, as after a writer
     crash.
     """
 
@@ -67,22 +75,28 @@ async def run_repair_pass(
     *,
     moving: bool = True,
     compared: CompareSchedule | None = None,
+    tracker: TableTracker | None = None,
 ) -> PassResult:
-    """Compare all devices' tables once, and repair the `local` devices (default all).
+    """Compare the partitions of the `local` devices (default all) once, and repair those devices.
 
-    If `moving` is false, partitions affected by the last ring change stay in place. `compared`,
-    carried from pass to pass, avoids rescanning large ranges that are being written.
+    If `moving` is false, partitions affected by the last ring change stay in place. The last two
+    arguments are carried from pass to pass. `compared` avoids rescanning large ranges that are
+    being written. `tracker` skips the unchanged partitions of the `local` devices.
     """
     placement = cluster.placement
     epoch, peers = placement.epoch, placement.targets
-    tables = await fetch_all(peers.values())
+    tracker = tracker or TableTracker()
+    if local is None:
+        tables = await fetch_all(peers.values())
+        local, complete = peers.keys(), len(tables) == len(peers)
+    else:
+        local = local & peers.keys()
+        tables, complete = await tracker.fetch(placement, local)
     if cluster.placement is not placement:
         # The tables belong to two different rings.
         return PassResult(0, 0, 0, complete=False)
     pieces = BlobRepair(cluster, store.blobs, throttle)
-    complete = len(tables) == len(peers)
-    local_targets = [target for target in peers.values() if local is None or target.device in local]
-    local_targets = [target for target in local_targets if target.device in tables]
+    local_targets = [peers[device] for device in sorted(local & tables.keys())]
     resyncs = [
         resync_device(cluster, store.registers, throttle, device) for device in local_targets
     ]
@@ -90,14 +104,19 @@ async def run_repair_pass(
     registers = RegisterRepair(cluster, store.registers, throttle, compared)
     for device in local_targets:
         differences = list(plan_range_repair(epoch, tables, device.device).items())
+        for partition, _ in differences:
+            tracker.compare_again(device.device, maintenance_wire.INDEX, partition)
         for start in range(0, len(differences), PARTITION_CONCURRENCY):
             pulls = [
                 _pull(registers, device, [peers[peer_id] for peer_id in differing], partition)
                 for partition, differing in differences[start : start + PARTITION_CONCURRENCY]
             ]
             complete &= all(await asyncio.gather(*pulls))
-    await _drop_stray_ranges(epoch, tables, local_targets)
+    await _drop_stray_ranges(epoch, tables, local_targets, tracker)
     fills, releases = plan_piece_repair(epoch, tables, [target.device for target in local_targets])
+    for task in fills + releases:
+        tracker.compare_again(task.device, task.policy, task.partition)
+    fills += plan_pushes(epoch, releases, tables.keys() - local)
     if not moving:
         moved = moving_pieces(epoch)
         fills = [fill for fill in fills if (fill.policy, fill.partition) not in moved]
@@ -112,14 +131,22 @@ async def run_repair_pass(
 
 
 async def _drop_stray_ranges(
-    epoch: Epoch, tables: Mapping[int, DeviceSummary], local_targets: Sequence[Target]
+    epoch: Epoch,
+    tables: Mapping[int, DeviceSummary],
+    local_targets: Sequence[Target],
+    tracker: TableTracker,
 ) -> None:
     """Request that devices drop ranges that moved away. Each device verifies this."""
     for device in local_targets:
-        for partition, row in tables[device.device].ranges.items():
-            members = {member.id for members in epoch.index_sets(partition) for member in members}
-            if not row.registers or device.device in members:
-                continue
+        strays = [
+            partition
+            for partition, row in tables[device.device].ranges.items()
+            if row.registers
+            and all(member.id != device.device for member in chain(*epoch.index_sets(partition)))
+        ]
+        for partition in strays:
+            tracker.compare_again(device.device, maintenance_wire.INDEX, partition)
+        for partition in strays:
             head = wire.encode(maintenance_wire.DropRanges(partition, epoch.number))
             try:
                 await call_for_body(device.link, wire.DROP_RANGES, device.device, head)
@@ -151,9 +178,7 @@ async def heal(
     registers = RegisterRepair(cluster, store.registers, throttle)
     pieces = BlobRepair(cluster, store.blobs, throttle)
     head = wire.encode(maintenance_wire.DamagesCall(HEAL_MAX))
-    for device in cluster.targets:
-        if local is not None and device.device not in local:
-            continue
+    for device in _targets_of(cluster, local):
         try:
             body = await call_for_body(device.link, wire.DAMAGES, device.device, head)
             damages = maintenance_wire.decode_damages(body)
@@ -167,6 +192,13 @@ async def heal(
                 error.message,
             )
     return Healed(pieces.restored + registers.copied, pieces.postponed)
+
+
+def _targets_of(cluster: Cluster, devices: AbstractSet[int] | None) -> list[Target]:
+    targets = cluster.placement.targets
+    if devices is None:
+        return cluster.targets
+    return [targets[device] for device in sorted(devices) if device in targets]
 
 
 class Agent:
@@ -184,15 +216,21 @@ class Agent:
         self.moving = True  # False while a rebalance is paused.
         self.last_result = PassResult(0, 0, 0, complete=False)
         self._compared: CompareSchedule = {}
+        self._tracker = TableTracker()
+        self._local: tuple[int, set[int]] = (0, set())  # An epoch number and its local devices.
         self._pass_requested = asyncio.Event()
 
     def request_pass(self) -> None:
-        """Start the next pass immediately."""
+        """Start the next pass immediately, and include the unchanged partitions."""
+        self._tracker.request_full_comparison()
         self._pass_requested.set()
 
     def _local_devices(self) -> set[int]:
-        devices = self._cluster.epoch.devices
-        return {device.id for device in devices if device.node == self._node}
+        epoch = self._cluster.epoch
+        if self._local[0] != epoch.number:
+            local = {device.id for device in epoch.devices if device.node == self._node}
+            self._local = epoch.number, local
+        return self._local[1]
 
     async def run(self) -> None:
         """Run periodic repair passes, and repair reported damage immediately."""
@@ -212,6 +250,7 @@ class Agent:
                 self._local_devices(),
                 moving=self.moving,
                 compared=self._compared,
+                tracker=self._tracker,
             )
             self.last_result = result
             if result.registers or result.blobs or result.handoffs:
@@ -256,10 +295,7 @@ class Agent:
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(WATCH_EVERY_S)
-            local = self._local_devices()
-            for target in self._cluster.targets:
-                if target.device not in local:
-                    continue
+            for target in _targets_of(self._cluster, self._local_devices()):
                 if not target.link.up:
                     # Compare all ranges again as soon as the device is back.
                     self._compared.clear()

@@ -11,8 +11,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from core.errors import Corrupt, Full, Unavailable
 from objectd import maintenance_wire, wire
@@ -30,6 +32,10 @@ log = logging.getLogger("ringstack.repair")
 
 BLOBS_PAGE = 1000
 WORKERS = 8  # Pieces restored concurrently.
+# In a ring with many partitions, a partition holds only a few pieces. A long list of tasks is
+# therefore listed and released in batches of partitions.
+BATCH_TASKS = 250
+BATCHING_TASKS_MIN = 200
 RETRYABLE_ERRORS = (Corrupt, Unavailable, Full, TimeoutError)
 
 
@@ -57,12 +63,17 @@ class BlobRepair:
         self._cluster = cluster
         self._blobs = blobs
         self._throttle = throttle
-        self._locality = Locality(cluster)
         self._placement = cluster.placement
         self._targets = self._placement.targets
+        # Listings for the current batch, by device ID, policy ID and partition.
+        self._listed: dict[tuple[int, int, int], list[maintenance_wire.BlobRow]] = {}
         self.restored = 0
         self.handoffs_released = 0
         self.postponed = 0  # Pieces that could not be restored yet.
+
+    @cached_property
+    def _locality(self) -> Locality:
+        return Locality(self._cluster)
 
     # -- Filling ----------------------------------------------------------------------------------
 
@@ -70,13 +81,20 @@ class BlobRepair:
         """Restore missing pieces in the given order, several at a time."""
         deferred: list[_MissingPiece] = []
         await self._restore_all(self._to_fill(fills, deferred))
+        self._listed = {}
         await self._restore_all(self._still_missing(deferred))
 
     async def _to_fill(
         self, fills: Sequence[Fill], deferred: list[_MissingPiece]
     ) -> AsyncIterator[_MissingPiece]:
         """Yield pieces to restore, deferring those that another agent rebuilds."""
-        for fill in fills:
+        for number, fill in enumerate(fills):
+            if len(fills) >= BATCHING_TASKS_MIN and number % BATCH_TASKS == 0:
+                await self._list_batch(
+                    (device, task.policy, task.partition)
+                    for task in fills[number : number + BATCH_TASKS]
+                    for device in (task.device, *task.sources)
+                )
             try:
                 missing = await self._find_missing(fill)
             except Unavailable as error:
@@ -140,19 +158,43 @@ class BlobRepair:
             missing_by_blob.values(), key=lambda entry: sum(map(len, entry.holders.values()))
         )
 
+    async def _list_batch(self, listings: Iterable[tuple[int, int, int]]) -> None:
+        """List the pieces of many (device ID, policy ID, partition) triples for `_list_pieces`.
+
+        Large partitions and devices that do not respond are left to `_list_pieces`.
+        """
+        partitions: dict[tuple[int, int], set[int]] = defaultdict(set)
+        for device, policy, partition in listings:
+            partitions[device, policy].add(partition)
+        self._listed = {}
+        for (device, policy), numbers in partitions.items():
+            call = maintenance_wire.PartitionBlobsCall(policy, sorted(numbers), BLOBS_PAGE)
+            link = self._targets[device].link
+            try:
+                body = await call_for_body(link, wire.PARTITION_BLOBS, device, wire.encode(call))
+            except Unavailable:
+                continue
+            for partition, rows in maintenance_wire.decode_partition_blobs(body).items():
+                self._listed[device, policy, partition] = rows
+
     async def _list_pieces(
         self, target: Target, task: Fill | Release
     ) -> AsyncIterator[maintenance_wire.BlobRow]:
         """Yield the pieces that a device holds for one policy and partition."""
         after = b""
+        listed = self._listed.get((target.device, task.policy, task.partition))
         while True:
-            call = maintenance_wire.BlobsCall(after, BLOBS_PAGE, task.partition, task.policy)
-            body = await call_for_body(target.link, wire.BLOBS, target.device, wire.encode(call))
-            page = maintenance_wire.decode_blobs(body)
+            page = listed
+            if page is None:
+                call = maintenance_wire.BlobsCall(after, BLOBS_PAGE, task.partition, task.policy)
+                body = await call_for_body(
+                    target.link, wire.BLOBS, target.device, wire.encode(call)
+                )
+                page = maintenance_wire.decode_blobs(body)
             for row in page:
                 if (row.fragment == FULL_COPY) == (task.piece == FULL_COPY):
                     yield row
-            if len(page) < BLOBS_PAGE:
+            if listed is not None or len(page) < BLOBS_PAGE:
                 return
             after = page[-1].blob + bytes((page[-1].fragment,))
 
@@ -229,31 +271,52 @@ class BlobRepair:
 
     # -- Removing handoffs ------------------------------------------------------------------------
 
-    async def release_handoffs(self, releases: Iterable[Release]) -> bool:
+    async def release_handoffs(self, releases: Sequence[Release]) -> bool:
         """Drop pieces that local devices hold for partitions they are not primary for.
 
         Return False if a required device did not respond. The affected pieces then stay in place.
         """
         complete = True
-        for release in releases:
-            try:
-                await self._release_partition(release)
-            except Unavailable as error:
-                log.debug("hand-offs: %s", error.message)
-                complete = False
+        for start in range(0, len(releases), BATCH_TASKS):
+            batch = releases[start : start + BATCH_TASKS]
+            if len(releases) >= BATCHING_TASKS_MIN:
+                await self._list_batch((task.device, task.policy, task.partition) for task in batch)
+            for group in self._release_groups(batch):
+                try:
+                    await self._release_partitions(group)
+                except Unavailable as error:
+                    log.debug("hand-offs: %s", error.message)
+                    complete = False
+        self._listed = {}
         return complete
 
-    async def _release_partition(self, release: Release) -> None:
-        source = self._targets[release.device]
+    def _release_groups(self, releases: Iterable[Release]) -> Iterable[list[Release]]:
+        """Group the listed partitions whose pieces have the same holder and the same primaries."""
+        groups: dict[object, list[Release]] = defaultdict(list)
+        for release in releases:
+            policy_id, partition, device, piece = release
+            key: object = release
+            if (device, policy_id, partition) in self._listed:
+                policy = self._placement.policies[policy_id]
+                devices = self._placement.epoch.primaries(partition, policy.width)
+                slots = zip(devices, layout_of_piece(policy, piece).pieces, strict=False)
+                primaries = frozenset(primary.id for primary, number in slots if number == piece)
+                key = policy_id, device, piece, primaries
+            groups[key].append(release)
+        return groups.values()
+
+    async def _release_partitions(self, group: Sequence[Release]) -> None:
+        source = self._targets[group[0].device]
         page: list[bytes] = []
-        async for row in self._list_pieces(source, release):
-            if row.fragment == release.piece:
-                page.append(row.blob)
-            if len(page) >= BLOBS_PAGE:
-                await self._release_pieces(source, release, page)
-                page = []
+        for release in group:
+            async for row in self._list_pieces(source, release):
+                if row.fragment == release.piece:
+                    page.append(row.blob)
+                if len(page) >= BLOBS_PAGE:
+                    await self._release_pieces(source, release, page)
+                    page = []
         if page:
-            await self._release_pieces(source, release, page)
+            await self._release_pieces(source, group[0], page)
 
     async def _release_pieces(
         self, source: Target, release: Release, blobs: Sequence[bytes]

@@ -10,13 +10,14 @@ as one copy.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from objectd import maintenance_wire
 from ring.epoch import Epoch
 from ring.policy import Policy
-from store.layout import FULL_COPY, layout_for
+from store.layout import FULL_COPY, layout_for, layout_of_piece
+from store.repair.sharing import sharers
 
 PieceSlot = tuple[int, int]  # Device ID and piece number.
 # A row counts as a copy if it has this fraction of the largest row's pieces.
@@ -94,6 +95,31 @@ def plan_piece_repair(
         ]
     fills.sort(key=lambda fill: (fill.spare, fill.policy, fill.partition, fill.device))
     return fills, releases
+
+
+def plan_pushes(
+    epoch: Epoch, releases: Iterable[Release], remote_devices: Collection[int]
+) -> list[Fill]:
+    """Return the fill tasks that copy misplaced local pieces to primaries in `remote_devices`.
+
+    The agent of a primary device reads only the tables of a partition's sharers. The node of any
+    other device must therefore deliver its pieces itself.
+    """
+    policies = {policy.id: policy for policy in epoch.policies}
+    pushes = []
+    for policy_id, partition, holder, piece in releases:
+        policy = policies[policy_id]
+        if holder in sharers(epoch, partition, policy.width):
+            continue
+        numbers = layout_of_piece(policy, piece).pieces
+        pushes += [
+            Fill(policy_id, partition, primary.id, piece, (holder,), (), 0)
+            for primary, number in zip(
+                epoch.primaries(partition, policy.width), numbers, strict=False
+            )
+            if number == piece and primary.id in remote_devices
+        ]
+    return pushes
 
 
 class _Partition:

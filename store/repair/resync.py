@@ -104,8 +104,9 @@ class Resync(CatchUp):
         self._doubt = doubts[device.device]
         self.waiting = {
             partition
-            for partition in range(self._epoch.part_count)
-            if self._is_member(partition) and self._deciding_set(partition)
+            for group in self._index_groups
+            if self._is_member(group[0]) and self._deciding_set(group[0])
+            for partition in group
         }
 
     def _is_member(self, partition: int) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Protocol, TypeVar
 
 from core.errors import Unavailable
@@ -13,6 +13,8 @@ from store.repair.peers import call_for_body
 from store.repair.plan import DeviceSummary
 
 PAGE_ROWS = 5000
+PAGE_PARTITIONS = 1000
+PAUSE_PER_ROW_S = 150e-6
 
 
 class _Keyed(Protocol):
@@ -27,6 +29,35 @@ async def fetch(target: Target) -> DeviceSummary:
     """Fetch a device's counts and digests by partition. Raise Unavailable without a response."""
     pieces = await _fetch_rows(target, wire.PARTITIONS, maintenance_wire.decode_pieces)
     ranges = await _fetch_rows(target, wire.RANGE_PARTITIONS, maintenance_wire.decode_range_tallies)
+    return summary_of(pieces, ranges)
+
+
+async def fetch_partitions(
+    target: Target, partitions: Mapping[int, Iterable[int]]
+) -> DeviceSummary:
+    """Fetch a device's counts and digests of some partitions, given by policy ID or INDEX.
+
+    Raises:
+        Unavailable: The device does not respond.
+    """
+    pairs = sorted((policy, number) for policy in partitions for number in partitions[policy])
+    pieces: list[maintenance_wire.PiecesRow] = []
+    ranges: list[maintenance_wire.RangeTallyRow] = []
+    for start in range(0, len(pairs), PAGE_PARTITIONS):
+        page: maintenance_wire.PartitionLists = {}
+        for policy, number in pairs[start : start + PAGE_PARTITIONS]:
+            page.setdefault(policy, []).append(number)
+        body = await call_for_body(target.link, wire.TALLIES, target.device, wire.encode(page))
+        tallies = maintenance_wire.decode_tallies(body)
+        pieces += tallies.pieces
+        ranges += tallies.ranges
+    return summary_of(pieces, ranges)
+
+
+def summary_of(
+    pieces: Iterable[maintenance_wire.PiecesRow], ranges: Iterable[maintenance_wire.RangeTallyRow]
+) -> DeviceSummary:
+    """Index a device's tallies by partition."""
     return DeviceSummary(
         {(row.policy, row.partition, row.fragment): row for row in pieces},
         {row.partition: row for row in ranges},
@@ -47,6 +78,11 @@ async def fetch_all(targets: Iterable[Target]) -> dict[int, DeviceSummary]:
     ]
     results = await asyncio.gather(*fetches)
     return {device: table for device, table in results if table is not None}
+
+
+def pause_s_after(tables: Mapping[int, DeviceSummary]) -> float:
+    """Return the pause that limits a loop over `fetch_all` to a small share of one core."""
+    return PAUSE_PER_ROW_S * sum(len(table.pieces) + len(table.ranges) for table in tables.values())
 
 
 async def _fetch_rows(

@@ -10,7 +10,7 @@ import asyncio
 import logging
 
 from core.errors import RingstackError
-from store.capacity import CACHE_S, LOW_SPACE_DELAY_S, Capacity
+from store.capacity import CACHE_S, LOW_SPACE_DELAY_S, Capacity, announce_low_space
 from store.cluster import Cluster
 from store.repair.throttle import Throttle
 from store.sweep.orphans import OrphanSweep, SweepResult
@@ -33,11 +33,20 @@ async def run_forever(cluster: Cluster, node: str) -> None:
     Passes run only while this node has the ring's first device. One node is enough, and passes on
     two nodes would only postpone each other.
     """
-    await asyncio.gather(_tombstone_loop(cluster, node), _orphan_loop(cluster, node))
+    await asyncio.gather(
+        _tombstone_loop(cluster, node), _orphan_loop(cluster, node), _low_space_loop(cluster, node)
+    )
 
 
 def _is_sweeper(cluster: Cluster, node: str) -> bool:
     return cluster.epoch.devices[0].node == node
+
+
+async def _low_space_loop(cluster: Cluster, node: str) -> None:
+    while True:
+        await asyncio.sleep(CACHE_S)
+        if _is_sweeper(cluster, node):
+            await announce_low_space(cluster)
 
 
 async def _tombstone_loop(cluster: Cluster, node: str) -> None:

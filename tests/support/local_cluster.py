@@ -28,12 +28,14 @@ POLICIES = (
 )
 
 
-def ring_of(addresses: list[str], policies: tuple[Policy, ...] = POLICIES) -> Epoch:
+def ring_of(
+    addresses: list[str], policies: tuple[Policy, ...] = POLICIES, part_power: int = 6
+) -> Epoch:
     devices = tuple(
         RingDevice(number, f"d{number}", 1, 1, f"n{number}", address, f"/d{number}", 1.0)
         for number, address in enumerate(addresses)
     )
-    return build.build(Draft(Settings(6, 7), policies, devices), None).epoch
+    return build.build(Draft(Settings(part_power, 7), policies, devices), None).epoch
 
 
 class LocalCluster:
@@ -45,11 +47,13 @@ class LocalCluster:
         count: int = 4,
         policies: tuple[Policy, ...] = POLICIES,
         env: RealEnv | None = None,
+        *,
+        part_power: int = 6,
     ) -> None:
         self.root = root
         self.env = env or RealEnv()
         self.addresses = [f"unix:{root}/o{number}.sock" for number in range(count)]
-        self.epoch = ring_of(self.addresses, policies)
+        self.epoch = ring_of(self.addresses, policies, part_power)
         self.servers: dict[int, ObjectServer] = {}
         self.cluster = Cluster(self.env, self.epoch, KEY)
         self.store = ClusterStore(self.cluster)
@@ -64,7 +68,7 @@ class LocalCluster:
     async def start(self, number: int) -> None:
         path = self.root / f"d{number}"
         path.mkdir(exist_ok=True)
-        identity = DeviceIdentity(number, f"d{number}", "test", 6, 7)
+        identity = DeviceIdentity(number, f"d{number}", "test", self.epoch.settings.part_power, 7)
         device = Device(self.env, RealDisk(path), LmdbIndex(path / "index"), identity)
         placement = Placement(self.epoch, lambda _: None)
         server = ObjectServer(self.env, KEY, {number: device}, placement)

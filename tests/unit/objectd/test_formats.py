@@ -110,6 +110,7 @@ def test_docs_list_every_operation_kind_and_status() -> None:
     operations += ["DROP_BLOBS", "BLOBS", "HAVE", "STATUS", "PARTITIONS", "RANGE_PARTITIONS"]
     operations += ["DROP_PIECES", "DAMAGES", "FLOOR", "TOMBSTONES", "HOLDS", "RECLAIM"]
     operations += ["GENERATION", "BEGIN_SWEEP", "REFERENCES", "END_SWEEP", "TOUCH"]
+    operations += ["PARTITION_BLOBS", "CHANGED_TALLIES", "TALLIES", "LOW_SPACE"]
     statuses = ["OK", "REFUSED", "STALE", "ABSENT", "FULL", "CORRUPT", "FAILED", "BAD", "LATE"]
     for name in operations + statuses:
         assert f"| {getattr(wire, name)} | {name} |" in frame

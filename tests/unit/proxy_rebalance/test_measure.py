@@ -111,3 +111,22 @@ def test_replica_lags_by_the_amount_it_is_missing() -> None:
     assert [lag.partition for lag in state.lagging if lag.policy is None] == [5] * (
         len(state.lagging) - 1
     )
+
+
+def test_small_partitions_do_not_end_the_replacement_of_a_lost_device_early() -> None:
+    """Each partition holds so few pieces that its shortfall alone would count as leftovers."""
+    draft = rings.draft(rings.devices(1, 4, 1), part_power=10)
+    first = build(draft, None).epoch
+    epoch = build(draft.without_device(3), first).epoch
+    tables = {device: DeviceSummary({}, {}) for device in range(3)}
+
+    def fill(ring: Epoch) -> None:
+        for partition in range(ring.part_count):
+            for device in ring.primaries(partition, 3):
+                if device.id in tables:
+                    set_tallies(tables, device.id, partition, pieces=3)
+
+    fill(first)
+    assert movement(epoch, tables).pieces == 3 * 768
+    fill(epoch)
+    assert movement(epoch, tables).done
