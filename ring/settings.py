@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from core.errors import Refused
 from ring.policy import WIDTH_MAX
 
+PART_POWER_DEFAULT = 15  # Gives each of 1,200 devices 82 partitions of a three-replica table.
 PART_POWER_MAX = 24
 SEED_MAX = 2**64 - 1
 OVERLOAD_MAX = 1e6

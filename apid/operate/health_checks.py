@@ -23,12 +23,14 @@ from core.installation import Config, Installation
 from core.rpc.link import Link
 from noded.primary import membership_of
 from objectd import wire
+from ring.epoch import Epoch
 from ring.local import objectd_name
-from ring.store import local_devices
+from ring.store import RingStore, local_devices
 
 RESPONSE_TIMEOUT_S = 3.0
 CERTIFICATE_DAYS_MIN = 14
 CAPACITY_DAYS_MIN = 30
+PARTITIONS_PER_DEVICE_MIN = 20  # With fewer, one partition is over 5 % of the data of a device.
 
 Agents = Callable[[], Awaitable[list[dict[str, Any]]]]
 
@@ -66,6 +68,7 @@ async def check_cloud(
     findings += check_capacity(full_in_s(history(installation)))
     if warning := await env.offload(lambda: shared_disk_warning(installation)):
         findings.append(Finding("redundancy", True, warning, note=True))
+    findings += check_partition_count(await env.offload(RingStore(installation.ring).current))
     if config.cluster_listen is not None:
         findings += await check_nodes(env, installation)
     if is_serving(rows, "apid"):
@@ -141,6 +144,24 @@ def check_capacity(left_s: float | None) -> Iterator[Finding]:
     if left_s is not None and left_s < CAPACITY_DAYS_MIN * 86_400:
         when = f"full in about {duration(left_s)} at last month's growth rate"
         yield Finding("space", True, f"{when}: add a disk (`ringstack ring add`)", note=True)
+
+
+def check_partition_count(epoch: Epoch | None) -> Iterator[Finding]:
+    """Yield a warning if the ring has too few partitions to balance its devices. Pure."""
+    if epoch is None:
+        return
+    device_count = sum(device.weight > 0 for device in epoch.devices)
+    replica_count = epoch.part_count * epoch.default_policy.width
+    if replica_count >= PARTITIONS_PER_DEVICE_MIN * device_count:
+        return
+    text = (
+        f"{epoch.part_count} partitions are too few for {device_count} devices: a device holds "
+        f"{replica_count / device_count:.1f} on average, so devices fill unevenly and the fullest "
+        "one limits the capacity. Data is not at risk. The partition power "
+        f"({epoch.settings.part_power}) cannot be changed: grow with larger disks instead of more "
+        "disks, or copy the data to a new cloud (see docs/operations/scaling.md)"
+    )
+    yield Finding("ring", True, text, note=True)
 
 
 async def check_nodes(env: Env, installation: Installation) -> list[Finding]:

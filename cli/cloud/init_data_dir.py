@@ -18,10 +18,9 @@ from core.real import check_writable, make_directory
 from ring.draft import Draft
 from ring.new_devices import new_devices
 from ring.policy import Policy
-from ring.settings import Settings
+from ring.settings import PART_POWER_DEFAULT, Settings
 from ring.store import RingStore
 
-PART_POWER = 10
 DEVICE_COUNT = 4
 DOMAINS = ("localhost", "s3.localhost")
 REGION = "us-east-1"
@@ -179,7 +178,7 @@ def install(
                 "directory next to it"
             )
             raise Conflict("HalfMade", f"{installation.ring} {text}")
-        settings = Settings(PART_POWER, secrets.randbits(64), min(3, len(paths)))
+        settings = Settings(PART_POWER_DEFAULT, secrets.randbits(64), min(3, len(paths)))
         ring_devices = new_devices(
             [str(path) for path in paths],
             node=config.node,

@@ -29,10 +29,9 @@ from ring.draft import Draft
 from ring.epoch import account_range_id, locate_key
 from ring.policy import Policy
 from ring.report import report_table
-from ring.settings import Settings
+from ring.settings import PART_POWER_DEFAULT, Settings
 from ring.store import RingStore
 
-PART_POWER_DEFAULT = 12
 CODEC_DEFAULT = "isa_l_rs_cauchy"
 
 

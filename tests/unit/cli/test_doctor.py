@@ -9,11 +9,14 @@ import msgspec
 
 from apid.operate.health_checks import (
     check_certificate,
+    check_partition_count,
     device_finding,
     network_findings,
     process_finding,
 )
 from objectd import wire
+from ring.build import build
+from tests.model import rings
 
 
 def agent(host: str, *, alive: bool = True, **settings: Any) -> dict[str, Any]:
@@ -88,3 +91,12 @@ def test_expiring_certificate_is_reported() -> None:
         [False],
         [False],
     ]
+
+
+def test_ring_with_too_few_partitions_is_reported() -> None:
+    devices = rings.devices(1, 9, 1)
+    coarse, fine = (build(rings.draft(devices, part_power=power), None).epoch for power in (4, 6))
+    assert list(check_partition_count(fine)) == []
+    (finding,) = check_partition_count(coarse)
+    assert (finding.good, finding.note) == (True, True)
+    assert finding.text.startswith("16 partitions are too few for 9 devices: a device holds 5.3")
