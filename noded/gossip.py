@@ -1,8 +1,10 @@
 """Gossip of rings, throttles, membership lists and keys between nodes.
 
-Every node regularly polls all others for newer versions. Polling is sufficient: a node that was
-offline catches up on its next poll, and no node tracks the others' needs. Fetched data is verified
-before it is stored, using the ring file's checksum and the primary node's signature on the list.
+Every node regularly polls a few others for newer versions (`noded.peer_rotation`). Polling is
+sufficient: a node that was offline catches up on its next poll, and no node tracks the others'
+needs. Fetched data is verified before it is stored, using the ring file's checksum and the primary
+node's signature on the list. Keys come only from the primary node, so a node also polls the primary
+node whenever a peer has different keys.
 
 A node whose membership list was restored from an older copy does not know the newer nodes and
 rejects their connections. Those nodes push the newer list to it, and it trusts the list's
@@ -16,7 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 
 from core.env import Env
 from core.errors import Conflict, RingstackError, Unavailable
@@ -26,6 +28,7 @@ from core.rpc.link import LOST, Link
 from core.rpc.membership import Member, decode_signed
 from core.rpc.mtls import AUTHORITY, MEMBERSHIP_FILE, Trust
 from noded import join_client, wire
+from noded.peer_rotation import PeerRotation, peers_per_round
 from noded.shared_keys import SharedKeys
 from ring.epoch import Epoch
 from ring.file import decode_epoch
@@ -40,7 +43,7 @@ PUSH_TIMEOUT_S = 2.0
 
 
 class Gossip:
-    """Poller that fetches newer cluster state from all other nodes.
+    """Poller that fetches newer cluster state from other nodes.
 
     `on_return` is called with the names of nodes that have become reachable again. The call is
     repeated until it returns True.
@@ -57,7 +60,10 @@ class Gossip:
         self._env = env
         self._on_epoch = on_epoch
         self._on_return = on_return
-        self._responding: set[str] = set()
+        self._responding: set[str] = set()  # Nodes that responded to their latest poll.
+        self._is_isolated = True  # No node responded in the latest round.
+        self._has_other_keys = False  # A peer had different keys in this round.
+        self._rotation = PeerRotation(int.from_bytes(env.random_bytes(8), "big"))
         self._trust = trust
         self._node = installation.config().node
         self._key = installation.secrets().cluster_key
@@ -69,32 +75,59 @@ class Gossip:
         self._pushing: dict[str, asyncio.Task[None]] = {}
 
     async def run_forever(self) -> None:
-        """Poll all other nodes about once a second, forever."""
+        """Run a round about once a second, forever."""
         while True:
             await asyncio.sleep(EVERY_S * (0.75 + 0.5 * self._env.random()))
             await self.poll_once()
 
     async def poll_once(self) -> None:
-        """Poll every other node once. Unreachable nodes are retried in the next round."""
-        # This node was offline, so update the membership list before trusting any other data.
-        if not self._responding:
-            await asyncio.gather(
-                *map(self._poll_membership, self._others()), return_exceptions=True
-            )
+        """Poll the next few nodes. Unreachable nodes are retried in their next turn."""
         others = self._others()
-        for member in set(self._links) - set(others):
-            self._links.pop(member).close()
-        results = await asyncio.gather(
-            *(self._poll_node(peer) for peer in others), return_exceptions=True
+        count = peers_per_round(
+            len(others), is_primary=self._trust.membership().keeper == self._node
         )
+        names = self._rotation.take(list(others), count)
+        primary_name = self._trust.membership().keeper
+        self._keep_links([*names, *self._rotation.peek(count), primary_name])
+        # This node was offline, so update the membership list before trusting any other data.
+        if self._is_isolated:
+            await asyncio.gather(
+                *map(self._poll_membership, self._members(names)), return_exceptions=True
+            )
+        self._has_other_keys = False
+        self._is_isolated = not await self._poll_nodes(self._members(names))
+        if self._has_other_keys and primary_name not in names:
+            await self._poll_nodes(self._members([primary_name]))
+
+    def _keep_links(self, names: Iterable[str]) -> None:
+        """Connect to the named nodes. Close links to former members and other unreachable nodes."""
+        needed, members = set(self._members(names)), set(self._others().values())
+        for member, link in list(self._links.items()):
+            if member not in members or not (link.up or member in needed):
+                self._links.pop(member).close()
+        for member in needed:
+            self._link_to(member)
+
+    def _link_to(self, member: Member) -> Link:
+        link = self._links.get(member)
+        if link is None:
+            link = Link(self._env, member.address, self._key, trust=self._trust, node=member.name)
+            self._links[member] = link
+        link.start()
+        return link
+
+    async def _poll_nodes(self, peers: Sequence[Member]) -> bool:
+        """Poll nodes concurrently, and return True if any poll succeeded."""
+        results = await asyncio.gather(*map(self._poll_node, peers), return_exceptions=True)
         responding = {
-            peer.name for peer, outcome in zip(others, results, strict=True) if outcome is None
+            peer.name for peer, outcome in zip(peers, results, strict=True) if outcome is None
         }
         returned = responding - self._responding
-        self._responding = (
+        self._responding &= self._others().keys() - {peer.name for peer in peers}
+        self._responding |= (
             responding if not returned or self._on_return(returned) else responding - returned
         )
-        for member, result in zip(others, results, strict=True):
+        for member, result in zip(peers, results, strict=True):
             if isinstance(result, RingstackError):
                 log.debug("node %s: %s", member.name, result.message)
                 self._start_membership_push(member)
@@ -103,18 +136,20 @@ class Gossip:
                 log.warning("cannot store the state received from node %s: %s", member.name, result)
             elif result is not None:
                 raise result
+        return bool(responding)
 
-    def _others(self) -> list[Member]:
-        membership = self._trust.membership()
-        return [member for member in membership.members if member.name != self._node]
+    def _others(self) -> dict[str, Member]:
+        members = self._trust.membership().members
+        return {member.name: member for member in members if member.name != self._node}
+
+    def _members(self, names: Iterable[str]) -> list[Member]:
+        """Return the current entries of the named nodes, omitting this node and former members."""
+        others = self._others()
+        return [others[name] for name in names if name in others]
 
     async def _poll_membership(self, member: Member) -> tuple[Link, wire.NodeStatus]:
         """Return a node's link and status, and adopt its membership list if it is newer."""
-        link = self._links.get(member)
-        if link is None:
-            link = Link(self._env, member.address, self._key, trust=self._trust, node=member.name)
-            self._links[member] = link
-        link.start()
+        link = self._link_to(member)
         status = wire.decode(await call_node(link, wire.STATUS), wire.NodeStatus)
         if status.roster > self._trust.membership().version:
             await self._accept_membership(await call_node(link, wire.MEMBERSHIP))
@@ -128,12 +163,12 @@ class Gossip:
         if status.ring > (numbers[-1] if numbers else 0):
             body = await call_node(link, wire.EPOCH, wire.encode(status.ring))
             self._accept_epoch(body, member.name)
-        primary_name = self._trust.membership().keeper
-        if primary_name in {member.name, self._node} and status.keys not in {
-            b"",
-            self._keys.digest(),
-        }:
+        if status.keys in {b"", self._keys.digest()}:
+            return
+        if self._trust.membership().keeper in {member.name, self._node}:
             await self._compare_keys(link, member.name, status.keys)
+        else:
+            self._has_other_keys = True
 
     async def _compare_keys(self, link: Link, name: str, remote_digest: bytes) -> None:
         """Fetch another node's shared keys and merge them into the local keyrings.

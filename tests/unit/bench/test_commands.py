@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import compute
+from bench import cluster_model, compute
 
 
 def test_compute_benchmark_runs(
@@ -19,6 +19,11 @@ def test_compute_benchmark_runs(
     monkeypatch.setattr(compute, "LIST_ROUNDS", 2)
     asyncio.run(compute.measure(tmp_path, 2, 4))
     assert "list of 1,000: p50" in capsys.readouterr().out
+
+
+def test_cluster_model_runs(capsys: pytest.CaptureFixture[str]) -> None:
+    cluster_model.main(["--nodes", "5", "--part-power", "8"])
+    assert "busy pass: tally rows" in capsys.readouterr().out
 
 
 @pytest.mark.slow
