@@ -162,9 +162,7 @@ class SharedCounters(Protocol):
     """A table of 64-bit words that this process increments and other local processes read.
 
     Readers pass `handle` to `Env.open_counters`. Word 0 equals `owner`, which is not 0, until the
-    table is closed or the process ends in any way. The word changes before the process releases any
-    file lock. The counters follow the first `limits.RESERVED_WORDS` words, and start
-    at 0.
+    table is closed. The counters follow the first `limits.RESERVED_WORDS` words, and start at 0.
     """
 
     @property
@@ -182,7 +180,20 @@ class SharedCounters(Protocol):
         ...
 
     def close(self) -> None:
-        """Invalidate the table. Call this in the thread that created the table."""
+        """Invalidate the table."""
+        ...
+
+
+class CounterView(Protocol):
+    """A reader's view of another process's `SharedCounters`."""
+
+    @property
+    def words(self) -> Sequence[int]:
+        """The live words of the table."""
+        ...
+
+    def is_owner_alive(self) -> bool:
+        """Return False once the owner has ended in any way, before its devices can be reopened."""
         ...
 
 
@@ -278,7 +289,7 @@ class Env(Protocol):
         """Yield the CPU, so that the process that was just sent a message can handle it."""
         ...
 
-    def open_shared(self, path: str) -> SharedFile | None:
+    async def open_shared(self, path: str) -> SharedFile | None:
         """Open a file of another process's disk, or return None if it is inaccessible."""
         ...
 
@@ -294,6 +305,6 @@ class Env(Protocol):
         """Allocate a table of `count` words, or return None if this machine cannot share one."""
         ...
 
-    def open_counters(self, handle: str) -> Sequence[int] | None:
-        """Map the live words of another process's table, or return None if it is inaccessible."""
+    def open_counters(self, handle: str) -> CounterView | None:
+        """Map another process's table, or return None if it is inaccessible."""
         ...

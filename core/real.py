@@ -39,8 +39,10 @@ from core.reserved_space import NO_ROOM, Ballast
 from core.shared_file import Loader, RealSharedFile, fill_cached
 from core.shared_memory import (
     HAS_ORDERED_MEMORY,
+    RealCounterView,
     RealSharedCounters,
     RealSharedMemory,
+    open_counters,
     open_memory,
 )
 
@@ -102,12 +104,9 @@ class RealEnv:
         """Yield the CPU to any runnable process, which is nearly free if there is none."""
         os.sched_yield()
 
-    def open_shared(self, path: str) -> RealSharedFile | None:
+    async def open_shared(self, path: str) -> RealSharedFile | None:
         """Open another process's file, or return None if it is inaccessible."""
-        try:
-            return RealSharedFile(path, self._loader)
-        except OSError:
-            return None
+        return await self._loader.open(path)
 
     def share_memory(self, size: int) -> RealSharedMemory | None:
         """Allocate shared memory backed by an anonymous file, or return None on failure."""
@@ -130,9 +129,8 @@ class RealEnv:
                 return RealSharedCounters(count, self.random_bytes(TOKEN_BYTES).hex())
         return None
 
-    def open_counters(self, handle: str) -> Sequence[int] | None:
-        memory = open_memory(handle) if HAS_ORDERED_MEMORY else None
-        return None if memory is None else memory.cast("Q")
+    def open_counters(self, handle: str) -> RealCounterView | None:
+        return open_counters(handle) if HAS_ORDERED_MEMORY else None
 
 
 class RealFile:

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 from core.fault_injection import FAULTS
@@ -43,6 +44,27 @@ class Loader:
         self._pool = ThreadPoolExecutor(LOADS_MAX, thread_name_prefix="load")
         self._free = threading.Semaphore(LOADS_MAX)
 
+    async def open(self, path: str) -> RealSharedFile | None:
+        """Open a file for reading, or return None if that fails or all threads are busy."""
+        if not self._free.acquire(blocking=False):
+            return None
+        # If the caller is cancelled, the unused file closes itself.
+        return await asyncio.shield(
+            asyncio.get_running_loop().run_in_executor(self._pool, self._open, path)
+        )
+
+    def _open(self, path: str) -> RealSharedFile | None:
+        try:
+            return RealSharedFile(path, self)
+        except OSError:
+            return None
+        finally:
+            self._free.release()
+
+    def close_later(self, fd: int) -> None:
+        """Close a descriptor in a thread, because the last close of a deleted file frees it."""
+        self._pool.submit(os.close, fd)
+
     async def load(self, fd: int, offset: int, target: bytearray) -> bool:
         """Fill `target`, or return False if the read fails or all threads are busy."""
         if not self._free.acquire(blocking=False):
@@ -75,10 +97,14 @@ class RealSharedFile:
         self._path = path
         self._loader = loader
         self._fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+        self._finalizer = weakref.finalize(self, os.close, self._fd)
 
     @property
     def removed(self) -> bool:
-        return os.fstat(self._fd).st_nlink == 0
+        try:
+            return os.fstat(self._fd).st_nlink == 0
+        except OSError:  # The file system has been shut down.
+            return True
 
     def fill(self, offset: int, target: bytearray | memoryview) -> bool:
         try:
@@ -92,4 +118,5 @@ class RealSharedFile:
         return await self._loader.load(self._fd, offset, target)
 
     def close(self) -> None:
-        os.close(self._fd)
+        if self._finalizer.detach():
+            self._loader.close_later(self._fd)

@@ -8,19 +8,20 @@ or user cannot be opened.
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import fcntl
 import mmap
 import os
 import platform
+import struct
 import sys
+import weakref
 from pathlib import Path
-
-from core.limits import RESERVED_WORDS
 
 PREFIX = "ringstack-"
 WORD_BYTES = 8
-PTHREAD_PROCESS_SHARED = PTHREAD_MUTEX_ROBUST = 1
+# A `struct flock` for the whole file, and the first field of the reply if no process locks it.
+_LOCK_QUERY = struct.pack("hhqqi4x", fcntl.F_RDLCK, os.SEEK_SET, 0, 0, 0)
+_UNLOCKED = struct.pack("h", fcntl.F_UNLCK)
 # Python has no memory barriers. Counters need atomic aligned 64-bit accesses, and stores and loads
 # that each stay in program order. x86-64 guarantees both.
 HAS_ORDERED_MEMORY = platform.machine() == "x86_64" and sys.maxsize > 1 << 32
@@ -45,6 +46,10 @@ class RealSharedMemory:
     def put(self, data: bytes | memoryview) -> None:
         self._map[: len(data)] = data
 
+    def lock(self) -> None:
+        """Lock the memory's file until it is closed or the process ends. May raise OSError."""
+        fcntl.lockf(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
     def view(self) -> memoryview:
         """Return a writable view, which must be released before `close`."""
         return memoryview(self._map)
@@ -59,55 +64,66 @@ class RealSharedMemory:
 
 
 class RealSharedCounters:
-    """A table of 64-bit counters that starts with a robust mutex, which the creating thread holds.
+    """A table of 64-bit counters, on whose file this process holds a POSIX lock.
 
-    Word 0 holds the thread ID of the mutex's owner. When the owner dies, even by SIGKILL, the
-    kernel overwrites that ID before it closes the process's files. See set_robust_list(2).
+    The kernel drops that lock when the process ends, before it releases any flock(2) lock. Unlike a
+    robust mutex, the lock does not depend on the memory of the dying process, which the kernel may
+    reap first.
     """
+
+    owner = 1
 
     def __init__(self, count: int, token: str) -> None:
         """Allocate `count` words, or raise OSError."""
         self._memory = RealSharedMemory(count * WORD_BYTES, token)
+        try:
+            self._memory.lock()
+        except OSError:
+            self._memory.close(unused=True)
+            raise
         self.handle = self._memory.handle
         self._words = self._memory.view().cast("Q")
-        self._mutex = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(self._words)))
-        self._libc = libc = ctypes.CDLL(None)
-        attributes = (ctypes.c_uint64 * RESERVED_WORDS)()
-        error = (
-            libc.pthread_mutexattr_init(attributes)
-            or libc.pthread_mutexattr_setpshared(attributes, PTHREAD_PROCESS_SHARED)
-            or libc.pthread_mutexattr_setrobust(attributes, PTHREAD_MUTEX_ROBUST)
-            or libc.pthread_mutex_init(self._mutex, attributes)
-            or libc.pthread_mutex_lock(self._mutex)
-        )
-        if error:
-            self._release()
-            raise OSError(error, os.strerror(error))
-        self.owner = self._words[0]
-        _LOCKED.add(self)
+        self._words[0] = self.owner
 
     def increment(self, word: int) -> None:
         self._words[word] += 1
 
     def close(self) -> None:
-        if self._libc.pthread_mutex_unlock(self._mutex):
-            self._words[0] = 0  # Another thread owns the mutex, so the memory must stay mapped.
-            return
-        _LOCKED.discard(self)
-        self._release()
-
-    def _release(self) -> None:
+        self._words[0] = 0
         self._words.release()
         # Freeing the pages would reset the counters under a reader that has just checked word 0.
         self._memory.close(unused=False)
 
 
-# The C library and the kernel keep pointers to a locked mutex, so its memory must not be collected.
-_LOCKED: set[RealSharedCounters] = set()
+class RealCounterView:
+    """Another process's table of counters. Dropping the last reference releases it."""
+
+    def __init__(self, fd: int, memory: memoryview) -> None:
+        self._fd = fd
+        self.words = memory.cast("Q")
+        weakref.finalize(self, os.close, fd)
+
+    def is_owner_alive(self) -> bool:
+        return fcntl.fcntl(self._fd, fcntl.F_OFD_GETLK, _LOCK_QUERY)[:2] != _UNLOCKED
+
+
+def open_counters(handle: str) -> RealCounterView | None:
+    """Map another process's table of counters, or return None if it is inaccessible."""
+    mapped = _map(handle)
+    return None if mapped is None else RealCounterView(*mapped)
 
 
 def open_memory(handle: str) -> memoryview | None:
     """Map another process's shared memory read-only, or return None if inaccessible."""
+    mapped = _map(handle)
+    if mapped is None:
+        return None
+    os.close(mapped[0])
+    return mapped[1]
+
+
+def _map(handle: str) -> tuple[int, memoryview] | None:
+    """Return a descriptor, which the caller must close, and a read-only view of shared memory."""
     pid, _, rest = handle.partition("/")
     number, _, token = rest.partition("/")
     if not (pid.isdecimal() and number.isdecimal()):
@@ -118,14 +134,12 @@ def open_memory(handle: str) -> memoryview | None:
         )
     except OSError:
         return None
-    try:
+    with contextlib.suppress(OSError, ValueError):
         target = Path(f"/proc/self/fd/{fd}").readlink()
-        if target != Path(f"/memfd:{PREFIX}{token} (deleted)"):
-            return None
-        if not fcntl.fcntl(fd, fcntl.F_GET_SEALS) & fcntl.F_SEAL_SHRINK:
-            return None
-        return memoryview(mmap.mmap(fd, 0, prot=mmap.PROT_READ))
-    except (OSError, ValueError):
-        return None
-    finally:
-        os.close(fd)
+        if (
+            target == Path(f"/memfd:{PREFIX}{token} (deleted)")
+            and fcntl.fcntl(fd, fcntl.F_GET_SEALS) & fcntl.F_SEAL_SHRINK
+        ):
+            return fd, memoryview(mmap.mmap(fd, 0, prot=mmap.PROT_READ))
+    os.close(fd)
+    return None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from array import array
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import TypeVar
 
 from sim.loop import SimLoop
@@ -27,6 +27,10 @@ class SimCounters:
     def increment(self, word: int) -> None:
         """Add 1 to a word."""
         self.words[word] += 1
+
+    def is_owner_alive(self) -> bool:
+        """Return True, because `SimEnv.on_exit` closes the tables of a process that has ended."""
+        return True
 
     def close(self) -> None:
         """Invalidate the table."""
@@ -74,7 +78,7 @@ class SimEnv:
     def yield_cpu(self) -> None:
         """Do nothing, because every simulated process has its own CPU."""
 
-    def open_shared(self, path: str) -> None:
+    async def open_shared(self, path: str) -> None:
         """Return None, because every simulated process runs on its own machine."""
         del path
 
@@ -95,9 +99,9 @@ class SimEnv:
         self._own_tables.append(table)
         return table
 
-    def open_counters(self, handle: str) -> Sequence[int] | None:
-        """Return the words of another process's table."""
-        return None if self._tables is None else self._tables[handle].words
+    def open_counters(self, handle: str) -> SimCounters | None:
+        """Return another process's table."""
+        return None if self._tables is None else self._tables[handle]
 
     def on_exit(self) -> None:
         """Invalidate the counter tables of a process that has ended, as the kernel does."""

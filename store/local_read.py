@@ -64,15 +64,16 @@ class LocalPiece:
             return True
         file = self._files.get(location.path)
         if file is None or not file.fill(location.start + start, target):
-            self.lost = file is None
+            self.lost = file is None and self._files.is_unreadable(location.path)
             return False
         return self._verify(start, target)
 
     async def load(self, start: int, length: int) -> memoryview | None:
         """Return verified bytes [start, start+length) from the disk, or None on any failure."""
         location = self._location
-        file = self._files.get(location.path)
+        file = await self._files.wait_open(location.path)
         if file is None or start + length > location.size:
+            self.lost = self._files.is_unreadable(location.path)
             return None
         around = blocks_around(location.size, location.sums, start, start + length)
         data = _buffer(around.end - around.start)
@@ -86,6 +87,8 @@ class LocalPiece:
         first = start // self._block_bytes * SUM_BYTES
         sums = block_sums(blocks, block_bytes=self._block_bytes)
         self.lost = sums != self._location.sums[first : first + len(sums)]
+        if self.lost:
+            self._files.discard(self._location.path)
         return not self.lost
 
     @property

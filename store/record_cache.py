@@ -9,13 +9,15 @@ message. docs/internals/local-reads.md has the proof and the assumptions.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable
 from operator import attrgetter
 from typing import NamedTuple
 
 import msgspec
 
+from core.env import CounterView
 from core.limits import MIB
 from core.rpc.frame import Frame
 from core.rpc.link import Link
@@ -23,6 +25,8 @@ from objectd import wire
 from store.cluster import Cluster, Replicas, Target
 from store.majority import Majority
 from store.register_types import Register, StoredRecord
+
+log = logging.getLogger("ringstack.store")
 
 CACHE_BYTES = 128 * MIB
 ENTRY_OVERHEAD_BYTES = 700  # The Python objects of one entry, without the bytes that they hold.
@@ -32,13 +36,26 @@ _REVOKED = (0,)
 
 
 class CounterTable:
-    """A device's change counters, which are valid while `words[0]` equals `owner`."""
+    """A device's change counters, valid while `words[0]` equals `owner` and objectd is alive."""
 
-    __slots__ = ("owner", "words")
+    __slots__ = ("_view", "owner", "words")
 
-    def __init__(self, words: Sequence[int], owner: int) -> None:
-        self.words = words
+    def __init__(self, view: CounterView, owner: int) -> None:
+        self._view: CounterView | None = view
+        self.words = view.words
         self.owner = owner
+
+    def is_valid(self) -> bool:
+        """Return True if the counters that were read before this call were still maintained."""
+        view = self._view
+        if view is not None and self.words[0] == self.owner and view.is_owner_alive():
+            return True
+        self.release()
+        return False
+
+    def release(self) -> None:
+        """Unmap the table, although cache entries may still refer to this object."""
+        self._view, self.words = None, _REVOKED
 
 
 class Sample(NamedTuple):
@@ -108,7 +125,8 @@ class RecordCache:
         """Sample the counters before a round, or return None without a local majority."""
         if self._placement is not self._cluster.placement:
             self._placement = self._cluster.placement
-            self._tables.clear()
+            while self._tables:
+                self._tables.popitem()[1].release()
             self._next_attach_s.clear()
         key = register.range_id + register.name
         range_word, register_word = wire.counter_of(register.range_id), wire.counter_of(key)
@@ -156,7 +174,7 @@ class RecordCache:
         """Request a device's table in the background, unless it was requested recently."""
         revoked = self._tables.pop(target, None)
         if revoked is not None:
-            revoked.words = _REVOKED  # Unmap the memory, although entries still refer to the table.
+            revoked.release()
         now_s = asyncio.get_running_loop().time()
         if not target.link.up or now_s < self._next_attach_s.get(target, now_s):
             return
@@ -166,11 +184,12 @@ class RecordCache:
             if frame.status != wire.OK:
                 return
             shared = wire.decode_counter_table(frame.head)
-            words = self._cluster.env.open_counters(shared.handle)
-            if words is None or len(words) != wire.COUNTER_WORDS:
+            view = self._cluster.env.open_counters(shared.handle)
+            if view is None or len(view.words) != wire.COUNTER_WORDS:
+                log.info("cannot map the change counters of device %d", target.device)
                 self._next_attach_s[target] = now_s + UNSHARED_RETRY_S
             else:
-                self._tables[target] = CounterTable(words, shared.owner)
+                self._tables[target] = CounterTable(view, shared.owner)
                 self._next_attach_s.pop(target, None)
 
         target.link.call(wire.COUNTERS, target.device, b"", b"", reply)
@@ -188,7 +207,8 @@ def _is_unchanged(entry: _Entry) -> bool:
     total = 0
     for table in entry.tables:
         words = table.words
-        if words[0] != table.owner:
+        if words[0] == table.owner:
+            total += words[entry.range_word] + words[entry.register_word]
+        if not table.is_valid():
             return False
-        total += words[entry.range_word] + words[entry.register_word]
     return total == entry.total

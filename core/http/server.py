@@ -337,15 +337,14 @@ class HttpConnection(Connection):
         """Respond through `HttpServer.immediate`, or start the normal handler."""
         try:
             keep = self._respond_immediately(request)
-        except Exception as error:
+        except Exception as error:  # Nothing has been sent, so the normal handler can respond.
             report_failure(request, error)
             keep = False
-        else:
-            if not keep:
-                self._task = self._loop.create_task(self._serve(request))
-                return
+        if not keep:
+            self._task = self._loop.create_task(self._serve(request))
+            return
         self._clear_request()
-        self._finish_request(keep=keep)
+        self._finish_request(keep=True)
 
     def _respond_immediately(self, request: Request) -> bool:
         server, transport = self._server, self._transport

@@ -26,6 +26,7 @@ from objectd import split_wire, wire
 from objectd.split_wire import Record
 from store import envelope, names, propose
 from store.cluster import Cluster, Replicas
+from store.concurrent import map_concurrently
 from store.majority import Majority
 from store.ranges import raise_if_stale
 from store.round import Round, preferred_replicas
@@ -33,6 +34,7 @@ from store.split.load import fetch_loads
 
 SCAN_NAMES = 2000  # The device serves no other request while it scans a page.
 COPY_NAMES = 500
+BATCHES_IN_FLIGHT = 4  # On a busy proxy, the copy must still outpace the clients' writes.
 ROUND_TIMEOUT_S = 5.0
 HEDGE_S = 0.5
 TRIES = 5
@@ -76,10 +78,14 @@ class RangeCopy:
             Unavailable: No majority of a range responds.
         """
         changed = _changed_names(await self._scan(stage), self._copied)
-        start = 0
-        while start < len(changed):
-            batch = changed[start : start + COPY_NAMES]
-            start += await self._retry(lambda: self._copy_batch(stage, children, batch))  # noqa: B023
+
+        async def copy(batch: list[bytes]) -> None:
+            while batch:
+                del batch[: await self._retry(lambda: self._copy_batch(stage, children, batch))]
+
+        starts = range(0, len(changed), COPY_NAMES)
+        batches = [changed[start : start + COPY_NAMES] for start in starts]
+        await map_concurrently(batches, copy, concurrency=BATCHES_IN_FLIGHT)
         return len(changed)
 
     async def _retry(self, action: Callable[[], Awaitable[T]]) -> T:

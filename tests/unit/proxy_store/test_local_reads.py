@@ -13,10 +13,9 @@ from core.real import RealEnv
 from objectd import wire
 from objectd.maintenance import compact
 from store.contract import Draft, ObjectName
-from store.local_files import CHECK_S, SharedFiles
+from store.local_files import SharedFiles
 from store.record import StoredObject
 from tests.support.local_cluster import LocalCluster
-from tests.support.virtual_time import run as run_virtually
 
 pytestmark = pytest.mark.usefixtures("patient_reads")
 
@@ -57,6 +56,8 @@ def test_cached_local_pieces_are_read_without_an_rpc(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with LocalCluster(tmp_path) as local:
             stored_object = await store_and_cache_location(local)
+            await read_range(local, stored_object, 0, 1)  # This starts to open the file.
+            await asyncio.gather(*local.cluster.files._opening.values())
             before = blob_read_count(local)
             for start, length in (
                 (0, 1),
@@ -148,25 +149,26 @@ def test_direct_reads_survive_corruption_and_compaction(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_a_removed_file_is_closed_soon(tmp_path: Path) -> None:
-    """Closing frees its disk space. A file that still exists stays open."""
-    for name in ("stays", "goes"):
-        (tmp_path / name).write_bytes(b"12345")
+def test_removed_and_idle_files_are_closed_soon(tmp_path: Path) -> None:
+    """Closing frees the space of a removed file, and lets an operator unmount the disk."""
+    paths = [str(tmp_path / name) for name in ("removed", "used", "idle")]
+    for path in paths:
+        Path(path).write_bytes(b"12345")
 
     async def scenario() -> None:
         files = SharedFiles(RealEnv())
-        goes = files.get(str(tmp_path / "goes"))
-        stays = files.get(str(tmp_path / "stays"))
-        assert goes is not None
-        assert stays is not None
-        (tmp_path / "goes").unlink()
+        removed, used, _ = [await files.wait_open(path) for path in paths]
+        Path(paths[0]).unlink()
         target = bytearray(3)
-        assert goes.fill(1, target)
+        assert removed.fill(1, target)
         assert target == b"234"
-        assert not stays.fill(1, bytearray(5))
-        await asyncio.sleep(CHECK_S + 1)
-        assert files.get(str(tmp_path / "goes")) is None
-        assert files.get(str(tmp_path / "stays")) is stays
+        assert not used.fill(1, bytearray(5))
+        for _ in range(2):
+            assert files.get(paths[1]) is used
+            files._close_unneeded()  # As the timer does.
+        assert list(files._files) == [paths[1]]
+        assert await files.wait_open(paths[0]) is None
+        assert files.is_unreadable(paths[0])
         files.close()
 
-    run_virtually(lambda _: scenario())
+    asyncio.run(scenario())

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -23,6 +25,7 @@ pytestmark = pytest.mark.usefixtures("patient_reads")
 
 REGISTER = Register(b"r" * 16, b"name", 0)
 RECORD = NewRecord(b"\xa1r", b"\xa1s", b"inline", wire.LIVE, 6, 99)
+PROCESS_MRELEASE = 448  # The number of the system call.
 OWNER = """
 import sys
 from core.real import RealEnv
@@ -46,20 +49,28 @@ async def attached(local: LocalCluster, bytes_max: int = 1 << 20) -> Registers:
     return registers
 
 
-def test_sigkill_invalidates_the_table_without_any_message() -> None:
+@pytest.mark.parametrize("is_reaped", [False, True])
+def test_sigkill_invalidates_the_table_without_any_message(*, is_reaped: bool) -> None:
+    """The out-of-memory killer may free the owner's memory before the owner has exited."""
     arguments = [sys.executable, "-c", OWNER]
     with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
         handle, value = owner.stdout.readline().decode().split()
-        words = RealEnv().open_counters(handle)
+        view = RealEnv().open_counters(handle)
+        words = view.words
         assert (words[0], words[9], words[10]) == (int(value), 1, 0)
+        assert view.is_owner_alive()
+        pidfd = os.pidfd_open(owner.pid)
         owner.kill()
-    assert words[0] != int(value)
+        if is_reaped:
+            ctypes.CDLL(None).syscall(PROCESS_MRELEASE, pidfd, 0)
+        os.close(pidfd)
+    assert not view.is_owner_alive()
 
 
 def test_closing_invalidates_the_table_and_keeps_its_counters() -> None:
     env = RealEnv()
     table = env.share_counters(64)
-    words = env.open_counters(table.handle)
+    words = env.open_counters(table.handle).words
     table.increment(9)
     table.close()
     assert words[0] != table.owner
