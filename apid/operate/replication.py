@@ -117,7 +117,7 @@ class RebalanceMonitor:
             left_bytes,
             left.parts + self._future.parts,
             self._estimate.rate_bytes_s,
-            self._estimate.remaining_s(self._future.parts),
+            self._estimate.remaining_s(self._future.occupied_parts),
             tuple(device for device in epoch.devices if device.id in target_ids - tables.keys()),
         )
 
@@ -129,6 +129,7 @@ class _FutureMoves(NamedTuple):
     size_bytes: int
     parts: int
     copies: PlannedMoves = frozenset()
+    occupied_parts: int = 0  # Replicas with data. Empty replicas take no time to move.
 
 
 def _future_moves(goal: Goal, epoch: Epoch, tables: Mapping[int, DeviceSummary]) -> _FutureMoves:
@@ -139,4 +140,5 @@ def _future_moves(goal: Goal, epoch: Epoch, tables: Mapping[int, DeviceSummary])
     size = bytes_of_moves(epoch, tables)
     moves = [move for change in build_all(goal.draft, stable) for move in change.moves]
     copies = frozenset((move.partition, move.source, move.target) for move in moves)
-    return _FutureMoves(epoch.number, sum(map(size, moves)), len(moves), copies)
+    sizes = list(map(size, moves))
+    return _FutureMoves(epoch.number, sum(sizes), len(moves), copies, sum(map(bool, sizes)))
