@@ -57,10 +57,10 @@ def test_index_row_layouts() -> None:
         "00000001" "0000000000000002" "00000003" "00000004" "00000005" "0000000000000006"
         "0007" "00000008" "01" "00000009"
     )  # fmt: skip
-    stats = StatsRow(1, 2, b"d" * 16, BALLOT, 3, 4, b"f" * 16)
+    stats = StatsRow(1, 2, b"d" * 16, BALLOT, 3, 4, b"f" * 16, 5)
     assert rows.without_sum(rows.pack_stats(stats)).hex() == (
         "0000000000000001" "0000000000000002" + "64" * 16 + BALLOT.hex()
-        + "0000000000000003" "0000000000000004" + "66" * 16
+        + "0000000000000003" "0000000000000004" + "66" * 16 + "0000000000000005"
     )  # fmt: skip
     tally = PartitionDigest(1, 2, b"d" * 16)
     packed = rows.pack_tally(tally)

@@ -134,6 +134,7 @@ def test_short_stripes_are_stored_as_whole_copies(tmp_path: Path, shape: str) ->
     policy = CODED_POLICIES[shape]
 
     async def scenario(cluster: LocalCluster) -> None:
+        cluster.cluster.background = True  # Every read then goes through objectd, and is counted.
         limit = policy.data * FRAGMENT_BYTES_MIN
         for size in (1, 9 * KIB, limit, limit + 1):
             extent = await write(cluster, policy, size)
