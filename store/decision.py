@@ -211,8 +211,11 @@ class VersionedMutation(ABC):
         entries = versions.share_duplicates([new, *older])  # A copy shares its source's blobs.
         if keeps_previous and isinstance(entries[1], ObjectRecord):
             entries[1] = self._strip_long_fields(entries[1])
-        self.new_record = self.pages.close(entries)
-        return names.object_entry(self.new_record, b"", stamp=stamp)
+        deletes_null = new.is_marker and len(older) < len(history)
+        self.new_record = self.pages.close(entries, frees_space=deletes_null)
+        entry = names.object_entry(self.new_record, b"", stamp=stamp)
+        # A record may grow when it loses a version that is in a page.
+        return entry._replace(frees_space=deletes_null and bool(self.pages.known))
 
     def _strip_long_fields(self, version: ObjectRecord) -> ObjectRecord:
         """Strip the long fields from a version that is about to become an older one.

@@ -159,11 +159,11 @@ class Purge:
         next_check_s = now_us // 1_000_000 + names.PART_CHECK_S
 
         def put_off(current: StoredRecord) -> NewRecord | None:
-            return (
-                unchanged_record(current)._replace(expires_s=next_check_s)
-                if current.exists
-                else None
-            )
+            if not current.exists:
+                return None
+            # On full devices, overdue pages would otherwise delay the expiry of objects.
+            same = unchanged_record(current)
+            return same._replace(expires_s=next_check_s, frees_space=record.is_page)
 
         await self._registers.mutate(part, put_off, needs_inline=True)
         return True
@@ -199,7 +199,8 @@ class Purge:
             if not current.exists:  # The versions in those pages are deleted.
                 return None
             record = versions.raise_page_fence(names.decode_object(current.record))
-            return unchanged_record(current)._replace(record=names.encode_object(record))
+            same = unchanged_record(current)
+            return same._replace(record=names.encode_object(record), frees_space=True)
 
         with contextlib.suppress(NotFound):
             await self._writes.mutate(owner, decide, needs_inline=True)
