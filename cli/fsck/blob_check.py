@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from cli.fsck.findings import Finding, Report
 from cli.fsck.ledger import Ledger
+from cli.fsck.page_check import record_pages
 from cli.fsck.pieces import MissingPieces, Place, missing_pieces
 from cli.fsck.shard_check import is_stale
 from cli.fsck.survey import ATTEMPTS, PAGE_SIZE, Survey, fetch_stats
@@ -126,6 +127,7 @@ class BlobCheck:
     def _add_record(self, row: ReferencingRecord) -> None:
         self._report.checked["records"] += 1
         self._ledger.add_record(row.range_id, row.name, self._blobs(row.name, row.meta))
+        record_pages(self._ledger, row)
 
     def _blobs(self, name: bytes, meta: bytes) -> Iterable[Extent]:
         try:

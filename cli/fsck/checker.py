@@ -15,6 +15,7 @@ from cli.fsck.blob_check import BlobCheck
 from cli.fsck.deep_check import read_everything
 from cli.fsck.findings import Report
 from cli.fsck.ledger import Ledger
+from cli.fsck.page_check import check_pages
 from cli.fsck.replica_check import ReplicaCheck
 from cli.fsck.shard_check import check_shards
 from cli.fsck.survey import PAGE_SIZE, Progress, Survey
@@ -57,6 +58,7 @@ class Checker:
         await check_shards(survey)
         with contextlib.closing(Ledger()) as ledger:
             await BlobCheck(survey, ledger, replicas.reference_devices, self._sweeps).run()
+            await check_pages(survey, ledger)
             if self._deep:
                 await read_everything(survey, ledger)
         return self._report

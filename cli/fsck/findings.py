@@ -18,6 +18,7 @@ KINDS = {
     "misplaced": "a shard holds names that belong in another shard",
     "bad": "data fails verification",
     "lost": "a blob cannot be reconstructed from its remaining pieces",
+    "lost-page": "a page of an object's older versions is missing on all replicas",
     "incomplete": "a blob is missing pieces",
     "orphan": "an unreferenced blob is overdue for garbage collection",
 }

@@ -1,4 +1,4 @@
-"""The pieces and blob references of a cluster, held in a temporary SQLite file.
+"""The pieces, version pages and references of a cluster, held in a temporary SQLite file.
 
 Rows are appended in any order and read back sorted by blob ID. SQLite sorts on disk, so memory use
 does not depend on the number of rows.
@@ -26,6 +26,8 @@ _SCHEMA = """
     CREATE TABLE reference (blob, record, policy, blob_size);
     CREATE TABLE disputed (range_id, name, ballot, meta, PRIMARY KEY (range_id, name));
     CREATE TABLE suspect (attempt, record, PRIMARY KEY (attempt, record)) WITHOUT ROWID;
+    CREATE TABLE page (id PRIMARY KEY) WITHOUT ROWID;
+    CREATE TABLE page_reference (range_id, name, page);
     BEGIN;
 """
 _PIECE, _REFERENCE = 0, 1
@@ -83,6 +85,18 @@ class Ledger:
         record = cursor.lastrowid
         rows = ((extent.blob, record, extent.policy, extent.blob_size) for extent in extents)
         self._db.executemany("INSERT INTO reference VALUES (?, ?, ?, ?)", rows)
+
+    def add_page(self, page_id: bytes) -> None:
+        """Record a stored version page."""
+        self._db.execute("INSERT OR IGNORE INTO page VALUES (?)", (page_id,))
+
+    def add_page_reference(self, range_id: bytes, name: bytes, page_id: bytes) -> None:
+        """Record that a record references a version page."""
+        self._db.execute("INSERT INTO page_reference VALUES (?, ?, ?)", (range_id, name, page_id))
+
+    def unmatched_page_references(self) -> Iterator[tuple[bytes, bytes, bytes]]:
+        """Yield the range ID, name and page ID of each reference to a page that was not listed."""
+        return self._db.execute("SELECT * FROM page_reference WHERE page NOT IN page")
 
     def add_disputed(self, row: ReferencingRecord) -> None:
         """Store one replica's version of a record, unless a newer version is already stored."""

@@ -67,10 +67,8 @@ async def check_shards(survey: Survey) -> None:
 
     async def check_range(range_id: bytes) -> None:
         try:
-            async for name in _sharded_containers(survey, range_id):
-                stored = await _newest_record(survey, range_id, name)
-                if stored is not None:
-                    await _check_container(survey, name, names.decode_container(stored))
+            async for name, record in containers_in(survey, range_id):
+                await _check_container(survey, name, record)
         except RingstackError as error:
             survey.report.add_finding("away", f"range {range_id.hex()}: {error.message}")
 
@@ -82,8 +80,10 @@ async def check_shards(survey: Survey) -> None:
         await map_concurrently(batch, check_range, concurrency=READ_CONCURRENCY)
 
 
-async def _sharded_containers(survey: Survey, range_id: bytes) -> AsyncIterator[str]:
-    """Yield the names of the sharded containers in a range, if it is an account's range.
+async def containers_in(
+    survey: Survey, range_id: bytes
+) -> AsyncIterator[tuple[str, ContainerRecord]]:
+    """Yield the name and record of each container in a range, if it is an account's range.
 
     No list of accounts exists, so an account's range is recognized by the type of its first row.
     """
@@ -94,8 +94,11 @@ async def _sharded_containers(survey: Survey, range_id: bytes) -> AsyncIterator[
         async for page in row_pages(target, range_id):
             for row in page:
                 record = _listed_container(row)
-                if record is not None and record.shards:
-                    yield row.name
+                if record is not None and record.shards:  # A listing has only the first shard.
+                    stored = await _newest_record(survey, range_id, row.name)
+                    record = None if stored is None else names.decode_container(stored)
+                if record is not None:
+                    yield row.name, record
 
 
 def _listed_container(row: wire.Row[object]) -> ContainerRecord | None:
