@@ -24,6 +24,7 @@ from store.capacity import LOW_SPACE_DELAY_S, Capacity
 from store.cluster import Cluster
 from store.containers import ContainerHandle, Containers, find_policy
 from store.contract import (
+    PRUNE_VERSIONS_MAX,
     AttributeChange,
     Change,
     Check,
@@ -434,9 +435,8 @@ class ClusterStore:
         check: Check | None = None,
         bypass_lock: bool = False,
     ) -> ObjectRecord:
-        [result] = await self.delete_versions(
-            where, [VersionDelete(version_id, check, bypass_lock)]
-        )
+        request = VersionDelete(version_id, check, bypass_lock)
+        [result] = await self.delete_versions(where, [request])
         if isinstance(result, RingstackError):
             raise result
         return result
@@ -454,9 +454,11 @@ class ClusterStore:
         self.reaper.retire_replaced(outcome, decide.new_record, decide.pages.known)
         return decide.results
 
-    async def prune_versions(self, where: ObjectName, choose: Choose) -> Sequence[ObjectRecord]:
+    async def prune_versions(
+        self, where: ObjectName, choose: Choose, *, skip: int = 0, limit: int = PRUNE_VERSIONS_MAX
+    ) -> Sequence[ObjectRecord]:
         names.check_names(where.account, where.container, where.name)
-        decide = PruneMutation(self._env, choose)
+        decide = PruneMutation(self._env, choose, skip, limit)
         outcome = await self.records.supersede(where, decide)
         self.reaper.retire_replaced(outcome, decide.new_record, decide.pages.known)
         return decide.deleted

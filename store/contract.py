@@ -41,6 +41,8 @@ from store.record import (
     VersionPage,
 )
 
+PRUNE_VERSIONS_MAX = 5_000  # Versions that one `prune_versions` call examines by default.
+
 Check = Callable[[ObjectRecord | None], None]
 Choose = Callable[[Sequence[ObjectRecord]], Sequence[ObjectRecord]]
 Finish = Callable[[BodyDigest], Draft]
@@ -446,12 +448,15 @@ class Store(Protocol):
         """
         ...
 
-    async def prune_versions(self, where: ObjectName, choose: Choose) -> Sequence[ObjectRecord]:
+    async def prune_versions(
+        self, where: ObjectName, choose: Choose, *, skip: int = 0, limit: int = PRUNE_VERSIONS_MAX
+    ) -> Sequence[ObjectRecord]:
         """Delete and return the versions that `choose` selects.
 
-        `choose` receives all versions, newest first. It must be pure and may be called several
-        times. Locked versions are kept. The newest version is kept unless all are deleted, so an
-        older version never becomes current.
+        `choose` receives a window of the history, newest first: the `limit` oldest versions that
+        follow the `skip` oldest ones. It must be pure and may be called several times. Locked
+        versions are kept. The window's newest version is kept unless all versions of the object
+        are deleted, so an older version never becomes current.
 
         Raises:
             NotFound: The container does not exist (NoSuchContainer).

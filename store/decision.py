@@ -16,7 +16,7 @@ from store import envelope, names, object_lock, version_order, versions
 from store.blobs import WrittenBlob
 from store.body import StoredBody
 from store.contract import Check, Choose, VersionDelete
-from store.paged_history import PagedHistory, containing, every_page
+from store.paged_history import PagedHistory, containing
 from store.record import Draft, Entry, ObjectRecord, Versions
 from store.register_types import NewRecord, StoredRecord
 from store.versions import ENABLED, NULL
@@ -436,23 +436,24 @@ class NothingRemoved(Refused):
 class PruneMutation(VersionedMutation):
     """Mutation that deletes the unlocked versions selected by `choose`.
 
-    `choose` receives all versions, newest first. `deleted` lists the versions removed.
+    `Store.prune_versions` describes the arguments. `deleted` lists the versions removed.
     """
 
-    def __init__(self, env: Env, choose: Choose) -> None:
+    def __init__(self, env: Env, choose: Choose, skip: int, limit: int) -> None:
         super().__init__(env, None)
+        self._skip, self._limit = skip, limit
         self._choose = choose
         self.deleted: list[ObjectRecord] = []
 
     def __call__(self, current: StoredRecord) -> NewRecord | None:
         """Return the remaining versions, or None if nothing is deleted."""
-        history = versions.only_versions(self.pages.open(current, every_page))
-        chosen = set(map(id, self._choose(history)))
+        history, window = self.pages.open_window(current, self._skip, self._limit)
+        chosen = set(map(id, self._choose(window)))
         self.deleted = [
-            version for version in history if id(version) in chosen and self._is_removable(version)
+            version for version in window if id(version) in chosen and self._is_removable(version)
         ]
-        if self.deleted and self.deleted[0] is history[0] and len(self.deleted) < len(history):
-            del self.deleted[0]  # Otherwise an older version would become current.
+        if self.deleted and self.deleted[0] is window[0] and len(self.deleted) < len(history):
+            del self.deleted[0]  # `choose` has treated it as the current version.
         if not self.deleted:
             return None
         return self._entry_without(

@@ -165,6 +165,29 @@ class PagedHistory:
                 return list(entries)
             entries = self.open_more(entries, leading.__contains__)
 
+    def open_window(
+        self, current: StoredRecord, skip: int, limit: int
+    ) -> tuple[list[Entry], list[ObjectRecord]]:
+        """Return a register's history and a window of it, both newest first, or raise PagesNeeded.
+
+        The window has the `limit` oldest versions that follow the `skip` oldest ones.
+        """
+        entries = self.open(current)
+        if not skip and sum(map(versions.count_of, entries)) <= limit:
+            entries = self.open_more(entries, every_page)  # This loads all heights in one attempt.
+        while True:
+            window: list[Entry] = []
+            older_count = 0
+            for entry in reversed(entries):
+                count = versions.count_of(entry)
+                if skip - count < older_count < skip + limit:
+                    window.append(entry)
+                older_count += count
+            closed = {entry for entry in window if isinstance(entry, PageRef)}
+            if not closed:
+                return entries, versions.only_versions(reversed(window))
+            entries = self.open_more(entries, closed.__contains__)
+
     def find(self, current: StoredRecord, version_id: bytes) -> ObjectRecord | None:
         """Return a version or None, or raise PagesNeeded. The newest includes its history."""
         newest = names.decode_object(current.record) if current.exists else None

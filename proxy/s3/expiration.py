@@ -33,7 +33,7 @@ from proxy.s3.route import Target
 from proxy.s3.sigv4 import Verified
 from proxy.s3.storage_class import PolicyByClass
 from store.concurrent import map_concurrently
-from store.contract import Store
+from store.contract import PRUNE_VERSIONS_MAX, Store
 from store.record import (
     OBJECTS,
     STORAGE_CLASS,
@@ -430,27 +430,42 @@ class LifecycleWorker:
         return True
 
     async def _prune(self, account: str, bucket: str, key: str, now_us: int) -> LifecycleCounts:
-        """Delete an object's expired versions, and move those due for a transition."""
+        """Delete an object's expired versions, and move those due for a transition.
+
+        A long history is processed in windows, oldest first. The rules treat each window as a whole
+        history, which spares its newest versions. The next window therefore includes them again.
+        """
+        total, skip = LifecycleCounts(), 0
+        while True:
+            counts, more = await self._prune_window(account, bucket, key, skip, now_us)
+            total += counts
+            if not more:
+                return total
+            skip += max(0, PRUNE_VERSIONS_MAX - counts.versions)
+
+    async def _prune_window(
+        self, account: str, bucket: str, key: str, skip: int, now_us: int
+    ) -> tuple[LifecycleCounts, bool]:
+        """Process the window after the `skip` oldest versions. Also return whether more follow."""
         rules = [rule for rule in await self._rules(account, bucket) if rule.enabled]
         where = ObjectName(account, bucket, key)
-        all_versions: list[ObjectRecord] = []
+        limit = PRUNE_VERSIONS_MAX + lifecycle.exempt_count(rules)
+        window: list[ObjectRecord] = []
 
         def choose(versions: Sequence[ObjectRecord]) -> Sequence[ObjectRecord]:
-            all_versions[:] = versions
+            window[:] = versions
             return lifecycle.expired_versions(rules, key, versions, now_us, self._day_us)
 
         try:
-            pruned = await self._store.prune_versions(where, choose)
+            pruned = await self._store.prune_versions(where, choose, skip=skip, limit=limit)
         except (NotFound, Conflict):
-            return LifecycleCounts()
+            return LifecycleCounts(), False
         except RingstackError as error:
             self._record_failure(bucket, key, error)
-            return LifecycleCounts()
+            return LifecycleCounts(), False
         ids = {version.version_id for version in pruned}
         count = 0
-        for version, name in lifecycle.due_transitions(
-            rules, key, all_versions, now_us, self._day_us
-        ):
+        for version, name in lifecycle.due_transitions(rules, key, window, now_us, self._day_us):
             if version.version_id in ids:
                 continue
             before = storage_class.class_of(version.attributes)
@@ -460,7 +475,7 @@ class LifecycleWorker:
 
             await self._throttle(version.body_size)
             count += await self._move_to_class(where, name, target_class, version.version_id)
-        return LifecycleCounts(versions=len(pruned), moved=count)
+        return LifecycleCounts(versions=len(pruned), moved=count), len(window) == limit
 
     def _record_failure(self, bucket: str, key: str, error: RingstackError) -> bool:
         """Log a failure and schedule a retry, without blocking other objects."""

@@ -153,6 +153,13 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
         return bool(self.markers) or (end_us is not None and end_us <= now_us)
 
 
+def exempt_count(rules: Sequence[Rule]) -> int:
+    """Return how many of the newest versions, including the current one, a rule may exempt."""
+    kept = [rule.noncurrent_kept for rule in rules]
+    kept += [transition.kept for rule in rules for transition in rule.noncurrent_transitions]
+    return 1 + max(kept, default=0)
+
+
 def expired_versions(
     rules: Sequence[Rule], key: str, versions: Sequence[ObjectRecord], now_us: int, day_us: int
 ) -> list[ObjectRecord]:

@@ -20,7 +20,16 @@ from core.env import Buffer
 from core.errors import Conflict, NotFound, PreconditionFailed, Refused, RingstackError
 from ring.policy import Policy
 from store import version_order
-from store.contract import AttributeChange, Change, Check, Choose, Deleted, Finish, VersionDelete
+from store.contract import (
+    PRUNE_VERSIONS_MAX,
+    AttributeChange,
+    Change,
+    Check,
+    Choose,
+    Deleted,
+    Finish,
+    VersionDelete,
+)
 from store.names import check_names, version_summary
 from store.object_lock import (
     check_change,
@@ -621,17 +630,20 @@ class MemoryStore:
                 results.append(error)
         return results
 
-    async def prune_versions(self, where: ObjectName, choose: Choose) -> Sequence[ObjectRecord]:
+    async def prune_versions(
+        self, where: ObjectName, choose: Choose, *, skip: int = 0, limit: int = PRUNE_VERSIONS_MAX
+    ) -> Sequence[ObjectRecord]:
         self._current(where)
         entries = self._all(where)
-        chosen = choose([entry.record for entry in entries])
+        window = entries[::-1][skip : skip + limit][::-1]
+        chosen = choose([entry.record for entry in window])
         removed = [
             entry
             for entry in entries
             if any(entry.record is record for record in chosen)
             and not is_locked(entry.record.attributes, self._clock())
         ]
-        if removed and removed[0] is entries[0] and len(removed) < len(entries):
+        if removed and removed[0] is window[0] and len(removed) < len(entries):
             del removed[0]
         self._remove(where, {entry.record.version_id for entry in removed})
         return [entry.record for entry in removed]
