@@ -91,9 +91,8 @@ class Gossip:
         self._keep_links([*names, *self._rotation.peek(count), primary_name])
         # This node was offline, so update the membership list before trusting any other data.
         if self._is_isolated:
-            await asyncio.gather(
-                *map(self._poll_membership, self._members(names)), return_exceptions=True
-            )
+            sources = self._members(list(dict.fromkeys([*names, primary_name])))
+            await asyncio.gather(*map(self._poll_membership, sources), return_exceptions=True)
         self._has_other_keys = False
         self._is_isolated = not await self._poll_nodes(self._members(names))
         if self._has_other_keys and primary_name not in names:

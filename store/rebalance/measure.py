@@ -176,13 +176,21 @@ def _remaining(
     pieces, size_bytes = (0, 0) if new is None else (new.pieces, new.size_bytes)
     if pieces >= fullest.pieces:
         return None
+    is_slight = pieces >= min(fullest.pieces * FULL_SHARE, fullest.pieces - SLACK_PIECES)
+    if is_slight and layout.coded and row is None:
+        fragment_rows = [
+            tables[device].pieces.get((policy.id, partition, piece))
+            for device, piece in zip(primaries, layout.pieces, strict=True)
+            if device in tables
+        ]
+        if (
+            sum(other is not None and other.pieces > pieces for other in fragment_rows)
+            < policy.data
+        ):
+            return None  # Too few fragments are left, so waiting would never end.
+    missing_bytes = max(0, fullest.size_bytes - size_bytes)
     return _Backlog(
-        policy.id,
-        partition,
-        new_primary,
-        fullest.pieces - pieces,
-        max(0, fullest.size_bytes - size_bytes),
-        is_slight=pieces >= min(fullest.pieces * FULL_SHARE, fullest.pieces - SLACK_PIECES),
+        policy.id, partition, new_primary, fullest.pieces - pieces, missing_bytes, is_slight
     )
 
 

@@ -116,7 +116,7 @@ async def run_repair_pass(
     fills, releases = plan_piece_repair(epoch, tables, [target.device for target in local_targets])
     for task in fills + releases:
         tracker.compare_again(task.device, task.policy, task.partition)
-    fills += plan_pushes(epoch, releases, tables.keys() - local)
+    fills += plan_pushes(epoch, releases, tables, local)
     if not moving:
         moved = moving_pieces(epoch)
         fills = [fill for fill in fills if (fill.policy, fill.partition) not in moved]

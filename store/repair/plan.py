@@ -98,12 +98,16 @@ def plan_piece_repair(
 
 
 def plan_pushes(
-    epoch: Epoch, releases: Iterable[Release], remote_devices: Collection[int]
+    epoch: Epoch,
+    releases: Iterable[Release],
+    tables: Mapping[int, DeviceSummary],
+    local_devices: Collection[int],
 ) -> list[Fill]:
-    """Return the fill tasks that copy misplaced local pieces to primaries in `remote_devices`.
+    """Return the fill tasks that copy misplaced local pieces to the primaries of other nodes.
 
     The agent of a primary device reads only the tables of a partition's sharers. The node of any
-    other device must therefore deliver its pieces itself.
+    other device must therefore deliver its pieces itself. It leaves out a primary that has fewer
+    copies than another, because that primary is about to pull them at its own rate limit.
     """
     policies = {policy.id: policy for policy in epoch.policies}
     pushes = []
@@ -112,12 +116,17 @@ def plan_pushes(
         if holder in sharers(epoch, partition, policy.width):
             continue
         numbers = layout_of_piece(policy, piece).pieces
+        primaries = zip(epoch.primaries(partition, policy.width), numbers, strict=False)
+        rows = {
+            primary.id: tables[primary.id].pieces.get((policy_id, partition, piece))
+            for primary, number in primaries
+            if number == piece and primary.id in tables
+        }
+        counts = {device: 0 if row is None else row.pieces for device, row in rows.items()}
         pushes += [
-            Fill(policy_id, partition, primary.id, piece, (holder,), (), 0)
-            for primary, number in zip(
-                epoch.primaries(partition, policy.width), numbers, strict=False
-            )
-            if number == piece and primary.id in remote_devices
+            Fill(policy_id, partition, device, piece, (holder,), (), 0)
+            for device, count in counts.items()
+            if device not in local_devices and count == max(counts.values())
         ]
     return pushes
 

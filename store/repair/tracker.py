@@ -61,6 +61,7 @@ class TableTracker:
         shared, now_s = self._shared, asyncio.get_running_loop().time()
         if shared is None or shared.epoch is not placement.epoch or shared.local != local:
             shared = self._shared = SharedPartitions(placement.epoch, local)
+            self._unfinished = {}  # It may name a device that has left the ring.
             self.request_full_comparison()
         cursors, self._cursors = self._cursors, {}  # A cancelled pass leaves no cursors.
         if now_s >= self._full_due_s:

@@ -213,3 +213,15 @@ def test_batched_release_keeps_pieces_that_a_primary_lacks(
         assert [extent for extent in strays if device.blob(extent.blob, 0)] == strays[1::2]
 
     run(tmp_path, scenario)
+
+
+def test_unfinished_work_of_a_removed_device_is_dropped(tmp_path: Path) -> None:
+    """On a single machine, the pass that empties a device precedes its removal from the ring."""
+
+    async def scenario(nodes: Nodes) -> None:
+        await nodes.put("plain")
+        tracker, placement = TableTracker(), nodes.cluster.cluster.placement
+        tracker.compare_again(NODES, 0, 0)
+        assert (await tracker.fetch(placement, set(range(NODES)))).complete
+
+    run(tmp_path, scenario)
