@@ -221,9 +221,9 @@ def measure(
 
 @contextmanager
 def exit_on_termination() -> Iterator[None]:
-    """Handle SIGTERM and SIGHUP like Ctrl-C, so that the servers are stopped and removed."""
+    """Exit normally on SIGTERM and SIGHUP, so that the servers are stopped and removed."""
     previous = {
-        number: signal.signal(number, signal.default_int_handler)
+        number: signal.signal(number, lambda received, _: sys.exit(128 + received))
         for number in (signal.SIGTERM, signal.SIGHUP)
         if signal.getsignal(number) != signal.SIG_IGN  # As under nohup.
     }

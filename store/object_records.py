@@ -60,6 +60,7 @@ from store.record import (
 from store.register_types import MutationResult, NewRecord, Register, StoredRecord
 from store.registers import Registers
 from store.resumable import ResumableWrites
+from store.shards import TINY_BYTES
 from store.split.monitor import ShardMonitor
 
 log = logging.getLogger("ringstack.store")
@@ -191,7 +192,7 @@ class ObjectRecords:
     def inline_bytes_max(self, handle: ContainerHandle, where: ObjectName) -> int:
         """Return the size of the largest body that may be stored in the register of `where`."""
         may_inline = self.monitor is None or self.monitor.may_inline(handle, where)
-        return INLINE_BYTES_MAX if may_inline else 0
+        return INLINE_BYTES_MAX if may_inline else TINY_BYTES
 
     async def mutate_version(
         self,

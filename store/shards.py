@@ -26,6 +26,8 @@ MAP_BYTES_MAX = 4 * MIB  # A container whose record is larger is not split furth
 CHILDREN_MAX = 64  # Per split.
 # A range that is smaller than this is not worth moving off a device that is short of space.
 CROWDED_ROWS_MIN = 1000
+# A body up to this size is always inline, because a blob's header and index rows would be larger.
+TINY_BYTES = 128
 AFTER_ALL = b"\xff"  # Sorts after every name, because UTF-8 never contains this byte.
 
 _lower_bound = attrgetter("lower")

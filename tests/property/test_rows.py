@@ -51,12 +51,13 @@ def test_register_row_round_trips(row: RegisterRow) -> None:
     assert rows.peek_flags(value) == row.flags
     assert rows.peek_name(value) == row.name
     assert rows.peek_summary(value) == row.summary
+    assert rows.peek_body_bytes(value) == row.total_body_bytes
 
 
 blobs = st.builds(
     BlobRow, positions, u32, u32, u64, policy=u16, total=u32, bad=st.booleans(), stamp=u32
 )
-statistics = st.builds(StatsRow, u64, u64, bytes16, bytes16, u64, u64, bytes16)
+statistics = st.builds(StatsRow, u64, u64, bytes16, bytes16, u64, u64, bytes16, u64)
 tallies = st.builds(PartitionDigest, u64, u64, bytes16)
 
 

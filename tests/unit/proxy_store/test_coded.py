@@ -86,6 +86,7 @@ def test_stripe_survives_the_loss_of_any_m_devices(tmp_path: Path, shape: str) -
     policy = CODED_POLICIES[shape]
 
     async def scenario(cluster: LocalCluster) -> None:
+        cluster.cluster.background = True  # A direct read would find a dropped piece in the log.
         for size in (full_copy_bytes_max(policy), 300_000):
             first = await write(cluster, policy, size)
             pieces = len(layout_of(policy, size).pieces)
