@@ -23,7 +23,6 @@ from store import names
 from store.record import Extent, ObjectName, ObjectRecord
 from store.register_types import NewRecord
 from store.repair.throttle import Throttle
-from store.split.load import measure_range
 from store.sweep.orphans import OrphanSweep
 from tests.support.local_cluster import LocalCluster
 from tests.support.prefill import small_object, write_registers
@@ -43,9 +42,7 @@ async def write(
 
 async def split(cluster: LocalCluster) -> None:
     parent = await range_of(cluster, "plain")
-    load = await measure_range(cluster.cluster, parent)
-    assert load is not None
-    assert await cluster.store.splitter.split(ACCOUNT, "plain", parent, load, 2)
+    assert await cluster.store.splitter.split(ACCOUNT, "plain", parent, 2)
 
 
 def test_deletion_after_two_sweeps_leaves_no_orphan(tmp_path: Path) -> None:
