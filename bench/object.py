@@ -151,9 +151,10 @@ class ObjectBench:
         if "stream" in self._plan.operations:
             streams = {t: StreamWorkload(t, c, STREAM_BYTES) for t, c in self._containers.items()}
             operations = (PUT_STREAM, GET_STREAM, GET_STREAM_AGAIN)
-            figures += await self._run_cases(
-                [Case(name, STREAM_BYTES, 1) for name in operations], streams
-            )
+            # Each object is read directly after its upload. Some machines drop idle pages from the
+            # page cache, so a later read would depend on how long the other stores took.
+            cases = [Case(name, STREAM_BYTES, 1) for name in operations]
+            figures += await self._run_together(cases, streams)
         return figures + await self._run_listed_objects()
 
     async def _run_listed_objects(self) -> list[Figure]:
@@ -184,7 +185,9 @@ class ObjectBench:
             for operation in (GET_FIRST, HEAD_FIRST):
                 for workload in readers.values():
                     await workload.reset_reads()
-                figures += await self._run_case(Case(operation, LISTED_BYTES, connections), readers)
+                figures += await self._run_together(
+                    [Case(operation, LISTED_BYTES, connections)], readers
+                )
         return figures
 
     async def _clean_up(self) -> None:
@@ -226,18 +229,22 @@ class ObjectBench:
     ) -> list[Figure]:
         if cases:
             await self._prepare(workloads)
-        return [figure for case in cases for figure in await self._run_case(case, workloads)]
+        return [figure for case in cases for figure in await self._run_together([case], workloads)]
 
-    async def _run_case(self, case: Case, workloads: Mapping[Target, Workload]) -> list[Figure]:
-        totals = {target: _CaseTotals() for target in workloads}
+    async def _run_together(
+        self, cases: Sequence[Case], workloads: Mapping[Target, Workload]
+    ) -> list[Figure]:
+        """Run the rounds. In each round, a target runs all `cases` before the next target."""
+        totals = {(case, target): _CaseTotals() for case in cases for target in workloads}
         for number in range(self._plan.rounds):
             for target in rotated(list(workloads), number):
-                self._announce(f"{case.title}, concurrency {case.connections}, {target.name}")
-                await self._run_round(target, workloads[target], case, totals[target])
+                for case in cases:
+                    self._announce(f"{case.title}, concurrency {case.connections}, {target.name}")
+                    await self._run_round(target, workloads[target], case, totals[case, target])
         for target in workloads:
             highest = max(self.memory_bytes[target.name], target.memory_bytes())
             self.memory_bytes[target.name] = highest
-        return [totals[target].figure(target, case) for target in workloads]
+        return [total.figure(target, case) for (case, target), total in totals.items()]
 
     async def _run_round(
         self, target: Target, workload: Workload, case: Case, total: _CaseTotals

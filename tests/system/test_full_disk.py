@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from objectd.device import FULL_RESERVE_BYTES
+from store.split.monitor import WRITES_PER_CHECK
 from tests.support.running_cloud import RunningCloud
 from tests.support.small_disk import fill, free_bytes, small_disk
 from tests.system.swift import Swift
@@ -67,7 +68,10 @@ def test_full_disks_return_507_and_keep_serving_reads(
         check_objects(swift, count)
         small = [swift.put("c/small", b"y" * 8000) for _ in range(500)]
         assert set(small) == {201, 507}
-        assert small == sorted(small), "once full, full"
+        # At its first check of the range, the proxy stops inlining and can use the fourth disk.
+        as_blobs = small[2 * WRITES_PER_CHECK :]
+        assert as_blobs == sorted(as_blobs), "once full, full"
+        assert as_blobs[-1] == 507
         assert swift.delete("c/small") == 204
         assert swift.delete("c/o0") == 204
         assert swift.call("GET", "c/o0").status_code == 404
@@ -75,7 +79,11 @@ def test_full_disks_return_507_and_keep_serving_reads(
         assert swift.delete("c/o0") == 204
 
     fillers = [fill(disk) for disk in disks]
-    assert all(free_bytes(disk) == 0 for disk in disks)
+    for _ in range(20):  # The devices may still be releasing the space of deleted data.
+        if not [fill(disk) for disk in disks if free_bytes(disk)]:
+            break
+    else:
+        pytest.fail("the disks cannot be filled")
     with Swift(cloud) as swift:
         assert swift.put("c/o0", body(0)) in {503, 507}
         for number in range(1, count):
