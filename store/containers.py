@@ -187,11 +187,13 @@ class Containers:
 
         A listing has no shard maps, so sharded containers are counted one by one.
         """
-        whole = {name: record for name, record in summaries.items() if not record.shards}
-        ranges = [(names.container_range(r.incarnation, OBJECTS), r.stage) for r in whole.values()]
+        unsplit = {name: record for name, record in summaries.items() if not record.shards}
+        ranges = [
+            (names.container_range(r.incarnation, OBJECTS), r.stage) for r in unsplit.values()
+        ]
         totals: dict[str, Totals] = {}
         with contextlib.suppress(Stale):  # One of them has just been split.
-            totals = dict(zip(whole, await self._ranges.stats(ranges), strict=True))
+            totals = dict(zip(unsplit, await self._ranges.stats(ranges), strict=True))
 
         async def count(name: str) -> None:
             try:

@@ -399,8 +399,8 @@ class RemoveVersionsMutation(VersionedMutation):
 
     def __call__(self, current: StoredRecord) -> NewRecord:
         """Return the remaining versions. Raises NothingRemoved if every request is rejected."""
-        wanted = containing(*(request.version_id for request in self._requests))
-        history = self.pages.open(current, wanted)
+        page_filter = containing(*(request.version_id for request in self._requests))
+        history = self.pages.open(current, page_filter)
         remaining = {version.version_id: version for version in versions.only_versions(history)}
         opened_ids = set(remaining)
         self.results = []

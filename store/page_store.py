@@ -143,7 +143,7 @@ class PageStore:
                 for page in level
                 for entry in pages.known[page.id]
                 if isinstance(entry, PageRef)
-                and needed.wanted(entry)
+                and needed.page_filter(entry)
                 and entry.id not in pages.known
             ]
         return True

@@ -27,7 +27,7 @@ from store.register_types import MutationResult, NewRecord, StoredRecord
 PAGE_ENTRIES = 32
 PAGE_ID_BYTES = 16
 
-Wanted = Callable[[PageRef], bool]
+PageFilter = Callable[[PageRef], bool]
 
 
 def no_page(_page: PageRef) -> bool:
@@ -40,18 +40,18 @@ def every_page(_page: PageRef) -> bool:
     return True
 
 
-def containing(*version_ids: bytes) -> Wanted:
+def containing(*version_ids: bytes) -> PageFilter:
     """Select the pages that may contain one of the versions."""
     return lambda page: any(version_order.may_contain(page, key) for key in version_ids)
 
 
 class PagesNeeded(Refused):
-    """Signal that `pages` must be loaded, and below them the pages that `wanted` selects."""
+    """Signal that `pages` must be loaded, and below them the pages that `page_filter` selects."""
 
-    def __init__(self, pages: Sequence[PageRef], wanted: Wanted) -> None:
+    def __init__(self, pages: Sequence[PageRef], page_filter: PageFilter) -> None:
         super().__init__("PagesNeeded", "older versions must be loaded")
         self.pages = pages
-        self.wanted = wanted
+        self.page_filter = page_filter
 
 
 class PagesUnwritten(Refused):
@@ -116,34 +116,36 @@ class PagedHistory:
 
     # -- Opening -----------------------------------------------------------------------------------
 
-    def open(self, current: StoredRecord, wanted: Wanted = no_page) -> list[Entry]:
-        """Return a register's history with the `wanted` pages opened, or raise PagesNeeded."""
+    def open(self, current: StoredRecord, page_filter: PageFilter = no_page) -> list[Entry]:
+        """Return a register's history with the selected pages opened, or raise PagesNeeded."""
         record = names.decode_object(current.record) if current.exists else None
         fence = 0 if record is None else versions.page_fence(record)
         if fence != self._fence:  # The new pages may have been deleted as orphans.
             self._fence, self._new_ids = fence, {}
         self._opened = []
-        return self.open_more(versions.history(record), wanted)
+        return self.open_more(versions.history(record), page_filter)
 
-    def open_more(self, entries: Iterable[Entry], wanted: Wanted) -> list[Entry]:
-        """Return `entries` with the `wanted` pages opened, or raise PagesNeeded."""
+    def open_more(self, entries: Iterable[Entry], page_filter: PageFilter) -> list[Entry]:
+        """Return `entries` with the selected pages opened, or raise PagesNeeded."""
         needed: list[PageRef] = []
-        opened = self._open(entries, wanted, needed)
+        opened = self._open(entries, page_filter, needed)
         if needed:
-            raise PagesNeeded(needed, wanted)
+            raise PagesNeeded(needed, page_filter)
         return opened
 
-    def _open(self, entries: Iterable[Entry], wanted: Wanted, needed: list[PageRef]) -> list[Entry]:
+    def _open(
+        self, entries: Iterable[Entry], page_filter: PageFilter, needed: list[PageRef]
+    ) -> list[Entry]:
         result: list[Entry] = []
         for entry in entries:
-            if not isinstance(entry, PageRef) or not wanted(entry):
+            if not isinstance(entry, PageRef) or not page_filter(entry):
                 result.append(entry)
             elif entry.id not in self.known:
                 needed.append(entry)
             else:
                 children = version_order.entries_below(entry, self.known[entry.id])
                 self._opened.append(_Opened(entry, children))
-                result += self._open(children, wanted, needed)
+                result += self._open(children, page_filter, needed)
         return result
 
     def open_leading(
@@ -266,15 +268,15 @@ class PagedHistory:
         follows_page = False
         for run_height, group in itertools.groupby(entries, _height):
             run = list(group)
-            kept = len(run)
+            unpaged_count = len(run)
             if run_height != height:
                 follows_page = follows_page or run_height > height
             elif follows_page:
-                kept = 0
-            elif kept >= capacity + capacity // 4:
-                kept -= (kept - capacity // 4) // capacity * capacity
-            result += run[:kept]
-            for start in range(kept, len(run), capacity):
+                unpaged_count = 0
+            elif unpaged_count >= capacity + capacity // 4:
+                unpaged_count -= (unpaged_count - capacity // 4) // capacity * capacity
+            result += run[:unpaged_count]
+            for start in range(unpaged_count, len(run), capacity):
                 page = self._new_page(run[start : start + capacity])
                 used.append(page.id)
                 result.append(page)

@@ -49,14 +49,14 @@ class SharedPartitions:
         table, flags = self.epoch.tables[width], 0
         for replica in range(width):
             flags |= int.from_bytes(bytes(map(self._is_local.__getitem__, table[replica::width])))
-        held = bytearray(flags.to_bytes(self.epoch.part_count))
+        is_held = bytearray(flags.to_bytes(self.epoch.part_count))
         rows = self.epoch.sources.get(width)
         if rows is not None:
             for partition in compress(
                 rows.partitions, map(self._is_local.__getitem__, rows.positions)
             ):
-                held[partition] = 1
-        return held
+                is_held[partition] = 1
+        return is_held
 
     def _find_peers(self) -> None:
         by_width = {width: self._partitions_by_position(width) for width in self._held}
@@ -73,17 +73,17 @@ class SharedPartitions:
 
     def _partitions_by_position(self, width: int) -> dict[int, list[int]]:
         """Return the local partitions of one table, by each sharer's position in the ring."""
-        table, held = self.epoch.tables[width], self._held[width]
+        table, is_held = self.epoch.tables[width], self._held[width]
         by_position: dict[int, list[int]] = defaultdict(list)
-        partitions = list(compress(range(len(held)), held))
+        partitions = list(compress(range(len(is_held)), is_held))
         for replica in range(width):
-            positions = compress(table[replica::width], held)
+            positions = compress(table[replica::width], is_held)
             for partition, position in zip(partitions, positions, strict=True):
                 by_position[position].append(partition)
         rows = self.epoch.sources.get(width)
         if rows is not None:
             for partition, position in zip(rows.partitions, rows.positions, strict=True):
-                if held[partition]:
+                if is_held[partition]:
                     by_position[position].append(partition)
         return by_position
 
@@ -103,8 +103,8 @@ class SharedPartitions:
                     compared[policy].update(changed[policy])
                     requests[device][policy].update(changed[policy])
                 else:
-                    held = self._held[self._widths[policy]]
-                    compared[policy].update(filter(held.__getitem__, changed[policy]))
+                    is_held = self._held[self._widths[policy]]
+                    compared[policy].update(filter(is_held.__getitem__, changed[policy]))
         for policy, partitions in compared.items():
             for partition in partitions:
                 for device in sharers(self.epoch, partition, self._widths[policy]):

@@ -239,8 +239,8 @@ def _for_child(record: Record, location: tuple[str, str]) -> Record:
     # The expirer finds the right shard through the container's name, which old records lack.
     start, end = state.summary_bytes, state.summary_bytes + state.meta_bytes
     stored = envelope.decode_envelope(body[start:end])
-    named = msgspec.structs.replace(names.decode_object(stored.record), expires_in=location)
-    raw = msgspec.Raw(names.encode_object(named))
+    located = msgspec.structs.replace(names.decode_object(stored.record), expires_in=location)
+    raw = msgspec.Raw(names.encode_object(located))
     meta = envelope.encode_envelope(msgspec.structs.replace(stored, record=raw))
     body = body[:start] + meta + body[end:]
     digest = wire.digest_of(body)

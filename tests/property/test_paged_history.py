@@ -65,9 +65,9 @@ class Key:
                     )
                     history.on_written(page_id)
 
-    def edit(self, wanted: Callable[[PageRef], bool], change: Edit) -> None:
+    def edit(self, page_filter: Callable[[PageRef], bool], change: Edit) -> None:
         def work(pages: PagedHistory) -> ObjectRecord:
-            return pages.close(pages.open_leading(change(pages.open(self.stored, wanted)), 1))
+            return pages.close(pages.open_leading(change(pages.open(self.stored, page_filter)), 1))
 
         record, pages = self.run(work)
         new = NewRecord(names.encode_object(record))
@@ -121,15 +121,15 @@ def test_pages_are_equivalent_to_a_list(capacity: int, count: int, data: st.Data
         if step in {"timed", "null"}:
             new = version(number, step)
             markers.append(new.version_id)
-            wanted, change = containing(new.version_id), partial(pushed, new)
+            page_filter, change = containing(new.version_id), partial(pushed, new)
         elif step == "tag":
             target = data.draw(st.sampled_from(ids))
-            wanted, change = containing(target), partial(tagged, target)
+            page_filter, change = containing(target), partial(tagged, target)
         else:
             removed = data.draw(st.sets(st.sampled_from(ids), max_size=len(ids) - 1))
-            wanted = every_page if step == "prune" else containing(*removed)
+            page_filter = every_page if step == "prune" else containing(*removed)
             change = partial(without, removed)
-        key.edit(wanted, change)
+        key.edit(page_filter, change)
         expected = change(expected)
 
         entries, pages = key.run(lambda pages: pages.open(key.stored, every_page))

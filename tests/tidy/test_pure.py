@@ -85,7 +85,12 @@ ENV_ONLY_IMPORTS = {
     "secrets",
     "multiprocessing",
 }
-EXEMPT_MODULES = {"core/real.py", "core/disk_writer.py", "core/shared_file.py", "core/fault_injection.py"}
+EXEMPT_MODULES = {
+    "core/real.py",
+    "core/disk_writer.py",
+    "core/shared_file.py",
+    "core/fault_injection.py",
+}
 
 
 def test_pure_modules_have_no_async_code_or_side_effects() -> None:

@@ -37,4 +37,4 @@ def test_peers_are_the_other_sharers_of_local_partitions(
             assert set(listed[INDEX]) == expected[device] if listed_max else listed is None
         everything = {INDEX: range(epoch.part_count)}
         requests = shared.rows_to_fetch([(min(shared.peers), everything)])
-        assert {device: wanted[INDEX] for device, wanted in requests.items()} == expected
+        assert {device: request[INDEX] for device, request in requests.items()} == expected
