@@ -11,6 +11,7 @@ operation has taken effect. If no configuration remains, the history is not line
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
@@ -18,6 +19,7 @@ from sim import history as h
 from sim.history import Operation
 
 CONFIGURATIONS_MAX = 2_000_000
+HORIZONS_S = (8.0, 40.0, math.inf)
 
 State = Any  # State of one name. For objects, this is the ETag.
 Config = tuple[State, frozenset[int]]
@@ -83,20 +85,26 @@ def check_key(operations: list[Operation], rules: Model = apply) -> Operation | 
         SearchLimitExceeded: The search space is too large.
     """
     reduced = drop_unobserved_writes(operations)
-    if len(reduced) < len(operations):
-        with contextlib.suppress(SearchLimitExceeded):
-            if _check(reduced, rules) is None:
-                return None  # This is the common case, and the reduced check is much faster.
-    return _check(operations, rules)
+    # An order that a restricted search finds is also an order of the full history. Such a search
+    # is much faster, because unacknowledged operations multiply the configurations while pending.
+    if any(op.outcome == h.UNKNOWN for op in operations):
+        for horizon_s in HORIZONS_S:
+            with contextlib.suppress(SearchLimitExceeded):
+                if _check(reduced, rules, horizon_s) is None:
+                    return None
+    return _check(operations, rules, math.inf)
 
 
-def _check(operations: list[Operation], rules: Model) -> Operation | None:
+def _check(operations: list[Operation], rules: Model, horizon_s: float) -> Operation | None:
+    """Search for orders in which unacknowledged operations act within `horizon_s`, or never."""
     useful = [op for op in operations if not (op.kind == h.GET and op.outcome == h.UNKNOWN)]
     events: list[tuple[float, int, int]] = []
     for number, operation in enumerate(useful):
         events.append((operation.called_at, 0, number))
         if operation.outcome != h.UNKNOWN:
             events.append((operation.returned_at, 1, number))
+        elif horizon_s < math.inf:
+            events.append((operation.called_at + horizon_s, 1, number))
     events.sort()
     pending: dict[int, Operation] = {}
     configs: set[Config] = {(None, frozenset())}
@@ -104,7 +112,10 @@ def _check(operations: list[Operation], rules: Model) -> Operation | None:
         if not is_return:
             pending[number] = useful[number]
             continue
-        configs = _linearize(configs, pending, number, rules)
+        if useful[number].outcome == h.UNKNOWN:
+            configs = {(value, applied - {number}) for value, applied in configs}
+        else:
+            configs = _linearize(configs, pending, number, rules)
         if not configs:
             return useful[number]
         del pending[number]
