@@ -138,3 +138,11 @@ def test_checker_agrees_with_brute_force(history: list[Operation]) -> None:
     assert (
         check_key(sorted(history, key=lambda o: o.called_at)) is None
     ) == is_linearizable_by_brute_force(history)
+
+
+def test_an_unacknowledged_write_may_take_effect_much_later() -> None:
+    """The searches with a time limit fail here, and the full search decides."""
+    write = op(h.PUT, 0, outcome=h.UNKNOWN, value="a")
+    history = [write, op(h.GET, 900, 901, value=None), op(h.GET, 902, 903, value="a")]
+    assert check_key(history) is None
+    assert check_key([*history, op(h.GET, 904, 905, value=None)]) is not None
