@@ -204,7 +204,7 @@ class RegisterCalls:
     ) -> bool:
         """Return True if the device has this sweep generation and a durable fence at this stage.
 
-        Otherwise, start writing what is missing, and call `on_written` afterwards.
+        Otherwise, start writing the generation or the fence, and call `on_written` afterwards.
         """
         if generation > device.generation.effective:
             device.generation.raise_to(generation, on_written)

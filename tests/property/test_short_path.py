@@ -150,7 +150,7 @@ class Keys(IdentityLink):
             audit_ids=("x",),
             access_limited=kind == "limited",
         )
-        if user not in self.replies:  # An unknown key is cached for a while, whatever happens.
+        if user not in self.replies:  # An unknown key stays cached until its entry expires.
             self._keys._entries.pop((user, b""), None)
         self.replies[user] = KeyReply("secret", identity, ends_us=int(kind == "expired"))
         if kind == "revoked":

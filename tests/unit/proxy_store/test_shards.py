@@ -55,8 +55,8 @@ def test_every_listing_equals_that_of_an_unsplit_container() -> None:
                 reverse=rng.random() < 0.3,
             )
             pages = [await cloud.store.list_objects(A, name, query) for name in (C, "coded")]
-            sharded, whole = (([row.name for row in page.rows], page.truncated) for page in pages)
-            assert sharded == whole, query
+            sharded, unsplit = (([row.name for row in page.rows], page.truncated) for page in pages)
+            assert sharded == unsplit, query
         listed = (await cloud.store.list_containers(A, ListQuery())).rows
         assert [row.info.object_count for row in listed] == [len(NAMES) - 10] * 2
 
