@@ -84,12 +84,12 @@ def encode_tallies(partitions: Mapping[int, Iterable[int]]) -> bytes:
     return wire.encode(maintenance_wire.Tallies(pieces, ranges))
 
 
-def model_pass(shared: SharedPartitions, held: Sequence[list[int]], *, busy: bool) -> PassCost:
+def model_pass(shared: SharedPartitions, assigned: Sequence[list[int]], *, busy: bool) -> PassCost:
     """Return the cost of a pass in which all partitions (`busy`) or none have changed."""
     replies, size_bytes = {}, 0
     for device in shared.local | shared.peers.keys():
         among = shared.peers.get(device)
-        changed: PartitionLists = among or {INDEX: held[device], POLICY.id: held[device]}
+        changed: PartitionLists = among or {INDEX: assigned[device], POLICY.id: assigned[device]}
         reply = maintenance_wire.ChangedTallies(CURSOR, False, changed if busy else {})
         replies[device] = wire.encode(reply)
         size_bytes += len(wire.encode(maintenance_wire.ChangedTalliesCall(CURSOR, among)))
@@ -150,12 +150,12 @@ def model(node_count: int, part_power: int) -> dict[str, str]:
     built_s = time.process_time()
     shared = SharedPartitions(epoch, set(range(DEVICES_PER_NODE)))
     shared_s = time.process_time()
-    held = partitions_by_device(epoch)
-    idle, busy = (model_pass(shared, held, busy=is_busy) for is_busy in (False, True))
+    assigned = partitions_by_device(epoch)
+    idle, busy = (model_pass(shared, assigned, busy=is_busy) for is_busy in (False, True))
     rounds = max(gossip_rounds(node_count, seed) for seed in range(GOSSIP_TRIALS))
     return {
         "partition power": str(part_power),
-        "partitions per device": f"{min(map(len, held)):,} to {max(map(len, held)):,}",
+        "partitions per device": f"{min(map(len, assigned)):,} to {max(map(len, assigned)):,}",
         "ring file, KB": f"{len(encode_epoch(epoch)) / 1e3:,.0f}",
         "first ring build, CPU s": f"{built_s - started_s:.2f}",
         "peer selection per epoch, CPU s": f"{shared_s - built_s:.2f}",
@@ -165,7 +165,7 @@ def model(node_count: int, part_power: int) -> dict[str, str]:
         "busy pass: tally rows": f"{busy.rows:,}",
         "busy pass: KB": f"{busy.size_bytes / 1e3:,.0f}",
         "busy pass: CPU s": f"{busy.cpu_s:.2f}",
-        "tally rows of the whole cluster": f"{2 * sum(map(len, held)):,}",
+        "tally rows of the whole cluster": f"{2 * sum(map(len, assigned)):,}",
         "gossip: polls per second": str(peers_per_round(node_count - 1, is_primary=False)),
         "gossip: polls per second, primary node": str(
             peers_per_round(node_count - 1, is_primary=True)

@@ -161,7 +161,7 @@ PATCHES: Patches = {
     "doubt-not-counted": [Patch(ObjectDevice, "begin_doubt", _without_revocation)],
     "close-not-counted": [Patch(ObjectDevice, "close", _without_revocation)],
     "table-outlives-process": [Patch(SimEnv, "on_exit", returning(None))],
-    "minority-watched": [Patch(record_cache, "_is_quorum", lambda _, __, held: bool(held))],
+    "minority-watched": [Patch(record_cache, "_is_quorum", lambda _, __, devices: bool(devices))],
     "sampled-after-replies": [Patch(RecordCache, "put", _put_with_current_counts)],
     **split_mutants.PATCHES,
     "write-quorum-1": [Patch(registers, "_accept_condition", returning(_any_granted))],

@@ -68,7 +68,7 @@ def disputed_names(pages: Sequence[wire.Page[object]], total: int) -> tuple[list
         for row in page.rows:
             if end is None or row.name <= end:
                 ballots[row.name].append(row.ballot)
-    names = [name for name, held in ballots.items() if held.count(held[0]) < total]
+    names = [name for name, seen in ballots.items() if seen.count(seen[0]) < total]
     return sorted(names), end
 
 

@@ -125,7 +125,7 @@ def handle_partition_blobs(device: Device, connection: ServerConnection, call: F
     index_rows = scan_partitions(device.index, rows.BLOB_TABLE, message.partitions)
     for count, (partition, key, value) in enumerate(index_rows):
         if count >= message.limit:
-            listed = {number: found for number, found in listed.items() if number < partition}
+            listed = {number: entries for number, entries in listed.items() if number < partition}
             break
         row = rows.unpack_blob(value)
         if row.policy == message.policy and not row.bad:

@@ -155,9 +155,11 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
 
 def exempt_count(rules: Sequence[Rule]) -> int:
     """Return how many of the newest versions, including the current one, a rule may exempt."""
-    kept = [rule.noncurrent_kept for rule in rules]
-    kept += [transition.kept for rule in rules for transition in rule.noncurrent_transitions]
-    return 1 + max(kept, default=0)
+    exempt_counts = [rule.noncurrent_kept for rule in rules]
+    exempt_counts += [
+        transition.kept for rule in rules for transition in rule.noncurrent_transitions
+    ]
+    return 1 + max(exempt_counts, default=0)
 
 
 def expired_versions(

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import pytest
 
-OLD, OWN, RIVAL = 0, 1, 2  # Record versions, in ballot order.
+OLD, PROPOSED, RIVAL = 0, 1, 2  # Record versions, in ballot order.
 STABLE, JOINT = ((0, 1, 2),), ((0, 1, 2), (1, 2, 3))
 # An accept also stands for a learned record and a batch, and a fence also for a floor.
 ACCEPT, FENCE, RING = "accept", "fence", "ring"
@@ -133,11 +133,11 @@ def proxy_steps(state: State, scenario: Scenario) -> Iterator[State]:
             continue
         if not scenario.writes and replica.votes:
             yield state._replace(replies=state.replies | {(number, replica.version)})
-        elif scenario.writes and replica.version < OWN:  # A device in doubt accepts too.
-            stored = state.with_replica(number, replica.raised()._replace(version=OWN))
-            yield stored._replace(replies=state.replies | {(number, OWN)})
+        elif scenario.writes and replica.version < PROPOSED:  # A device in doubt accepts too.
+            stored = state.with_replica(number, replica.raised()._replace(version=PROPOSED))
+            yield stored._replace(replies=state.replies | {(number, PROPOSED)})
     version = max((version for _, version in state.replies), default=OLD)
-    holders = {number for number, held in state.replies if held == version}
+    holders = {number for number, replied in state.replies if replied == version}
     if not all(has_majority(members, holders) for members in scenario.sets):
         return
     # The mutants cache a record although some of its holders are on other nodes, or were silent.
