@@ -393,24 +393,31 @@ async def _read(store: ClusterStore, key: ObjectName, operation: Operation) -> N
 async def _record_listing(
     store: ClusterStore, keys: list[ObjectName], history: History, loop: SimLoop
 ) -> None:
-    """Record a listing as a read of every name, for the linearizability check.
+    """Record a listing as a read of every name, and compare it with the container's statistics.
 
-    It cannot be compared directly with earlier reads, because a dead proxy's write may take effect
-    in between.
+    A dead proxy's write may take effect at any time, also between the listing and the count. The
+    listing is therefore checked for linearizability, not compared with earlier reads. A count that
+    differs from it is an error only if the next listing has the same names.
     """
     container = keys[0].container
-    called_at = loop.now
-    page = await store.list_objects(ACCOUNT, container, ListQuery())
-    listed_etags = {row.name: row.summary.etag for row in page.rows if row.summary is not None}
-    for key in keys:
-        operation = history.call("final", h.GET, "/".join(key[1:3]), called_at)
-        operation.value = listed_etags.get(key.name)
-        operation.finish(loop.now, h.OK)
-    info = await store.count_container(ACCOUNT, container)
-    if info.object_count != len(listed_etags):
-        raise InvariantViolation(
-            f"converged: {container} counts {info.object_count} but lists {len(listed_etags)}"
-        )
+    previous_names = None
+    object_count = 0
+    while True:
+        called_at = loop.now
+        page = await store.list_objects(ACCOUNT, container, ListQuery())
+        listed_etags = {row.name: row.summary.etag for row in page.rows if row.summary is not None}
+        for key in keys:
+            operation = history.call("final", h.GET, "/".join(key[1:3]), called_at)
+            operation.value = listed_etags.get(key.name)
+            operation.finish(loop.now, h.OK)
+        if listed_etags.keys() == previous_names:
+            raise InvariantViolation(
+                f"converged: {container} counts {object_count} but lists {len(listed_etags)}"
+            )
+        object_count = (await store.count_container(ACCOUNT, container)).object_count
+        if object_count == len(listed_etags):
+            return
+        previous_names = listed_etags.keys()
 
 
 def _verify(history: History, loop: SimLoop, cluster: SimCluster) -> str:
