@@ -102,6 +102,8 @@ async def verify_no_copies(
             if is_copy or (stats.stage == wire.RETIRED_STAGE and stats.stored_count):
                 raise Unavailable("Unretired", f"{member.name} holds a copy in {range_id.hex()}")
     for container, shard_map in maps.items():
+        # An abandoned split leaves its parent fenced until a client's request raises the stage.
+        await store.list_objects(ACCOUNT, container, ListQuery())
         stage = (await store.get_container(ACCOUNT, container)).stage
         for position, shard in enumerate(shard_map):
             for row in (await store.ranges.page(shard.range_id, stage, ListQuery(), object)).rows:
