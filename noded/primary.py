@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from core.data_format import DATA_FORMAT, describe_mismatch
+from core.data_format import SHARED_FORMAT, describe_mismatch
 from core.errors import Conflict, Refused
 from core.installation import Config, Installation, identity_url
 from core.rpc.membership import Member, Membership, decode_signed, encode_signed
@@ -149,7 +149,7 @@ def admit(installation: Installation, request: JoinRequest, now_us: int) -> Join
     directory, store = installation.identity, RingStore(installation.ring)
     with store.locked():
         join_token.check(directory, request.secret, now_us)
-        if request.data_format != DATA_FORMAT:
+        if request.data_format != SHARED_FORMAT:
             text = describe_mismatch("the joining node", request.data_format)
             raise Refused("OtherDataFormat", text)
         config = installation.config()
@@ -184,7 +184,7 @@ def admit(installation: Installation, request: JoinRequest, now_us: int) -> Join
         msgspec.json.encode(installation.secrets()),
         keys,
         identity_url(config),
-        DATA_FORMAT,
+        SHARED_FORMAT,
         config.without,
     )
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from core.checksummed_json import with_sum, without_sum
-from core.data_format import DATA_FORMAT, UNVERSIONED, check_data_format
+from core.data_format import DEVICE_FORMAT, UNVERSIONED, check_data_format
 from core.errors import Corrupt
 from core.installation import IDENTITY
 from core.real import write_durably
@@ -49,7 +49,7 @@ def read_identity(path: Path) -> DeviceIdentity:
     """
     document = without_sum((path / IDENTITY).read_bytes(), IDENTITY)
     try:
-        if check_data_format(document, str(path / IDENTITY)) == UNVERSIONED:
+        if check_data_format(document, str(path / IDENTITY), DEVICE_FORMAT) == UNVERSIONED:
             return msgspec.json.decode(document, type=DeviceIdentity)
         stored = msgspec.json.decode(document, type=_IdentityFile)
     except msgspec.MsgspecError as error:
@@ -82,6 +82,6 @@ def _encode(identity: DeviceIdentity) -> bytes:
         identity.installation,
         identity.part_power,
         identity.seed,
-        DATA_FORMAT,
+        DEVICE_FORMAT,
     )
     return with_sum(msgspec.json.encode(stored))

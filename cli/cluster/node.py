@@ -33,7 +33,7 @@ from cli.cloud.ports import check_ports_free, free_port
 from cli.cloud.up import print_ready, split_devices, start
 from cli.cluster.readdress import check_cluster_listen
 from cli.options import data_option, json_option, without_option
-from core.data_format import DATA_FORMAT, describe_mismatch
+from core.data_format import SHARED_FORMAT, describe_mismatch
 from core.errors import Conflict, Corrupt, Refused, RingstackError
 from core.installation import Config, Installation, Secrets, is_loopback, object_url
 from core.real import RealEnv, make_directory, write_durably
@@ -242,7 +242,7 @@ def become_member(
         tuple(str(path) for path in paths),
         config.objectd_count,
         config.plain_links,
-        DATA_FORMAT,
+        SHARED_FORMAT,
         tuple(name for name in config.without if name != COMPUTE),
     )
 
@@ -268,7 +268,7 @@ def store_join_response(
     from noded import certificate_authority as authority
     from ring.file import decode_epoch
 
-    if response.data_format != DATA_FORMAT:
+    if response.data_format != SHARED_FORMAT:
         raise Refused("OtherDataFormat", describe_mismatch("the cluster", response.data_format))
     for directory in (installation.run, installation.logs, installation.ring):
         make_directory(directory)

@@ -15,7 +15,7 @@ import struct
 from typing import NamedTuple
 
 from core import limits
-from core.data_format import DATA_FORMAT, describe_mismatch
+from core.data_format import SHARED_FORMAT, describe_mismatch
 from core.errors import Corrupt
 
 # Fields: head length, body length, call number, ring epoch, device, operation, status.
@@ -24,7 +24,7 @@ HEADER_BYTES = HEADER.size
 NONCE_BYTES = 32
 MAC_BYTES = 32
 PROTOCOL = b"RSTK"
-MAGIC = PROTOCOL + bytes([DATA_FORMAT])
+MAGIC = PROTOCOL + bytes([SHARED_FORMAT])
 HELLO_BYTES = len(MAGIC) + NONCE_BYTES
 PROOF_BYTES = NONCE_BYTES + MAC_BYTES
 

@@ -12,9 +12,9 @@ import xxhash
 
 from apid.services import SERVICES
 from core.checksummed_json import with_sum, without_sum
-from core.data_format import DATA_FORMAT
+from core.data_format import DATA_FORMAT, DEVICE_FORMAT, SHARED_FORMAT
 from core.errors import Corrupt, Refused
-from core.installation import CONFIG, IDENTITY, Installation
+from core.installation import CONFIG, IDENTITY, Config, Installation
 from core.rpc import frame
 from objectd.identity import DeviceIdentity, read_identity
 from objectd.main import check_identity
@@ -36,7 +36,6 @@ VERSION_CONSTANTS = (
     "volume.state:VERSION",
 )
 STORED_RECORDS = (
-    "core.installation:Config",
     "core.installation:Secrets",
     "core.rpc.membership:Membership",
     "objectd.state:DeviceState",
@@ -56,6 +55,14 @@ STORED_RECORDS = (
     "volume.state:Pin",
     "volume.state:VolumeState",
 )
+# A release rejects a `config.json` with an unknown key, so only the loss of a key is a hazard.
+CONFIG_KEYS = (
+    *("installation", "listen", "object_port", "api_port", "region", "domains", "proxy_count"),
+    *("node", "zone", "ring_region", "cluster_listen", "plain_links", "objectd_count", "identity"),
+    *("without", "former", "database", "public_url", "public_object_url", "trusted_proxies"),
+    *("certificate", "certificate_key", "lifecycle_day_s", "shard_rows", "encrypt_objects"),
+    *("storage_classes", "data_format"),
+)
 # Add an entry for each new version. Never change an entry that has been published.
 FINGERPRINTS = {2: "364859ab59c9005b", 3: "f9a29e50aa1bd1f0"}
 
@@ -70,12 +77,16 @@ def test_changed_stored_format_requires_a_new_version() -> None:
     # The first tables of a new service change no format, because older releases ignore them.
     heads = [schema.head for schema in schemas if schema and schema.head != "0001"]
     constants = [*heads, *(resolve(path) for path in VERSION_CONSTANTS)]
-    fields = [resolve(path).__struct_encode_fields__ for path in STORED_RECORDS]
+    fields = [CONFIG_KEYS, *(resolve(path).__struct_encode_fields__ for path in STORED_RECORDS)]
     fingerprint = xxhash.xxh3_64_hexdigest(repr((constants, fields)).encode())
-    assert (max(FINGERPRINTS), FINGERPRINTS[DATA_FORMAT]) == (DATA_FORMAT, fingerprint), (
-        "A stored format has changed: raise DATA_FORMAT and add its fingerprint "
+    assert (max(FINGERPRINTS), FINGERPRINTS[SHARED_FORMAT]) == (SHARED_FORMAT, fingerprint), (
+        "A stored format has changed: raise SHARED_FORMAT and add its fingerprint "
         "(docs/operations/upgrade.md)."
     )
+
+
+def test_keys_of_older_config_files_are_still_accepted() -> None:
+    assert set(CONFIG_KEYS) <= set(Config.__struct_encode_fields__)
 
 
 def test_an_unversioned_directory_is_marked_by_the_upgrade(tmp_path: Path) -> None:
@@ -113,14 +124,14 @@ def test_newer_device_is_rejected_and_unchanged(tmp_path: Path) -> None:
     path = tmp_path / IDENTITY
     check_identity(tmp_path, DEVICE, tmp_path / "known")
     fields = json.loads(without_sum(path.read_bytes(), IDENTITY))
-    document = with_sum(json.dumps(fields | {"data_format": DATA_FORMAT + 1}).encode())
+    document = with_sum(json.dumps(fields | {"data_format": DEVICE_FORMAT + 1}).encode())
     path.write_bytes(document)
     with pytest.raises(Refused, match="newer release"):
         check_identity(tmp_path, DEVICE, tmp_path / "known")
     assert path.read_bytes() == document
 
 
-@pytest.mark.parametrize("version", [DATA_FORMAT - 1, DATA_FORMAT + 1])
+@pytest.mark.parametrize("version", [SHARED_FORMAT - 1, SHARED_FORMAT + 1])
 def test_peer_with_another_format_is_rejected(version: int) -> None:
     with pytest.raises(Corrupt, match=f"uses data format {version}"):
         frame.read_hello(b"RSTK" + bytes([version]) + bytes(frame.NONCE_BYTES))
