@@ -18,6 +18,7 @@ from core.data_format import DATA_FORMAT, UNVERSIONED, check_data_format
 from core.errors import Corrupt, NotFound
 from core.limits import SHARD_ROWS
 from core.real import is_empty, write_durably
+from core.settings.backup import BackupSettings
 
 CONFIG = "config.json"
 SECRETS = "secrets.json"
@@ -25,7 +26,7 @@ SECRETS = "secrets.json"
 RENAMING = "renaming"
 IDENTITY = "device.json"  # File at the root of each device.
 NOT_FOR_DEVICES = frozenset(  # Subdirectories of the data directory that cannot hold devices.
-    {"block", "compute", "devices", "identity", "keys", "known", "logs", "policy"}
+    {"backup", "block", "compute", "devices", "identity", "keys", "known", "logs", "policy"}
     | {"ring", "run", "scratch", "tls"}
 )
 
@@ -86,6 +87,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Encrypt objects even in containers that do not request it.
     encrypt_objects: bool = False
     storage_classes: dict[str, str] = {}  # Maps S3 storage classes to storage policies.
+    backup: BackupSettings = BackupSettings()
     data_format: int = UNVERSIONED
 
 

@@ -1,0 +1,1 @@
+"""The `ringstack backup` commands, and the restore of a data directory."""

@@ -1,0 +1,68 @@
+"""The record of a node's last backups, which `ringstack doctor` and the metrics report."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+
+from core.installation import Installation
+from core.real import make_directory, write_durably
+
+DIRECTORY = "backup"  # In the data directory.
+STATUS_FILE = "status.json"
+# The destinations of an archive. `FILE` is `ringstack backup create --output`.
+STORE, LOCAL_DIRECTORY, S3, FILE = "store", "directory", "s3", "file"
+EXTERNAL = (LOCAL_DIRECTORY, S3, FILE)
+
+
+class Copy(msgspec.Struct, frozen=True):
+    """An archive that reached a destination.
+
+    `keys_digest` identifies the encryption keys and the recovery key at the time of the backup.
+    """
+
+    name: str
+    created_us: int
+    size_bytes: int
+    keys_digest: str
+
+
+class BackupStatus(msgspec.Struct, frozen=True):
+    """The results of a node's backups.
+
+    Attributes:
+        copies: The last successful copy, by destination.
+        errors: The error message of each destination at which the last backup failed.
+        state_digest: Identifies the keys, settings and devices at the last complete backup.
+    """
+
+    copies: dict[str, Copy] = {}
+    errors: dict[str, str] = {}
+    state_digest: str = ""
+
+    @property
+    def newest_external(self) -> Copy | None:
+        """The newest copy outside the cloud's own object store, if there is one."""
+        external = [copy for destination, copy in self.copies.items() if destination in EXTERNAL]
+        return max(external, key=lambda copy: copy.created_us, default=None)
+
+
+def backup_directory(installation: Installation) -> Path:
+    """Return the directory that holds the recovery key and the status file."""
+    return installation.data / DIRECTORY
+
+
+def read_status(installation: Installation) -> BackupStatus:
+    """Return the backup status, which is empty if the file is missing or damaged."""
+    try:
+        document = (backup_directory(installation) / STATUS_FILE).read_bytes()
+        return msgspec.json.decode(document, type=BackupStatus)
+    except (FileNotFoundError, msgspec.MsgspecError):
+        return BackupStatus()
+
+
+def write_status(installation: Installation, status: BackupStatus) -> None:
+    """Replace the status file durably, or raise OSError."""
+    make_directory(backup_directory(installation))
+    write_durably(backup_directory(installation) / STATUS_FILE, msgspec.json.encode(status))

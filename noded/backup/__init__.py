@@ -1,0 +1,1 @@
+"""Creation, storage and scheduling of backup archives. `cli.backup` restores them."""

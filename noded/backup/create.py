@@ -1,0 +1,171 @@
+"""Creation of the archive of a running or stopped node."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import logging
+import os
+import pwd
+import shutil
+import stat
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import BinaryIO
+
+from core.backup_status import backup_directory
+from core.errors import Corrupt
+from core.installation import Config, Installation
+from core.real import chown_to_owner, make_directory, sync_directory
+from noded.backup import archive
+from noded.backup.archive import Manifest
+from noded.backup.contents import selected_files
+from noded.backup.recovery_key import ensure_key
+from noded.backup.snapshot import snapshot_postgresql, snapshot_sqlite
+from ring.store import local_devices
+
+log = logging.getLogger("ringstack.backup")
+
+
+def create_local_archive(installation: Installation, path: Path) -> Manifest:
+    """Write an archive of this node to a file durably, and return its manifest.
+
+    The cloud may be running or stopped, and its database may be at an older revision. The archive
+    is encrypted with the node's recovery key. Give the file the suffix `.age` if it is inside the
+    data directory, so that later archives omit it.
+
+    Raises:
+        Corrupt: The settings or the database are damaged.
+        Unavailable: The PostgreSQL server is unreachable.
+        OSError: A file cannot be read or written.
+    """
+    with staged_archive(installation) as (staged, manifest):
+        make_directory(path.parent)
+        copy_durably(staged, path)
+    return manifest
+
+
+@contextlib.contextmanager
+def staged_archive(installation: Installation) -> Iterator[tuple[Path, Manifest]]:
+    """Yield a new archive in a scratch directory, and its manifest.
+
+    Other backups of this node wait until the block ends. The errors are those of
+    `create_local_archive`.
+    """
+    config = installation.config()
+    scratch = installation.data / "scratch" / "backup"
+    with _backup_lock(installation):
+        key = ensure_key(installation)
+        shutil.rmtree(scratch, ignore_errors=True)  # Left by a killed backup.
+        members = scratch / "members"
+        make_directory(members)
+        try:
+            created_us = time.time_ns() // 1000
+            # The files follow the database, so that they include every key that a row needs.
+            database = _stage_database(installation, config, members / archive.DATABASE)
+            _stage_files(installation, config, members)
+            files = archive.describe_files(members)
+            manifest = Manifest(config.installation, config.node, created_us, database, files)
+            archive.pack(members, manifest, key, scratch / "archive.age")
+            yield scratch / "archive.age", manifest
+        finally:
+            shutil.rmtree(scratch, ignore_errors=True)
+
+
+def copy_durably(source: Path, target: Path, mode: int = 0o600) -> None:
+    """Copy a file, so that `target` is either unchanged or complete. Raises OSError."""
+    temporary = target.with_name(f".{target.name}.tmp")
+    temporary.unlink(missing_ok=True)
+    try:
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+        with os.fdopen(descriptor, "wb") as copy, source.open("rb") as original:
+            shutil.copyfileobj(original, copy)
+            copy.flush()
+            os.fsync(descriptor)
+        chown_to_owner(temporary)
+        temporary.replace(target)
+    finally:
+        temporary.unlink(missing_ok=True)
+    sync_directory(target.parent)
+
+
+@contextlib.contextmanager
+def _backup_lock(installation: Installation) -> Iterator[None]:
+    path = backup_directory(installation) / "lock"
+    make_directory(path.parent)
+    descriptor = os.open(path, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+    try:
+        chown_to_owner(path)
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _stage_database(installation: Installation, config: Config, target: Path) -> str:
+    """Write a snapshot of the node's database, and return its `Manifest.database`."""
+    if config.database:
+        asyncio.run(snapshot_postgresql(config.database, target))
+        return "postgresql"
+    if not installation.database_file.exists():
+        if config.identity or not (installation.data / "keys" / "credential").exists():
+            return ""  # Another node has the database, or the APIs have never started.
+        raise Corrupt("NoDatabase", f"{installation.database_file} is missing: restore a backup")
+    snapshot_sqlite(installation.database_file, target)
+    return "sqlite"
+
+
+def _stage_files(installation: Installation, config: Config, members: Path) -> None:
+    data = installation.data
+    devices = frozenset(
+        installation.device_path(device.path) for device in local_devices(installation)
+    )
+    for path in selected_files(data, devices):
+        # A daemon can delete a file at any time, such as an old ring epoch.
+        with contextlib.suppress(FileNotFoundError):
+            _stage_file(data, path, members / archive.DATA / path.relative_to(data))
+    tls_files = {
+        archive.CERTIFICATE: Path(config.certificate),
+        archive.CERTIFICATE_KEY: Path(config.certificate_key),
+    }
+    for name, path in tls_files.items() if config.certificate else ():
+        try:
+            _stage_file(data, path, members / name)
+        except OSError as error:  # A certificate can be issued again.
+            log.warning("the backup omits %s: %s", path, error.strerror)
+
+
+def _stage_file(data: Path, source: Path, target: Path) -> None:
+    with _open_for_backup(data, source) as original:
+        target.parent.mkdir(parents=True, exist_ok=True)
+        with target.open("xb") as copy:
+            shutil.copyfileobj(original, copy)
+        target.chmod(stat.S_IMODE(os.fstat(original.fileno()).st_mode) | 0o600)
+
+
+def _open_for_backup(data: Path, path: Path) -> BinaryIO:
+    """Open a file, with the permissions of the data directory's owner if it is outside.
+
+    The owner has the recovery key. A symbolic link must not make root archive files of other users.
+    """
+    file = path.open("rb")
+    owner = data.stat()
+    opened_path = Path(f"/proc/self/fd/{file.fileno()}").readlink()
+    if os.geteuid() or not owner.st_uid or opened_path.is_relative_to(data.resolve()):
+        return file
+    file.close()
+    root_group, root_groups = os.getegid(), os.getgroups()
+    groups = [owner.st_gid]
+    with contextlib.suppress(KeyError):  # The user has no entry in the user database.
+        groups = os.getgrouplist(pwd.getpwuid(owner.st_uid).pw_name, owner.st_gid)
+    try:
+        os.setgroups(groups)
+        os.setegid(owner.st_gid)
+        os.seteuid(owner.st_uid)
+        return path.open("rb")
+    finally:
+        os.seteuid(0)
+        os.setegid(root_group)
+        os.setgroups(root_groups)
