@@ -46,7 +46,9 @@ async def compose(
                 authenticate = api.authenticator(context, authenticate)
             apps.append(api.create_app(service, authenticate, address, context.policy(api.policy)))
         if definition.worker is not None:
-            context.loops.append(definition.worker(service).run_forever)
+            worker = definition.worker(service)
+            context.loops.append(worker.run_forever)
+            context.job_queues.append(worker.queue)
         context.loops += [partial(loop, service) for loop in definition.loops]
     context.apps.add(*apps)
     return apps

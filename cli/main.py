@@ -27,6 +27,7 @@ COMMANDS = {
     "encryption-key": ("cli.services.encryption_keys", "Manage master keys for object encryption."),
     "logs": ("cli.cloud.logs", "Show recent log lines of the daemons."),
     "doctor": ("cli.cloud.doctor", "Check this machine and the running cloud."),
+    "metrics": ("cli.cloud.metrics", "Show metrics, and configure Prometheus to scrape them."),
     "demo": ("cli.demo.objects", "Upload a directory, kill a storage node, read all data back."),
     "node": ("cli.cluster.node", "Add, list, repair and remove cluster nodes."),
     "ring": ("cli.cluster.ring", "Manage storage devices, data placement and rebalancing."),
@@ -54,7 +55,18 @@ COMMANDS = {
 }
 
 SECTIONS = {
-    "Cloud": ("up", "down", "status", "env", "console", "password", "logs", "doctor", "demo"),
+    "Cloud": (
+        "up",
+        "down",
+        "status",
+        "env",
+        "console",
+        "password",
+        "logs",
+        "doctor",
+        "metrics",
+        "demo",
+    ),
     "Cluster and storage": ("node", "ring", "fsck", "scrub", "sweep", "why"),
     "Services": ("image", "volume", "nat", "encryption-key", "token-key", "meter", "usage"),
     "Developer tools": ("check", "sim", "bench"),

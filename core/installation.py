@@ -19,6 +19,7 @@ from core.errors import Corrupt, NotFound
 from core.limits import SHARD_ROWS
 from core.real import is_empty, write_durably
 from core.settings.backup import BackupSettings
+from core.settings.metrics import MetricsSettings
 
 CONFIG = "config.json"
 SECRETS = "secrets.json"
@@ -54,6 +55,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         trusted_proxies: Addresses and networks whose X-Forwarded headers are trusted.
         certificate: The PEM certificate file for HTTPS, or empty for none.
         certificate_key: The PEM key file for HTTPS, or empty for none.
+        chosen_metrics_port: Not a setting, but the port of `/metrics` while `metrics.port` is 0.
         data_format: Not a setting, but the version of the stored data (`core.data_format`).
             Releases that predate it reject the file because the key is unknown to them.
     """
@@ -88,6 +90,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     encrypt_objects: bool = False
     storage_classes: dict[str, str] = {}  # Maps S3 storage classes to storage policies.
     backup: BackupSettings = BackupSettings()
+    metrics: MetricsSettings = MetricsSettings()
+    chosen_metrics_port: int = 0
     data_format: int = UNVERSIONED
 
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from core.errors import Unavailable
 from core.installation import Installation
+from core.observability.metric_catalog import METER_RECENT_POINTS, Sample
 from core.observability.metrics import Metrics
 from core.real import RealEnv
 from core.runtime import daemon
@@ -73,9 +74,9 @@ class LazyPointStore:
         except Unavailable:
             return False
 
-    def gauges(self) -> dict[str, float]:
-        """Return the daemon's gauges for the metrics endpoint."""
-        return {"meter_recent_points": self._points.recent_points if self._points else 0}
+    def samples(self) -> list[Sample]:
+        """Return the daemon's samples for the metrics endpoint."""
+        return [METER_RECENT_POINTS.sample(self._points.recent_points if self._points else 0)]
 
 
 async def serve(data: Path) -> None:
@@ -87,7 +88,7 @@ async def serve(data: Path) -> None:
     calls = RpcServer(env, installation.secrets().cluster_key, point_store.open)
     await calls.frames.listen(installation.meter_socket)
     await cluster.wait_up(CONNECT_S)
-    metrics_port = await daemon.serve_metrics(Metrics(point_store.gauges))
+    metrics_port = await daemon.serve_metrics(Metrics(point_store.samples))
     daemon.report_ready({"metrics": metrics_port})
     maintenance = asyncio.create_task(point_store.run_maintenance())
     stop_task = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))

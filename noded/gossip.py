@@ -61,6 +61,7 @@ class Gossip:
         self._on_epoch = on_epoch
         self._on_return = on_return
         self._responding: set[str] = set()  # Nodes that responded to their latest poll.
+        self._failing: set[str] = set()  # Nodes whose latest poll failed.
         self._is_isolated = True  # No node responded in the latest round.
         self._has_other_keys = False  # A peer had different keys in this round.
         self._rotation = PeerRotation(int.from_bytes(env.random_bytes(8), "big"))
@@ -98,6 +99,11 @@ class Gossip:
         if self._has_other_keys and primary_name not in names:
             await self._poll_nodes(self._members([primary_name]))
 
+    def peer_counts(self) -> tuple[int, int]:
+        """Return the numbers of reachable and of unreachable nodes, as of their latest polls."""
+        names = self._others().keys()
+        return len(names - self._failing), len(names & self._failing)
+
     def _keep_links(self, names: Iterable[str]) -> None:
         """Connect to the named nodes. Close links to former members and other unreachable nodes."""
         needed, members = set(self._members(names)), set(self._others().values())
@@ -121,6 +127,7 @@ class Gossip:
         responding = {
             peer.name for peer, outcome in zip(peers, results, strict=True) if outcome is None
         }
+        self._failing = (self._failing | {peer.name for peer in peers}) - responding
         returned = responding - self._responding
         self._responding &= self._others().keys() - {peer.name for peer in peers}
         self._responding |= (

@@ -23,6 +23,9 @@ from core.runtime import daemon
 from noded import device_cluster_record
 from noded.conductor import RingFiles, conduct, follow_throttle
 from noded.gossip import Gossip
+from noded.metrics import NodeMetrics
+from noded.metrics_endpoint import MetricsEndpoint
+from noded.scraping import NodeScraper, daemon_states, store_history_forever
 from noded.server import NodeServer
 from proxy.s3 import storage_class
 from proxy.s3.expiration import LifecycleWorker
@@ -62,18 +65,13 @@ async def serve(data: Path) -> None:
         classes=storage_class.validate_mapping(config.storage_classes, store.policies),
         throttle=agent.throttle.acquire,
     )
-    metrics_port = await daemon.serve_metrics(
-        Metrics(
-            lambda: {
-                "repair_bytes": agent.throttle.spent_bytes,
-                "repair_register_bytes": agent.throttle.register_bytes,
-                "lifecycle_expired_objects": expiration.done.objects,
-                "lifecycle_aborted_uploads": expiration.done.uploads,
-                "lifecycle_removed_versions": expiration.done.versions,
-                "lifecycle_moved_objects": expiration.done.moved,
-            }
-        )
+    ring_files = RingFiles(env, rings)
+    sources = NodeMetrics(installation, config, cluster, agent, expiration, ring_files)
+    metrics = Metrics(sources.collect)
+    scraper = NodeScraper(
+        config.node, metrics, lambda: daemon_states(installation), sources.device_names
     )
+    ports = {"metrics": await daemon.serve_metrics(metrics)}
     tasks = [
         asyncio.create_task(agent.run()),
         asyncio.create_task(follow_throttle(rings, agent)),
@@ -87,30 +85,32 @@ async def serve(data: Path) -> None:
         ),
     ]
     if has_telemetry(config):
-        from noded.scraping import scrape_forever
-
-        tasks.append(asyncio.create_task(scrape_forever(env, installation)))
+        tasks.append(asyncio.create_task(store_history_forever(env, installation, scraper)))
+    if (listener := daemon.inherited_listener()) is not None:
+        ports["prometheus"] = listener.getsockname()[1]
+        endpoint = MetricsEndpoint(installation, scraper.scrape)
+        tasks.append(asyncio.create_task(endpoint.serve_forever(listener)))
     trust = Trust(installation.identity) if config.cluster_listen is not None else None
     if trust is None or trust.membership().keeper == config.node:
         rings.track_built_epochs()
-        conductor = Conductor(cluster, store.registers, RingFiles(env, rings), agent.throttle)
-        tasks.append(asyncio.create_task(conduct(conductor)))
+        sources.conductor = Conductor(cluster, store.registers, ring_files, agent.throttle)
+        tasks.append(asyncio.create_task(conduct(sources.conductor)))
     if trust is not None:
         server = NodeServer(env, installation, trust, agent.request_pass)
         await server.listen()
-        gossip = Gossip(
+        sources.gossip = Gossip(
             env,
             installation,
             trust,
             cluster.install,
             lambda nodes: stage_returning_devices(rings, nodes),
         )
-        tasks.append(asyncio.create_task(gossip.run_forever()))
+        tasks.append(asyncio.create_task(sources.gossip.run_forever()))
         tasks.append(asyncio.create_task(daemon.watch_membership(trust, server.frames)))
         tasks.append(
             asyncio.create_task(device_cluster_record.copy_membership_forever(installation, trust))
         )
-    daemon.report_ready({"metrics": metrics_port})
+    daemon.report_ready(ports)
     stop_signal = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
     # Exit if a task dies, because without repair no lost data would be noticed.
     await daemon.wait_for_stop_or_failure(stop_signal, tasks)

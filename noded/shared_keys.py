@@ -6,8 +6,8 @@ from the primary, because a node that was offline may still list a removed machi
 
 Encrypted data must stay readable, so a node replaces its keyring only with one that contains all
 its keys. If nodes created keys independently, or one was restored from an older copy, the primary
-adds the keys that it lacks and keeps its own active key. Token keys are the exception, because old
-ones expire.
+adds the keys that it lacks and keeps its own active key. Token keys and the metrics key are the
+exception, because old ones expire.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from core.auth import keyring
+from core.auth import keyring, metrics_token
 from core.auth.token import KEY_BYTES
 from core.errors import Corrupt
 from core.installation import Installation
@@ -26,7 +26,8 @@ from core.installation import Installation
 log = logging.getLogger("ringstack.noded")
 
 TOKEN = "token"  # noqa: S105 - a directory
-KINDS = ("credential", "objects", TOKEN, "volume")
+KINDS = ("credential", metrics_token.KIND, "objects", TOKEN, "volume")
+EXPIRING = (metrics_token.KIND, TOKEN)  # Kinds whose old keys protect no stored data.
 # Key 0 is staged, and the highest number is the active encryption key.
 Secrets = Mapping[int, bytes]
 
@@ -90,7 +91,7 @@ class SharedKeys:
                 if kind in self._read_errors:
                     continue
                 merged = keyring_after_exchange(
-                    local_keys, remote_keys, expiring=kind == TOKEN, is_primary=is_primary
+                    local_keys, remote_keys, expiring=kind in EXPIRING, is_primary=is_primary
                 )
                 if merged != local_keys:
                     keyring.replace(directory, merged)

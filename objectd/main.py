@@ -26,6 +26,7 @@ from core.observability.metrics import Metrics
 from core.real import RealDisk, RealEnv, make_directory, write_durably
 from core.rpc.mtls import Trust
 from core.runtime import daemon
+from objectd import metrics
 from objectd.device import Device
 from objectd.identity import DeviceIdentity, read_identity, refresh_identity, write_identity
 from objectd.index.lmdb import LmdbError, LmdbIndex
@@ -382,7 +383,7 @@ async def serve(data: Path, name: str) -> None:
     for address in sorted({device.address for device in assigned} - {socket_address}):
         if not address.startswith("unix:"):
             await server.frames.listen(address)
-    port = await daemon.serve_metrics(Metrics(lambda: gauges(server)))
+    port = await daemon.serve_metrics(Metrics(lambda: metrics.collect(server)))
     tasks = [
         asyncio.create_task(opener.watch_ring(name)),
         asyncio.create_task(commit_periodically(opener.opened)),
@@ -397,27 +398,6 @@ async def serve(data: Path, name: str) -> None:
         task.cancel()
     await maintenance.stop()
     await server.close(clean=True)
-
-
-def gauges(server: ObjectServer) -> dict[str, float]:
-    """Return the device gauges and call counts for a metrics scrape."""
-    result: dict[str, float] = {}
-    for number, device in server.devices.items():
-        status = device.status()
-        prefix = f"device_{number}"
-        result[f"{prefix}_free_bytes"] = status.free_bytes
-        result[f"{prefix}_log_bytes"] = status.log_bytes
-        result[f"{prefix}_live_bytes"] = status.live_bytes
-        result[f"{prefix}_blobs"] = status.blob_count
-        result[f"{prefix}_registers"] = status.register_count
-        result[f"{prefix}_writable"] = float(status.writable)
-        result[f"{prefix}_damaged"] = status.damaged
-        result[f"{prefix}_damage_found"] = device.damage.detected_count
-        result[f"{prefix}_scrubbed_ratio"] = status.scrubbed
-        result[f"{prefix}_scrub_rounds"] = status.scrub_rounds
-    for operation, count in server.calls.items():
-        result[f"calls_operation_{operation}"] = count
-    return result
 
 
 def main() -> None:

@@ -22,6 +22,7 @@ from core.http.server import HttpServer
 from core.http.server_certificate import tls_context
 from core.installation import Config, Installation, Secrets, has_telemetry
 from core.observability.log import AccessLog
+from core.observability.metric_catalog import RECORD_CACHE_HITS, RECORD_CACHE_SIZE
 from core.observability.metrics import Metrics
 from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
@@ -61,10 +62,11 @@ async def serve(data: Path, number: int) -> None:
     config, secrets = installation.config(), installation.secrets()
     env = RealEnv()
     cluster = connect(installation, env)
-    store = ClusterStore(
-        cluster, shard_limits=ShardLimits(rows=config.shard_rows), cache=RecordCache(cluster)
+    cache = RecordCache(cluster)
+    store = ClusterStore(cluster, shard_limits=ShardLimits(rows=config.shard_rows), cache=cache)
+    metrics = Metrics(
+        lambda: [RECORD_CACHE_HITS.sample(cache.hits), RECORD_CACHE_SIZE.sample(cache.size_bytes)]
     )
-    metrics = Metrics()
     access = AccessLog()
     identity = await identity_link(installation, env, secrets)
     identity.start()

@@ -19,7 +19,8 @@ from apid.operate.space_log import history
 from core.duration import duration
 from core.env import Env
 from core.errors import RingstackError
-from core.installation import Config, Installation
+from core.http.server_certificate import certificate_expiry
+from core.installation import Installation
 from core.rpc.link import Link
 from noded.primary import membership_of
 from objectd import wire
@@ -114,19 +115,6 @@ def unresponsive_advice(name: str, pid: int) -> str:
         f"(see `ringstack logs supervisor`); to restart it immediately, run `kill -9 {pid}`; "
         f"for its last activity, see `ringstack logs {name}`"
     )
-
-
-def certificate_expiry(config: Config) -> dt.datetime | None:
-    """Return the HTTPS certificate's expiry, or None if it is missing or unreadable."""
-    from cryptography import x509
-
-    if not config.certificate:
-        return None
-    try:
-        loaded = x509.load_pem_x509_certificate(Path(config.certificate).read_bytes())
-    except (OSError, ValueError):
-        return None
-    return loaded.not_valid_after_utc
 
 
 def check_certificate(end: dt.datetime | None, now: dt.datetime) -> Iterator[Finding]:

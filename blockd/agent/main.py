@@ -14,6 +14,7 @@ from blockd.agent.export_manager import ExportManager
 from blockd.agent.rpc import RpcServer
 from blockd.nbd.server import NbdServer, Tls, tls_settings
 from core.installation import Installation, bind_address, reachable_host
+from core.observability.metric_catalog import BLOCK_EXPORTS
 from core.observability.metrics import Metrics
 from core.real import RealEnv, make_directory, write_durably
 from core.rpc.mtls import Trust
@@ -52,7 +53,9 @@ async def serve(data: Path) -> None:
     rpc_server = RpcServer(env, secrets.cluster_key, manager)
     await rpc_server.frames.listen(installation.block_socket)
     await cluster.wait_up(CONNECT_TIMEOUT_S)
-    metrics_port = await daemon.serve_metrics(Metrics(lambda: {"block_exports": len(server.names)}))
+    metrics_port = await daemon.serve_metrics(
+        Metrics(lambda: [BLOCK_EXPORTS.sample(len(server.names))])
+    )
     daemon.report_ready({"nbd": manager.port, "metrics": metrics_port})
     tasks = [asyncio.create_task(manager.restore()), asyncio.create_task(manager.watch())]
     await daemon.wait_for_signal(asyncio.Event())

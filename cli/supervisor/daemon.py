@@ -48,7 +48,7 @@ class DaemonSpec(NamedTuple):
         name: The daemon's name.
         order: Daemons with a lower order start first and stop last.
         arguments: The module and its arguments.
-        listens: The shared listening socket to inherit: "object", "api" or "".
+        listens: The shared listening socket to inherit: "object", "api", "metrics" or "".
         late: If True, the daemon starts after the others are ready, and startup does not wait for
             it.
         cleanup: The module and arguments to run after the final stop.

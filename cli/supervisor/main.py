@@ -26,6 +26,7 @@ import msgspec
 
 from apid.services import COMPUTE, SERVICES, runs_guests
 from cli.cloud import compute_prerequisites
+from cli.cloud.metrics_port import open_metrics_listener
 from cli.listener import listener_at
 from cli.ownership import restore_owner
 from cli.supervisor import hang_detection
@@ -69,9 +70,13 @@ class Supervisor:
         listeners: dict[str, socket.socket] = {}
         for daemon in self.daemons:
             name = daemon.spec.listens
-            if name and name not in listeners:
+            if name in ports and name not in listeners:
                 listeners[name] = listener_at(config.listen, ports[name], BACKLOG)
-            daemon.listener = listeners.get(name)
+        # Last, so that an automatic port cannot be one of the client ports.
+        if any(daemon.spec.listens == "metrics" for daemon in self.daemons):
+            listeners["metrics"] = open_metrics_listener(self._installation)
+        for daemon in self.daemons:
+            daemon.listener = listeners.get(daemon.spec.listens)
         return listeners
 
     async def run(self, ready_fd: int | None) -> int:
@@ -286,7 +291,8 @@ def specs_of(installation: Installation) -> list[DaemonSpec]:
         arguments = ("meterd.main", "--data", data)
         specs.append(DaemonSpec("meterd", 1, arguments, late=True, low_memory=True, stop_order=2))
     specs.append(DaemonSpec("blockd", 1, ("blockd.agent.main", "--data", data), late=True))
-    specs.append(DaemonSpec("noded", 1, ("noded.main", "--data", data), late=True, low_memory=True))
+    arguments = ("noded.main", "--data", data)
+    specs.append(DaemonSpec("noded", 1, arguments, listens="metrics", late=True, low_memory=True))
     if runs_guests(config.without) and not compute_prerequisites.missing_reason(installation.data):
         specs += agent_specs(installation)
     unused = {entry.daemon for entry in SERVICES if entry.name in config.without}

@@ -28,6 +28,7 @@ from computed.agent.paths import HostPaths
 from computed.agent.rpc import AgentRpc, listen
 from computed.contract import Capacity
 from core.installation import Installation, has_telemetry
+from core.observability.metric_catalog import COMPUTE_MACHINES
 from core.observability.metrics import Metrics
 from core.real import RealEnv, make_directory
 from core.rpc.service_client import ServiceLink
@@ -86,7 +87,7 @@ async def serve(data: Path) -> None:
     agent = Agent(paths.host, hypervisor, api, commands, boots_max=boots_max, nvram=nvram)
 
     metrics_port = await daemon.serve_metrics(
-        Metrics(lambda: {"compute_machines": len(agent.observed)})
+        Metrics(lambda: [COMPUTE_MACHINES.sample(len(agent.observed))])
     )
     daemon.report_ready({"metrics": metrics_port})
     log.info("guests use %s", "KVM" if virt_type == "kvm" else "software emulation")

@@ -7,6 +7,7 @@ service down.
 
 from __future__ import annotations
 
+import datetime as dt
 import logging
 import ssl
 from pathlib import Path
@@ -29,6 +30,19 @@ def tls_context(config: Config) -> ssl.SSLContext | None:
     if not config.certificate:
         return None
     return ServerCertificate(Path(config.certificate), Path(config.certificate_key)).context
+
+
+def certificate_expiry(config: Config) -> dt.datetime | None:
+    """Return the HTTPS certificate's expiry, or None if it is missing or unreadable."""
+    if not config.certificate:
+        return None
+    from cryptography import x509  # Large, so only a cloud with a certificate loads it.
+
+    try:
+        loaded = x509.load_pem_x509_certificate(Path(config.certificate).read_bytes())
+    except (OSError, ValueError):
+        return None
+    return loaded.not_valid_after_utc
 
 
 class ServerCertificate:

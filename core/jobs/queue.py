@@ -113,6 +113,8 @@ class JobQueue(Generic[P]):
         self._candidates = self._select_candidates(claimable)
         self._candidates_of_kinds = self._select_candidates(claimable, of_kinds)
         self._any_claimable = sa.select(table.c.id).where(claimable, of_kinds).limit(1)
+        is_quick = table.c.kind.not_in(list(slow))
+        self._earliest_due = sa.select(sa.func.min(table.c.lease_us)).where(claimable, is_quick)
 
     def share_key(self, row: JobRow[P]) -> str:
         """Return the key under which a job's use of worker slots is counted.
@@ -288,6 +290,15 @@ class JobQueue(Generic[P]):
     async def pending(self, db: Connection) -> int:
         """Return the number of jobs in the queue."""
         return await rows.count(db, self.table)
+
+    async def longest_wait_us(self, db: Connection, now_us: int) -> int:
+        """Return the longest time that a claimable job has been due, or 0.
+
+        Slow kinds are omitted, because they may wait behind each other for days.
+        """
+        values = {"now_us": now_us, "running": []}
+        [due_us] = await rows.fetch_values(db, self._earliest_due, values)
+        return 0 if due_us is None else now_us - int(due_us)
 
 
 def has_free_slot(share: str, slots_by_share: Counter[str], slots: int) -> bool:

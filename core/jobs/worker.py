@@ -138,6 +138,11 @@ class Worker(Generic[S, P]):
         self._leased: dict[str, _LeasedJob[P]] = {}
         self._purged_us = 0
 
+    @property
+    def queue(self) -> JobQueue[P]:
+        """The queue from which this worker claims jobs."""
+        return self._queue
+
     async def run_forever(self) -> None:
         """Release the previous process's jobs, then run jobs until cancelled."""
         has_released_stale = False

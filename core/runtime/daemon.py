@@ -41,7 +41,7 @@ async def serve_metrics(metrics: Metrics) -> int:
 
 
 def inherited_listener() -> socket.socket | None:
-    """Return the listening socket that the supervisor shares among proxies, if any."""
+    """Return the listening socket that the supervisor holds for this daemon, if any."""
     fd = os.environ.pop(LISTEN_FD, "")
     return socket.socket(fileno=int(fd)) if fd else None
 

@@ -12,6 +12,7 @@ from core.auth.policy import Policy, PolicyFile
 from core.env import Env
 from core.http.server import Handler
 from core.installation import Config, Installation, Secrets
+from core.jobs.queue import JobQueue
 from core.sql.callbacks import Callbacks
 from core.sql.database import Database
 
@@ -39,6 +40,7 @@ class ServiceContext:
         apps: The client for in-process calls to the public APIs.
         callbacks: The subscriptions of higher services to the resources of lower services.
         loops: Background loops, which the process runs until it stops.
+        job_queues: The job queues of all enabled services, for monitoring.
         handlers: HTTP handlers by URL prefix, for requests that bypass the API pipeline.
         request_observers: Functions that receive the project ID of each client request.
         cleanup: Callbacks that run in reverse order after the process has stopped serving.
@@ -53,6 +55,7 @@ class ServiceContext:
     apps: InProcessClient = field(default_factory=InProcessClient)
     callbacks: Callbacks = field(default_factory=Callbacks)
     loops: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
+    job_queues: list[JobQueue[Any]] = field(default_factory=list)
     handlers: dict[str, Handler] = field(default_factory=dict)
     request_observers: list[Callable[[str], None]] = field(default_factory=list)
     cleanup: AsyncExitStack = field(default_factory=AsyncExitStack)

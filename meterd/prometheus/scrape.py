@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 import msgspec
 
@@ -24,8 +24,8 @@ class Scrape(msgspec.Struct, array_like=True, frozen=True):
     series: list[ScrapedSample]
 
 
-def parse_exposition(text: str, labels: Mapping[str, str]) -> Iterator[ScrapedSample]:
-    """Yield the finite samples of a Prometheus text exposition, with `labels` added.
+def parse_exposition(text: str) -> Iterator[ScrapedSample]:
+    """Yield the finite samples of a Prometheus text exposition.
 
     Raises:
         ValueError: The text is not a valid exposition.
@@ -36,5 +36,5 @@ def parse_exposition(text: str, labels: Mapping[str, str]) -> Iterator[ScrapedSa
     for family in text_string_to_metric_families(text):
         for sample in family.samples:
             if math.isfinite(sample.value):
-                sample_labels = {"__name__": sample.name, **sample.labels, **labels}
+                sample_labels = {"__name__": sample.name, **sample.labels}
                 yield ScrapedSample(sample_labels, float(sample.value))

@@ -18,6 +18,7 @@ import msgspec
 
 from core.env import Env
 from core.errors import NotFound, RingstackError
+from core.observability.metric_catalog import NETWORK_FAULTS, NETWORK_STEPS, Sample
 from networkd.agent.api_client import ApiClient
 from networkd.agent.host import Host
 from networkd.agent.state_file import StateFile
@@ -54,7 +55,7 @@ class Loop:
         host: Host,
         host_config: HostConfig,
         state_file: StateFile,
-        gauges: dict[str, float],
+        samples: list[Sample],
         refresh_config: Callable[[HostConfig], HostConfig],
     ) -> None:
         self._env = env
@@ -62,7 +63,7 @@ class Loop:
         self._host = host
         self._host_config = host_config
         self._state_file = state_file
-        self._gauges = gauges  # Exported metrics.
+        self._samples = samples  # Exported metrics.
         self._refresh_config = refresh_config  # Returns the refreshed host configuration.
         self._changed = asyncio.Event()
         self.state: HostState | None = None
@@ -128,10 +129,10 @@ class Loop:
             await self._reconcile_once(full=full)
             if full:
                 release_memory()
-            self._gauges |= {
-                "network_faults": float(len(self.faults)),
-                "network_steps": float(self._host.steps),
-            }
+            self._samples[:] = (
+                NETWORK_FAULTS.sample(len(self.faults)),
+                NETWORK_STEPS.sample(self._host.steps),
+            )
             failing = bool(self.faults)
             wait_s = delay_s if failing else full_at - loop.time()
             delay_s = min(delay_s * 2, FULL_PASS_S) if failing else RETRY_S

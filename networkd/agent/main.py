@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from core.installation import Installation
+from core.observability.metric_catalog import Sample
 from core.observability.metrics import Metrics
 from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
@@ -40,8 +41,8 @@ async def serve(data: Path) -> None:
     config = installation.config()
     env = RealEnv()
     stop = asyncio.Event()
-    gauges: dict[str, float] = {}
-    metrics_port = await daemon.serve_metrics(Metrics(lambda: gauges))
+    samples: list[Sample] = []
+    metrics_port = await daemon.serve_metrics(Metrics(lambda: samples))
     missing = prerequisites.missing()
     daemon.report_ready({"metrics": metrics_port})
     stop_task = asyncio.create_task(daemon.wait_for_signal(stop))
@@ -71,7 +72,7 @@ async def serve(data: Path) -> None:
     state_file = StateFile(installation.data / FILE)
     refresh_config = partial(settings.with_current_name_servers, settings=host_settings)
     loop = Loop(
-        env, ApiClient(api, config.node), host, host_config, state_file, gauges, refresh_config
+        env, ApiClient(api, config.node), host, host_config, state_file, samples, refresh_config
     )
     metadata.owner = loop.owner
     coroutines = (loop.poll_forever(), loop.reconcile_forever(), loop.heartbeat_forever())

@@ -167,8 +167,8 @@ class LiveNode:
             process.kill()
             process.communicate()
 
-    def metric(self, daemon: str, name: str) -> float:
-        """Return the value of a daemon's metric, or 0.0 if it is missing."""
+    def metric(self, daemon: str, series: str) -> float:
+        """Return the value of a daemon's series, given with its labels, or 0.0 if it is missing."""
         rows = self.json("status")["processes"]
         port = next(row["ports"].get("metrics", 0) for row in rows if row["name"] == daemon)
         fetch = (
@@ -185,7 +185,7 @@ class LiveNode:
             if line.startswith("#"):
                 continue
             key, _, value = line.rpartition(" ")
-            if key.partition("{")[0].endswith(name):
+            if key == series:
                 return float(value)
         return 0.0
 

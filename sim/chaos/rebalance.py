@@ -284,7 +284,7 @@ class RebalanceCheck:
 
 def repair_bytes(node: LiveNode) -> int:
     """Return the bytes that a node's daemon has copied since it started."""
-    return int(node.metric("noded", "repair_bytes"))
+    return int(node.metric("noded", 'ringstack_repair_bytes_total{kind="blob"}'))
 
 
 def format_row(result: RingChangeResult) -> str:

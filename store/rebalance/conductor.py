@@ -117,6 +117,7 @@ class Conductor:
         self._catch_up: CatchUp | None = None
         self._catch_up_epoch = 0
         self._silent_since_s: dict[int, float] = {}
+        self.last_progress = Progress(0, False, 0, IDLE, 0, idle=True)
 
     async def step(self) -> Progress:
         """Advance the ring change as far as currently possible.
@@ -124,6 +125,10 @@ class Conductor:
         Raises:
             RingstackError: The ring cannot be stored or read.
         """
+        self.last_progress = await self._step()
+        return self.last_progress
+
+    async def _step(self) -> Progress:
         newest = self._repository.newest()
         if newest.number > self._cluster.epoch.number:
             self._cluster.install(newest)

@@ -20,6 +20,7 @@ from ring.epoch import Epoch
 from store.cluster import Cluster, Target
 from store.cluster_store import ClusterStore
 from store.repair.blobs import BlobRepair
+from store.repair.missing import Replica, count_unavailable, lacking_pieces, lacking_registers
 from store.repair.peers import call_for_body
 from store.repair.plan import (
     DeviceSummary,
@@ -102,8 +103,12 @@ async def run_repair_pass(
     ]
     complete &= all(await asyncio.gather(*resyncs))
     registers = RegisterRepair(cluster, store.registers, throttle, compared)
+    incomplete: set[Replica] = set()
     for device in local_targets:
-        differences = list(plan_range_repair(epoch, tables, device.device).items())
+        peers_by_partition = plan_range_repair(epoch, tables, device.device)
+        incomplete.update(lacking_registers(epoch, tables, device.device, peers_by_partition))
+        tracker.incomplete_count = max(tracker.incomplete_count, len(incomplete))
+        differences = list(peers_by_partition.items())
         for partition, _ in differences:
             tracker.compare_again(device.device, maintenance_wire.INDEX, partition)
         for start in range(0, len(differences), PARTITION_CONCURRENCY):
@@ -114,6 +119,8 @@ async def run_repair_pass(
             complete &= all(await asyncio.gather(*pulls))
     await _drop_stray_ranges(epoch, tables, local_targets, tracker)
     fills, releases = plan_piece_repair(epoch, tables, [target.device for target in local_targets])
+    incomplete.update(lacking_pieces(epoch, tables, fills))
+    tracker.incomplete_count = len(incomplete)
     for task in fills + releases:
         tracker.compare_again(task.device, task.policy, task.partition)
     fills += plan_pushes(epoch, releases, tables, local)
@@ -124,6 +131,8 @@ async def run_repair_pass(
             handoff for handoff in releases if (handoff.policy, handoff.partition) not in moved
         ]
     await pieces.fill(fills)
+    if moving and not pieces.postponed:
+        tracker.incomplete_count = 0  # The differences were repaired, or were writes in flight.
     complete &= await pieces.release_handoffs(releases)
     return PassResult(
         registers.copied, pieces.restored, pieces.handoffs_released, complete, pieces.postponed
@@ -219,11 +228,21 @@ class Agent:
         self._tracker = TableTracker()
         self._local: tuple[int, set[int]] = (0, set())  # An epoch number and its local devices.
         self._pass_requested = asyncio.Event()
+        # An epoch number, its silent devices, and the result of `count_unavailable` for them.
+        self._unavailable: tuple[int, AbstractSet[int], int] = (0, frozenset(), 0)
 
     def request_pass(self) -> None:
         """Start the next pass immediately, and include the unchanged partitions."""
         self._tracker.request_full_comparison()
         self._pass_requested.set()
+
+    def missing_replicas(self) -> tuple[int, int]:
+        """Return the unavailable and the incomplete partition replicas of the latest pass."""
+        epoch, silent = self._cluster.epoch, self._tracker.silent
+        if self._unavailable[:2] != (epoch.number, silent):
+            count = count_unavailable(epoch, self._local_devices(), silent)
+            self._unavailable = epoch.number, silent, count
+        return self._unavailable[2], self._tracker.incomplete_count
 
     def _local_devices(self) -> set[int]:
         epoch = self._cluster.epoch

@@ -36,9 +36,16 @@ class Fetched(NamedTuple):
 
 
 class TableTracker:
-    """The state that one repair agent carries from pass to pass."""
+    """The state that one repair agent carries from pass to pass.
+
+    Attributes:
+        silent: The local devices and peers that did not respond in the latest pass.
+        incomplete_count: The local partition replicas that lacked data in the latest pass.
+    """
 
     def __init__(self) -> None:
+        self.silent: AbstractSet[int] = frozenset()
+        self.incomplete_count = 0
         self._shared: SharedPartitions | None = None
         self._cursors: dict[int, TallyCursor] = {}
         self._unfinished: dict[int, dict[int, set[int]]] = {}
@@ -86,6 +93,7 @@ class TableTracker:
         silent |= set(queried) - tables.keys()
         # A silent device was left out of this comparison, so it later reports all its partitions.
         self._cursors = {device: changes[device].cursor for device in changes.keys() - silent}
+        self.silent = silent
         return Fetched(tables, complete=not silent)
 
 

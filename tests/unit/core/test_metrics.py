@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import re
 
 from hypothesis import given
 from hypothesis import strategies as st
 from prometheus_client.parser import text_string_to_metric_families
 
 from core.http.server import Request
+from core.observability.metric_catalog import DEVICE_FREE, METRICS, NETWORK_STEPS
 from core.observability.metrics import BUCKETS_S, CONTENT_TYPE, Metrics
+from tools import metric_reference
 
 
 def scrape(metrics: Metrics, path: str = "/metrics"):
@@ -60,15 +63,34 @@ def test_requests_are_counted_in_their_buckets(made) -> None:
         assert abs(total - sum(times)) < 1e-6
 
 
-def test_counters_and_gauges_are_exported_by_name() -> None:
-    """Gauges are read at each scrape, so they are never stale."""
+def test_samples_are_read_at_each_scrape() -> None:
     value = [1.0]
-    metrics = Metrics(lambda: {"device_0_free_bytes": value[0]})
-    metrics.count("reads")
-    metrics.count("reads", 4)
-    assert scrape_families(metrics)["ringstack_reads"].samples[0].value == 5
+    metrics = Metrics(lambda: [DEVICE_FREE.sample(value[0], "d0"), NETWORK_STEPS.sample(5)])
+    assert scrape_families(metrics)["ringstack_network_steps"].samples[0].value == 5
     value[0] = 2.0
-    assert scrape_families(metrics)["ringstack_device_0_free_bytes"].samples[0].value == 2.0
+    [sample] = scrape_families(metrics)["ringstack_device_free_bytes"].samples
+    assert (sample.labels, sample.value) == ({"device": "d0"}, 2.0)
+
+
+def test_unusual_methods_share_one_series() -> None:
+    metrics = Metrics()
+    for method in ("PROPFIND", "PURGE", "PURGE"):
+        metrics.request("s3", method, 405, 0.0)
+    samples = scrape_families(metrics)["ringstack_request_seconds"].samples
+    counts = [(row.labels["method"], row.value) for row in samples if row.name.endswith("_count")]
+    assert counts == [("other", 3)]
+
+
+def test_declarations_follow_the_naming_conventions() -> None:
+    for metric in METRICS.values():
+        assert re.fullmatch("ringstack(_[a-z]+)+", metric.name)
+        assert metric.name.endswith("_total") == (metric.kind == "counter")
+        assert re.fullmatch(r"[^\\\n]{25,}\.", metric.help), metric.name
+
+
+def test_reference_page_is_current() -> None:
+    """If this fails, run `python -m tools.metric_reference`."""
+    assert metric_reference.PAGE.read_text() == metric_reference.render()
 
 
 def test_only_the_metrics_path_is_served() -> None:

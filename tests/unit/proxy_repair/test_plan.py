@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from objectd import maintenance_wire
+from store.repair.missing import count_unavailable, lacking_pieces
 from store.repair.plan import DeviceSummary, Release, plan_piece_repair, plan_range_repair
 from tests.support.local_cluster import ring_of
 
@@ -45,6 +46,27 @@ def test_partitions_in_sync_need_no_repair() -> None:
     """Replicas and fragments of the same blobs produce equal table rows."""
     state = DeviceTables().full(REPLICATED, 3).full(CODED, 4)
     assert plan_piece_repair(EPOCH, state.tables, range(6)) == ([], [])
+
+
+def test_only_a_replica_with_fewer_pieces_counts_as_incomplete() -> None:
+    state = DeviceTables().full(REPLICATED, 1).full(CODED, 3)
+    replica, fragment = primaries_of(REPLICATED, 1)[0], primaries_of(CODED, 3)[2]
+    state.piece(replica, (REPLICATED, 1, 0), 9).lose(fragment, (CODED, 3, 2))
+    fills, _ = plan_piece_repair(EPOCH, state.tables, range(6))
+    lacking = [(row[0], row[2]) for row in lacking_pieces(EPOCH, state.tables, fills)]
+    assert sorted(lacking) == sorted([(replica, 1), (fragment, 3)])
+
+
+def test_each_unavailable_replica_is_counted_by_exactly_one_node() -> None:
+    for silent in (set(), {0}, {1, 2, 3}, set(range(6))):
+        expected = sum(
+            device.id in silent
+            for width in EPOCH.tables
+            for partition in range(EPOCH.part_count)
+            for device in EPOCH.primaries(partition, width)
+        )
+        nodes = ({0, 1}, {2}, {3, 4, 5})
+        assert sum(count_unavailable(EPOCH, local, silent) for local in nodes) == expected
 
 
 def test_partitions_with_least_redundancy_come_first() -> None:

@@ -1,0 +1,92 @@
+"""The node daemon's own metrics: the node, replication and ring changes.
+
+Every value is a by-product of the daemon's work, so a scrape sends no message to another node.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cache
+
+from core.data_format import DATA_FORMAT
+from core.errors import RingstackError
+from core.http.server_certificate import certificate_expiry
+from core.installation import Config, Installation
+from core.observability import metric_catalog as catalog
+from core.observability.metric_catalog import Sample
+from noded.conductor import RingFiles
+from noded.gossip import Gossip
+from proxy.s3.expiration import LifecycleWorker
+from store.cluster import Cluster
+from store.rebalance.conductor import Conductor
+from store.repair.agent import Agent
+
+
+@cache
+def _release_version() -> str:
+    from importlib.metadata import version  # Only a scrape needs this import.
+
+    return version("ringstack")
+
+
+@dataclass
+class NodeMetrics:
+    """The sources of the node daemon's metrics.
+
+    Only the primary node has a `conductor`, and only the nodes of a cluster have `gossip`.
+    """
+
+    installation: Installation
+    config: Config
+    cluster: Cluster
+    agent: Agent
+    lifecycle: LifecycleWorker
+    rings: RingFiles
+    conductor: Conductor | None = None
+    gossip: Gossip | None = None
+
+    def device_names(self) -> list[str]:
+        """Return the names of the devices that the ring assigns to this node."""
+        devices = self.cluster.epoch.devices
+        return [device.name for device in devices if device.node == self.config.node]
+
+    def collect(self) -> Iterator[Sample]:
+        """Yield the current samples."""
+        yield from self._node_samples()
+        yield from self._replication_samples()
+        # An unreadable ring file must not hide the other metrics. The conductor logs the error.
+        with contextlib.suppress(RingstackError, OSError):
+            yield from self._rebalance_samples()
+
+    def _node_samples(self) -> Iterator[Sample]:
+        yield catalog.CLOCK.sample(self.cluster.env.wall_us() / 1e6)
+        yield catalog.BUILD_INFO.sample(1, _release_version(), str(DATA_FORMAT))
+        reachable, unreachable = (0, 0) if self.gossip is None else self.gossip.peer_counts()
+        yield catalog.PEERS.sample(reachable, "reachable")
+        yield catalog.PEERS.sample(unreachable, "unreachable")
+        if (expiry := certificate_expiry(self.config)) is not None:
+            yield catalog.CERTIFICATE_EXPIRY.sample(expiry.timestamp())
+
+    def _replication_samples(self) -> Iterator[Sample]:
+        yield catalog.RING_EPOCH.sample(self.cluster.epoch.number)
+        unavailable, incomplete = self.agent.missing_replicas()
+        yield catalog.MISSING_REPLICAS.sample(unavailable, "unavailable")
+        yield catalog.MISSING_REPLICAS.sample(incomplete, "incomplete")
+        yield catalog.REPAIR_BYTES.sample(self.agent.throttle.spent_bytes, "blob")
+        yield catalog.REPAIR_BYTES.sample(self.agent.throttle.register_bytes, "register")
+        done = self.lifecycle.done
+        yield catalog.LIFECYCLE_ACTIONS.sample(done.objects, "expire_object")
+        yield catalog.LIFECYCLE_ACTIONS.sample(done.versions, "expire_version")
+        yield catalog.LIFECYCLE_ACTIONS.sample(done.uploads, "abort_upload")
+        yield catalog.LIFECYCLE_ACTIONS.sample(done.moved, "transition")
+
+    def _rebalance_samples(self) -> Iterator[Sample]:
+        if self.conductor is None:
+            return
+        yield catalog.REBALANCE_ACTIVE.sample(self.cluster.epoch.joint or self.rings.active)
+        yield catalog.REBALANCE_PAUSED.sample(self.rings.paused)
+        progress = self.conductor.last_progress
+        yield catalog.REBALANCE_BYTES.sample(progress.movement.size_bytes)
+        yield catalog.REBALANCE_PARTITIONS.sample(progress.movement.parts + progress.waiting)
