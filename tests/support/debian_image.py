@@ -18,11 +18,14 @@ from tests.support import tool_install
 
 CACHE = Path("~/.cache/ringstack/debian").expanduser()
 TOOLS = {"mmdebstrap": "mmdebstrap", "mke2fs": "e2fsprogs", "qemu-img": "qemu-utils"}
-PACKAGES = (
+BOOT_PACKAGES = (
     *("linux-image-cloud-amd64", "initramfs-tools", "zstd", "grub-pc-bin", "grub-common"),
-    *("systemd-sysv", "systemd-resolved", "udev", "dbus", "netplan.io", "iproute2"),
-    *("cloud-init", "cloud-guest-utils", "e2fsprogs", "fdisk", "dhcpcd-base"),
-    *("openssh-server", "sudo", "qemu-guest-agent"),
+    *("systemd-sysv", "udev", "dbus", "iproute2", "e2fsprogs", "openssh-server"),
+)
+PACKAGES = (
+    *BOOT_PACKAGES,
+    *("systemd-resolved", "netplan.io", "cloud-init", "cloud-guest-utils", "fdisk", "dhcpcd-base"),
+    *("sudo", "qemu-guest-agent"),
 )
 APT_OPTIONS = ("Acquire::Check-", "Acquire::http", "Acquire::Retries")  # prefixes to inherit
 GRUB_MODULES = "biosdisk part_msdos ext2 linux normal"
@@ -42,19 +45,42 @@ def image() -> Path:
     digest = hashlib.sha256(Path(__file__).read_bytes()).hexdigest()[:12]
     cached = CACHE / f"{release}-{digest}.qcow2"
     if not cached.exists():
-        tool_install.debian(lambda: {TOOLS[tool] for tool in TOOLS if not shutil.which(tool)})
-        CACHE.mkdir(parents=True, exist_ok=True)
+        _install_tools()
         with tempfile.TemporaryDirectory(dir=CACHE) as scratch:
             _build(release, Path(scratch)).rename(cached)
     return cached
 
 
+def copy_root(packages: tuple[str, ...], target: Path) -> None:
+    """Create a Debian root with apt and `packages` at `target`, from a cached copy if possible."""
+    release = platform.freedesktop_os_release()["VERSION_CODENAME"]
+    digest = hashlib.sha256(repr(packages).encode()).hexdigest()[:12]
+    cached = CACHE / f"{release}-{digest}"
+    if not cached.exists():
+        _install_tools()
+        with tempfile.TemporaryDirectory(dir=CACHE) as scratch:
+            _bootstrap(release, Path(scratch) / "root", packages)
+            (Path(scratch) / "root").rename(cached)
+    tool_install.run("cp", "--archive", cached, target)
+
+
+def _install_tools() -> None:
+    tool_install.debian(lambda: {TOOLS[tool] for tool in TOOLS if not shutil.which(tool)})
+    CACHE.mkdir(parents=True, exist_ok=True)
+
+
 def _build(release: str, scratch: Path) -> Path:
-    root, raw, qcow2 = scratch / "root", scratch / "disk.raw", scratch / "disk.qcow2"
-    _bootstrap(release, root)
+    _bootstrap(release, scratch / "root", PACKAGES)
+    return image_of(scratch / "root")
+
+
+def image_of(root: Path, disk_bytes: int = DISK_BYTES) -> Path:
+    """Write a bootable qcow2 image next to a root that has `BOOT_PACKAGES`, and return its path."""
+    raw, qcow2 = root.with_name("disk.raw"), root.with_name("disk.qcow2")
     _configure(root)
-    _write_disk(root, raw)
+    _write_disk(root, raw, disk_bytes)
     tool_install.run("qemu-img", "convert", "-f", "raw", "-O", "qcow2", raw, qcow2)
+    raw.unlink()
     return qcow2
 
 
@@ -65,26 +91,26 @@ def _apt_sources() -> list[str]:
     return sorted(set(listed.splitlines()))
 
 
-def _bootstrap(release: str, root: Path) -> None:
+def _bootstrap(release: str, root: Path, packages: tuple[str, ...]) -> None:
     if not _apt_sources():
         tool_install.run("apt-get", "update", "-qq")
     sources = _apt_sources()
     assert sources, "apt has no Debian source on this machine"
     settings = tool_install.run("apt-config", "dump").splitlines()
-    grub = f"grub-mkimage -O i386-pc -o /boot/core.img -p '(hd0,1)/boot/grub' {GRUB_MODULES}"
     tool_install.run(
-        *("mmdebstrap", "--variant=apt", f"--include={','.join(PACKAGES)}"),
+        *("mmdebstrap", "--variant=apt", *(f"--include={name}" for name in packages)),
         *(f"--aptopt={line}" for line in settings if line.startswith(APT_OPTIONS)),
         "--dpkgopt=force-unsafe-io",
         *(f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "locale", "man")),
-        '--customize-hook=chroot "$1" systemctl enable systemd-networkd',
-        f'--customize-hook=chroot "$1" {grub}',
         *(release, root, *sources),
     )
 
 
 def _configure(root: Path) -> None:
-    """Remove the build machine's identity, so that the guest's first boot creates its own."""
+    """Set up booting, and remove the build machine's identity."""
+    tool_install.run("chroot", root, "systemctl", "enable", "systemd-networkd")
+    grub = ("grub-mkimage", "-O", "i386-pc", "-o", "/boot/core.img", "-p", "(hd0,1)/boot/grub")
+    tool_install.run("chroot", root, *grub, *GRUB_MODULES.split())
     for path in (*root.glob("etc/ssh/ssh_host_*"), root / "etc/resolv.conf"):
         path.unlink()
     (root / "etc/resolv.conf").symlink_to("../run/systemd/resolve/stub-resolv.conf")
@@ -102,9 +128,9 @@ def _configure(root: Path) -> None:
         (root / name).write_text(f"{text}\n")
 
 
-def _write_disk(root: Path, raw: Path) -> None:
+def _write_disk(root: Path, raw: Path, disk_bytes: int) -> None:
     """Write an MBR with GRUB, GRUB's core image behind it, and one ext4 partition."""
-    size = DISK_BYTES - PARTITION_OFFSET
+    size = disk_bytes - PARTITION_OFFSET
     lba_only = b"\xfe\xff\xff"
     sectors = (PARTITION_OFFSET // SECTOR, size // SECTOR)
     partition = struct.pack("<B3sB3sII", 0x80, lba_only, 0x83, lba_only, *sectors)
@@ -112,6 +138,6 @@ def _write_disk(root: Path, raw: Path) -> None:
     with raw.open("wb") as disk:
         disk.write((boot_code + b"RING\0\0" + partition).ljust(SECTOR - 2, b"\0") + b"\x55\xaa")
         disk.write((root / "boot/core.img").read_bytes())
-        disk.truncate(DISK_BYTES)
+        disk.truncate(disk_bytes)
     options = ("-q", "-t", "ext4", "-L", LABEL, "-E", f"offset={PARTITION_OFFSET}")
     tool_install.run("mke2fs", *options, "-d", root, raw, f"{size // MIB}M")
