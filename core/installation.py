@@ -25,6 +25,8 @@ CONFIG = "config.json"
 SECRETS = "secrets.json"
 # Holds the former name and zone until a rename is complete; see `cli.cluster.rename`.
 RENAMING = "renaming"
+# Appended to the data directory's name for the directory of separately supervised agents.
+AGENTS_SUFFIX = ".agents"
 IDENTITY = "device.json"  # File at the root of each device.
 NOT_FOR_DEVICES = frozenset(  # Subdirectories of the data directory that cannot hold devices.
     {"backup", "block", "compute", "devices", "identity", "keys", "known", "logs", "policy"}
@@ -344,7 +346,16 @@ class Installation:
 
     def host_socket(self, host: str) -> str:
         """Return the socket address of a host's agent, on the machine that runs it."""
-        return self.socket(f"compute-{quote(host, safe='')}")
+        return (self.separate_agents() or self).socket(f"compute-{quote(host, safe='')}")
+
+    def separate_agents(self) -> Installation | None:
+        """Return the agents' data directory if root runs them separately, or else None.
+
+        See `cli.supervisor.agents`.
+        """
+        directory = Path(f"{self.data}{AGENTS_SUFFIX}")
+        is_separate = directory.is_dir() and not directory.lstat().st_uid
+        return Installation(directory) if is_separate else None
 
     def supervisor_pid(self) -> int | None:
         """Return the PID of the running supervisor, or None; a stale PID file is ignored."""

@@ -444,9 +444,11 @@ def _mount_number(path: Path) -> int:
 def check_writable(directory: Path) -> None:
     """Raise Refused if the current user, and so the daemons, cannot write to a directory."""
     if not os.access(directory, os.R_OK | os.W_OK | os.X_OK, effective_ids=True):
-        raise Refused(
-            "NoDevice", f"you cannot write to {directory}: run `sudo chown $USER {directory}`"
-        )
+        if os.statvfs(directory).f_flag & os.ST_RDONLY:
+            remedy = "remount it, or add it to ReadWritePaths of the systemd service"
+            raise Refused("NoDevice", f"{directory} is read-only: {remedy}")
+        remedy = f"run `sudo chown {os.geteuid()} {directory}`"
+        raise Refused("NoDevice", f"you cannot write to {directory}: {remedy}")
 
 
 def is_empty(directory: Path, ignored: tuple[str, ...] = ()) -> bool:

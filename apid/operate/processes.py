@@ -10,6 +10,7 @@ import msgspec
 from core.installation import Installation
 from core.runtime.daemon_state import DaemonState
 
+AGENT_SUPERVISOR = "agents"
 HELPERS = ("dnsmasq", "libvirtd")
 
 
@@ -28,14 +29,21 @@ def pss_bytes(pid: int) -> int:
 def processes(installation: Installation) -> list[dict[str, Any]]:
     """Return the name, PID, ports, PSS, restarts and readiness of each process.
 
-    The list is empty if the cloud is not running.
+    The list is empty if the cloud is not running. It includes separately supervised agents.
     """
+    rows = _supervised_processes(installation, "supervisor")
+    if rows and (agents := installation.separate_agents()):
+        rows += _supervised_processes(agents, AGENT_SUPERVISOR)
+    return rows
+
+
+def _supervised_processes(installation: Installation, supervisor: str) -> list[dict[str, Any]]:
     pid = installation.supervisor_pid()
     if pid is None:
         return []
     rows: list[dict[str, Any]] = [
         {
-            "name": "supervisor",
+            "name": supervisor,
             "pid": pid,
             "ports": {},
             "pss_bytes": pss_bytes(pid),

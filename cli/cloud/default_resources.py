@@ -217,7 +217,7 @@ def wait_for_host(installation: Installation) -> None:
             # After a restart, the API lists the host as up before its agent has reported.
             is_listed = await cloud.host_is_up(name)
             agents = [row for row in processes(installation) if row["name"] == COMPUTE]
-            return is_listed if all(agent["ready"] for agent in agents) else None
+            return is_listed if agents and all(agent["ready"] for agent in agents) else None
 
         await poll_until(is_up, "compute host startup", HOST_TIMEOUT_S)
 

@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding, check_cloud, is_serving
-from apid.operate.processes import processes
+from apid.operate.processes import AGENT_SUPERVISOR, processes
 from apid.services import runs_guests
 from cli.options import data_option
 from core.auth.keyring import Keyring
@@ -71,11 +71,28 @@ def check_installation(installation: Installation) -> Iterator[Finding]:
     yield from asyncio.run(
         check_cloud(env, installation, rows, lambda: fetch_network_agents(env, installation))
     )
-    if runs_guests(installation.config().without) and is_serving(rows, "apid"):
+    if runs_guests(installation.config().without) and installation.separate_agents():
+        yield from check_separate_agents(installation, rows)
+    elif runs_guests(installation.config().without) and is_serving(rows, "apid"):
         from networkd.agent import prerequisites  # Imported here, because the service is optional.
 
         if not prerequisites.missing():
             yield from check_egress(installation)
+
+
+def check_separate_agents(
+    installation: Installation, rows: list[dict[str, Any]]
+) -> Iterator[Finding]:
+    """Check that the agents, which root runs separately, can run servers."""
+    from cli.cloud.compute_prerequisites import missing_reason
+
+    if missing := missing_reason(installation.data):
+        yield Finding("servers", True, f"not on this machine: {missing}", note=True)
+    elif all(row["name"] != AGENT_SUPERVISOR for row in rows):
+        advice = "the agents are not running: run `sudo systemctl start ringstack-agents`"
+        yield Finding("servers", False, advice)
+    elif is_serving(rows, "apid"):
+        yield from check_egress(installation)
 
 
 async def fetch_network_agents(env: Env, installation: Installation) -> list[dict[str, Any]]:

@@ -57,6 +57,8 @@ def set_nat(installation: Installation, *, wanted: bool) -> None:
     current_settings = settings.load(installation.data)
     try:
         settings.save(installation.data, msgspec.structs.replace(current_settings, nat=wanted))
+        if installation.separate_agents():
+            return  # The agent supervisor detects the change.
         for row in processes(installation):
             if row["name"] == AGENT and row["pid"]:
                 # The restarted agent adopts the existing network state.

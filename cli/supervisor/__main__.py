@@ -1,5 +1,10 @@
-"""Entry point of the supervisor: `python -m cli.supervisor --data DIR`."""
+"""Entry point of the supervisor: `python -m cli.supervisor [--agents] --data DIR`."""
 
-from cli.supervisor.main import main
+import sys
+
+if "--agents" in sys.argv:
+    from cli.supervisor.agents import main
+else:
+    from cli.supervisor.main import main
 
 main()

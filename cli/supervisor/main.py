@@ -254,7 +254,8 @@ class Supervisor:
     def _write_state(self) -> None:
         states = [daemon.state for daemon in self.daemons]
         try:
-            write_durably(self._installation.state_file, msgspec.json.encode(states))
+            # The directory restricts access. With separate agents, its group reads the file.
+            write_durably(self._installation.state_file, msgspec.json.encode(states), 0o640)
         # On a full disk, keep running. `status` then shows stale data.
         except OSError as error:
             log.warning("the state of the daemons could not be written: %s", error)
@@ -293,7 +294,8 @@ def specs_of(installation: Installation) -> list[DaemonSpec]:
     specs.append(DaemonSpec("blockd", 1, ("blockd.agent.main", "--data", data), late=True))
     arguments = ("noded.main", "--data", data)
     specs.append(DaemonSpec("noded", 1, arguments, listens="metrics", late=True, low_memory=True))
-    if runs_guests(config.without) and not compute_prerequisites.missing_reason(installation.data):
+    runs_agents = runs_guests(config.without) and installation.separate_agents() is None
+    if runs_agents and not compute_prerequisites.missing_reason(installation.data):
         specs += agent_specs(installation)
     unused = {entry.daemon for entry in SERVICES if entry.name in config.without}
     return [spec for spec in specs if spec.name not in unused]
@@ -348,15 +350,15 @@ async def clean_up_after(installation: Installation) -> None:
         os.close(fd)
 
 
-def lock(installation: Installation) -> None:
+def lock(installation: Installation, *, reserve_space: bool = True) -> None:
     """Lock the data directory for this supervisor and write the PID file.
 
     Raises:
         Conflict: Another supervisor is running.
     """
     take_lock(installation)
-    # The disk may have filled up since the last shutdown.
-    Ballast(installation.data).balance()
+    if reserve_space:  # The disk may have filled up since the last shutdown.
+        Ballast(installation.data).balance()
     installation.state_file.unlink(missing_ok=True)
     installation.stopping_file.unlink(missing_ok=True)
     # Recreate the file, because its owner identifies the user that runs the cloud.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 from urllib.parse import quote
 
@@ -16,6 +17,7 @@ from core.rpc.service_client import ServiceLink
 
 PREFIX = "/compute"
 TIMEOUT_MARGIN_S = 10.0
+SERVER_ID = re.compile(r"[A-Za-z0-9_-]+")
 
 
 def with_local_sockets(desired: DesiredHostState, installation: Installation) -> DesiredHostState:
@@ -36,6 +38,18 @@ def with_local_sockets(desired: DesiredHostState, installation: Installation) ->
         for server in desired.servers
     )
     return replace(desired, servers=tuple(servers))
+
+
+def check_server_ids(desired: DesiredHostState) -> None:
+    """Raise Unavailable if a server ID is not a safe file name.
+
+    The agent runs as root and names files after servers, but the API process may be unprivileged.
+    """
+    ids = [server.server_id for server in desired.servers]
+    ids += [server.domain.server_id for server in desired.servers if server.domain]
+    for server_id in ids:
+        if not SERVER_ID.fullmatch(server_id):
+            raise Unavailable("Compute", f"the desired state has the invalid ID {server_id[:80]!r}")
 
 
 class ComputeApiClient:
@@ -66,6 +80,7 @@ class ComputeApiClient:
             desired = msgspec.json.decode(reply.body, type=DesiredHostState)
         except msgspec.MsgspecError as error:
             raise Unavailable("Compute", f"the desired state cannot be decoded: {error}") from None
+        check_server_ids(desired)
         return (
             desired
             if self._installation is None

@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 
 import msgspec
 
@@ -118,7 +119,10 @@ async def listen(
 
     server = FrameServer(env, installation.secrets().cluster_key, handle)
     for host in hosts:
-        await server.listen(installation.host_socket(host))
+        address = installation.host_socket(host)
+        await server.listen(address)
+        # If root runs the agents separately, the API process connects through the socket's group.
+        Path(address.removeprefix("unix:")).chmod(0o660)  # noqa: ASYNC240
     return server
 
 
