@@ -12,29 +12,32 @@ requirements="$3"
     exit 1
 }
 
-if ! "$python" -c 'import ensurepip, venv' 2>/dev/null; then
-    echo "installing python3-venv"
-    run=""
-    [ "$(id -u)" = 0 ] || run="sudo"
-    log="$(mktemp)"
-    export DEBIAN_FRONTEND=noninteractive
-    { $run apt-get update -qq && $run apt-get install -y -qq python3-venv; } >"$log" 2>&1 || {
-        cat "$log" >&2
-        exit 1
-    }
-    rm -f "$log"
-fi
-[ -x "$venv/bin/python" ] || "$python" -m venv "$venv"
-echo "installing pinned Python packages ($requirements)"
-pip=("$venv/bin/pip" --disable-pip-version-check -q)
+source tools/progress.sh
+pip=("$venv/bin/pip" --disable-pip-version-check)
+
+create_environment() {
+    "$python" -c 'import ensurepip, venv' 2>/dev/null || install_debian python3-venv
+    [ -x "$venv/bin/pip" ] || "$python" -m venv "$venv"
+}
+
 # All versions are pinned, so pip skips dependency resolution and installs two halves in parallel.
-half="$(mktemp)"
-trap 'wait; rm -f "$half"' EXIT
-awk 'NR % 2' "$requirements" >"$half"
-"${pip[@]}" install --no-deps --no-compile -r "$half" &
-first=$!
-"${pip[@]}" install --no-deps --no-compile -r <(awk 'NR % 2 == 0' "$requirements")
-wait "$first"
-"${pip[@]}" check
-"$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" || true # some packages target other Pythons
-"${pip[@]}" install --no-deps --no-build-isolation -e .
+install_dependencies() {
+    half="$(mktemp)"
+    trap 'wait; rm -f "$half"' EXIT
+    awk 'NR % 2' "$requirements" >"$half"
+    "${pip[@]}" install --no-deps --no-compile -r "$half" &
+    first=$!
+    "${pip[@]}" install --no-deps --no-compile -r <(awk 'NR % 2 == 0' "$requirements")
+    wait "$first"
+    "${pip[@]}" check
+}
+
+compile_bytecode() {
+    "$venv/bin/python" -m compileall -j 0 "$venv/lib" || true # Some packages target other Pythons.
+}
+
+STEPS=4
+step "Creating the virtual environment $venv" create_environment
+step "Installing $(grep -c == "$requirements") Python packages ($requirements)" install_dependencies
+step "Compiling bytecode" compile_bytecode
+step "Installing Ringstack" "${pip[@]}" install --no-deps --no-build-isolation -e .

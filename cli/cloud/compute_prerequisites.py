@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import os
 import pwd
+import re
 import shlex
 import shutil
 import subprocess
 import sys
 import tempfile
+import time
+from collections.abc import Callable
 from pathlib import Path
 
 from cli.main import find_system_tools
+from core.installation import AGENTS_SUFFIX, Installation
 
 INSTALLED_COMMAND = Path("/usr/local/bin/ringstack")  # Created by `make install`.
 PACKAGES = {  # Debian package of each program.
@@ -44,6 +48,8 @@ FILES = {
 DATA_BYTES_MAX = 107 - len("/compute/sock/libvirt-admin-sock")
 # The path that computed/console_proxy.py reads.
 NOVNC = Path("/usr/local/share/ringstack/novnc")
+PROGRESS_S = 5.0
+URL = re.compile(r"[a-z+]+://\S*")  # The address of a private mirror may hold a password.
 ACCOUNT = "libvirt-qemu"  # libvirt looks up this account even when it does not use it.
 
 
@@ -93,9 +99,13 @@ def sudo_command() -> str:
 def missing_reason(data: Path | None = None) -> str:
     """Return the reason that guests cannot run, with a remedy, or "" if they can.
 
-    If `data` is given, the length of that data directory's path is also checked.
+    If `data` is given, the length of that data directory's path is also checked. Root is not
+    required if that cloud has separately supervised agents.
     """
-    if os.geteuid() != 0:
+    if data is not None and (agents := Installation(data).separate_agents()):
+        data = agents.data
+    is_separate = data is not None and data.name.endswith(AGENTS_SUFFIX)
+    if os.geteuid() != 0 and not is_separate:
         return (
             f"networks and servers require root: run `ringstack down`, then `{sudo_command()} up`"
         )
@@ -104,27 +114,32 @@ def missing_reason(data: Path | None = None) -> str:
             f"the --data path is longer than {DATA_BYTES_MAX} bytes, which is too long for "
             "guest sockets"
         )
+    if is_separate:
+        packages = " ".join(missing_packages())
+        return packages and f"run `sudo apt-get install --no-install-recommends {packages}`"
     if not is_complete():
         return "run `make setup` to install the required packages"
     return ""
 
 
-def install() -> None:
+def install(report: Callable[[str], None] = lambda _: None) -> None:
     """Install missing prerequisites, optional tools and guest image build packages.
+
+    `report` receives the progress lines.
 
     Raises:
         subprocess.CalledProcessError: A command failed. The error holds its output.
     """
     from cli.guest.image import missing_packages as missing_for_image
 
-    environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
     package_names = sorted({*missing_packages(), *missing_tool_packages(), *missing_for_image()})
     if package_names:
-        for command in (
-            ["apt-get", "update", "-qq"],
-            ["apt-get", "install", "-y", "-qq", "--no-install-recommends", *package_names],
-        ):
-            subprocess.run(command, check=True, env=environment, capture_output=True, text=True)
+        report("[1/3] Updating Debian's package lists")
+        run_with_progress(["apt-get", "update"], report)
+        report(f"[2/3] Installing {len(package_names)} Debian packages and their dependencies")
+        command = ["apt-get", "install", "-y", "--no-install-recommends", *package_names]
+        run_with_progress(command, report)
+    report("[3/3] Installing noVNC and the account for libvirt")
     if not has_account():
         account = ["--system", "--no-create-home", "--home-dir", "/var/lib/libvirt"]
         shell = ["--shell", "/usr/sbin/nologin"]
@@ -132,6 +147,31 @@ def install() -> None:
         subprocess.run(command, check=True, capture_output=True, text=True)
     if not has_novnc():
         install_novnc()
+
+
+def run_with_progress(command: list[str], report: Callable[[str], None]) -> None:
+    """Run an apt command, and report its latest line of output every `PROGRESS_S` seconds.
+
+    Raises:
+        subprocess.CalledProcessError: The command failed. The error holds its output.
+    """
+    environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
+    started = time.monotonic()
+    with subprocess.Popen(
+        command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+    ) as process:
+        while True:
+            try:
+                output, errors = process.communicate(timeout=PROGRESS_S)
+                break
+            except subprocess.TimeoutExpired as running:
+                lines = (running.output or b"").decode(errors="replace").strip().splitlines()
+                latest = URL.sub("", lines[-1])[:80] if lines else ""
+                report(f"      {time.monotonic() - started:3.0f} s  {latest}")
+    if process.returncode:
+        raise subprocess.CalledProcessError(
+            process.returncode, command, output, errors.decode(errors="replace")
+        )
 
 
 def install_novnc() -> None:
@@ -178,7 +218,7 @@ def main() -> None:
         )
         sys.stdout.flush()
         try:
-            install()
+            install(lambda line: print(line, flush=True))
         except subprocess.CalledProcessError as error:
             sys.stdout.write(f"installation is incomplete: `{' '.join(error.cmd)}` failed\n")
             sys.stdout.writelines(f"  {line}\n" for line in (error.stderr or "").splitlines()[-3:])
