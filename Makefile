@@ -20,10 +20,10 @@ unexport PYTHONDONTWRITEBYTECODE
 # After `sudo make`, return the virtual environment to the clone's owner, who then needs no sudo.
 HAND_OVER = [ -O . ] || [ "$$(id -u)" != 0 ] || chown -hR --reference=. $(VENV)
 
-.PHONY: help setup dev guests install up test long fmt lint types imports tidy quick sim databases api system bench pictures docs clean
+.PHONY: help setup dev guests install uninstall packages up test long fmt lint types imports tidy quick sim databases api system bench pictures docs clean
 
 help: ## List the targets
-	@awk -F':.*## ' '/^[a-z]+:.*## / {printf "  make %-8s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F':.*## ' '/^[a-z]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 setup: $(RUN_STAMP) guests ## Install Debian packages and create .venv
 
@@ -45,6 +45,13 @@ guests: $(RUN_STAMP)
 
 install: setup ## Install the command for all users and a systemd service (requires root)
 	@$(BIN)/python -m cli.cloud.systemd $(DATA_OPTION)
+
+uninstall: $(RUN_STAMP) ## Reverse `make install`; keeps the cloud's data (requires root)
+	@$(BIN)/python -m cli.cloud.systemd --uninstall
+
+packages: ## Build the Debian package and the OCI image in build/packages
+	@deploy/debian/build.sh
+	@deploy/image/build.sh
 
 up: setup ## Start a cloud and run the demo; accepts DATA=DIR OBJECT_PORT=N API_PORT=N
 	@$(BIN)/ringstack demo --stay $(DATA_OPTION) $(PORT_OPTIONS)

@@ -1,8 +1,8 @@
 """Selection of the data directory for commands that are called without `--data`.
 
 The order is: the RINGSTACK_DATA variable, the cloud in the user's home directory (under `sudo`,
-also the caller's), then the machine's cloud that `make install` configured. `--data` applies to
-one command only, and never changes this selection.
+also the caller's), then the machine's cloud that `make install` or the Debian package configured.
+`--data` applies to one command only, and never changes this selection.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import pwd
 from collections.abc import Iterator
 from pathlib import Path
 
+from cli import packaged
 from core.errors import Conflict
 from core.installation import Installation
 
@@ -27,11 +28,13 @@ def default_data() -> Path:
     """Return the data directory to use if `--data` is not given.
 
     The environment variable `DATA_DIR_VARIABLE` takes precedence, then the first standard location
-    that holds a cloud, then the default location for a new cloud.
+    that holds a cloud, then the default location for a new cloud. For the command of the Debian
+    package, that location is the service's directory.
     """
     if from_environment := os.environ.get(DATA_DIR_VARIABLE):
         return expand_path(Path(from_environment))
-    return next((data for data in _candidates() if _is_cloud(data)), default_data_dir())
+    fallback = packaged.DATA if packaged.is_running_from_package() else default_data_dir()
+    return next((data for data in _candidates() if _is_cloud(data)), fallback)
 
 
 def expand_path(directory: Path) -> Path:

@@ -13,6 +13,7 @@ from typing import Any
 
 import click
 
+from cli import packaged
 from cli.examples import add_examples, example_epilog
 from core.errors import Refused, RingstackError, describe
 
@@ -144,11 +145,13 @@ class LazyGroup(click.Group):
             if not os.geteuid():
                 raise
             path_prefix = f"{error.filename}: " if error.filename else ""
-            text = (
-                f"{path_prefix}{error.strerror}; if root runs or created the cloud, use `sudo "
-                f"ringstack {ctx.invoked_subcommand} …`"
+            advice = (
+                f"the command runs as the user {packaged.USER}, which needs access to the path"
+                if packaged.is_service_user()
+                else "if root runs or created the cloud, use `sudo ringstack "
+                f"{ctx.invoked_subcommand} …`"
             )
-            raise click.ClickException(text) from error
+            raise click.ClickException(f"{path_prefix}{error.strerror}; {advice}") from error
         except OSError as error:  # For example, a full or read-only disk, or a missing path.
             if error.errno in {errno.ENOSPC, errno.EDQUOT} and not error.filename:
                 raise click.ClickException(

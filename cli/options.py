@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 import click
 
 from apid.services import COMPUTE, OPTIONAL
+from cli import packaged
 from cli.locate_data_dir import canonical_data_dir, default_data, expand_path
 from cli.ownership import check_ownership, restore_owner_after
 from core.installation import Installation
@@ -47,9 +48,13 @@ def _data_option(
 def _resolve_data_dir(context: click.Context, _option: click.Parameter, value: Path) -> Path:
     """Resolve the data directory.
 
-    When running as root, give new files to the directory's owner after the command ends.
+    When running as root, give new files to the directory's owner after the command ends. For the
+    cloud of the Debian package, switch to that owner instead.
     """
     data = canonical_data_dir(expand_path(value))
+    if packaged.is_packaged(data):
+        data = packaged.DATA
+        packaged.prepare_command(context.command.name or "")
     if not os.geteuid():
         context.call_on_close(partial(restore_owner_after, data))
     return data

@@ -1,10 +1,12 @@
 """System-wide installation of the command and its systemd unit (`make install`).
 
-Run `python -m cli.cloud.systemd [--data DIR]` as root. The installation is idempotent.
+Run `python -m cli.cloud.systemd [--data DIR]` as root. The installation is idempotent, and
+`--uninstall` reverses it.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import pwd
 import shutil
@@ -14,23 +16,29 @@ from pathlib import Path
 
 import click
 
+from cli import packaged
 from cli.cloud.compute_prerequisites import INSTALLED_COMMAND
-from cli.locate_data_dir import SYSTEM_DATA_DIR_FILE
-from cli.options import data_option
+from cli.locate_data_dir import SYSTEM_DATA_DIR_FILE, canonical_data_dir, default_data, expand_path
 from core.errors import Conflict, Refused
 from core.real import write_durably
 
 COMMAND = INSTALLED_COMMAND.relative_to("/")
 UNIT = Path("etc/systemd/system/ringstack.service")
+PACKAGE_UNIT = Path(__file__).parents[2] / "deploy/debian/ringstack.service"
+SHARED_KEYS = frozenset(  # The settings that both units have in common.
+    {"Type", "KillMode", "SuccessExitStatus", "Restart", "RestartSec", "OOMPolicy", "LimitNOFILE"}
+    | {"TimeoutStartSec", "TimeoutStopSec"}
+)
 
 
 def unit_text(command: Path, data: Path) -> str:
     """Return the systemd unit in which `command` starts the cloud in `data`.
 
-    The unit runs as root, which servers require.
+    The unit runs everything as root, which servers require. It has the start and stop behaviour of
+    the Debian package's unit, but not its user and sandbox.
     """
-    quoted_command = f'"{escaped(command)}"'
-    data_argument = f'--data "{escaped(data)}"'
+    lines = PACKAGE_UNIT.read_text().splitlines()
+    shared = "\n".join(line for line in lines if line.partition("=")[0] in SHARED_KEYS)
     return f"""[Unit]
 Description=Ringstack, a small cloud
 Wants=network-online.target
@@ -38,14 +46,8 @@ After=network-online.target
 RequiresMountsFor="{escaped(data)}"
 
 [Service]
-Type=forking
-PIDFile={str(data).replace("%", "%%")}/run/supervisor.pid
-ExecStart={quoted_command} up --detach {data_argument}
-ExecStop={quoted_command} down {data_argument}
-TimeoutStartSec=180
-TimeoutStopSec=180
-Restart=on-failure
-LimitNOFILE=65536
+ExecStart="{escaped(command)}" up --data "{escaped(data)}"
+{shared}
 
 [Install]
 WantedBy=multi-user.target
@@ -106,20 +108,52 @@ def warnings(program: Path) -> list[str]:
     ]
 
 
-@click.command()
-@data_option
-def install(data: Path) -> None:
-    """Install the `ringstack` command for all users, and start the cloud at boot."""
-    if os.geteuid():
-        raise click.ClickException("installation requires root: run `sudo make install`")
-    program = Path(sys.prefix) / "bin" / "ringstack"
-    for line in install_all(Path("/"), program, data):
-        click.echo(line)
+def uninstall_all(root: Path) -> list[str]:
+    """Remove the files that `install_all` created under `root`, and return report lines."""
+    link, data_dir_file = root / COMMAND, root / SYSTEM_DATA_DIR_FILE.relative_to("/")
+    if not data_dir_file.exists():
+        return ["nothing to remove: `make install` has not run on this machine"]
+    data = os.fsdecode(data_dir_file.read_bytes()).removesuffix("\n")
+    candidates = (root / UNIT, *([link] if link.is_symlink() else []), data_dir_file)
+    paths = [path for path in candidates if os.path.lexists(path)]
+    for path in paths:
+        path.unlink()
+    with contextlib.suppress(OSError):  # The directory has other files.
+        data_dir_file.parent.rmdir()
+    return [*(f"{path}: removed" for path in paths), f"{data}: the data and the keys remain here"]
+
+
+def systemctl(*arguments: str) -> bool:
+    """Run systemctl, or return False if systemd is not running."""
     if not Path("/run/systemd/system").exists() or shutil.which("systemctl") is None:
+        return False
+    subprocess.run(["systemctl", *arguments], check=True)
+    return True
+
+
+@click.command()
+@click.option("--data", type=click.Path(file_okay=False, path_type=Path), default=default_data)
+@click.option("--uninstall", is_flag=True, help="Remove the command and the service.")
+def install(data: Path, *, uninstall: bool) -> None:
+    """Install the `ringstack` command for all users, and start the cloud at boot."""
+    if not uninstall and packaged.UNIT.exists():
+        raise click.ClickException("the Debian package is installed: use it, or remove it first")
+    if os.geteuid():
+        target = "uninstall" if uninstall else "install"
+        raise click.ClickException(f"this requires root: run `sudo make {target}`")
+    if uninstall:
+        if SYSTEM_DATA_DIR_FILE.exists() and ("/" / UNIT).exists():
+            systemctl("disable", "--now", "ringstack")
+        click.echo("\n".join(uninstall_all(Path("/"))))
+        systemctl("daemon-reload")
+        return
+    program = Path(sys.prefix) / "bin" / "ringstack"
+    data = canonical_data_dir(expand_path(data))
+    click.echo("\n".join(install_all(Path("/"), program, data)))
+    if not systemctl("daemon-reload"):
         click.echo("systemd is not running: start the cloud with `ringstack up`")
         return
-    subprocess.run(["systemctl", "daemon-reload"], check=True)
-    subprocess.run(["systemctl", "enable", "ringstack"], check=True)
+    systemctl("enable", "ringstack")
     click.echo("the cloud will start at boot; to start it now, run: systemctl start ringstack")
 
 

@@ -21,11 +21,13 @@ import msgspec
 from apid.operate.processes import processes
 from apid.operate.shared_disks import shared_disk_warning
 from apid.services import OPTIONAL, runs_guests
+from cli import packaged
 from cli.cloud import compute_prerequisites
 from cli.cloud.init_data_dir import REGION, default_proxy_count, device_paths, install
 from cli.cloud.optional_services import apply_without, requested_without
 from cli.cloud.ports import check_ports_free, free_port
 from cli.cloud.public_address import public_options, refresh_self_signed_certificate
+from cli.cloud.service_manager import notify_ready, service_startup
 from cli.cluster.readdress import (
     apply_new_address,
     check_addresses,
@@ -178,8 +180,10 @@ def up(
     check_addresses(config)
     check_storage_classes(installation)
     check_ports_free(config.listen, config.object_port, config.api_port)
-    supervisor = start(installation, detach=detach)
-    print_ready(installation, began)
+    with service_startup(installation, detach=detach):
+        supervisor = start(installation, detach=detach)
+        notify_ready()
+        print_ready(installation, began)
     if not detach:
         sys.exit(wait_in_foreground(supervisor))
 
@@ -532,7 +536,8 @@ def wait_in_foreground(supervisor: subprocess.Popen[bytes]) -> int:
 
     signal.signal(signal.SIGTERM, stop)
     signal.signal(signal.SIGINT, stop)
-    click.echo("Press Ctrl-C to stop the cloud.")
+    if not packaged.is_under_systemd():
+        click.echo("Press Ctrl-C to stop the cloud.")
     status = supervisor.wait()
     click.echo("stopped")
     return status
@@ -574,6 +579,8 @@ def command_line_for(installation: Installation) -> Callable[[str], str]:
     sudo_prefix = "sudo " if "SUDO_USER" in os.environ and not os.geteuid() else ""
 
     def format_command(subcommand: str) -> str:
+        if packaged.is_packaged(installation.data):
+            return packaged.command_line(subcommand)
         is_user_owned = subcommand == "env" and installation.data.stat().st_uid
         return f"{'' if is_user_owned else sudo_prefix}{shlex.quote(name)} {subcommand}{data}"
 

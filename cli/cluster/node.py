@@ -21,6 +21,7 @@ import msgspec
 
 from apid.operate.nodes import node_statuses
 from apid.services import COMPUTE, enabled_services
+from cli import packaged
 from cli.api_client import OpenStack
 from cli.cloud.init_data_dir import (
     check_devices_unused,
@@ -159,6 +160,7 @@ def join(
     """Join this machine to a cluster through the existing node at ADDRESS."""
     began = time.monotonic()
     installation = Installation(data)
+    no_start |= packaged.is_packaged(data)  # systemd starts that cloud.
     if installation.exists or installation.identity.exists():
         raise Conflict(
             "Exists", f"a cloud already exists in {installation.data}: choose another --data"
@@ -208,6 +210,8 @@ def join(
     if not no_start:
         start(installation, detach=True)
         print_ready(installation, began)
+    elif packaged.is_packaged(data):
+        click.echo("Start this node with: sudo systemctl enable --now ringstack")
     click.echo("Next, on the primary node: ringstack ring plan, then apply.")
     membership = Trust(installation.identity).membership()
     if len(membership.members) == 2:

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from cli import locate_data_dir
-from cli.cloud.systemd import install_all, unit_text, warnings
+from cli.cloud.systemd import install_all, uninstall_all, unit_text, warnings
 from cli.main import main
 from core.errors import Conflict, Refused
 from tests.support.running_cloud import RunningCloud
@@ -94,7 +94,8 @@ def test_install_creates_a_systemd_service(tmp_path: Path) -> None:
         install_all(root, program, data)
     assert (root / "usr/local/bin/ringstack").readlink() == program
     unit = (root / "etc/systemd/system/ringstack.service").read_text()
-    assert f'up --detach --data "{tmp_path}/a 100%% cloud"' in unit
+    assert f'up --data "{tmp_path}/a 100%% cloud"' in unit
+    assert {"Type=notify", "KillMode=mixed"} <= set(unit.splitlines())
     assert "User=" not in unit
     pointer_file = root / "etc/ringstack/data"
     assert pointer_file.read_text() == f"{data}\n"
@@ -108,6 +109,15 @@ def test_install_creates_a_systemd_service(tmp_path: Path) -> None:
         install_all(root, program, data)
     with pytest.raises(Refused):
         unit_text(program, Path("/srv/x\nExecStart=/bin/sh"))
+
+
+def test_uninstall_removes_the_installed_files_and_keeps_the_data(tmp_path: Path) -> None:
+    data, root = create_data_dir(tmp_path / "cloud"), tmp_path / "root"
+    install_all(root, tmp_path / "program", data)
+    assert f"{data}: the data and the keys remain here" in uninstall_all(root)
+    assert [path for path in root.rglob("*") if path.is_symlink() or path.is_file()] == []
+    assert (data / "config.json").exists()
+    assert "nothing to remove" in uninstall_all(root)[0]
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root gives a directory to somebody else")

@@ -1,0 +1,78 @@
+#!/usr/bin/env bash
+# Build the OCI image archive in build/packages, from the files that deploy/debian/build.sh staged.
+# The build needs no container engine. mmdebstrap runs as root.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+source tools/progress.sh
+umask 022
+
+work="$PWD/build/package-work"
+layout="$work/image"
+user=10001
+version="$(sed -n 's/^Version: //p' "$work/root/DEBIAN/control")"
+tag="$(sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)"
+image="$layout:$tag"
+archive="build/packages/ringstack_${version}_$(dpkg --print-architecture).oci.tar"
+release="$(. /etc/os-release && echo "$VERSION_CODENAME")"
+packages=python3,ca-certificates,tzdata,libstdc++6,tini,qemu-utils,postgresql-client
+
+debian_sources() {
+    apt-get indextargets --format 'deb $(REPO_URI) $(RELEASE) main' \
+        'Created-By: Packages' 'Origin: Debian' 'Component: main' | sort -u
+}
+
+# The base layer is reused for a day, so that a later build gets Debian's security updates.
+build_base() {
+    [ -z "$(find "$work/base.tar" -mtime -1 -newer deploy/image/build.sh 2>/dev/null)" ] || return 0
+    [ -n "$(debian_sources)" ] || "${sudo[@]}" apt-get update
+    mapfile -t sources < <(debian_sources)
+    mapfile -t options < <(apt-config dump | sed -nE 's/^Acquire::(Check-|http|Retries)/--aptopt=&/p')
+    "${sudo[@]}" mmdebstrap --verbose --variant=essential --format=tar --include="$packages" \
+        "${options[@]}" --dpkgopt=force-unsafe-io \
+        --dpkgopt='path-exclude=/usr/share/'{doc,info,locale,man}'/*' \
+        --dpkgopt='path-include=/usr/share/doc/*/copyright' \
+        --customize-hook="echo ringstack:x:$user:$user::/var/lib/ringstack:/usr/sbin/nologin \
+            >>\"\$1/etc/passwd\" && echo ringstack:x:$user: >>\"\$1/etc/group\"" \
+        --customize-hook="install -d -o $user -g $user -m 0700 \"\$1/var/lib/ringstack\"" \
+        --customize-hook='find "$1" -xdev -type f -perm /6000 -exec chmod a-s {} +' \
+        "$release" - "${sources[@]}" >"$work/base.full.tar"
+    # Remove the apt settings, the name and the resolver of the build machine.
+    tar --delete --wildcards -f "$work/base.full.tar" './dev/?*' ./etc/apt ./etc/hostname \
+        ./etc/resolv.conf './var/log/?*'
+    mv "$work/base.full.tar" "$work/base.tar"
+}
+
+add_layers() {
+    rm -rf "$layout"
+    umoci init --layout "$layout"
+    umoci new --image "$image"
+    tar -c --owner=0 --group=0 --numeric-owner -f "$work/ringstack.tar" -C "$work/root" ./usr
+    umoci raw add-layer --image "$image" --history.created_by "Debian $release" "$work/base.tar"
+    umoci raw add-layer --image "$image" --history.created_by "Ringstack" "$work/ringstack.tar"
+    rm "$work/ringstack.tar"
+}
+
+# tini is process 1: it forwards signals and reaps orphans.
+write_archive() {
+    umoci config --image "$image" --no-history \
+        --config.user "$user:$user" --config.workingdir / --config.volume /var/lib/ringstack \
+        --config.entrypoint /usr/bin/tini --config.entrypoint -- \
+        --config.entrypoint /usr/bin/ringstack --config.cmd up \
+        --config.exposedports 8080/tcp --config.exposedports 5000/tcp \
+        --config.env PATH=/usr/sbin:/usr/bin:/sbin:/bin --config.env LANG=C.UTF-8 \
+        --config.env RINGSTACK_DATA=/var/lib/ringstack --config.env RINGSTACK_LISTEN=0.0.0.0 \
+        --config.env RINGSTACK_WITHOUT=compute \
+        --config.label org.opencontainers.image.title=Ringstack \
+        --config.label "org.opencontainers.image.version=$version"
+    umoci gc --layout "$layout"
+    chmod -R go+rX "$layout"
+    rm -f build/packages/ringstack_*.oci.tar
+    tar -c --owner=0 --group=0 --numeric-owner -f "$archive" -C "$layout" oci-layout index.json blobs
+}
+
+STEPS=4
+step "Installing the image tools" install_debian mmdebstrap umoci
+step "Building the Debian base layer" build_base
+step "Compressing the layers" add_layers
+step "Writing the image archive" write_archive
+echo "$archive ($(du -h "$archive" | cut -f 1))"

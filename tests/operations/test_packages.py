@@ -1,0 +1,301 @@
+"""The Debian package and the OCI image, installed and run as an operator would."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import openstack
+import pytest
+
+from cli.cloud import compute_prerequisites
+from cli.guest import image as guest_image
+from cli.main import find_system_tools
+from core.installation import Installation
+from core.runtime.netns import host_namespace, list_namespaces
+from tests.support import debian_image, packages, tool_install
+from tests.support.packages import SplitCloud, as_user, chroot_command, in_root, s3_client
+from tests.support.two_node_lab import until
+from tests.system.test_cloud_image import TIMEOUT_S, Guest
+from tests.system.test_volume_device import credentials
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.long,
+    pytest.mark.filterwarnings("ignore::PendingDeprecationWarning", "ignore::DeprecationWarning"),
+]
+DATA = "/var/lib/ringstack"
+UNITS = ("ringstack.service", "ringstack-agents.service")
+GUEST_PACKAGES = (*debian_image.BOOT_PACKAGES, "python3", "ca-certificates", "curl", "procps")
+GUEST_FILES = {
+    "etc/systemd/network/ethernet.network": "[Match]\nType=ether\n[Network]\nDHCP=ipv4\n",
+    # The documented drop-in, and a check that the unit permits the sandbox for image conversion.
+    "etc/systemd/system/ringstack.service.d/override.conf": (
+        "[Service]\nReadWritePaths=/srv/ringstack\n"
+        "ExecStartPre=unshare --user --net --ipc --pid --fork prlimit --core=0 true\n"
+    ),
+}
+SWIFT = """. /root/credentials
+token=$(curl -fsS -o /dev/null -w '%header{x-auth-token}' \
+    -H "X-Auth-User: $ST_USER" -H "X-Auth-Key: $ST_KEY" "$ST_AUTH")
+url=$(curl -fsS -o /dev/null -w '%header{x-storage-url}' \
+    -H "X-Auth-User: $ST_USER" -H "X-Auth-Key: $ST_KEY" "$ST_AUTH")
+swift() { curl -fsS --retry 10 -H "X-Auth-Token: $token" "$@"; }
+"""
+
+
+@pytest.fixture(scope="module")
+def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    find_system_tools()
+    return packages.build("debian", "*.deb", tmp_path_factory.mktemp("package"))
+
+
+def apt_install(root: Path, package: Path) -> str:
+    """Install a package file and its dependencies in a root, and return the output."""
+    shutil.copy(package, root / "tmp/ringstack.deb")
+    command = "DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends"
+    return in_root(root, f"apt-get update; {command} /tmp/ringstack.deb; rm /tmp/*.deb")
+
+
+def older_version(package: Path, directory: Path) -> Path:
+    """Return a copy of the package with a lower version and an additional module."""
+    tree, older = directory / "older", directory / "older.deb"
+    tool_install.run("dpkg-deb", "--raw-extract", package, tree)
+    tool_install.run("sed", "-i", "s/^Version: .*/Version: 0.0.1/", tree / "DEBIAN/control")
+    (tree / "usr/lib/ringstack/obsolete.py").touch()
+    tool_install.run("dpkg-deb", "-Znone", "--build", tree, older)
+    shutil.rmtree(tree)
+    return older
+
+
+@contextlib.contextmanager
+def service_in(root: Path, variables: list[str]) -> Iterator[Any]:
+    """Run the command of the installed unit as its user, and yield an S3 client."""
+    unit = (root / "lib/systemd/system/ringstack.service").read_text()
+    command = unit.partition("\nExecStart=")[2].partition("\n")[0].split()
+    arguments = ("NOTIFY_SOCKET=/run/notify", *variables, *as_user("ringstack"), *command)
+    with packages.notified_service(chroot_command(root, *arguments), root / "run/notify"):
+        yield s3_client(json.loads(in_root(root, "ringstack env --format json")))
+
+
+def test_package_installs_upgrades_and_purges(package: Path, tmp_path: Path) -> None:
+    root = tmp_path / "root"
+    debian_image.copy_root((), root)
+    assert "systemctl enable --now ringstack" in apt_install(root, older_version(package, tmp_path))
+    libraries = in_root(root, "find /usr/lib/ringstack -name '*.cpython-*.so' -exec ldd {} +")
+    assert "not found" not in libraries
+    assert "systemctl start ringstack" in in_root(root, "! ringstack up")
+    in_root(root, "ringstack config set proxies 1")
+    assert "proxies = 1" in in_root(root, "cat /etc/ringstack/ringstack.toml")
+
+    variables = packages.port_variables()
+    with service_in(root, variables) as s3:
+        s3.create_bucket(Bucket="kept")
+        s3.put_object(Bucket="kept", Key="object", Body=b"contents", ServerSideEncryption="AES256")
+        assert "systemctl stop ringstack" in in_root(root, "! ringstack down")
+        in_root(root, "ringstack token-key rotate; ringstack fsck; ringstack logs")
+        assert "servers: not on this machine" in in_root(root, "ringstack doctor")
+        advice = in_root(root, f"! {' '.join(as_user(65534))} ringstack status")
+        assert "sudo ringstack status" in advice
+    assert in_root(root, f"find {DATA} ! -user ringstack") == ""
+
+    apt_install(root, package)
+    assert not (root / "usr/lib/ringstack/obsolete.py").exists()
+    with service_in(root, variables) as s3:
+        assert s3.get_object(Bucket="kept", Key="object")["Body"].read() == b"contents"
+    assert in_root(root, "dpkg --verify ringstack | grep -v /usr/share/doc || true") == ""
+
+    listing = f"find {DATA} -type f -exec md5sum {{}} + | sort"
+    before = in_root(root, listing)
+    assert f"{DATA}         settings, keys" in in_root(root, "dpkg --purge ringstack")
+    assert in_root(root, listing) == before
+    assert in_root(root, "find /usr /etc -name '*ringstack*'") == ""
+
+
+def test_package_has_no_trace_of_the_build_machine(package: Path, tmp_path: Path) -> None:
+    tool_install.run("dpkg-deb", "--raw-extract", package, tmp_path / "tree")
+    search = subprocess.run(["grep", "-rlF", f"{packages.SOURCE}/", tmp_path / "tree"], check=False)
+    assert search.returncode == 1
+    (site,) = tmp_path.glob("tree/usr/lib/ringstack/lib/*/site-packages")
+    assert [*site.rglob("direct_url.json"), *tmp_path.rglob("pip.conf")] == []
+    assert list(site.glob("cli/__pycache__/main.*.pyc"))
+    shipped = [path.parent.name for path in packages.SOURCE.glob("*/__init__.py")]
+    sources = (path for name in shipped for path in (packages.SOURCE / name).rglob("*.*"))
+    names = (path.relative_to(packages.SOURCE) for path in sources)
+    missing = [name for name in names if not (site / name).exists()]
+    assert [name for name in missing if name.suffix not in {".md", ".pyc"}] == []
+
+
+@contextlib.contextmanager
+def container(root: Path, config: dict[str, Any], host_name: str, *variables: str) -> Iterator[Any]:
+    """Run the entry point as process 1 in a read-only root, and yield an S3 client."""
+    user = config["User"].partition(":")[0]
+    program = ["env", "-i", *config["Env"], *variables, *as_user(user), *config["Entrypoint"]]
+    setup = (
+        f"hostname {host_name}; mount --bind {root}{DATA} {root}{DATA};"
+        f"mount --rbind {root} {root};"
+        f"mount -o remount,bind,ro {root}; mount --rbind /dev {root}/dev;"
+        f'mount -t tmpfs tmp {root}/tmp; mount -t proc proc {root}/proc; exec chroot {root} "$@"'
+    )
+    namespaces = ["unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child"]
+    command = [*namespaces, "sh", "-ec", setup, "sh", *program, *config["Cmd"]]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as engine:
+        try:
+            assert engine.stdout is not None
+            assert any("Ringstack is ready" in line for line in engine.stdout)
+            init = tool_install.run("pgrep", "--parent", str(engine.pid)).strip()
+            members = tool_install.run("pgrep", "--ns", init, "--nslist", "pid").split()
+            assert set(tool_install.run("ps", "-o", "uid=", *members).split()) == {user}
+            enter = ("nsenter", f"--target={init}", "--mount", "--pid", "--root", "--wd")
+            execute = (*enter, "env", "-i", *config["Env"], *variables, *as_user(user))
+            yield s3_client(
+                json.loads(tool_install.run(*execute, "ringstack", "env", "--format", "json"))
+            )
+            os.kill(int(init), signal.SIGTERM)
+            assert engine.wait(packages.TIMEOUT_S) == 0
+        finally:
+            engine.kill()
+    assert not (root / DATA[1:] / "run/supervisor.pid").exists(), "the shutdown was unclean"
+
+
+@pytest.mark.usefixtures("package")
+def test_image_serves_objects_as_an_unprivileged_user(tmp_path: Path) -> None:
+    archive, layout = packages.build("image", "*.oci.tar", tmp_path), tmp_path / "layout"
+    layout.mkdir()
+    tool_install.run("tar", "-xf", archive, "-C", layout)
+    tag = tool_install.run("umoci", "list", "--layout", layout).strip()
+    root, config = tmp_path / "root", packages.image_config(layout)
+    tool_install.run("umoci", "raw", "unpack", "--image", f"{layout}:{tag}", root)
+    assert list(config["Volumes"]) == [DATA]
+    leaks = ("etc/apt", "etc/hostname", "etc/resolv.conf", "var/log/*", "root/.*/*")
+    assert [path for pattern in leaks for path in root.glob(pattern)] == []
+
+    variables = (*packages.port_variables(), "RINGSTACK_REGION=eu-test-1")
+    with container(root, config, "first", *variables) as s3:
+        assert s3.meta.region_name == "eu-test-1"
+        s3.create_bucket(Bucket="kept")
+        s3.put_object(Bucket="kept", Key="object", Body=b"x" * 100_000)
+    with container(root, config, "second", *variables) as s3:
+        assert s3.get_object(Bucket="kept", Key="object")["Body"].read() == b"x" * 100_000
+
+
+class Host:
+    """A split cloud with an SSH key, in the form that `Guest` needs."""
+
+    def __init__(self, cloud: SplitCloud) -> None:
+        self.cloud = cloud
+        self.api: Any = openstack.connect(
+            **credentials(cloud), load_yaml_config=False, load_envvars=False
+        )
+        self.key = cloud.data.with_name("key")
+        tool_install.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.key)
+        self.public_key = self.key.with_suffix(".pub").read_text()
+        self.api.create_keypair("key", self.public_key)
+
+
+@pytest.fixture(scope="module")
+def host(package: Path) -> Iterator[Any]:
+    with tool_install.install_lock():
+        compute_prerequisites.install()
+        guest_image.install_tools()
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory).chmod(0o755)
+        cloud = SplitCloud(package, Path(directory))
+        try:
+            output = cloud.up("--devices", "1", guests=True)
+            assert "image guest" in output, output
+            yield Host(cloud)
+        finally:
+            cloud.end()
+        assert list_namespaces(host_namespace(Installation(cloud.agents_data))) == []
+
+
+def test_server_runs_with_root_agents_and_survives_restarts(host: Any) -> None:
+    cloud, compute = host.cloud, host.api.compute
+    image, flavor = host.api.image.find_image("guest"), compute.find_flavor("tiny")
+    guest = Guest(host, "split", "root", image_id=image.id, flavor_id=flavor.id)
+    owners = {row["name"]: Path(f"/proc/{row['pid']}").stat().st_uid for row in cloud.processes()}
+    root_processes = {name for name, owner in owners.items() if not owner}
+    assert root_processes == {"agents", "network", "compute", "libvirtd"}
+    assert compute.get_server_console_output(guest.server)["output"]
+    assert "compute: is running" in cloud.command("doctor")
+    assert cloud.command("logs", "compute")
+    assert tool_install.run("find", cloud.data, "-uid", "0") == ""
+
+    boot_id, agent = guest.run("cat /proc/sys/kernel/random/boot_id"), cloud.pid("compute")
+    cloud.down()  # These three steps are the restart after a package upgrade.
+    cloud.agent_supervisor.send_signal(signal.SIGHUP)
+    cloud.up(guests=True)
+    assert cloud.pid("compute") != agent
+    write = "echo kept >/root/file && sync && cat /proc/sys/kernel/random/boot_id"
+    assert guest.run(write) == boot_id
+
+    agent = cloud.pid("network")
+    cloud.command("nat", "off")
+    until(lambda: not Path(f"/proc/{agent}").exists(), "restart of the agent", TIMEOUT_S)
+    guest.delete()
+
+
+def guest_image_with(package: Path, root: Path, public_key: str) -> Path:
+    """Return a Debian image in which the package is installed, configured and enabled."""
+    debian_image.copy_root(GUEST_PACKAGES, root)
+    apt_install(root, package)
+    for name, text in {**GUEST_FILES, "root/.ssh/authorized_keys": public_key}.items():
+        (root / name).parent.mkdir(exist_ok=True)
+        (root / name).write_text(text)
+    assert in_root(root, f"systemd-analyze verify --man=no {' '.join(UNITS)}") == ""
+    in_root(
+        root,
+        "install -d -o ringstack -g ringstack /srv/ringstack/disk1;"
+        "ringstack config set devices /srv/ringstack/disk1; systemctl enable ringstack;"
+        # `image_of` removes the host keys in /etc/ssh.
+        "ssh-keygen -q -t ed25519 -N '' -f /root/host_key;"
+        "echo HostKey /root/host_key >/etc/ssh/sshd_config.d/key.conf;"
+        "systemctl mask apt-daily.timer apt-daily-upgrade.timer; apt-get clean;"
+        "rm -r /var/lib/apt/lists",
+    )
+    return debian_image.image_of(root, disk_bytes=4 << 30)
+
+
+def test_package_runs_under_systemd_and_survives_a_reboot(
+    package: Path, host: Any, tmp_path: Path
+) -> None:
+    path = guest_image_with(package, tmp_path / "root", host.public_key)
+    image = host.api.image.create_image(
+        "debian", filename=str(path), disk_format="qcow2", container_format="bare"
+    )
+    until(lambda: host.api.image.get_image(image.id).status == "active", "image", TIMEOUT_S)
+    flavor = host.api.compute.create_flavor(name="debian", ram=2048, vcpus=1, disk=5)
+    guest = Guest(host, "packaged", "root", image_id=image.id, flavor_id=flavor.id)
+    start = f"systemctl start {' '.join(UNITS)} || ! journalctl -n 40 -u 'ringstack*'"
+    guest.run(f"{start} && ringstack env >/root/credentials")
+    guest.run(f"{SWIFT} swift -X PUT $url/kept && swift -X PUT -d contents $url/kept/object")
+    users = "for unit in %s; do ps -eo unit:40=,user:20= | grep ^$unit | sort -u; done"
+    expected = [UNITS[0], "ringstack", UNITS[1], "root"]
+    assert guest.run(users % " ".join(UNITS)).split() == expected
+
+    boot_id = "cat /proc/sys/kernel/random/boot_id"
+    first_boot = guest.run(boot_id)
+    guest.try_run("systemctl reboot")
+    until(lambda: guest.try_run(boot_id).stdout.strip() not in {"", first_boot}, "boot", TIMEOUT_S)
+    assert guest.run(f"systemctl is-enabled ringstack && {start}") == "enabled"
+    assert guest.run(f"{SWIFT} swift $url/kept/object") == "contents"
+
+    # An upgrade restarts the service but not the agents' unit, whose stop would shut guests down.
+    invocations = f"systemctl show --value -p InvocationID {' '.join(UNITS)}"
+    service, agents = guest.run(invocations).split()
+    guest.run("/var/lib/dpkg/info/ringstack.postinst configure 0.0.1")
+    new_service, new_agents = guest.run(invocations).split()
+    assert (new_service != service, new_agents) == (True, agents)
+    guest.run("systemctl stop ringstack")
+    states = guest.run(f"systemctl show --value -p ActiveState {' '.join(UNITS)}")
+    assert states.split() == ["inactive", "inactive"]
+    host.api.delete_server(guest.server.id, wait=True, timeout=TIMEOUT_S)

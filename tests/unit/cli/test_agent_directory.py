@@ -1,0 +1,94 @@
+"""Root's agents are protected from files that the cloud's unprivileged user controls."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from cli import packaged
+from cli.supervisor.agent_directory import AgentDirectory
+from cli.supervisor.main import specs_of
+from computed.agent.api_client import check_server_ids
+from computed.contract import DesiredHostState, DesiredServer
+from core.errors import Refused, Unavailable
+from core.installation import Installation
+from tests.unit.cli.test_install import install_cloud
+
+USER_ID = 65_534
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="the agent supervisor runs as root")
+
+
+@pytest.fixture
+def cloud() -> Iterator[Installation]:
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory).chmod(0o755)
+        installation = install_cloud(Path(directory) / "cloud", "1")
+        for path in (installation.data, *installation.data.rglob("*")):
+            os.chown(path, USER_ID, USER_ID)
+        yield installation
+
+
+def create_directory(cloud: Installation) -> AgentDirectory:
+    directory = AgentDirectory(Path(f"{cloud.data}.agents"))
+    directory.create()
+    return directory
+
+
+@needs_root
+def test_agents_get_copies_and_restart_only_after_a_change(cloud: Installation) -> None:
+    directory = create_directory(cloud)
+    assert directory.copy_settings()
+    assert directory.agents.secrets() == cloud.secrets()
+    assert not directory.copy_settings()
+    (cloud.data / "network.json").write_text("{}")
+    assert directory.copy_settings()
+    (cloud.data / "network.json").unlink()
+    assert directory.copy_settings()
+    assert not (directory.agents.data / "network.json").exists()
+
+
+@needs_root
+def test_cloud_leaves_the_agents_to_their_supervisor(cloud: Installation) -> None:
+    agents = create_directory(cloud).agents
+    assert cloud.host_socket("alpha") == agents.host_socket("alpha")
+    assert not {"compute", "network"} & {spec.name for spec in specs_of(cloud)}
+
+
+@needs_root
+def test_links_and_pipes_are_not_copied(cloud: Installation) -> None:
+    private = cloud.data.with_name("private")
+    private.mkdir(mode=0o700)
+    (private / "port").write_text("secret of root")
+    (cloud.data / "block").symlink_to(private)
+    os.mkfifo(cloud.data / "network.json")
+    directory = create_directory(cloud)
+    directory.copy_settings()
+    assert not (directory.agents.data / "block").exists()
+    assert not (directory.agents.data / "network.json").exists()
+
+
+@needs_root
+@pytest.mark.parametrize("name", ["cloud.agents", "."])
+def test_directory_that_another_user_can_change_is_rejected(cloud: Installation, name: str) -> None:
+    create_directory(cloud)
+    os.chown(cloud.data.parent / name, USER_ID, USER_ID)
+    with pytest.raises(Refused, match="other than root"):
+        create_directory(cloud)
+
+
+def test_server_id_cannot_be_a_path() -> None:
+    with pytest.raises(Unavailable, match="invalid ID"):
+        check_server_ids(DesiredHostState("1", "alpha", (DesiredServer("../../etc/x", None),)))
+
+
+@pytest.mark.parametrize(("name", "verb"), [("up", "start"), ("demo", "start"), ("down", "stop")])
+def test_packaged_cloud_is_started_and_stopped_with_systemctl(
+    monkeypatch: pytest.MonkeyPatch, name: str, verb: str
+) -> None:
+    monkeypatch.delenv(packaged.NOTIFY_SOCKET, raising=False)
+    with pytest.raises(Refused, match=f"systemctl {verb} ringstack"):
+        packaged.prepare_command(name)
