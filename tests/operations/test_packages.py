@@ -16,6 +16,7 @@ from typing import Any
 import openstack
 import pytest
 
+from apid.services import OPTIONAL
 from cli.cloud import compute_prerequisites
 from cli.guest import image as guest_image
 from cli.main import find_system_tools
@@ -41,6 +42,12 @@ GUEST_FILES = {
     "etc/systemd/system/ringstack.service.d/override.conf": (
         "[Service]\nReadWritePaths=/srv/ringstack\n"
         "ExecStartPre=unshare --user --net --ipc --pid --fork prlimit --core=0 true\n"
+    ),
+    # The supervisor's timeouts are too short for an emulated processor on a busy machine.
+    "usr/lib/ringstack/lib/python3.11/site-packages/emulated.pth": (
+        "import sys; 'cli.supervisor' in sys.orig_argv and exec('"
+        "from cli.supervisor import daemon; daemon.Daemon.start.__defaults__ = (900,);"
+        "daemon.STOP_TIMEOUT_S = 120')\n"
     ),
 }
 SWIFT = """. /root/credentials
@@ -93,8 +100,8 @@ def test_package_installs_upgrades_and_purges(package: Path, tmp_path: Path) -> 
     libraries = in_root(root, "find /usr/lib/ringstack -name '*.cpython-*.so' -exec ldd {} +")
     assert "not found" not in libraries
     assert "systemctl start ringstack" in in_root(root, "! ringstack up")
-    in_root(root, "ringstack config set proxies 1")
-    assert "proxies = 1" in in_root(root, "cat /etc/ringstack/ringstack.toml")
+    in_root(root, "ringstack config set proxy_count 1")
+    assert "proxy_count = 1" in in_root(root, "cat /etc/ringstack/ringstack.toml")
 
     variables = packages.port_variables()
     with service_in(root, variables) as s3:
@@ -255,7 +262,8 @@ def guest_image_with(package: Path, root: Path, public_key: str) -> Path:
     in_root(
         root,
         "install -d -o ringstack -g ringstack /srv/ringstack/disk1;"
-        "ringstack config set devices /srv/ringstack/disk1; systemctl enable ringstack;"
+        "ringstack config set initial_devices /srv/ringstack/disk1;"
+        f"ringstack config set without {','.join(OPTIONAL)}; systemctl enable ringstack;"
         # `image_of` removes the host keys in /etc/ssh.
         "ssh-keygen -q -t ed25519 -N '' -f /root/host_key;"
         "echo HostKey /root/host_key >/etc/ssh/sshd_config.d/key.conf;"
