@@ -48,9 +48,12 @@ async def fetch_exposition(port: int) -> str:
 
 
 def daemon_states(installation: Installation) -> list[DaemonState]:
-    """Return the states that the supervisor last published, or none if they are unreadable."""
+    """Return the states that the supervisors last published, or none if they are unreadable."""
+    agents = installation.separate_agents()
+    agent_states = daemon_states(agents) if agents and agents.supervisor_pid() else []
     try:
-        return msgspec.json.decode(installation.state_file.read_bytes(), type=list[DaemonState])
+        raw = installation.state_file.read_bytes()
+        return msgspec.json.decode(raw, type=list[DaemonState]) + agent_states
     except (OSError, msgspec.MsgspecError) as error:
         log.info("failed to read the state of the daemons: %s", error)
         return []
