@@ -79,7 +79,8 @@ class AgentHarness(ComputeHarness):
 
     def _create_runtime(self, url: str) -> tuple[asyncio.AbstractEventLoop, FakeClockEnv, Database]:
         loop = SimLoop()
-        return loop, VirtualEnv(loop), open_database(self.directory, url, _connect)
+        database = open_database(self.directory, url, _connect, schemas=self.schemas)
+        return loop, VirtualEnv(loop), database
 
     def start(self, *, boots_max: int | None = None) -> None:
         """Start the API's workers and a new agent for the same guests, as after a crash."""

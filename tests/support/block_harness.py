@@ -40,6 +40,7 @@ from imaged.app import Components
 from imaged.content import ImageStore
 from imaged.db import images
 from imaged.image_api import ImageAPI
+from imaged.migrations import SCHEMA as IMAGE_SCHEMA
 from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv, Reply, reply_of
 from tests.support.image_service import open_image_service
@@ -244,7 +245,7 @@ class BlockStorageHarness:
     def __init__(self, directory: Path, url: str = "") -> None:
         self.loop = asyncio.new_event_loop()
         self.env = FakeClockEnv()
-        self.database = open_database(directory, url)
+        self.database = open_database(directory, url, schemas=(IDENTITY, IMAGE_SCHEMA, SCHEMA))
         keys.create(directory / "keys", self.env)
         self.keyring = Keyring(directory / "keys")
         self.keyring.load()

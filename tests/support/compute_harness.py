@@ -19,6 +19,8 @@ import authd.migrations
 import blockd.app
 import blockd.db.job_queue
 import imaged.job_queue
+import imaged.migrations
+import networkd.migrations
 from authd.vault import Vault
 from computed.agent.api_client import ComputeApiClient
 from computed.agent.fake_hypervisor import FakeHypervisor
@@ -52,7 +54,7 @@ from core.rpc.service_client import ServiceLink
 from core.rpc.service_server import caller_of, request_of
 from core.sql import rows
 from core.sql.callbacks import Callbacks
-from core.sql.database import Connection, Database
+from core.sql.database import Connection, Database, Schema
 from core.sql.schema_upgrade import migrate
 from tests.support.compute_dependencies import IMAGE, NETWORK, Images, Networks, Volumes
 from tests.support.databases import open_database
@@ -194,6 +196,14 @@ class InProcessLink(ServiceLink):
 class ComputeHarness:
     """A harness for the Compute API; send requests with `call`."""
 
+    schemas: tuple[Schema, ...] = (
+        authd.migrations.SCHEMA,
+        blockd.app.SCHEMA,
+        imaged.migrations.SCHEMA,
+        networkd.migrations.SCHEMA,
+        SCHEMA,
+    )
+
     def __init__(self, directory: Path, url: str = "", *, hosts: int = 2) -> None:
         self.directory = directory
         self.loop, self.env, self.database = self._create_runtime(url)
@@ -258,7 +268,8 @@ class ComputeHarness:
 
     def _create_runtime(self, url: str) -> tuple[asyncio.AbstractEventLoop, FakeClockEnv, Database]:
         """Create the event loop, environment and database, running in real time."""
-        return asyncio.new_event_loop(), FakeClockEnv(), open_database(self.directory, url)
+        database = open_database(self.directory, url, schemas=self.schemas)
+        return asyncio.new_event_loop(), FakeClockEnv(), database
 
     def _count_writes(self) -> None:
         """Make every write transaction a step at which the process can crash."""

@@ -9,14 +9,15 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Iterator
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
 import sqlalchemy as sa
 
-from core.sql.database import Database
+from core.sql import schema_upgrade
+from core.sql.database import Database, Schema
 from core.sql.sqlite import Connect, SqliteConnection
 from core.sql.sqlite_statements import Prepared
 
@@ -33,9 +34,30 @@ class FakeClockDatabase(Database):
         return wall_us
 
 
-def open_database(directory: Path, url: str = "", connect: Connect = UNSYNCED) -> Database:
-    """Open the database at `url`, or else an unsynced SQLite file in `directory`."""
-    return FakeClockDatabase(url or f"sqlite:///{directory}/cloud.db", connect)
+def open_database(
+    directory: Path, url: str = "", connect: Connect = UNSYNCED, *, schemas: tuple[Schema, ...] = ()
+) -> Database:
+    """Open the database at `url`, or else an unsynced SQLite file in `directory`.
+
+    A new SQLite file is a copy of one with the empty tables of `schemas`. That saves the caller's
+    `migrate` the time to create them.
+    """
+    path = directory / "cloud.db"
+    if schemas and not url and not path.exists():
+        path.write_bytes(_empty_sqlite_file(schemas))
+    return FakeClockDatabase(url or f"sqlite:///{path}", connect)
+
+
+@cache
+def _empty_sqlite_file(schemas: tuple[Schema, ...]) -> bytes:
+    engine = sa.create_engine("sqlite://")
+    with engine.connect() as connection:
+        for schema in schemas:
+            schema_upgrade._migrate(connection, schema)
+        connection.commit()
+        content: bytes = connection.connection.serialize()
+    engine.dispose()
+    return content
 
 
 @contextlib.contextmanager

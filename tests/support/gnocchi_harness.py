@@ -58,7 +58,7 @@ class GnocchiHarness:
     def __init__(self, directory: Path, url: str = "") -> None:
         self.loop = asyncio.new_event_loop()
         self.env = FakeClockEnv()
-        self.database = open_database(directory, url)
+        self.database = open_database(directory, url, schemas=(SCHEMA,))
         self.points = MemoryPoints()
         self.service = Service(
             self.env,

@@ -99,7 +99,7 @@ class IdentityHarness:
         self.directory = directory
         self.loop = asyncio.new_event_loop()
         self.env = FakeClockEnv()
-        self.database = open_database(directory, url)
+        self.database = open_database(directory, url, schemas=(SCHEMA,))
         self.policy_file = directory / "policy" / "identity.yaml"
         keys.create(directory / "keys", self.env)
         self.keyring = Keyring(directory / "keys")

@@ -31,6 +31,7 @@ from core.sql.schema_upgrade import migrate
 from imaged.app import API as IMAGE_API
 from imaged.app import Components
 from imaged.db import images
+from imaged.migrations import SCHEMA
 from imaged.service import Service
 from imaged.settings import FILE
 from imaged.tables.job import JobParameters
@@ -90,7 +91,7 @@ class ImageHarness:
 
     def start(self, node: str = "node-1") -> None:
         """Start the service, or restart it as a new process on the same rows and volumes."""
-        self.database = open_database(self.directory, self.url)
+        self.database = open_database(self.directory, self.url, schemas=(IDENTITY, SCHEMA))
         self._databases.append(self.database)
         # Project limits are stored in the identity tables.
         self.run(migrate(self.database, IDENTITY))

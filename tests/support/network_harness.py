@@ -52,7 +52,7 @@ class NetworkHarness:
     def __init__(self, directory: Path, url: str = "") -> None:
         self.loop = asyncio.new_event_loop()
         self.env = FakeClockEnv()
-        self.database = open_database(directory, url)
+        self.database = open_database(directory, url, schemas=(SCHEMA,))
         keys.create(directory / "keys", self.env)
         self.keyring = Keyring(directory / "keys")
         self.keyring.load()

@@ -78,6 +78,8 @@ def call_service(harness: OrchestrationHarness, method: str, path: str, body: An
 class OrchestrationHarness(ComputeHarness):
     """A harness whose `stack` calls the Orchestration API and `aws` CloudFormation."""
 
+    schemas = (*ComputeHarness.schemas, SCHEMA)
+
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
         policy = Policy(RULES, directory / "policy" / "orchestration.yaml")

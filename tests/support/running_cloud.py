@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Self
 
@@ -153,11 +153,19 @@ def wait_for_exit(pid: int) -> None:
     raise AssertionError(f"process {pid} does not end")
 
 
+def system_files() -> Iterator[Path]:
+    """Yield the files of /usr/share and /usr/lib in a fixed order, without listing all of them."""
+    for top in ("/usr/share", "/usr/lib"):
+        for directory, subdirectories, names in os.walk(top):
+            subdirectories.sort()
+            yield from (Path(directory, name) for name in sorted(names))
+
+
 def create_file_tree(root: Path, *, files_min: int, bytes_min: int) -> None:
     """Copy this machine's files into a tree with a minimum file count and size."""
     rng = random.Random(7)
     count = total = 0
-    for path in sorted(Path("/usr/share").rglob("*")) + sorted(Path("/usr/lib").rglob("*")):
+    for path in system_files():
         if count >= files_min and total >= bytes_min:
             break
         relative = path.relative_to("/usr")

@@ -54,6 +54,8 @@ class MeterLink(InProcessLink):
 class TelemetryHarness(OrchestrationHarness):
     """A harness whose `metric` calls the Metric API and `alarming` the Alarming API."""
 
+    schemas = (*OrchestrationHarness.schemas, SCHEMA)
+
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
         self.points = MemoryPoints()

@@ -1,29 +1,28 @@
-"""Scheduling for pytest-xdist that keeps files with expensive fixtures on one worker.
+"""Scheduling for pytest-xdist that keeps each test file on one worker.
 
-All other tests are distributed individually.
-
-xdist's own group marks do not work with the pinned pytest, which ignores the change that they make.
-Without grouping, two workers would each start a file's shared fixtures and split its tests over two
-clouds.
+Without grouping, two workers would each start a file's shared fixtures, and split tests that depend
+on each other over two clouds. xdist's own group marks do not work with the pinned pytest, which
+ignores the change that they make.
 """
 
 from __future__ import annotations
 
 from xdist.scheduler import LoadScopeScheduling
 
-GROUPED_BY_FILE = (
-    "tests/api/",
-    "tests/contract/",
-    "tests/dashboard/test_flows.py",  # Each flow depends on the earlier ones.
-    "tests/system/",
-    "tests/security/",
-    "tests/tidy/",
-    "tests/unit/authd/",
+# These tests are distributed individually, so that no worker is idle at the end of a run.
+SPLIT_BY_TEST = (
+    "tests/model/",
+    "tests/sim/",
+    "tests/unit/stackd/test_data_retention.py",
+    "tests/unit/volume/",  # The last directory of `make test`.
 )
+TIDY = "tests/tidy/"  # All its files share the parsed source code.
 
 
 class ByFile(LoadScopeScheduling):
-    """A scheduler that assigns each file under `GROUPED_BY_FILE` to a single worker."""
+    """A scheduler that assigns whole files to workers, except for those in `SPLIT_BY_TEST`."""
 
     def _split_scope(self, nodeid: str) -> str:
-        return nodeid.partition("::")[0] if nodeid.startswith(GROUPED_BY_FILE) else nodeid
+        if nodeid.startswith(TIDY):
+            return TIDY
+        return nodeid if nodeid.startswith(SPLIT_BY_TEST) else nodeid.partition("::")[0]
