@@ -24,6 +24,7 @@ HAND_OVER = [ -O . ] || [ "$$(id -u)" != 0 ] || chown -hR --reference=. $(VENV)
 
 help: ## List the targets
 	@awk -F':.*## ' '/^[a-z]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@echo "Long test targets:" && "$(PYTHON)" -B -m tests.support.long_targets
 
 setup: $(RUN_STAMP) guests ## Install Debian packages and create .venv
 
@@ -58,7 +59,7 @@ up: setup ## Start a cloud and run the demo; accepts DATA=DIR OBJECT_PORT=N API_
 
 test: dev ## Run the format, lint, type and import checks, then the tests
 	@$(MAKE) --no-print-directory lint types imports
-	@$(BIN)/python -m pytest -n 2 --no-loadscope-reorder -q
+	@$(BIN)/python -m pytest -n 2 --no-loadscope-reorder -q --durations=25
 
 fmt: $(DEV_STAMP) ## Format the code
 	@$(BIN)/ruff format . && $(BIN)/ruff check --fix .
@@ -75,8 +76,11 @@ imports: $(DEV_STAMP) ## Check the direction of imports
 tidy: $(DEV_STAMP) ## List the ten longest files and functions
 	@$(BIN)/python -m tests.tidy.sizes
 
-long: dev ## Run the slow tests: Tempest, three-node fault injection, long documentation pages
-	@$(BIN)/python -m pytest -n 2 --no-loadscope-reorder -q -m long
+long: dev ## Run all long test targets in turn and print their times (several hours)
+	@$(BIN)/python -m tests.support.long_runner
+
+long-%: dev
+	@$(BIN)/python -m tests.support.long_runner $*
 
 quick: $(DEV_STAMP) ## Run the tests that start no daemons (under two minutes)
 	@$(BIN)/python -m pytest -n 2 -q tests/tidy tests/unit tests/property tests/contract

@@ -1,4 +1,4 @@
-"""Global test setup: Hypothesis profiles and a shared PostgreSQL server.
+"""Global test setup: plugins, Hypothesis profiles and a shared PostgreSQL server.
 
 Hypothesis runs without deadlines, and is derandomised in CI.
 """
@@ -15,6 +15,8 @@ from hypothesis import HealthCheck, settings
 from tests.support.postgres import PostgresServer
 from tests.support.row_checks import checked_writes
 from tests.support.xdist_scheduling import ByFile
+
+pytest_plugins = ["tests.support.duration_plugin", "tests.support.long_plugin"]
 
 settings.register_profile(
     "ci", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]

@@ -1,0 +1,150 @@
+"""The table that assigns each test marked `long` to one target, `make long-NAME`.
+
+The Makefile runs this module without the virtual environment, to list the targets.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+
+class Target(NamedTuple):
+    """A group of long tests that takes at most 25 minutes on two cores.
+
+    `patterns` holds whitespace-separated test files below `tests/`. A file may be followed by `::`
+    and the start of a test's name, in which `*` matches any text. Only tests that start no daemons
+    use more than one of the `workers`, because two clouds would compete for the cores.
+    """
+
+    summary: str
+    patterns: str
+    workers: int = 1
+
+    def files(self) -> list[str]:
+        """Return the target's test files, relative to the repository root."""
+        paths = (f"tests/{pattern.partition('::')[0]}" for pattern in self.patterns.split())
+        return list(dict.fromkeys(paths))
+
+    def contains(self, node_id: str) -> bool:
+        """Return True if a pattern matches a pytest node ID."""
+        return any(
+            re.match(re.escape(f"tests/{pattern}").replace(r"\*", ".*"), node_id)
+            for pattern in self.patterns.split()
+        )
+
+
+TARGETS = {
+    "models": Target(
+        "Models, and crashes at every step of in-process services",
+        """model/test_change_counters.py model/test_torn_log.py property/test_ring.py
+        unit/computed/test_crash.py unit/computed/test_volume_backed.py
+        unit/networkd/test_changes.py unit/proxy_store/test_version_histories.py
+        unit/stackd/test_crash.py unit/stackd/test_data_retention.py unit/stackd/test_preview.py""",
+        workers=2,
+    ),
+    "sim-storage": Target(
+        "Storage simulation: faults and versioning",
+        """sim/test_seeds.py::test_no_object_version sim/test_seeds.py::test_invariants_hold
+        sim/test_seeds.py::test_previously_failing""",
+        workers=2,
+    ),
+    "sim-moves": Target(
+        "Storage simulation: bucket splits and policy changes",
+        "sim/test_seeds.py::test_moving_objects sim/test_seeds.py::test_splits",
+        workers=2,
+    ),
+    "sim-features": Target(
+        "Storage simulation: cached reads, compaction, version pages, mutants",
+        """sim/test_version_pages.py sim/test_cached_reads.py sim/test_compaction.py
+        sim/test_seeds.py::test_mutant""",
+        workers=2,
+    ),
+    "sim-plane-one": Target(
+        "Control plane simulation with one API process", "sim/test_plane.py::*-1]", workers=2
+    ),
+    "sim-plane-two": Target(
+        "Control plane simulation with two API processes", "sim/test_plane.py::*-2]", workers=2
+    ),
+    "faults-storage": Target(
+        "Killed processes and failed disks under objects, images and volumes",
+        """system/test_disk_faults.py system/test_image_kill.py system/test_kill.py
+        system/test_volume_device.py system/test_volume_kill.py""",
+    ),
+    "faults-cluster": Target(
+        "Several nodes, ring changes, restarts and outages",
+        """system/test_commands.py system/test_durable.py system/test_identity_kill.py
+        system/test_nodes.py system/test_rebalance.py system/test_start_and_stop.py""",
+    ),
+    "faults-sqlite": Target(
+        "`ringstack check plane` on SQLite",
+        "system/test_plane.py::test_acknowledged system/test_plane.py::test_long_run",
+    ),
+    "faults-postgresql": Target(
+        "`ringstack check plane` on PostgreSQL", "system/test_plane.py::test_two_api_processes"
+    ),
+    "guests-recovery": Target(
+        "Real guests: server actions, killed daemons, a power cut",
+        "security/test_guest_logs.py system/test_power_cut.py system/test_servers.py",
+    ),
+    "guests-hosts": Target(
+        "Real guests: evacuation, joining nodes, metering",
+        "system/test_growth.py system/test_hosts.py system/test_metering.py",
+    ),
+    "guests-debian": Target("Real guests: Debian with cloud-init", "system/test_cloud_image.py"),
+    "tempest-api": Target(
+        "Tempest's API suites",
+        """api/test_tempest.py api/test_tempest_compute.py api/test_tempest_image.py
+        api/test_tempest_network.py api/test_tempest_object.py api/test_tempest_volume.py""",
+    ),
+    "tempest-networks": Target(
+        "Tempest's network scenarios", "api/test_tempest_scenario.py::*[networks]"
+    ),
+    "tempest-servers": Target(
+        "Tempest's other scenarios", "api/test_tempest_scenario.py::*[servers]"
+    ),
+    "heat": Target("Heat's functional suite", "api/test_heat_functional.py"),
+    "telemetry": Target(
+        "The suites of Aodh and Gnocchi", "api/test_aodh.py api/test_metric_suites.py"
+    ),
+    "autoscaling": Target("OpenStack's autoscaling scenarios", "api/test_scaling.py"),
+    "clients-s3": Target(
+        "S3 and Swift clients, SDKs and reverse proxies",
+        """api/test_bucket_programs.py api/test_clients.py api/test_reverse_proxies.py
+        api/test_s3_responses.py""",
+    ),
+    "clients-openstack": Target(
+        "OpenStack clients, Ansible and the commands in the guides",
+        """api/test_ansible.py api/test_block_backup_target.py api/test_block_openstack.py
+        api/test_compute_openstack.py api/test_doc_pages.py api/test_image_clients.py""",
+    ),
+    "clients-stacks": Target(
+        "Heat's API suite and orchestration clients",
+        "api/test_orchestration.py api/test_stack_programs.py",
+    ),
+    "console-browser": Target(
+        "The console in Chromium: uploads, keyboard, accessibility",
+        "dashboard/test_browser.py dashboard/test_other_browsers.py",
+    ),
+    "console-flows": Target(
+        "Each console form compared with its displayed command", "dashboard/test_flows.py"
+    ),
+    "console-guests": Target(
+        "The console with real guests, and markup injection",
+        "dashboard/test_guests.py dashboard/test_markup_injection.py",
+    ),
+    "benchmarks": Target(
+        "The benchmark programs, at a tiny scale",
+        "unit/bench/test_commands.py unit/bench/test_object.py",
+    ),
+}
+
+
+def targets_of(node_id: str) -> list[str]:
+    """Return the names of the targets that match a pytest node ID."""
+    return [name for name, target in TARGETS.items() if target.contains(node_id)]
+
+
+if __name__ == "__main__":
+    for name, target in TARGETS.items():
+        print(f"  make long-{name:<18} {target.summary}")
