@@ -29,6 +29,7 @@ from core.installation import Installation
 from core.real import RealEnv
 from tests.access.matrix import RESOURCE_SPECS
 from tests.access.victim_resources import PLACEHOLDER
+from tests.support import load_clock
 from tests.support.running_cloud import RunningCloud
 
 OCTET_STREAM = "application/octet-stream"
@@ -250,8 +251,8 @@ class VictimCloud:
         return self._things[kind]
 
     def _wait(self, service: str, path: str) -> None:
-        deadline = time.monotonic() + WAIT_S
-        while time.monotonic() < deadline:
+        deadline = load_clock.now_s() + WAIT_S
+        while load_clock.now_s() < deadline:
             response = self.get(self.admin, service, path)
             resource = next(iter(response.values()))
             status = (resource.get("status") or resource["stack_status"]).lower()

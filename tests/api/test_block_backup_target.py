@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 import os
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.support import load_clock
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.long
@@ -48,9 +48,9 @@ def home(tmp_path_factory: pytest.TempPathFactory, away: RunningCloud) -> Iterat
 
 def wait_until(seconds: float, condition: Callable[[], bool]) -> bool:
     """Poll until `condition` is true, or return False after `seconds`."""
-    deadline, pause = time.monotonic() + seconds, threading.Event()
+    deadline, pause = load_clock.now_s() + seconds, threading.Event()
     while not condition():
-        if time.monotonic() > deadline:
+        if load_clock.now_s() > deadline:
             return False
         pause.wait(0.3)
     return True

@@ -9,7 +9,6 @@ import os
 import random
 import re
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -20,7 +19,7 @@ from keystoneauth1.exceptions import ClientException
 from openstack.connection import Connection
 from openstack.exceptions import HttpException, SDKException
 
-from tests.support import tool_install
+from tests.support import load_clock, tool_install
 from tests.support.running_cloud import RunningCloud, kill
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]
@@ -69,11 +68,11 @@ def sdk(blocks: RunningCloud) -> Iterator[Connection]:
 
 def wait_until(seconds: float, condition: Callable[[], Any]) -> Any:
     """Poll until `condition` returns a true value or time runs out, and return it."""
-    deadline = time.monotonic() + seconds
+    deadline = load_clock.now_s() + seconds
     pause = threading.Event()
     while True:
         result = condition()
-        if result or time.monotonic() > deadline:
+        if result or load_clock.now_s() > deadline:
             return result
         pause.wait(0.2)
 
@@ -260,9 +259,12 @@ def test_restored_backup_matches_source_image(
 
 
 def run_random_operations(
-    sdk: Connection, seed: int, stop: threading.Event, volume_ids: list[str]
+    sdk: Connection, seed: int, stop: threading.Event, volume_ids: list[str], accepted: list[int]
 ) -> None:
-    """Randomly create, snapshot, extend and delete volumes until `stop`, ignoring errors."""
+    """Randomly create, snapshot, extend and delete volumes until `stop`, ignoring errors.
+
+    Each operation that succeeds adds an entry to `accepted`.
+    """
     rng = random.Random(seed)
     while not stop.is_set():
         try:
@@ -279,6 +281,8 @@ def run_random_operations(
                 )
         except (SDKException, HttpException, ClientException):
             stop.wait(0.05)
+        else:
+            accepted.append(choice)
 
 
 @pytest.mark.long
@@ -293,21 +297,22 @@ def test_no_volume_stays_transitional_after_api_crashes(blocks: RunningCloud) ->
     )
     stop, volume_ids = threading.Event(), [list[str]() for _ in range(3)]
     connections = [connect_as_admin(blocks) for _ in volume_ids]
+    accepted: list[int] = []
     workers = [
-        threading.Thread(target=run_random_operations, args=(connection, seed, stop, names))
-        for seed, (connection, names) in enumerate(zip(connections, volume_ids, strict=True))
+        threading.Thread(target=run_random_operations, args=(client, seed, stop, names, accepted))
+        for seed, (client, names) in enumerate(zip(connections, volume_ids, strict=True))
     ]
     for worker in workers:
         worker.start()
-    pause = threading.Event()
-    for _ in range(5):
-        pause.wait(2.5)
-        kill(blocks.pid("apid"))
-        assert wait_until(30, lambda: blocks.pid("apid") > 0)
-    pause.wait(1)
-    stop.set()
-    for worker in workers:
-        worker.join()
+    try:
+        for _ in range(5):
+            accepted.clear()
+            assert wait_until(TIMEOUT_S, lambda: len(accepted) >= 30)
+            kill(blocks.pid("apid"))
+    finally:
+        stop.set()
+        for worker in workers:
+            worker.join()
 
     def in_transition() -> list[str] | None:
         try:

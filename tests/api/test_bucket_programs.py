@@ -111,7 +111,10 @@ def test_mc_manages_a_bucket(cloud: RunningCloud, small_tree: Path, tmp_path: Pa
 @needs("go")
 def test_go_sdk_bucket_features(cloud: RunningCloud) -> None:
     """Covers versions, locks, lifecycle, encryption, transfers and signed URLs."""
-    cloud.run("go", "run", "-C", PROGRAMS / "go", ".", "go-sdk")
+    program = TOOLS_DIR / "go-sdk"
+    # Clients run in an empty environment, without this machine's proxy settings and Go caches.
+    tool_install.run("go", "build", "-C", PROGRAMS / "go", "-o", program, ".")
+    cloud.run(program, "go-sdk")
 
 
 @needs("node", "npm")
@@ -125,20 +128,20 @@ def test_javascript_sdk_bucket_features(cloud: RunningCloud) -> None:
     cloud.run("node", directory / "bucket.mjs", "javascript-sdk")
 
 
-@needs("java", "javac")
 def test_java_client_uploads_while_offering_http2(cloud: RunningCloud) -> None:
     """Java offers an HTTP/2 upgrade with every body.
 
     The test covers known and unknown lengths, with and without `Expect: 100-continue`.
     """
+    tool_install.debian(lambda: set() if shutil.which("javac") else {"default-jdk-headless"})
     with Swift(cloud) as swift:
         assert swift.put("java") == 201
         cloud.run("java", PROGRAMS / "java" / "Store.java", f"{swift.url}/java", swift.token)
 
 
-@needs("curl")
 def test_curl_uploads_while_offering_http2(cloud: RunningCloud, tmp_path: Path) -> None:
     """Covers both Content-Length and chunked bodies."""
+    tool_install.debian(lambda: set() if shutil.which("curl") else {"curl"})
     env = cloud.env
     keys = f"{env['AWS_ACCESS_KEY_ID']}:{env['AWS_SECRET_ACCESS_KEY']}"
     curl = ("curl", "--http2", "--fail-with-body", "--no-progress-meter", "--user", keys)

@@ -37,7 +37,9 @@ def synced(cloud: RunningCloud, tree: Path) -> RunningCloud:
     cloud.run("aws", "s3", "mb", "s3://synced")
     with Killer(cloud, seed=1) as killer:
         cloud.run("aws", "s3", "sync", tree, "s3://synced", "--only-show-errors")
-    assert len(killer.killed) >= 3, killer.killed
+        while len(killer.killed) < 3:  # A fast machine finishes the first upload too early.
+            assert killer.is_alive()
+            cloud.run("aws", "s3", "cp", "--recursive", tree, "s3://synced", "--only-show-errors")
     return cloud
 
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.support import load_clock
 from tests.support.running_cloud import RunningCloud
 
 DENIED = "AccessDenied"
@@ -168,9 +168,9 @@ def test_cross_account_access_needs_both_policies(
 
 def wait_until(condition: Callable[[], bool]) -> None:
     """Retry until the condition holds. The time limit includes the commands' run time."""
-    deadline = time.monotonic() + TIMEOUT_S
+    deadline = load_clock.now_s() + TIMEOUT_S
     while not condition():
-        assert time.monotonic() < deadline
+        assert load_clock.now_s() < deadline
 
 
 def test_revoked_permission_takes_effect_promptly(cloud: RunningCloud, reader: Any) -> None:

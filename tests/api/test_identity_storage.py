@@ -6,7 +6,6 @@ Projects are accounts, roles and ACLs control access, and EC2 keys sign requests
 from __future__ import annotations
 
 import json
-import time
 from typing import Any
 
 import boto3
@@ -15,6 +14,7 @@ import requests
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
+from tests.support import load_clock
 from tests.support.running_cloud import RunningCloud
 
 REVOKED_WITHIN_S = 1.0
@@ -257,8 +257,8 @@ def test_reader_s3_key_is_read_only(maker: UserFactory) -> None:
 
 def seconds_until_rejected(action: Any, code: str) -> float:
     """Return the seconds until an S3 call is rejected with the error `code`."""
-    started = time.monotonic()
-    while time.monotonic() - started < 10:
+    started = load_clock.now_s()
+    while load_clock.now_s() - started < 10:
         try:
             action()
         except ClientError as error:
@@ -266,7 +266,7 @@ def seconds_until_rejected(action: Any, code: str) -> float:
         else:
             continue
         assert actual_code == code
-        return time.monotonic() - started
+        return load_clock.now_s() - started
     raise AssertionError(f"never refused with {code}")
 
 
@@ -278,7 +278,7 @@ def test_revocation_takes_effect_within_one_second(
     project = maker.project()
     person = maker.person(project, "member")
     assert person.swift("GET", "").status_code == 204
-    started = time.monotonic()
+    started = load_clock.now_s()
     if how == "token":
         headers = {"X-Auth-Token": person.token, "X-Subject-Token": person.token}
         reply = requests.delete(f"{person.identity}/auth/tokens", headers=headers, timeout=30)
@@ -290,8 +290,8 @@ def test_revocation_takes_effect_within_one_second(
     else:
         admin.api("PATCH", f"/projects/{project}", {"project": {"enabled": False}})
     while person.swift("GET", "").status_code != 401:
-        assert time.monotonic() - started < 5
-    assert time.monotonic() - started <= REVOKED_WITHIN_S
+        assert load_clock.now_s() - started < 5
+    assert load_clock.now_s() - started <= REVOKED_WITHIN_S
 
 
 def test_object_store_enforces_access_rules(maker: UserFactory) -> None:

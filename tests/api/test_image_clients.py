@@ -16,7 +16,7 @@ import openstack
 import pytest
 from openstack.connection import Connection
 
-from tests.support import disk_images, tool_install
+from tests.support import disk_images, load_clock, tool_install
 from tests.support.running_cloud import RunningCloud
 
 ROOT = Path(__file__).parents[2]
@@ -27,8 +27,8 @@ WAIT_S = 60.0
 
 def wait_until(what: Callable[[], Any]) -> Any:
     """Poll until the callable returns a true value, and return that value."""
-    deadline = time.monotonic() + WAIT_S
-    while time.monotonic() < deadline:
+    deadline = load_clock.now_s() + WAIT_S
+    while load_clock.now_s() < deadline:
         result = what()
         if result:
             return result

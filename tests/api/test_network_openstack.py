@@ -18,6 +18,7 @@ from keystoneauth1.exceptions import ClientException
 from openstack.connection import Connection
 from openstack.exceptions import ConflictException, HttpException, SDKException
 
+from tests.support import load_clock
 from tests.support.network_host import ReportingHost
 from tests.support.running_cloud import RunningCloud
 
@@ -56,9 +57,9 @@ def sdk(cloud: RunningCloud) -> Iterator[Connection]:
 
 def wait_until(probe: Any, expected: Any) -> None:
     """Poll until `probe` returns `expected`."""
-    deadline = time.monotonic() + TIMEOUT_S
+    deadline = load_clock.now_s() + TIMEOUT_S
     while probe() != expected:
-        assert time.monotonic() < deadline, probe()
+        assert load_clock.now_s() < deadline, probe()
         time.sleep(0.1)
 
 

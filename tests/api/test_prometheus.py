@@ -18,7 +18,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tests.support import tool_install
+from tests.support import load_clock, tool_install
 from tests.support.remote_write import encode_series
 from tests.support.telemetry_harness import TelemetryHarness
 
@@ -221,14 +221,14 @@ class ReferencePrometheus:
 
     def wait(self) -> None:
         """Wait until the server is ready."""
-        deadline = time.monotonic() + 60
+        deadline = load_clock.now_s() + 60
         while True:
             try:
                 if self.request("/-/ready")[0] == 200:
                     return
             except OSError:
                 pass
-            assert time.monotonic() < deadline
+            assert load_clock.now_s() < deadline
             time.sleep(0.05)
 
     def end(self) -> None:

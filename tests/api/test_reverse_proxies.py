@@ -138,7 +138,7 @@ def test_clients_work_through_reverse_proxy(
 
     No response may reveal an internal address.
     """
-    tool_install.debian(lambda: set() if shutil.which(server) else {server})
+    tool_install.debian(lambda: {name for name in (server, "curl") if not shutil.which(name)})
     bucket = f"through-{server}"
     with front.behind(server) as cloud:
         cloud.run("aws", "s3", "mb", f"s3://{bucket}")

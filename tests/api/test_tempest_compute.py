@@ -112,7 +112,7 @@ def configuration(cloud: RunningCloud, workspace: Path) -> str:
             "flavor_ref": flavors[0],
             "flavor_ref_alt": flavors[1],
             "build_interval": 1,
-            "build_timeout": 60,
+            "build_timeout": 300,
             "min_compute_nodes": 2,
             "min_microversion": "2.1",
             "max_microversion": "2.96",

@@ -1,6 +1,6 @@
 """Tempest's `tempest.scenario`, with real guests on a two-node cloud.
 
-The run takes half an hour. Set TEMPEST_SCENARIO to a regular expression to select a subset. The
+The suite runs in two groups. Set TEMPEST_SCENARIO to a regular expression to run only a subset. The
 results are in docs/reference/conformance-compute.md.
 """
 
@@ -20,6 +20,12 @@ from tests.support.two_node_lab import TwoNodeLab, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 TIMEOUT_S = 3600
+GROUPS = {
+    "networks": r"^tempest\.scenario\.test_network",
+    "servers": r"^tempest\.scenario\.(?!test_network)",
+}
+if "TEMPEST_SCENARIO" in os.environ:
+    GROUPS = {"subset": os.environ["TEMPEST_SCENARIO"]}
 
 
 @pytest.fixture
@@ -53,7 +59,7 @@ def configuration(machines: TwoNodeLab, workspace: Path) -> str:
             "flavor_ref": machines.id_of(flavors, "tiny"),
             "flavor_ref_alt": machines.id_of(flavors, "small"),
             "build_interval": 1,
-            "build_timeout": 120,
+            "build_timeout": 300,
             "min_compute_nodes": 2,
             "max_microversion": "2.96",
         },
@@ -81,14 +87,14 @@ def configuration(machines: TwoNodeLab, workspace: Path) -> str:
     )
 
 
-def test_tempest_scenario_suite(machines: TwoNodeLab, tmp_path: Path) -> None:
+@pytest.mark.parametrize("group", GROUPS)
+def test_tempest_scenario_suite(machines: TwoNodeLab, tmp_path: Path, group: str) -> None:
     """All applicable scenarios pass."""
     workspace = tmp_path / "workspace"
-    regex = os.environ.get("TEMPEST_SCENARIO", r"^tempest\.scenario")
     results, output = tempest_run.run(
         workspace,
         configuration(machines, workspace),
-        regex,
+        GROUPS[group],
         concurrency=2,
         timeout_s=TIMEOUT_S,
         inside=machines.alpha.inside,

@@ -14,6 +14,7 @@ from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud
 
 PACKAGES = ("playwright==1.66.1", "axe-playwright-python==0.1.8")
+TIMEOUT_MS = 180_000  # Only a backstop: tests wait for elements, never for a time.
 CSP_VIOLATION_SCRIPT = """addEventListener("securitypolicyviolation", (event) =>
     console.error(`Content Security Policy: ${event.violatedDirective} ${event.blockedURI}`))"""
 
@@ -66,6 +67,7 @@ def watch_problems(context: Any, cloud: RunningCloud) -> list[str]:
 
 def log_in(context: Any, cloud: RunningCloud) -> Any:
     """Open a new tab and log in as the cloud's administrator."""
+    context.set_default_timeout(TIMEOUT_MS)
     page = context.new_page()
     page.goto(f"{origin_of(cloud)}/console")
     page.get_by_label("User name").fill("admin")

@@ -13,6 +13,7 @@ import boto3
 
 from tests.dashboard.console_client import ConsoleClient
 from tests.dashboard.test_foreign_content import api_request
+from tests.support import load_clock
 from tests.support.running_cloud import RunningCloud
 
 WAIT_S = 120
@@ -49,8 +50,8 @@ def wait_until(condition: Callable[[], Any]) -> None:
 
     A timeout raises no error, so the caller's next assertion reports the actual state.
     """
-    deadline = time.monotonic() + WAIT_S
-    while not condition() and time.monotonic() < deadline:
+    deadline = load_clock.now_s() + WAIT_S
+    while not condition() and load_clock.now_s() < deadline:
         time.sleep(0.2)
 
 

@@ -46,7 +46,7 @@ def test_files_upload_and_download(page: Any, cloud: RunningCloud, tmp_path: Pat
     (tmp_path / HOSTILE_NAME).write_text("hello")
     page.locator("input[type=file][multiple]").set_input_files([large, tmp_path / HOSTILE_NAME])
     os.kill(cloud.pid("proxy-0"), 9)
-    page.get_by_role("link", name="large.bin", exact=True).wait_for(timeout=120_000)
+    page.get_by_role("link", name="large.bin", exact=True).wait_for()
     page.get_by_title(HOSTILE_NAME).click()
     assert page.get_by_role("heading", level=1).text_content() == HOSTILE_NAME
     page.go_back()
@@ -68,7 +68,7 @@ def test_upload_to_bucket_with_object_lock(page: Any, cloud: RunningCloud, tmp_p
     page.goto(page.url.replace("overview", "bucket/locking"))
     (tmp_path / "small").write_text("x")
     page.locator("input[type=file][multiple]").set_input_files(tmp_path / "small")
-    page.get_by_role("link", name="small", exact=True).wait_for(timeout=60_000)
+    page.get_by_role("link", name="small", exact=True).wait_for()
 
 
 def test_image_upload(page: Any, tmp_path: Path) -> None:
@@ -97,7 +97,7 @@ def test_folder_upload_by_drag_and_drop(page: Any, tmp_path: Path) -> None:
     session = page.context.new_cdp_session(page)
     for kind in ("dragEnter", "dragOver", "drop"):
         session.send("Input.dispatchDragEvent", {"type": kind, "x": 600, "y": 400, "data": data})
-    page.get_by_role("link", name="photos/").wait_for(timeout=120_000)
+    page.get_by_role("link", name="photos/").wait_for()
     assert page.locator("#work").text_content() == "150 of 150 stored"
     page.get_by_role("link", name="photos/").click()
     page.get_by_role("link", name="day-2/").click()
@@ -141,9 +141,7 @@ def test_large_folder_is_deleted_in_batches(page: Any, cloud: RunningCloud) -> N
     page.reload()
     page.get_by_label("Select all/", exact=True).check()
     page.get_by_role("button", name="Delete…").click()
-    with page.expect_request(
-        lambda request: "done=1000" in (request.post_data or ""), timeout=60_000
-    ):
+    with page.expect_request(lambda request: "done=1000" in (request.post_data or "")):
         page.get_by_role("button", name="Delete", exact=True).click()
     page.get_by_text("No objects yet").wait_for()
 
@@ -171,7 +169,7 @@ def test_main_flows_work_with_keyboard_only(page: Any, tmp_path: Path) -> None:
     page.wait_for_url("**/bucket/by-keys")
     tab_to(page, "Upload files…")
     page.keyboard.press("Enter")
-    page.get_by_role("link", name="notes.txt", exact=True).wait_for(timeout=60_000)
+    page.get_by_role("link", name="notes.txt", exact=True).wait_for()
     tab_to(page, "notes.txt")
     page.keyboard.press("Enter")
     page.wait_for_url("**/object?*")
@@ -198,7 +196,7 @@ def test_selection_can_be_deleted_with_keyboard_only(page: Any, tmp_path: Path) 
     for file in files:
         file.write_text("x")
     page.locator("input[type=file][multiple]").set_input_files(files)
-    page.get_by_label("Select a", exact=True).wait_for(timeout=60_000)
+    page.get_by_label("Select a", exact=True).wait_for()
     page.get_by_label("Select a", exact=True).focus()
     page.keyboard.press("Space")
     assert page.get_by_text("1 selected").is_visible()
@@ -221,7 +219,7 @@ def test_ring_page_shows_live_progress(page: Any, cloud: RunningCloud, tmp_path:
     for file in files:
         file.write_bytes(os.urandom(200_000))
     page.locator("input[type=file][multiple]").set_input_files(files)
-    page.get_by_role("link", name="19", exact=True).wait_for(timeout=60_000)
+    page.get_by_role("link", name="19", exact=True).wait_for()
     disk = cloud.data.with_name("added-disk")  # It must exist for as long as the cloud does.
     disk.mkdir()
     page.keyboard.press("g")
@@ -232,8 +230,8 @@ def test_ring_page_shows_live_progress(page: Any, cloud: RunningCloud, tmp_path:
     page.get_by_role("button", name="Apply").click()
     page.wait_for_url("**/console/ring")
     page.evaluate("window.loaded = 'once'")
-    page.get_by_role("heading", name="Rebalancing", exact=True).wait_for(timeout=60_000)
-    page.get_by_role("heading", name="have their 3 replicas").wait_for(timeout=180_000)
+    page.get_by_role("heading", name="Rebalancing", exact=True).wait_for()
+    page.get_by_role("heading", name="have their 3 replicas").wait_for()
     assert page.evaluate("window.loaded") == "once"
 
 
@@ -243,7 +241,7 @@ def test_every_page_is_accessible_and_responsive(page: Any, tmp_path: Path) -> N
     create_bucket(page, "looks")
     (tmp_path / ("long-" * 20 + "name.txt")).write_text("x")
     page.locator("input[type=file][multiple]").set_input_files(list(tmp_path.iterdir()))
-    page.locator("tbody a.name").first.wait_for(timeout=60_000)
+    page.locator("tbody a.name").first.wait_for()
     bucket_url = page.url
     object_href = page.locator("tbody a.name").first.get_attribute("href")
     origin = bucket_url.partition("/console")[0]
@@ -341,7 +339,7 @@ def test_started_multipart_upload_needs_no_login(
         page.get_by_role("button", name="Cancel remaining uploads").click()
         page.get_by_role("cell", name="cancelled").wait_for()
     else:
-        page.wait_for_url("**/login?*", timeout=60_000)
+        page.wait_for_url("**/login?*")
         assert str(81 << 20) in cloud.run("aws", "s3", "ls", "s3://alone-stored").stdout
     uploads = cloud.run("aws", "s3api", "list-multipart-uploads", "--bucket", f"alone-{end}").stdout
     assert "UploadId" not in uploads
@@ -391,6 +389,6 @@ def test_upload_survives_token_revocation(page: Any, cloud: RunningCloud, tmp_pa
     page.locator("input[type=file][multiple]").set_input_files(tmp_path / "large")
     page.get_by_role("link", name="Log in again").wait_for()
     browser.log_in(page.context, cloud)
-    page.get_by_role("link", name="large", exact=True).wait_for(timeout=60_000)
+    page.get_by_role("link", name="large", exact=True).wait_for()
     cloud.run("aws", "s3", "cp", "s3://outlived/large", tmp_path / "back")
     assert filecmp.cmp(tmp_path / "large", tmp_path / "back", shallow=False)

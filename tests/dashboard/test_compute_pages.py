@@ -11,6 +11,7 @@ import pytest
 from dashboard.pages.compute.servers import CONTROL_SEQUENCES, addresses_of, disks_of, state_of
 from dashboard.pages.network.networks import free_cidr
 from tests.dashboard.console_client import ConsoleClient, LoadedPage
+from tests.support import load_clock
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 TIMEOUT_S = 120.0
@@ -19,9 +20,9 @@ PUBLIC_KEY = "ssh-ed25519 " + b64encode(b"\0\0\0\x0bssh-ed25519\0\0\0 " + bytes(
 
 def wait_for_text(fetch: Callable[[], LoadedPage], text: str) -> LoadedPage:
     """Fetch a page repeatedly until it contains `text`, and return it."""
-    deadline = time.monotonic() + TIMEOUT_S
+    deadline = load_clock.now_s() + TIMEOUT_S
     while text not in (page := fetch()).main:
-        assert time.monotonic() < deadline, page.main
+        assert load_clock.now_s() < deadline, page.main
         time.sleep(0.1)
     return page
 

@@ -91,7 +91,6 @@ def check_serial_console(
     with chromium.new_context(permissions=["clipboard-read", "clipboard-write"]) as context:
         problems = browser.watch_problems(context, cloud)
         page = browser.log_in(context, cloud)
-        page.set_default_timeout(120_000)
         page.goto(browser.origin_of(cloud) + server_path)
         page.get_by_role("link", name="Serial console").click()
         check_terminal_input(page)

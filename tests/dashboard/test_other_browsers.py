@@ -110,7 +110,7 @@ def test_upload_works_without_web_storage(page: Any, tmp_path: Path, absent: str
     assert page.get_by_text("Upload files…").is_visible()
     (tmp_path / "large").write_bytes(bytes(17 << 20))
     page.locator(FILE_INPUT).set_input_files(tmp_path / "large")
-    page.get_by_role("link", name="large", exact=True).wait_for(timeout=60_000)
+    page.get_by_role("link", name="large", exact=True).wait_for()
 
 
 @pytest.mark.long
@@ -136,7 +136,7 @@ def test_unreachable_object_store_is_reported(
     page.locator(FILE_INPUT).set_input_files(tmp_path / "late")
     page.get_by_role("link", name=objects).wait_for()
     page.unroute(f"{objects}/**")
-    page.get_by_role("link", name="late", exact=True).wait_for(timeout=60_000)
+    page.get_by_role("link", name="late", exact=True).wait_for()
 
 
 @pytest.mark.long
@@ -162,7 +162,7 @@ def test_download_does_not_interrupt_upload(page: Any, tmp_path: Path) -> None:
     for name in ("first", "second"):
         (tmp_path / name).write_text(name)
     page.locator(FILE_INPUT).set_input_files(tmp_path / "first")
-    page.get_by_role("link", name="first", exact=True).wait_for(timeout=60_000)
+    page.get_by_role("link", name="first", exact=True).wait_for()
 
     def meanwhile(route: Any) -> None:
         page.get_by_label("Download first").click()
@@ -172,7 +172,7 @@ def test_download_does_not_interrupt_upload(page: Any, tmp_path: Path) -> None:
     with page.expect_download() as download:
         page.locator(FILE_INPUT).set_input_files(tmp_path / "second")
     assert Path(download.value.path()).read_text() == "first"
-    page.get_by_role("link", name="second", exact=True).wait_for(timeout=60_000)
+    page.get_by_role("link", name="second", exact=True).wait_for()
 
 
 @pytest.mark.long
@@ -187,7 +187,7 @@ def test_failed_upload_stays_visible(page: Any, tmp_path: Path) -> None:
     error_response = {"status": 403, "headers": {"Access-Control-Allow-Origin": "*"}}
     page.route("**/in-sight/000?*", lambda route: route.fulfill(**error_response, body="<Error/>"))
     page.locator(FILE_INPUT).set_input_files(files)
-    page.get_by_text("119 of 120 stored, 1 failed", exact=True).wait_for(timeout=60_000)
+    page.get_by_text("119 of 120 stored, 1 failed", exact=True).wait_for()
     assert page.locator("#tray tr:has(.bad) td").first.text_content() == "000"
 
 
@@ -213,7 +213,7 @@ def test_utf8_text_upload_gets_charset(page: Any, cloud: RunningCloud, tmp_path:
     for name, text in texts.items():
         (tmp_path / name).write_bytes(text)
     page.locator(FILE_INPUT).set_input_files([tmp_path / name for name in texts])
-    page.get_by_role("link", name="old.txt", exact=True).wait_for(timeout=60_000)
+    page.get_by_role("link", name="old.txt", exact=True).wait_for()
     head = "aws", "s3api", "head-object", "--bucket", "texts", "--key"
     kinds = [json.loads(cloud.run(*head, name).stdout)["ContentType"] for name in texts]
     assert kinds == ["text/plain; charset=utf-8", "text/plain"]

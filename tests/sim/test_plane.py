@@ -21,7 +21,7 @@ from sim.plane.scenarios import STORIES
 ROOT = Path(__file__).parents[2]
 QUICK_SEEDS = 4
 SEEDS = int(os.environ.get("RINGSTACK_PLANE_SEEDS", "250"))  # Takes an hour on one core.
-CHUNK = 50
+CHUNK = 25
 
 Run = Callable[[Scenario], Outcome]
 

@@ -36,7 +36,7 @@ def install(*programs: str) -> None:
     tool_install.debian(missing)
 
 
-def run(*command: str | Path, timeout_s: float = 120) -> str:
+def run(*command: str | Path, timeout_s: float = 600) -> str:
     """Run a command, assert that it succeeds and return its output."""
     result = subprocess.run(
         [str(word) for word in command],

@@ -39,7 +39,7 @@ from networkd.agent import prerequisites, tap
 from networkd.agent.netns import call_in_namespace, command_in_namespace
 from networkd.contract import HostReport, HostState
 from noded import primary
-from tests.support import tool_install
+from tests.support import load_clock, tool_install
 
 ROOT = Path(__file__).parents[2]
 TOOLS = {"busybox": "busybox-static", "nc": "netcat-openbsd", "ping": "iputils-ping"}
@@ -81,9 +81,9 @@ def run(*command: str, check: bool = True, timeout_s: float = 20.0) -> str:
 
 def until(condition: Callable[[], Any], timeout_s: float = 10.0, what: str = "") -> Any:
     """Poll a function until it returns a true value, and return that value."""
-    deadline = time.monotonic() + timeout_s
+    deadline = load_clock.now_s() + timeout_s
     while not (value := condition()):
-        assert time.monotonic() < deadline, f"{what or condition} took too long"
+        assert load_clock.now_s() < deadline, f"{what or condition} took too long"
         time.sleep(0.02)
     return value
 

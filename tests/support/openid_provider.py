@@ -12,7 +12,7 @@ from pathlib import Path
 
 import requests
 
-from tests.support import tool_install
+from tests.support import load_clock, tool_install
 
 PACKAGE = "canaille[front,oidc,server,sqlite]==0.3.6"
 ENVIRONMENT = Path("~/.cache/ringstack/test-canaille-0.3.6")
@@ -115,8 +115,8 @@ class OpenIdProvider:
                 cwd=self._directory,
                 start_new_session=True,
             )
-        deadline = time.monotonic() + START_S
-        while time.monotonic() < deadline:
+        deadline = load_clock.now_s() + START_S
+        while load_clock.now_s() < deadline:
             try:
                 url = f"{self.issuer}/.well-known/openid-configuration"
                 if requests.get(url, timeout=5).status_code == 200:

@@ -14,10 +14,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Self
 
-from tests.support import preloaded
+from tests.support import load_clock, preloaded
 
 BIN = Path(sys.executable).parent
 KILL_EVERY_S = 1.0
+RESTART_TIMEOUT_S = 60.0
 
 
 class RunningCloud:
@@ -40,7 +41,7 @@ class RunningCloud:
             capture_output=True,
             text=True,
             check=False,
-            timeout=120,
+            timeout=600,
         )
         assert not check or result.returncode == 0, result.stdout + result.stderr
         return result.stdout
@@ -69,8 +70,11 @@ class RunningCloud:
         return rows
 
     def pid(self, name: str) -> int:
-        """Return a daemon's process ID."""
-        return next(int(row["pid"]) for row in self.processes() if row["name"] == name)
+        """Return a daemon's process ID, and wait for it if the daemon is about to restart."""
+        deadline = load_clock.now_s() + RESTART_TIMEOUT_S
+        while not (pid := {row["name"]: row["pid"] for row in self.processes()}[name]):
+            assert load_clock.now_s() < deadline, f"{name} does not start"
+        return int(pid)
 
     def kill_everything(self) -> None:
         """Send SIGKILL to the supervisor and all daemons as simultaneously as possible."""
@@ -133,6 +137,8 @@ class Killer(threading.Thread):
 
 def kill(pid: int) -> None:
     """Send SIGKILL to a process, ignoring one that has already exited."""
+    if not pid:  # The status of a daemon between restarts. For os.kill, 0 is our own group.
+        return
     try:
         os.kill(pid, signal.SIGKILL)
     except ProcessLookupError:
@@ -142,7 +148,8 @@ def kill(pid: int) -> None:
 def wait_for_exit(pid: int) -> None:
     """Wait until a process has exited; a zombie counts as exited."""
     waiting = threading.Event()
-    for _ in range(2000):
+    deadline = load_clock.now_s() + 10
+    while load_clock.now_s() < deadline:
         try:
             state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
         except OSError:

@@ -16,7 +16,7 @@ from core.installation import Installation
 from core.runtime.netns import host_namespace
 from networkd.agent.netns import call_in_namespace
 from sim.chaos.network import Network
-from tests.support import tool_install
+from tests.support import load_clock, tool_install
 from tests.support.running_cloud import RunningCloud, kill
 
 SSH = ("-q", "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null")
@@ -128,8 +128,8 @@ class TwoNodeLab:
 
 def until(condition: Callable[[], Any], what: str, timeout_s: float = 60.0) -> Any:
     """Poll a function until it returns a true value, and return that value."""
-    deadline = time.monotonic() + timeout_s
+    deadline = load_clock.now_s() + timeout_s
     while not (value := condition()):
-        assert time.monotonic() < deadline, f"{what} takes too long"
+        assert load_clock.now_s() < deadline, f"{what} takes too long"
         time.sleep(0.2)
     return value

@@ -19,6 +19,7 @@ import requests
 from cli.api_client import OpenStack
 from cli.cloud.default_resources import ensure_flavors, is_seeded
 from core.installation import Installation
+from tests.support import load_clock
 from tests.support.running_cloud import BIN, RunningCloud, kill, wait_for_exit
 from tests.system.swift import Swift
 
@@ -47,10 +48,10 @@ def wait_until_all_ready(cloud: RunningCloud) -> list[dict[str, Any]]:
 
     `up` does not wait for the node daemon, which serves no clients.
     """
-    deadline = time.monotonic() + 20
+    deadline = load_clock.now_s() + 20
     while True:
         rows = cloud.processes()
-        if all(row["ready"] for row in rows) or time.monotonic() > deadline:
+        if all(row["ready"] for row in rows) or load_clock.now_s() > deadline:
             return rows
 
 
@@ -103,9 +104,9 @@ def test_logs_never_contain_secrets(cloud: RunningCloud) -> None:
         token = swift.token
     cloud.run("aws", "s3", "ls", "s3://c")
     cloud.run("aws", "s3", "presign", "s3://c/o")
-    deadline = time.monotonic() + 5
+    deadline = load_clock.now_s() + 5
     while "c/o" not in cloud.command("logs", "-n", "50"):
-        assert time.monotonic() < deadline, "the access log does not show the request"
+        assert load_clock.now_s() < deadline, "the access log does not show the request"
     written = b"".join(path.read_bytes() for path in (cloud.data / "logs").iterdir())
     words = [CANARY, token, secrets["secret_key"], secrets["key"], secrets["cluster_key"]]
     for word in [*words, secrets["token_key"]]:
@@ -195,10 +196,10 @@ def test_two_clouds_run_independently(cloud: RunningCloud, tmp_path: Path) -> No
 def read_until(stream, text: bytes, timeout_s: float) -> bytes:
     """Read a process's output until it contains `text`."""
     data = b""
-    deadline = time.monotonic() + timeout_s
+    deadline = load_clock.now_s() + timeout_s
     while text not in data:
-        ready, _, _ = select.select([stream], [], [], max(0, deadline - time.monotonic()))
-        assert ready, f"{text!r} did not come; so far: {data.decode()}"
+        while not select.select([stream], [], [], 1)[0]:
+            assert load_clock.now_s() < deadline, f"{text!r} is missing from: {data.decode()}"
         piece = os.read(stream.fileno(), 4096)
         assert piece, f"the command ended: {data.decode()}"
         data += piece
@@ -300,10 +301,10 @@ def test_terminated_benchmark_stops_its_cloud(tmp_path: Path) -> None:
     """Its scratch files are also removed, at any stage of the run."""
     command = [BIN / "ringstack", "bench", "object", "--scratch", tmp_path, "--seconds", "60"]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
-        deadline = time.monotonic() + 60
+        deadline = load_clock.now_s() + 60
         pid = None
         while pid is None:
-            assert time.monotonic() < deadline
+            assert load_clock.now_s() < deadline
             assert process.poll() is None
             time.sleep(0.05)
             for data in tmp_path.glob("*/cloud"):

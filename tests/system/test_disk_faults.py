@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import load_clock
 from tests.support.running_cloud import RunningCloud
 from tests.support.small_disk import command
 from tests.system.swift import Swift
@@ -110,9 +111,9 @@ def is_writable(cloud: RunningCloud, device: str) -> bool:
 
 
 def wait_until(condition, seconds: float) -> None:
-    deadline = time.monotonic() + seconds
+    deadline = load_clock.now_s() + seconds
     while not condition():
-        assert time.monotonic() < deadline, "it took too long"
+        assert load_clock.now_s() < deadline, "it took too long"
         time.sleep(0.3)
 
 

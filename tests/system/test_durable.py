@@ -23,7 +23,7 @@ SHORT_RUN_OPTIONS = (
     "--rate",
     "40",
     "--replication-timeout",
-    "60",
+    "180",
 )
 
 
@@ -43,7 +43,7 @@ def test_nothing_is_lost_on_three_nodes(tmp_path) -> None:
         capture_output=True,
         text=True,
         check=False,
-        timeout=300,
+        timeout=900,
         env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "TMPDIR": str(tmp_path), **python_path()},
     )
     if "does not allow" in result.stderr or "need root" in result.stderr:

@@ -10,7 +10,6 @@ import re
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -23,6 +22,7 @@ from keystoneauth1.discover import Discover
 from keystoneauth1.identity.v3 import Token
 from keystoneauth1.session import Session
 
+from tests.support import load_clock
 from tests.support.doc_page import DOCS, run_page
 from tests.support.running_cloud import RunningCloud
 
@@ -69,9 +69,9 @@ class Client:
         """Create a note, and return it after its job has ended."""
         note = self.expect(202, "POST", NOTES, {"note": {"text": text}})["note"]
         assert (note["status"], note["word_count"]) == ("creating", None)
-        deadline = time.monotonic() + JOB_TIMEOUT_S
+        deadline = load_clock.now_s() + JOB_TIMEOUT_S
         while note["status"] == "creating":
-            assert time.monotonic() < deadline, "the job did not end"
+            assert load_clock.now_s() < deadline, "the job did not end"
             note = self.expect(200, "GET", f"{NOTES}/{note['id']}")["note"]
         return note
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sqlite3
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -12,9 +11,12 @@ from typing import Any
 import pytest
 import requests
 
+from tests.support import load_clock
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
+from tests.support.two_node_lab import until
 
 KILLS = 3
+WRITES_PER_KILL = 10
 LOGIN_RECOVERY_S = 3.0
 REVOCATION_DELAY_S = 1.0  # The bound that docs/guides/identity.md guarantees.
 
@@ -52,8 +54,8 @@ def wait_for_restart(cloud: RunningCloud, victim: int, name: str = "apid") -> fl
     """
     data = str(cloud.data).encode()
     module = f"{name.partition('-')[0]}.main".encode()
-    deadline = time.monotonic() + 30
-    while time.monotonic() < deadline:
+    deadline = load_clock.now_s() + 30
+    while load_clock.now_s() < deadline:
         for entry in Path("/proc").iterdir():
             if not entry.name.isdigit() or int(entry.name) == victim:
                 continue
@@ -62,7 +64,7 @@ def wait_for_restart(cloud: RunningCloud, victim: int, name: str = "apid") -> fl
             except OSError:
                 continue
             if module in arguments and data in arguments:
-                return time.monotonic()
+                return load_clock.now_s()
     raise AssertionError("the supervisor started no other process")
 
 
@@ -115,7 +117,8 @@ def test_killing_the_identity_service_under_load(cloud: RunningCloud) -> None:
     reader.start()
     writer.start()
     for _ in range(KILLS):
-        time.sleep(0.5)
+        goal = len(acknowledged) + WRITES_PER_KILL
+        until(lambda goal=goal: len(acknowledged) >= goal, "writing")
         victim = cloud.pid("apid")
         kill(victim)
         wait_for_exit(victim)
@@ -126,12 +129,11 @@ def test_killing_the_identity_service_under_load(cloud: RunningCloud) -> None:
                     break
             except requests.RequestException:
                 pass
-            assert time.monotonic() - restarted < LOGIN_RECOVERY_S
+            assert load_clock.now_s() - restarted < LOGIN_RECOVERY_S
+    until(lambda: reader.done > 50, "reading")
     writer.stop()
     reader.stop()
     assert reader.errors == []
-    assert reader.done > 50
-    assert len(acknowledged) > 5
     listed = requests.get(projects, headers=headers, timeout=30).json()["projects"]
     names = {project["name"] for project in listed}
     assert set(acknowledged) <= names
@@ -156,7 +158,7 @@ def test_revocation_survives_a_kill(cloud: RunningCloud) -> None:
         # The proxy learns of apid's last acknowledged revocation within a second. A new proxy
         # listens only after it has synced.
         while status == 0 or (victim == "apid" and status != 401):
-            assert time.monotonic() - restarted < LOGIN_RECOVERY_S + REVOCATION_DELAY_S, victim
+            assert load_clock.now_s() - restarted < LOGIN_RECOVERY_S + REVOCATION_DELAY_S, victim
             status = store_status(url, headers)
         assert status == 401, victim
         assert all(store_status(url, headers) == 401 for _ in range(10))
@@ -189,8 +191,8 @@ def test_rotation_invalidates_tokens_only_when_their_key_is_deleted(cloud: Runni
     assert login(cloud).status_code == 201
     for _ in range(2):
         cloud.command("token-key", "rotate")
-    rotated = time.monotonic()
+    rotated = load_clock.now_s()
     while statuses() != [401, 401]:
-        assert time.monotonic() - rotated < 5
+        assert load_clock.now_s() - rotated < 5
     fresh = {"X-Auth-Token": login(cloud).headers["X-Subject-Token"]}
     assert requests.get(store, headers=fresh, timeout=10).status_code < 300

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from tests.support import load_clock
 from tests.support.running_cloud import RunningCloud
 
 WAIT_S = 60.0
@@ -72,8 +73,8 @@ class Api:
 
 
 def wait_until(what: Callable[[], Any]) -> Any:
-    end = time.monotonic() + WAIT_S
-    while time.monotonic() < end:
+    end = load_clock.now_s() + WAIT_S
+    while load_clock.now_s() < end:
         result = what()
         if result:
             return result

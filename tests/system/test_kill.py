@@ -10,6 +10,7 @@ import time
 
 import pytest
 
+from tests.support import load_clock
 from tests.support.running_cloud import BIN, RunningCloud, kill, wait_for_exit
 from tests.system.swift import Swift
 
@@ -29,12 +30,12 @@ def cloud(tmp_path_factory: pytest.TempPathFactory):
 
 def retry(action, seconds: float = 10.0):
     """Call a function and retry it, as any client would when a proxy dies."""
-    deadline = time.monotonic() + seconds
+    deadline = load_clock.now_s() + seconds
     while True:
         try:
             return action()
         except (OSError, AssertionError):
-            if time.monotonic() > deadline:
+            if load_clock.now_s() > deadline:
                 raise
 
 
@@ -63,12 +64,12 @@ def test_acknowledged_writes_are_readable_right_after_a_kill(cloud: RunningCloud
 
         retry(read_back)
         wait_for_exit(before)
-    deadline = time.monotonic() + 20
+    deadline = load_clock.now_s() + 20
     while True:
         rows = {row["name"]: row for row in cloud.processes()}
         if all(row["ready"] for row in rows.values()):
             break
-        assert time.monotonic() < deadline
+        assert load_clock.now_s() < deadline
     assert all(rows[name]["restarts"] >= 1 for name in names)
     # Retry until the proxies have reconnected to the new apid.
     with retry(lambda: Swift(cloud)) as swift:
@@ -117,13 +118,13 @@ def test_write_interrupted_by_killing_everything_is_atomic(cloud: RunningCloud) 
 
 @pytest.mark.long
 def test_histories_under_kill_and_pause_are_linearizable() -> None:
-    """Run `ringstack check linear` for a few seconds."""
+    """Run `ringstack check linear` for twenty seconds."""
     result = subprocess.run(
-        [BIN / "ringstack", "check", "linear", "--seconds", "8", "--clients", "8", "--json"],
+        [BIN / "ringstack", "check", "linear", "--seconds", "20", "--clients", "8", "--json"],
         capture_output=True,
         text=True,
         check=False,
-        timeout=120,
+        timeout=600,
     )
     assert result.returncode == 0, result.stdout + result.stderr
     report = json.loads(result.stdout)

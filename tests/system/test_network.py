@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ from core.errors import Refused
 from networkd.agent.netns import command_in_namespace
 from sim.chaos import network as live_network
 from sim.chaos.network import NAMESPACES, PREFIX, Network
+from tests.support import load_clock
 
 pytestmark = pytest.mark.slow
 
@@ -116,8 +116,8 @@ def test_nothing_is_left_behind(network: Network) -> None:
     name = f"{PREFIX}-{dead.pid}-n0"
     live_network.ip(f"netns add {name}")
     sleeper = subprocess.Popen(command_in_namespace(name, "sleep", "60"))
-    deadline = time.monotonic() + 5
-    while not live_network.ip(f"netns pids {name}") and time.monotonic() < deadline:
+    deadline = load_clock.now_s() + 5
+    while not live_network.ip(f"netns pids {name}") and load_clock.now_s() < deadline:
         pass
     live_network.remove_leftovers()
     assert sleeper.wait(5) != 0

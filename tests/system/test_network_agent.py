@@ -8,6 +8,7 @@ import socket
 import struct
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -33,6 +34,7 @@ from networkd.contract import (
     Rule,
     Subnet,
 )
+from tests.support import load_clock
 from tests.support.network_lab import Guest, Host, Lab, laboratory, run, until
 
 pytestmark = pytest.mark.slow
@@ -403,8 +405,8 @@ class TcpConnection:
         """Return True if sent bytes are acknowledged within a second."""
         with contextlib.suppress(ConnectionError):
             self.socket.sendall(b"x" * 100)
-        deadline = time.monotonic() + 1
-        while time.monotonic() < deadline:
+        deadline = load_clock.now_s() + 1
+        while load_clock.now_s() < deadline:
             state, unacknowledged = self.information()
             if state != ESTABLISHED:
                 return False
@@ -590,13 +592,14 @@ def test_port_can_be_set_administratively_down(site: Site) -> None:
 
 
 SENDER = """
-import socket, sys, time
-with socket.create_connection((sys.argv[1], int(sys.argv[2])), timeout=20) as out:
-    deadline = time.monotonic() + float(sys.argv[3])
-    while time.monotonic() < deadline:
-        out.sendall(b"x" * 4096)
-        time.sleep(0.005)
+import contextlib, socket, sys, time
+with socket.create_connection((sys.argv[1], int(sys.argv[2])), timeout=60) as out:
+    with contextlib.suppress(ConnectionError):
+        while True:
+            out.sendall(b"x" * 4096)
+            time.sleep(0.005)
 """
+TRANSFER_BYTES = 500_000
 
 
 class Transfer:
@@ -606,16 +609,17 @@ class Transfer:
         self._listener = listener
         self.bytes = 0
         self.gap_s = 0.0
+        self.stopped = False
 
     def receive(self) -> None:
-        """Receive until the sender closes; raise OSError if the connection breaks."""
-        self._listener.settimeout(5)
+        """Receive until `stopped` is set; raise OSError if the connection breaks."""
+        self._listener.settimeout(60)
         connection, _ = self._listener.accept()
         with connection:
-            connection.settimeout(5)
-            last = time.monotonic()
-            while piece := connection.recv(65_536):
-                now = time.monotonic()
+            connection.settimeout(60)
+            last = load_clock.now_s()
+            while not self.stopped and (piece := connection.recv(65_536)):
+                now = load_clock.now_s()
                 self.gap_s, last = max(self.gap_s, now - last), now
                 self.bytes += len(piece)
 
@@ -623,19 +627,21 @@ class Transfer:
 def run_transfer_during(
     site: Site, sender: Guest, namespace: str, address: str, during: Callable[[], None]
 ) -> Transfer:
-    """Run a transfer while `during` executes, and return its statistics."""
-    import threading
-
+    """Run a transfer until `TRANSFER_BYTES` have arrived after `during`, and return it."""
     listener = call_in_namespace(namespace, lambda: socket.create_server((address, 7001)))
     with listener:
-        sender.start(sys.executable, "-c", SENDER, address, "7001", "3")
+        sender.start(sys.executable, "-c", SENDER, address, "7001")
         transfer = Transfer(listener)
         thread = threading.Thread(target=transfer.receive)
         thread.start()
-        until(lambda: transfer.bytes > 0)
-        during()
-        thread.join(20)
-        assert not thread.is_alive()
+        try:
+            until(lambda: transfer.bytes > 0)
+            during()
+            expected_bytes = transfer.bytes + TRANSFER_BYTES
+            until(lambda: transfer.bytes > expected_bytes)
+        finally:
+            transfer.stopped = True
+            thread.join()
     return transfer
 
 
@@ -659,7 +665,6 @@ def test_flows_survive_agent_restarts(site: Site) -> None:
     outbound = run_transfer_during(site, a1, site.one.machine, OUTSIDE, site.one.stop)
     site.one.start()
     for transfer in (tunnelled, outbound):
-        assert transfer.bytes > 500_000
         assert transfer.gap_s < 0.5, transfer.gap_s
 
 
@@ -731,9 +736,9 @@ def test_moved_router_is_reachable_immediately(site: Site) -> None:
     state = site.cloud.state("two")
     router_there = msgspec.structs.replace(site.cloud.router, gateway=None, gateway_addresses=())
     site.two.want(msgspec.structs.replace(state, routers=(router_there,)))
-    started = time.monotonic()
+    started = load_clock.now_s()
     until(lambda: a3.pings("10.0.0.1") and a1.pings("10.0.0.1"))
-    assert time.monotonic() - started < 4
+    assert load_clock.now_s() - started < 4
     site.cloud.version += 1
     site.two.want(site.cloud.state("two"))
     site.one.api.report = None

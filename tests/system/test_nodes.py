@@ -17,6 +17,7 @@ from cli.cluster.node import servers_on
 from core.auth import keyring
 from core.installation import Installation
 from sim.commands.check_plane import run_module
+from tests.support import load_clock
 from tests.support.running_cloud import BIN, RunningCloud
 from tests.system.swift import Swift
 
@@ -203,7 +204,7 @@ def run_failing_command(cloud: RunningCloud, *arguments: str) -> str:
 
 
 def wait_until(condition, seconds: float = 10.0) -> None:
-    deadline = time.monotonic() + seconds
+    deadline = load_clock.now_s() + seconds
     while not condition():
-        assert time.monotonic() < deadline
+        assert load_clock.now_s() < deadline
         time.sleep(0.1)

@@ -18,7 +18,7 @@ from cli.guest import image as guest_image
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
 from networkd.agent.dnsmasq import ROOT
-from tests.support import tool_install
+from tests.support import load_clock, tool_install
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
 from tests.system.test_servers import GUEST_TIMEOUT_S, host_is_up, wait_until
 from tests.system.test_volume_device import credentials
@@ -52,9 +52,9 @@ def run_in_guest(key: Path, address: str, command: str) -> str:
     """Run a command in a guest, retrying until it produces output; return the output."""
     options = ("StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "ConnectTimeout=10")
     ssh = ["ssh", "-q", "-i", str(key), *(f"-o{option}" for option in options), f"root@{address}"]
-    deadline = time.monotonic() + GUEST_TIMEOUT_S
+    deadline = load_clock.now_s() + GUEST_TIMEOUT_S
     while not (output := subprocess.run([*ssh, command], capture_output=True, check=False).stdout):
-        assert time.monotonic() < deadline, f"{address} does not answer"
+        assert load_clock.now_s() < deadline, f"{address} does not answer"
         time.sleep(1)
     return output.decode()
 

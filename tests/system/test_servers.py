@@ -21,7 +21,7 @@ from cli.demo.server import run_server_demo
 from cli.guest import image as guest_image
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
-from tests.support import tool_install
+from tests.support import load_clock, tool_install
 from tests.support.running_cloud import RunningCloud, kill
 from tests.system.test_volume_device import credentials
 
@@ -55,9 +55,9 @@ def host_is_up(cloud: RunningCloud) -> bool:
 
 def wait_until(condition: Callable[[], bool], timeout_s: float = 60.0) -> None:
     """Poll until a condition is true, failing after `timeout_s`."""
-    deadline = time.monotonic() + timeout_s
+    deadline = load_clock.now_s() + timeout_s
     while not condition():
-        assert time.monotonic() < deadline, "the request timed out"
+        assert load_clock.now_s() < deadline, "the request timed out"
         time.sleep(0.1)
 
 

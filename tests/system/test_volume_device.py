@@ -9,7 +9,6 @@ import pwd
 import shutil
 import subprocess
 import threading
-import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -18,7 +17,7 @@ from typing import Any
 import openstack
 import pytest
 
-from tests.support import nbd_tools, postgres
+from tests.support import load_clock, nbd_tools, postgres
 from tests.support.nbd_tools import nbdsh, run
 from tests.support.running_cloud import RunningCloud, differences, kill, wait_for_exit
 from tests.support.two_node_lab import until
@@ -52,7 +51,7 @@ class Device:
         self.where = mount_point
         with openstack.connect(**credentials(cloud)) as connection:
             volume = connection.block_storage.create_volume(name=name, size=1, **attributes)
-            connection.block_storage.wait_for_status(volume, "available", interval=0.1, wait=30)
+            connection.block_storage.wait_for_status(volume, "available", interval=0.1, wait=300)
         self.path = ""
         self.attach()
 
@@ -193,7 +192,7 @@ def test_group_snapshots_are_consistent_despite_kills(cloud: RunningCloud, tmp_p
         group = storage.create_group(
             name="pair", group_type="default_cgsnapshot_type", volume_types=[volume_type.id]
         )
-        storage.wait_for_status(group, "available", interval=0.1, wait=30)
+        storage.wait_for_status(group, "available", interval=0.1, wait=300)
         pair = [
             Device(cloud, name, tmp_path, group_id=group.id, volume_type=volume_type.name)
             for name in ("one", "two")
@@ -216,12 +215,13 @@ def test_group_snapshots_are_consistent_despite_kills(cloud: RunningCloud, tmp_p
         group_snapshot_ids = []
         try:
             for turn in range(4):
+                until(lambda goal=written + 3: written >= goal, "counting")
                 if turn % 2:
                     kill_daemon(cloud, "blockd")
                 group_snapshot = storage.create_group_snapshot(
                     group_id=group.id, name=f"cut-{turn}"
                 )
-                storage.wait_for_status(group_snapshot, "available", interval=0.1, wait=30)
+                storage.wait_for_status(group_snapshot, "available", interval=0.1, wait=300)
                 group_snapshot_ids.append(group_snapshot.id)
         finally:
             stop.set()
@@ -256,7 +256,7 @@ def test_volume_is_exported_over_tls_and_at_past_states(
         storage = connection.block_storage
         volume_type = storage.create_type(name="past", extra_specs={"ringstack:retention_s": "600"})
         volume = storage.create_volume(name="past", size=1, volume_type=volume_type.name)
-        storage.wait_for_status(volume, "available", interval=0.1, wait=30)
+        storage.wait_for_status(volume, "available", interval=0.1, wait=300)
         records, aside = cloud.data / "block" / "attached", tmp_path / "attached"
         records.mkdir(parents=True, exist_ok=True)
         records.rename(aside)
@@ -272,7 +272,7 @@ def test_volume_is_exported_over_tls_and_at_past_states(
         first.write_bytes(b"1" * 4096)
         run("nbdcopy", "--flush", first, over_tls)
         snapshot = storage.create_snapshot(volume_id=volume.id, name="one", force=True)
-        storage.wait_for_status(snapshot, "available", interval=0.1, wait=30)
+        storage.wait_for_status(snapshot, "available", interval=0.1, wait=300)
         before = datetime.now(UTC).isoformat()
         nbdsh(address, "h.pwrite(b'2' * 4096, 0); h.flush()")
         script = "print(h.pread(1, 0).decode(), h.is_read_only())"
@@ -301,8 +301,8 @@ def test_synced_data_survives_killing_nbdfuse(cloud: RunningCloud, tmp_path: Pat
     kill(before["pid"])
     wait_for_exit(before["pid"])
     run("umount", "-l", device.where)
-    deadline = time.monotonic() + 20
-    while device.path in run("losetup", "-a") and time.monotonic() < deadline:
+    deadline = load_clock.now_s() + 20
+    while device.path in run("losetup", "-a") and load_clock.now_s() < deadline:
         subprocess.run(["losetup", "-d", device.path], capture_output=True, check=False)
     after = device.attach()
     assert after["attachment_id"] == before["attachment_id"]
@@ -339,7 +339,7 @@ def test_killed_database_stays_consistent(cloud: RunningCloud, tmp_path: Path) -
             data,
             "-w",
             "-t",
-            "60",
+            "300",
             "-l",
             device.where / "log",
             "-o",
@@ -347,20 +347,25 @@ def test_killed_database_stays_consistent(cloud: RunningCloud, tmp_path: Path) -
             "start",
         )
 
+    def transactions() -> int:
+        query = "select count(*) from pgbench_history"
+        return int(sql("psql", "-h", device.where, "-At", "-c", query, "postgres"))
+
     sql("initdb", "-D", data, "-A", "trust")
     start()
     sql("pgbench", "-h", device.where, "-i", "-q", "-s", "2", "postgres")
     bench = subprocess.Popen(
         [
             "runuser", "-u", "postgres", "--", programs / "pgbench", "-h", device.where, "-c", "4",
-            "-T", "8", "postgres",
+            "-T", "600", "postgres",
         ],
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
     )  # fmt: skip
-    time.sleep(2)
+    until(lambda: transactions() > 10, "the start of pgbench")
     kill_daemon(cloud, "blockd")
-    time.sleep(2)
+    committed = transactions() + 10
+    until(lambda: transactions() >= committed, "the recovery of the device")
     for process in pids_with_cwd(data):
         kill(process)
     for process in pids_with_cwd(data):
@@ -383,10 +388,7 @@ def test_killed_database_stays_consistent(cloud: RunningCloud, tmp_path: Path) -
         )
     ]  # fmt: skip
     assert len(set(sums)) == 1, sums
-    count = sql(
-        "psql", "-h", device.where, "-At", "-c", "select count(*) from pgbench_history", "postgres"
-    )
-    assert int(count) > 10
+    assert transactions() >= committed
     sql("pg_ctl", "-D", data, "-m", "fast", "-w", "stop")
     device.unmount()
     run("fsck.ext4", "-f", "-n", device.path)

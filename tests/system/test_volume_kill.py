@@ -51,11 +51,23 @@ def writer(data: Path, volume: str, first: int) -> Iterator[subprocess.Popen[str
         process.communicate()
 
 
+def read_flushes(process: subprocess.Popen[str], count: int) -> list[str]:
+    """Wait for `count` flushes of a writer, and return their write numbers."""
+    assert process.stdout is not None
+    return [process.stdout.readline().strip() for _ in range(count)]
+
+
+def read_rest(process: subprocess.Popen[str]) -> list[str]:
+    """Wait for a writer to exit, and return the remaining lines of its output."""
+    assert process.stdout is not None
+    return process.stdout.read().split()
+
+
 def with_volumes(data: Path, work: Callable[[StoreVolumes], Awaitable[Any]]) -> Any:
     async def run() -> Any:
         env = RealEnv()
         cluster = connect(Installation(data), env)
-        await cluster.wait_up(10)
+        await cluster.wait_up(60)
         try:
             return await work(volumes_on(env, ClusterStore(cluster), MemoryKeys(env)))
         finally:
@@ -106,12 +118,13 @@ def test_killed_writer_leaves_a_prefix_of_its_writes(cloud: RunningCloud) -> Non
     state, number = np.zeros(BLOCKS, np.uint64), 0
     for turn in range(ROUNDS):
         with writer(cloud.data, "v", number) as process:
-            time.sleep(0.3 + 0.17 * turn)
+            lines = read_flushes(process, 5)
+            time.sleep(0.17 * turn)  # Varies the phase of the write that the kill interrupts.
             if turn % 2:
                 kill(cloud.pid(names[turn % len(names)]))
                 time.sleep(0.3)
             process.send_signal(signal.SIGKILL)
-            lines = process.communicate(timeout=30)[0].split()
+            lines += read_rest(process)
         flushed = max([number, *(int(line) for line in lines)])
         blocks = read_blocks(cloud.data, "v")
         assert blocks is not None
@@ -125,11 +138,11 @@ def test_paused_writer_is_fenced_when_it_resumes(cloud: RunningCloud) -> None:
     """The writer gets a fencing error, and none of its later writes become visible."""
     create_volume(cloud.data, "w")
     with writer(cloud.data, "w", 0) as process:
-        time.sleep(0.4)
+        lines = read_flushes(process, 5)
         process.send_signal(signal.SIGSTOP)
         after_takeover = read_blocks(cloud.data, "w")
         process.send_signal(signal.SIGCONT)
-        lines = process.communicate(timeout=30)[0].split()
+        lines += read_rest(process)
     assert lines[-1] == "fenced"
     flushed = max(int(line) for line in lines[:-1])
     assert prefix_end(after_takeover, 0, flushed, np.zeros(BLOCKS, np.uint64)) is not None

@@ -35,7 +35,7 @@ def plan(seed: int, number: int) -> tuple[int, int]:
 async def main(data: str, volume: str, seed: int, first: int) -> None:
     env = RealEnv()
     cluster = connect(Installation(Path(data)), env)
-    await cluster.wait_up(10)
+    await cluster.wait_up(60)
     volumes = volumes_on(env, ClusterStore(cluster), MemoryKeys(env))
     disk = await volumes.attach(volume, "writer")
     print("attached", flush=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-import time
+import threading
 from pathlib import Path
 
 import pytest
@@ -12,7 +12,7 @@ import pytest
 from core.env import File
 from core.real import RealDisk
 
-STALL_S = 2.0
+STALL_S_MAX = 30.0  # Ends a stall that blocks the event loop, which then fails the test.
 
 
 async def write(file: File) -> None:
@@ -28,11 +28,11 @@ def test_slow_sync_delays_only_its_own_device(
 
     With only one disk, they would be synced on the event loop.
     """
-    stalled = False
+    stalled, released = False, threading.Event()
 
     def slow(fd: int) -> None:
         if stalled and "/d0/" in str(Path(f"/proc/self/fd/{fd}").readlink()):
-            time.sleep(STALL_S)  # Otherwise this disk is very fast.
+            released.wait(STALL_S_MAX)  # Otherwise this disk is very fast.
 
     monkeypatch.setattr(os, "fdatasync", slow)
 
@@ -46,14 +46,14 @@ def test_slow_sync_delays_only_its_own_device(
             await asyncio.gather(write(stalling), write(other))
             await asyncio.sleep(0.02)
         stalled = True
-        started_s = time.monotonic()
         late = asyncio.create_task(write(stalling))
-        await asyncio.sleep(0.2)
+        while not (disks[0].stalled() or late.done()):
+            await asyncio.sleep(0.02)
         for _ in range(5):
             await write(other)
-        assert time.monotonic() - started_s < STALL_S / 2
         assert [disk.stalled() for disk in disks] == [True, False]
         assert not late.done()
+        released.set()
         await late
         stalling.close()
         other.close()
@@ -65,10 +65,11 @@ def test_stall_during_segment_sealing_does_not_block_the_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Sealing must also preserve all written data."""
-    sync = os.fsync
+    sync, entered, released = os.fsync, threading.Event(), threading.Event()
 
     def slow(fd: int) -> None:
-        time.sleep(0.5)
+        entered.set()
+        assert released.wait(STALL_S_MAX), "the sync blocked the event loop"
         sync(fd)
 
     async def scenario() -> None:
@@ -78,10 +79,9 @@ def test_stall_during_segment_sealing_does_not_block_the_loop(
         assert (tmp_path / "1").stat().st_size > 100
         monkeypatch.setattr(os, "fsync", slow)
         sealing = asyncio.create_task(file.seal())
-        started_s = time.monotonic()
-        await asyncio.sleep(0.01)
-        assert time.monotonic() - started_s < 0.4
+        assert await asyncio.to_thread(entered.wait, STALL_S_MAX)
         assert not sealing.done()
+        released.set()
         await sealing
         assert (tmp_path / "1").read_bytes() == b"piece" * 20
         file.close()
