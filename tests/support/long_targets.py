@@ -133,6 +133,17 @@ TARGETS = {
         "The console with real guests, and markup injection",
         "dashboard/test_guests.py dashboard/test_markup_injection.py",
     ),
+    "packages": Target(
+        "The Debian package and the OCI image, in a chroot",
+        """operations/test_packages.py::test_package_installs
+        operations/test_packages.py::test_image
+        operations/test_packages.py::test_package_has_no_trace""",
+    ),
+    "packages-guests": Target(
+        "The Debian package with real guests, and under systemd in a guest",
+        """operations/test_packages.py::test_server_runs
+        operations/test_packages.py::test_package_runs""",
+    ),
     "benchmarks": Target(
         "The benchmark programs, at a tiny scale",
         "unit/bench/test_commands.py unit/bench/test_object.py",
