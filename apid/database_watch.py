@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import logging
 import socket
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
 
 import sqlalchemy as sa
 
@@ -59,17 +59,26 @@ async def wait_for_database(
         return
     log.error("waiting for the database: %s", reason)
     daemon.report_waiting(f"the database ({reason})")
-    server = ApiServer(_respond_unavailable, tls=tls_context(config))
-    await server.listen(config.listen, config.api_port, listener=listener and listener.dup())
-    try:
+    async with serving_unavailable(config, listener, database_unavailable().message):
         while await probe(database) is not None:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(PROBE_INTERVAL_S)
+
+
+@contextlib.asynccontextmanager
+async def serving_unavailable(
+    config: Config, listener: socket.socket | None, message: str
+) -> AsyncIterator[None]:
+    """Respond to every API request with 503 and `message` during the block."""
+
+    async def respond(_request: Request) -> Response:
+        return error_response(Fault(503, message))
+
+    server = ApiServer(respond, tls=tls_context(config))
+    await server.listen(config.listen, config.api_port, listener=listener and listener.dup())
+    try:
+        yield
     finally:
         await server.stop()
-
-
-async def _respond_unavailable(_request: Request) -> Response:
-    return error_response(Fault(503, database_unavailable().message))
 
 
 async def record_downtime(

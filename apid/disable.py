@@ -15,6 +15,7 @@ from pathlib import Path
 import sqlalchemy as sa
 
 from apid import missed_deletions
+from apid.schema_revisions import VERSION_TABLES, pending_migrations
 from apid.services import SERVICES
 from authd.bootstrap import suspend_services
 from authd.resource import projects
@@ -22,7 +23,7 @@ from core.errors import Conflict, RingstackError
 from core.installation import Installation, database_url
 from core.sql import rows
 from core.sql.database import Database
-from core.sql.schema_upgrade import migrate
+from core.sql.schema_upgrade import migrate, read_revisions
 
 
 async def disable_services(database: Database, names: Collection[str]) -> list[str]:
@@ -32,12 +33,19 @@ async def disable_services(database: Database, names: Collection[str]) -> list[s
         The IDs of the existing projects.
 
     Raises:
-        Conflict: A service protects resources of other services. No service is disabled.
+        Conflict: A service protects resources of other services, or a migration is pending. No
+            service is disabled.
         Unavailable: The database does not respond.
     """
+    if pending_migrations(await read_revisions(database, VERSION_TABLES)):
+        raise Conflict(
+            "Upgrading",
+            "cannot disable a service before the shared database is migrated: finish the upgrade "
+            "first (see `ringstack upgrade status`)",
+        )
     definitions = {entry.name: entry.load() for entry in SERVICES}
     for definition in definitions.values():
-        if definition.schema is not None:  # The queries below need the current tables.
+        if definition.schema is not None:  # The queries below need the tables to exist.
             await migrate(database, definition.schema)
     async with database.write() as db:
         for name in names:

@@ -26,6 +26,7 @@ class ServiceEntry(NamedTuple):
         requires: The optional services that this service calls or imports.
         daemon: The name of the supervised process that only this service needs.
         optional: Whether `--without` accepts the service.
+        version_table: The table that holds the Alembic revision, if the service has tables.
     """
 
     name: str
@@ -33,6 +34,7 @@ class ServiceEntry(NamedTuple):
     requires: tuple[str, ...] = ()
     daemon: str = ""
     optional: bool = True
+    version_table: str = ""
 
     def load(self) -> ServiceDefinition[Any]:
         """Import the service and return its definition."""
@@ -44,14 +46,33 @@ class ServiceEntry(NamedTuple):
 
 # Services open in this order, so each one follows the services that it requires.
 SERVICES = (
-    ServiceEntry("identity", "authd", optional=False),
+    ServiceEntry("identity", "authd", optional=False, version_table="identity_version"),
     ServiceEntry("iam", "apid.iam", optional=False),
-    ServiceEntry("image", "imaged"),
-    ServiceEntry("block-storage", "blockd", requires=("image",), daemon="blockd"),
-    ServiceEntry("network", "networkd"),
-    ServiceEntry("compute-api", "computed", requires=("block-storage", "network")),
-    ServiceEntry("orchestration", "stackd", requires=("compute-api",)),
-    ServiceEntry("telemetry", "meterd", requires=("compute-api",), daemon="meterd"),
+    ServiceEntry("image", "imaged", version_table="image_version"),
+    ServiceEntry(
+        "block-storage",
+        "blockd",
+        requires=("image",),
+        daemon="blockd",
+        version_table="block_version",
+    ),
+    ServiceEntry("network", "networkd", version_table="network_version"),
+    ServiceEntry(
+        "compute-api",
+        "computed",
+        requires=("block-storage", "network"),
+        version_table="compute_version",
+    ),
+    ServiceEntry(
+        "orchestration", "stackd", requires=("compute-api",), version_table="stack_version"
+    ),
+    ServiceEntry(
+        "telemetry",
+        "meterd",
+        requires=("compute-api",),
+        daemon="meterd",
+        version_table="meter_version",
+    ),
     ServiceEntry("operate", "apid.operate"),
 )
 OPTIONAL = tuple(entry.name for entry in SERVICES if entry.optional)

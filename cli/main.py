@@ -30,6 +30,7 @@ COMMANDS = {
     "doctor": ("cli.cloud.doctor", "Check this machine and the running cloud."),
     "metrics": ("cli.cloud.metrics", "Show metrics, and configure Prometheus to scrape them."),
     "demo": ("cli.demo.objects", "Upload a directory, kill a storage node, read all data back."),
+    "upgrade": ("cli.upgrade.command", "Show the progress of an upgrade, or prepare a rollback."),
     "node": ("cli.cluster.node", "Add, list, repair and remove cluster nodes."),
     "ring": ("cli.cluster.ring", "Manage storage devices, data placement and rebalancing."),
     "nat": ("cli.cloud.nat", "Enable or disable outbound NAT for guests."),
@@ -68,7 +69,7 @@ SECTIONS = {
         "metrics",
         "demo",
     ),
-    "Cluster and storage": ("node", "ring", "fsck", "scrub", "sweep", "why"),
+    "Cluster and storage": ("node", "ring", "upgrade", "fsck", "scrub", "sweep", "why"),
     "Services": ("image", "volume", "nat", "encryption-key", "token-key", "meter", "usage"),
     "Developer tools": ("check", "sim", "bench"),
 }

@@ -1,8 +1,9 @@
-"""The versions of the formats that a node stores. Pure.
+"""The versions of the formats that this release supports. Pure.
 
 A release that opens data of a newer format can serve wrong bytes, and its garbage collector can
-delete blobs that it does not recognise as referenced. A version is therefore recorded in
-`config.json` and in each `device.json`, and nodes compare the shared format when they connect.
+delete blobs that it does not recognise as referenced. `config.json` therefore records the format
+of the node's own files, and each `device.json` records the newest shared format that the device
+may hold. `core.shared_format` has the rules that raise the shared format.
 See docs/operations/upgrade.md.
 """
 
@@ -18,11 +19,14 @@ UNVERSIONED = 1
 DATA_FORMAT = 4
 """The format of a node's own files in the data directory. The node's first start raises it."""
 
-DEVICE_FORMAT = 3
-"""The format of the logs and indexes on a device. Opening the device raises it."""
+FIRST_SHARED_FORMAT = 3
+"""The shared format of a node that records or advertises none. Older nodes cannot connect."""
 
-SHARED_FORMAT = 3
-"""The format of the records, messages and database schemas that nodes share."""
+SHARED_FORMAT_MIN = 3
+"""The oldest format of records, messages and database schemas that this release can write."""
+
+SHARED_FORMAT_MAX = 3
+"""The newest such format. Raise it with any change that an older node would misread."""
 
 
 class _Marker(msgspec.Struct):
@@ -48,15 +52,6 @@ def check_data_format(document: bytes, source: str, supported: int = DATA_FORMAT
         raise Refused(
             "NewerDataFormat",
             f"{source} has data format {version}, but this release supports only formats up "
-            f"to {supported}. Install the newer release again, or restore a complete backup "
-            "from before the upgrade (see docs/operations/upgrade.md)",
+            f"to {supported}. Install the newer release again (see docs/operations/upgrade.md)",
         )
     return version
-
-
-def describe_mismatch(peer: str, version: int) -> str:
-    """Return the error message for a peer node that uses another data format."""
-    return (
-        f"{peer} uses data format {version}, but this node uses format {SHARED_FORMAT}. Install "
-        "the same release on all nodes (see docs/operations/upgrade.md)"
-    )

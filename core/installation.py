@@ -258,8 +258,12 @@ class Installation:
 
     def write(self, config: Config, secrets: Secrets) -> None:
         """Write both files durably, the settings last because they mark setup as complete."""
-        self._write(SECRETS, secrets)
+        self.write_secrets(secrets)
         self.write_config(config)
+
+    def write_secrets(self, secrets: Secrets) -> None:
+        """Replace the secrets file. Unlike `write_config`, this does not raise the data format."""
+        self._write(SECRETS, secrets)
 
     def write_config(self, config: Config) -> None:
         """Replace the settings file.

@@ -22,6 +22,7 @@ from core.rpc.mtls import Trust
 from core.runtime import daemon
 from noded import device_cluster_record
 from noded.conductor import RingFiles, conduct, follow_throttle
+from noded.format_agreement import agree_forever
 from noded.gossip import Gossip
 from noded.metrics import NodeMetrics
 from noded.metrics_endpoint import MetricsEndpoint
@@ -106,6 +107,8 @@ async def serve(data: Path) -> None:
             lambda nodes: stage_returning_devices(rings, nodes),
         )
         tasks.append(asyncio.create_task(sources.gossip.run_forever()))
+        is_primary = trust.membership().keeper == config.node
+        tasks.append(asyncio.create_task(agree_forever(env, installation, is_primary=is_primary)))
         tasks.append(asyncio.create_task(daemon.watch_membership(trust, server.frames)))
         tasks.append(
             asyncio.create_task(device_cluster_record.copy_membership_forever(installation, trust))

@@ -13,11 +13,12 @@ from pathlib import Path
 
 import msgspec
 
-from core.data_format import SHARED_FORMAT, describe_mismatch
 from core.errors import Conflict, Refused
+from core.format_record import read_formats
 from core.installation import Config, Installation, identity_url
 from core.rpc.membership import Member, Membership, decode_signed, encode_signed
 from core.rpc.mtls import AUTHORITY, MEMBERSHIP_FILE
+from core.shared_format import Release, check_release
 from noded import certificate_authority, join_token
 from noded.shared_keys import KINDS
 from noded.wire import JoinRequest, JoinResponse, Readdressed
@@ -149,9 +150,9 @@ def admit(installation: Installation, request: JoinRequest, now_us: int) -> Join
     directory, store = installation.identity, RingStore(installation.ring)
     with store.locked():
         join_token.check(directory, request.secret, now_us)
-        if request.data_format != SHARED_FORMAT:
-            text = describe_mismatch("the joining node", request.data_format)
-            raise Refused("OtherDataFormat", text)
+        formats = read_formats(installation)
+        release = Release("", request.data_format, max(request.data_format, request.newest_format))
+        check_release(formats, release, "the joining node")
         config = installation.config()
         if config.database and (names := sorted(set(request.without) - set(config.without))):
             text = "nodes that share a database must run the same services"
@@ -184,8 +185,9 @@ def admit(installation: Installation, request: JoinRequest, now_us: int) -> Join
         msgspec.json.encode(installation.secrets()),
         keys,
         identity_url(config),
-        SHARED_FORMAT,
+        formats.active,
         config.without,
+        formats.promised,
     )
 
 

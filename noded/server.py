@@ -21,6 +21,7 @@ from core.rpc.frame import Frame
 from core.rpc.link import LOST, FrameServer, Link, ServerConnection
 from core.rpc.mtls import AUTHORITY, MEMBERSHIP_FILE, Trust
 from noded import wire
+from noded.format_agreement import promise
 from noded.gossip import accept_membership
 from noded.shared_keys import SharedKeys
 from ring.file import encode_epoch
@@ -93,6 +94,8 @@ class NodeServer:
             self._reply(connection, call, path.read_bytes)
         elif call.operation == wire.KEYS:
             self._reply(connection, call, lambda: wire.encode(self._keys.read()))
+        elif call.operation == wire.FORMATS:
+            self._reply(connection, call, lambda: self._formats(connection.peer, call))
         elif call.operation in identity_wire.OPERATIONS:
             self._identity.start()
             self._relay(connection, call, self._identity, identity_wire.FAILED)
@@ -213,6 +216,14 @@ class NodeServer:
             connection.reply(call, wire.OK, body=function())
         except RingstackError as error:
             reply_error(connection, call, error)
+
+    def _formats(self, peer: str | None, call: Frame) -> bytes:
+        version = wire.decode(call.body, int) if peer == self._trust.membership().keeper else 0
+        try:
+            return wire.encode(promise(self._installation, version))
+        except OSError as error:
+            log.warning("cannot store the promise of shared format %d: %s", version, error)
+            raise Unavailable("NotStored", f"cannot store the promise: {error}") from None
 
     def _token(self, call: Frame) -> bytes:
         from noded import primary  # Imports the certificate library, which is rarely needed.

@@ -27,6 +27,8 @@ TOKEN = 4  # Primary only. Takes a validity in seconds and returns a token.
 REPAIR = 5  # Starts a repair pass immediately.
 READDRESS = 6  # Primary only. Takes the caller's new address and returns a `Readdressed`.
 KEYS = 7  # Returns secrets by kind and number (see `noded.shared_keys`).
+# Takes a shared format to promise (from the primary only) or 0, and returns a `FormatState`.
+FORMATS = 12
 AUTHORITY = 16  # No certificate needed. Returns the authority's certificate.
 # No certificate needed, primary only. Takes a `JoinRequest` and returns a `JoinResponse`.
 JOIN = 17
@@ -63,8 +65,9 @@ class JoinRequest(msgspec.Struct, array_like=True, frozen=True):
     devices: tuple[str, ...]
     objectd_count: int | None
     plain_links: bool
-    data_format: int = UNVERSIONED
+    data_format: int = UNVERSIONED  # The oldest shared format that the node supports.
     without: tuple[str, ...] = ()  # The services that the node disables.
+    newest_format: int = 0  # Zero if the node supports only `data_format`.
 
 
 class Readdressed(msgspec.Struct, array_like=True, frozen=True):
@@ -88,8 +91,9 @@ class JoinResponse(msgspec.Struct, array_like=True, frozen=True):
     # Files under DATA/keys, which encrypt tokens and stored credentials.
     keys: dict[str, bytes]
     identity: str  # Address of the identity service's API.
-    data_format: int = UNVERSIONED
+    data_format: int = UNVERSIONED  # The active shared format.
     without: tuple[str, ...] = ()  # The primary node's setting of that name.
+    promised_format: int = 0  # Zero if the primary node has promised only `data_format`.
 
 
 def encode(value: object) -> bytes:

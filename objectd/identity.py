@@ -1,4 +1,4 @@
-"""The `device.json` file, which identifies a device and records its data format version."""
+"""The `device.json` file, which identifies a device and records its shared format."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from core.checksummed_json import with_sum, without_sum
-from core.data_format import DEVICE_FORMAT, UNVERSIONED, check_data_format
+from core.data_format import SHARED_FORMAT_MAX, SHARED_FORMAT_MIN, UNVERSIONED, check_data_format
 from core.errors import Corrupt
 from core.installation import IDENTITY
 from core.real import write_durably
@@ -49,7 +49,7 @@ def read_identity(path: Path) -> DeviceIdentity:
     """
     document = without_sum((path / IDENTITY).read_bytes(), IDENTITY)
     try:
-        if check_data_format(document, str(path / IDENTITY), DEVICE_FORMAT) == UNVERSIONED:
+        if check_data_format(document, str(path / IDENTITY), SHARED_FORMAT_MAX) == UNVERSIONED:
             return msgspec.json.decode(document, type=DeviceIdentity)
         stored = msgspec.json.decode(document, type=_IdentityFile)
     except msgspec.MsgspecError as error:
@@ -59,29 +59,45 @@ def read_identity(path: Path) -> DeviceIdentity:
     )
 
 
-def write_identity(path: Path, identity: DeviceIdentity) -> None:
-    """Store a device's identity durably, with this release's data format. Raises OSError."""
-    write_durably(path / IDENTITY, _encode(identity))
+def device_format(path: Path) -> int:
+    """Return the newest shared format that a device may hold. See `read_identity` for errors."""
+    document = without_sum((path / IDENTITY).read_bytes(), IDENTITY)
+    try:
+        return check_data_format(document, str(path / IDENTITY), SHARED_FORMAT_MAX)
+    except msgspec.MsgspecError as error:
+        raise Corrupt("BadIdentity", f"{path / IDENTITY} cannot be read: {error}") from None
 
 
-def refresh_identity(path: Path, identity: DeviceIdentity) -> None:
-    """Rewrite `device.json` if it has a correctable bit error or an older data format.
+def write_identity(path: Path, identity: DeviceIdentity, version: int = SHARED_FORMAT_MIN) -> None:
+    """Store a device's identity and shared format durably. Raises OSError."""
+    write_durably(path / IDENTITY, _encode(identity, version))
+
+
+def raise_device_format(path: Path, version: int) -> None:
+    """Record that a device may hold a shared format. See `read_identity` for errors."""
+    if device_format(path) < version:
+        write_identity(path, read_identity(path), version)
+
+
+def refresh_identity(path: Path, identity: DeviceIdentity, promised: int) -> None:
+    """Rewrite `device.json` if it has a correctable bit error or a format below `promised`.
 
     A full or read-only disk must still serve reads and deletes, so a failed write is retried at the
-    next start. Until then, only `config.json` stops older releases from opening the device.
+    next start. Until then, only the data directory stops older releases from opening the device.
     """
-    if (path / IDENTITY).read_bytes() != _encode(identity):
+    version = max(device_format(path), promised)
+    if (path / IDENTITY).read_bytes() != _encode(identity, version):
         with contextlib.suppress(OSError):
-            write_identity(path, identity)
+            write_identity(path, identity, version)
 
 
-def _encode(identity: DeviceIdentity) -> bytes:
+def _encode(identity: DeviceIdentity, version: int) -> bytes:
     stored = _IdentityFile(
         identity.device,
         identity.name,
         identity.installation,
         identity.part_power,
         identity.seed,
-        DEVICE_FORMAT,
+        version,
     )
     return with_sum(msgspec.json.encode(stored))

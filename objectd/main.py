@@ -19,8 +19,10 @@ from pathlib import Path
 
 import msgspec
 
+from core.data_format import SHARED_FORMAT_MIN
 from core.env import Disk, Env
 from core.errors import Conflict, Corrupt, RingstackError
+from core.format_record import read_formats
 from core.installation import IDENTITY, Installation
 from core.observability.metrics import Metrics
 from core.real import RealDisk, RealEnv, make_directory, write_durably
@@ -81,11 +83,14 @@ def lost_device_error(path: Path, expected: DeviceIdentity) -> Corrupt:
     )
 
 
-def check_identity(path: Path, expected: DeviceIdentity, usage_marker: Path) -> None:
+def check_identity(
+    path: Path, expected: DeviceIdentity, usage_marker: Path, promised: int = SHARED_FORMAT_MIN
+) -> None:
     """Write the identity of a new device, or verify that of an existing one.
 
     `usage_marker` is the local file that records that the device has been in use. A device that has
     promised and accepted ballots must not return empty, because it would vote as if it never had.
+    `promised` is the shared format to record on the device (`core.shared_format`).
 
     Raises:
         Corrupt: The identity is missing, or belongs to another device or ring.
@@ -110,7 +115,7 @@ def check_identity(path: Path, expected: DeviceIdentity, usage_marker: Path) -> 
         raise Corrupt(
             "WrongRing", f"{path} was created for a ring with a different part power or seed"
         )
-    refresh_identity(path, actual)
+    refresh_identity(path, actual, promised)
     if not usage_marker.exists():
         make_directory(usage_marker.parent)
         write_durably(usage_marker, msgspec.json.encode(actual))
@@ -158,10 +163,12 @@ async def open_device(
     usage_marker: Path,
     *,
     alone: Callable[[], bool] = lambda: True,
+    promised: int = SHARED_FORMAT_MIN,
 ) -> Device:
     """Lock, verify and recover one device.
 
-    `alone` returns True if this process serves no other device.
+    `alone` returns True if this process serves no other device. For `promised`, see
+    `check_identity`.
 
     Raises:
         Conflict: Another process holds the lock.
@@ -173,7 +180,7 @@ async def open_device(
     try:
         disk = RealDisk(path, alone)
         read_state(disk)  # Fail before modifying a device that a newer release wrote.
-        check_identity(path, identity, usage_marker)
+        check_identity(path, identity, usage_marker, promised)
         device = await _recover_device(env, disk, LmdbIndex(path / "index"), identity)
         device.release = partial(os.close, lock)
     # Keep the lock if the process is exiting, because a thread may still be using the device.
@@ -280,7 +287,12 @@ class DeviceOpener:
                 check_device_path(installation, path)
             # Each device gets its own threads, so that a blocked disk does not starve the others.
             opened = await open_device(
-                RealEnv(), path, identity, usage_marker, alone=self._has_single_device
+                RealEnv(),
+                path,
+                identity,
+                usage_marker,
+                alone=self._has_single_device,
+                promised=read_formats(installation).promised,
             )
         except RingstackError as error:
             log.error("device %s is not served: %s", device.name, error.message)

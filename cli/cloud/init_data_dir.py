@@ -13,8 +13,10 @@ from pathlib import Path
 
 from core.auth.random_secret import random_secret
 from core.errors import Conflict, Refused
+from core.format_record import installed_release, write_formats
 from core.installation import CONFIG, IDENTITY, Config, Installation, Secrets
 from core.real import check_writable, make_directory
+from core.shared_format import FormatState
 from ring.draft import Draft
 from ring.new_devices import new_devices
 from ring.policy import Policy
@@ -194,6 +196,8 @@ def install(
         from noded.primary import create_cluster
 
         create_cluster(installation, config)
+    release = installed_release()
+    write_formats(installation, FormatState(release, release.newest, release.newest))
     installation.write(config, new_secrets())
 
 

@@ -79,7 +79,6 @@ def apply_without(installation: Installation, without: tuple[str, ...]) -> None:
     recorded = set(record.read_text().split()) if record.exists() else set()
     disabled = set(without) - {COMPUTE}
     if disabled - recorded and (config.database or installation.database_file.exists()):
-        installation.upgrade_data_format()
         command = [sys.executable, "-m", "apid.disable", "--data", str(installation.data)]
         result = subprocess.run(
             [*command, *sorted(disabled - recorded)],

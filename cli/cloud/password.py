@@ -37,9 +37,7 @@ def password(data: Path, *, ask: bool) -> None:
         else new_password()
     )
     name = asyncio.run(set_password(installation, chosen_password))
-    installation.write(
-        installation.config(), msgspec.structs.replace(stored_secrets, key=chosen_password)
-    )
+    installation.write_secrets(msgspec.structs.replace(stored_secrets, key=chosen_password))
     click.echo(f"`ringstack env` prints the password of {name}")
 
 

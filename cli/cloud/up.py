@@ -36,6 +36,7 @@ from cli.cluster.readdress import (
 )
 from cli.locate_data_dir import default_data
 from cli.options import data_option, without_option
+from cli.upgrade.first_start import upgrade_node
 from core.auth import keyring
 from core.errors import Conflict, Refused, RingstackError, Unavailable
 from core.installation import (
@@ -135,6 +136,8 @@ def up(
         click.echo(format_summary(installation, "already running"))
         return
     wait_for_leftovers(installation)
+    if installation.exists:
+        upgrade_node(installation, database)
     if not installation.exists:
         object_port, api_port = object_port or free_port(listen), api_port or free_port(listen)
         check_ports_free(listen, object_port, api_port)
@@ -340,7 +343,7 @@ def print_ready(installation: Installation, began: float) -> None:
         )
         for row in blocked:
             click.echo(f"  warning      {row['name']} is waiting for {row['waiting_for']}")
-        click.echo("               The APIs return 503, and start when the database responds.")
+        click.echo("               The APIs return 503, and start automatically afterwards.")
         warn_about_devices(installation)
         return
     notices = prepare_compute(installation)
@@ -461,7 +464,7 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
     """
     from noded import device_cluster_record
 
-    installation.upgrade_data_format()
+    upgrade_node(installation)
     apply_without(installation, installation.config().without)
     for directory in (installation.run, installation.logs):
         directory.mkdir(exist_ok=True, mode=0o700)

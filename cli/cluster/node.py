@@ -34,13 +34,15 @@ from cli.cloud.ports import check_ports_free, free_port
 from cli.cloud.up import print_ready, split_devices, start
 from cli.cluster.readdress import check_cluster_listen
 from cli.options import data_option, json_option, without_option
-from core.data_format import SHARED_FORMAT, describe_mismatch
+from core.data_format import SHARED_FORMAT_MAX, SHARED_FORMAT_MIN
 from core.errors import Conflict, Corrupt, Refused, RingstackError
+from core.format_record import installed_release, write_formats
 from core.installation import Config, Installation, Secrets, is_loopback, object_url
 from core.real import RealEnv, make_directory, write_durably
 from core.rpc.link import Link
 from core.rpc.membership import Member, Membership, check_member
 from core.rpc.mtls import MEMBERSHIP_FILE, Trust
+from core.shared_format import FormatState, check_release
 from noded import wire
 from noded.gossip import call_node
 from ring.store import RingStore
@@ -246,8 +248,9 @@ def become_member(
         tuple(str(path) for path in paths),
         config.objectd_count,
         config.plain_links,
-        SHARED_FORMAT,
+        SHARED_FORMAT_MIN,
         tuple(name for name in config.without if name != COMPUTE),
+        SHARED_FORMAT_MAX,
     )
 
     async def request_join() -> tuple[bytes, wire.JoinResponse]:
@@ -267,13 +270,14 @@ def store_join_response(
 
     Raises:
         Corrupt: The response is invalid.
-        Refused: The cluster uses another data format.
+        Refused: This release does not support the cluster's shared format.
     """
     from noded import certificate_authority as authority
     from ring.file import decode_epoch
 
-    if response.data_format != SHARED_FORMAT:
-        raise Refused("OtherDataFormat", describe_mismatch("the cluster", response.data_format))
+    promised = max(response.data_format, response.promised_format)
+    formats = FormatState(installed_release(), response.data_format, promised)
+    check_release(formats, formats.release, "this release")
     for directory in (installation.run, installation.logs, installation.ring):
         make_directory(directory)
     authority.store_certificate(installation.identity, response.certificate, pem)
@@ -285,6 +289,7 @@ def store_join_response(
             raise Corrupt("BadKeyName", f"the primary node has a key file named {name!r}")
         make_directory((installation.data / "keys" / name).parent)
         write_durably(installation.data / "keys" / name, key)
+    write_formats(installation, formats)
     without = set(config.without) | (set(response.without) - {COMPUTE})
     if not response.database and is_remote_loopback(response.identity, config):
         without.add(COMPUTE)

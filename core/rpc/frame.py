@@ -15,7 +15,7 @@ import struct
 from typing import NamedTuple
 
 from core import limits
-from core.data_format import SHARED_FORMAT, describe_mismatch
+from core.data_format import FIRST_SHARED_FORMAT, SHARED_FORMAT_MAX, SHARED_FORMAT_MIN
 from core.errors import Corrupt
 
 # Fields: head length, body length, call number, ring epoch, device, operation, status.
@@ -24,7 +24,7 @@ HEADER_BYTES = HEADER.size
 NONCE_BYTES = 32
 MAC_BYTES = 32
 PROTOCOL = b"RSTK"
-MAGIC = PROTOCOL + bytes([SHARED_FORMAT])
+MAGIC = PROTOCOL + bytes([SHARED_FORMAT_MIN])
 HELLO_BYTES = len(MAGIC) + NONCE_BYTES
 PROOF_BYTES = NONCE_BYTES + MAC_BYTES
 
@@ -94,13 +94,18 @@ def read_hello(data: bytes) -> bytes:
     """Return the nonce of a server's hello message (HELLO_BYTES long).
 
     Raises:
-        Corrupt: The server uses another protocol or another data format. A node must never
-            receive records from a peer with a newer format, because it would misread them.
+        Corrupt: The server uses another protocol, or it has no shared format in common with
+            this release.
     """
     if data[: len(PROTOCOL)] != PROTOCOL:
         raise Corrupt("BadHello", "the peer does not use this protocol")
-    if data[: len(MAGIC)] != MAGIC:
-        raise Corrupt("BadHello", describe_mismatch("the peer", data[len(PROTOCOL)]))
+    # The byte is the peer's oldest format. A peer with an older range is stopped at its own start.
+    if not FIRST_SHARED_FORMAT <= (version := data[len(PROTOCOL)]) <= SHARED_FORMAT_MAX:
+        raise Corrupt(
+            "BadHello",
+            f"the peer uses data format {version}, which this node does not support. Install the "
+            "same release on all nodes (see docs/operations/upgrade.md)",
+        )
     return data[len(MAGIC) :]
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import sqlalchemy as sa
 
 from core.errors import Refused
@@ -23,10 +25,19 @@ async def migrate(database: Database, schema: Schema) -> None:
     if current == schema.head:
         return
     async with database.alter() as connection:
-        await connection.run_sync(lambda c: _migrate(c, schema))
+        await connection.run_sync(lambda c: migrate_in_transaction(c, schema))
 
 
-def _migrate(connection: sa.Connection, schema: Schema) -> None:
+async def read_revisions(database: Database, version_tables: Iterable[str]) -> dict[str, str]:
+    """Return the revision in each version table that exists, or raise Unavailable."""
+    async with database.read() as connection:
+        revisions = await connection.run_sync(
+            lambda c: {table: _revision(c, table) for table in version_tables}
+        )
+    return {table: revision for table, revision in revisions.items() if revision is not None}
+
+
+def migrate_in_transaction(connection: sa.Connection, schema: Schema) -> None:
     """Create or upgrade the tables, unless another process has done so in the meantime."""
     current = _revision(connection, schema.version_table)
     if current is None:

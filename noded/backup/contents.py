@@ -21,6 +21,7 @@ EXCLUDED = (
     "cloud.db*",  # The archive holds a snapshot instead.
     *(".*.tmp", "*/.*.tmp", "*.age"),  # Unfinished writes, and other archives.
     *("backup/status.json", "backup/lock", "backup/unchecked-restore", "restoring.json"),
+    "upgrading",  # The backup before an upgrade holds the state without it.
     "identity/tokens.json",  # A join token that was used after the backup must stay invalid.
     # Unflushed writes and saved guest memory would corrupt a volume that has changed since.
     *("block/spool", "compute/lib"),

@@ -10,12 +10,15 @@ import msgspec
 import pytest
 import xxhash
 
+from apid.schema_revisions import known_revisions
 from apid.services import SERVICES
+from cli.upgrade.rollback import PREVIOUS_KEYS
 from core.checksummed_json import with_sum, without_sum
-from core.data_format import DATA_FORMAT, DEVICE_FORMAT, SHARED_FORMAT
+from core.data_format import DATA_FORMAT, FIRST_SHARED_FORMAT, SHARED_FORMAT_MAX
 from core.errors import Corrupt, Refused
 from core.installation import CONFIG, IDENTITY, Config, Installation
 from core.rpc import frame
+from core.sql.migration import revisions_of
 from objectd.identity import DeviceIdentity, read_identity
 from objectd.main import check_identity
 from tests.unit.noded.cluster import create_primary
@@ -55,14 +58,6 @@ STORED_RECORDS = (
     "volume.state:Pin",
     "volume.state:VolumeState",
 )
-# A release rejects a `config.json` with an unknown key, so only the loss of a key is a hazard.
-CONFIG_KEYS = (
-    *("installation", "listen", "object_port", "api_port", "region", "domains", "proxy_count"),
-    *("node", "zone", "ring_region", "cluster_listen", "plain_links", "objectd_count", "identity"),
-    *("without", "former", "database", "public_url", "public_object_url", "trusted_proxies"),
-    *("certificate", "certificate_key", "lifecycle_day_s", "shard_rows", "encrypt_objects"),
-    *("storage_classes", "data_format"),
-)
 # Add an entry for each new version. Never change an entry that has been published.
 FINGERPRINTS = {2: "364859ab59c9005b", 3: "f9a29e50aa1bd1f0"}
 
@@ -77,16 +72,20 @@ def test_changed_stored_format_requires_a_new_version() -> None:
     # The first tables of a new service change no format, because older releases ignore them.
     heads = [schema.head for schema in schemas if schema and schema.head != "0001"]
     constants = [*heads, *(resolve(path) for path in VERSION_CONSTANTS)]
-    fields = [CONFIG_KEYS, *(resolve(path).__struct_encode_fields__ for path in STORED_RECORDS)]
+    # A release rejects a `config.json` with an unknown key, so a new setting changes no format.
+    fields = [PREVIOUS_KEYS, *(resolve(path).__struct_encode_fields__ for path in STORED_RECORDS)]
     fingerprint = xxhash.xxh3_64_hexdigest(repr((constants, fields)).encode())
-    assert (max(FINGERPRINTS), FINGERPRINTS[SHARED_FORMAT]) == (SHARED_FORMAT, fingerprint), (
-        "A stored format has changed: raise SHARED_FORMAT and add its fingerprint "
+    assert (max(FINGERPRINTS), FINGERPRINTS[SHARED_FORMAT_MAX]) == (
+        SHARED_FORMAT_MAX,
+        fingerprint,
+    ), (
+        "A stored format has changed: raise SHARED_FORMAT_MAX and add its fingerprint "
         "(docs/operations/upgrade.md)."
     )
 
 
 def test_keys_of_older_config_files_are_still_accepted() -> None:
-    assert set(CONFIG_KEYS) <= set(Config.__struct_encode_fields__)
+    assert set(PREVIOUS_KEYS) <= set(Config.__struct_encode_fields__)
 
 
 def test_an_unversioned_directory_is_marked_by_the_upgrade(tmp_path: Path) -> None:
@@ -124,14 +123,30 @@ def test_newer_device_is_rejected_and_unchanged(tmp_path: Path) -> None:
     path = tmp_path / IDENTITY
     check_identity(tmp_path, DEVICE, tmp_path / "known")
     fields = json.loads(without_sum(path.read_bytes(), IDENTITY))
-    document = with_sum(json.dumps(fields | {"data_format": DEVICE_FORMAT + 1}).encode())
+    document = with_sum(json.dumps(fields | {"data_format": SHARED_FORMAT_MAX + 1}).encode())
     path.write_bytes(document)
     with pytest.raises(Refused, match="newer release"):
         check_identity(tmp_path, DEVICE, tmp_path / "known")
     assert path.read_bytes() == document
 
 
-@pytest.mark.parametrize("version", [SHARED_FORMAT - 1, SHARED_FORMAT + 1])
+@pytest.mark.parametrize("version", [FIRST_SHARED_FORMAT - 1, SHARED_FORMAT_MAX + 1])
 def test_peer_with_another_format_is_rejected(version: int) -> None:
     with pytest.raises(Corrupt, match=f"uses data format {version}"):
         frame.read_hello(b"RSTK" + bytes([version]) + bytes(frame.NONCE_BYTES))
+
+
+def test_opening_a_device_records_the_promise(tmp_path: Path) -> None:
+    check_identity(tmp_path, DEVICE, tmp_path / "known", SHARED_FORMAT_MAX + 1)
+    with pytest.raises(Refused, match="newer release"):
+        read_identity(tmp_path)
+
+
+def test_list_of_services_matches_their_schemas() -> None:
+    """`ringstack up` reads the revisions without importing a service."""
+    for entry in SERVICES:
+        schema = entry.load().schema
+        assert entry.version_table == (schema.version_table if schema else "")
+        if schema:
+            scripts = revisions_of(schema).walk_revisions()
+            assert known_revisions(entry) == sorted(script.revision for script in scripts)

@@ -8,7 +8,7 @@ import msgspec
 
 from cli.cloud.init_data_dir import install
 from cli.cluster.node import store_join_response
-from core.data_format import SHARED_FORMAT
+from core.data_format import SHARED_FORMAT_MIN
 from core.installation import Config, Installation
 from core.rpc.membership import Member
 from noded import certificate_authority, join_token, primary, wire
@@ -41,7 +41,7 @@ def build_join_request(
         ("/disks/0", "/disks/1"),
         None,
         False,
-        SHARED_FORMAT,
+        SHARED_FORMAT_MIN,
     )
 
 

@@ -84,7 +84,7 @@ def test_a_node_with_another_data_format_cannot_join(alpha: Installation, tmp_pa
     request = build_join_request(
         Installation(tmp_path / "beta"), "beta", primary.create_token(alpha, NOW_US)
     )
-    with pytest.raises(Refused, match="uses data format 1"):
+    with pytest.raises(Refused, match="the joining node supports only 1"):
         primary.admit(alpha, msgspec.structs.replace(request, data_format=1), NOW_US)
     assert len(primary.membership_of(alpha).members) == 1
 
@@ -303,6 +303,7 @@ def test_messages_match_the_documentation() -> None:
             "REPAIR",
             "READDRESS",
             "KEYS",
+            "FORMATS",
             "AUTHORITY",
             "JOIN",
             "PUSH_MEMBERSHIP",

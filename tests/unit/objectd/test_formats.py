@@ -10,7 +10,7 @@ from pathlib import Path
 
 import xxhash
 
-from core.data_format import SHARED_FORMAT
+from core.data_format import SHARED_FORMAT_MIN
 from core.rpc import frame as framing
 from core.rpc.frame import Frame
 from core.rpc.link import LOST
@@ -78,7 +78,7 @@ def test_frame_header_layout() -> None:
     assert framing.encode_header(frame).hex() == (
         "02000000" "03000000" "04030201" "0c000000" "0b000000" "0a" "05" "0000"
     )  # fmt: skip
-    assert framing.hello(bytes(32))[:5] == b"RSTK" + bytes([SHARED_FORMAT])
+    assert framing.hello(bytes(32))[:5] == b"RSTK" + bytes([SHARED_FORMAT_MIN])
 
 
 def test_listing_page_encoding() -> None:

@@ -1,0 +1,1 @@
+"""Upgrades and rollbacks of a node, and the `ringstack upgrade` commands."""
