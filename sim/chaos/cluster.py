@@ -22,6 +22,7 @@ from apid.services import COMPUTE
 from cli.cloud.init_data_dir import CODEC, install
 from cli.cluster.node import repair_now, store_join_response
 from core.auth import keyring
+from core.data_format import SHARED_FORMAT_MAX, SHARED_FORMAT_MIN
 from core.errors import Refused, Unavailable
 from core.real import RealEnv
 from core.rpc.membership import Member
@@ -32,13 +33,14 @@ from ring.policy import Policy
 from ring.settings import Settings
 from ring.store import RingStore
 from sim.chaos.network import Network
-from sim.chaos.node import API_PORT, OBJECT_PORT, LiveNode
+from sim.chaos.node import API_PORT, OBJECT_PORT, LiveNode, Program
 from store.cluster import Cluster
 from store.repair.plan import plan_piece_repair, plan_range_repair
 from store.repair.tables import fetch_all
 
 PART_POWER = 8
 CONNECT_TIMEOUT_S = 5.0
+REBALANCE_TIMEOUT_S = 600.0
 
 
 class Health(msgspec.Struct, frozen=True):
@@ -90,6 +92,22 @@ class LiveCluster:
         except BaseException:
             self.stop()
             raise
+
+    def start_on(self, program: Program) -> None:
+        """Create and start the cluster with the commands of another release.
+
+        Raises:
+            Refused: Namespaces are unavailable.
+            Unavailable: A command failed.
+        """
+        self.network.start()
+        self.device_count = 3  # With fewer devices, the first node creates fewer replicas.
+        first = self._add_node()
+        first.program = program
+        first.command("up", "--detach", *self._node_options(first))
+        for _ in range(1, self.initial_node_count):
+            self.join_node(program)
+        first.command("ring", "apply", timeout_s=REBALANCE_TIMEOUT_S)
 
     def _add_node(self) -> LiveNode:
         number = self.network.add_node()
@@ -153,6 +171,8 @@ class LiveCluster:
             tuple(str(installation.devices / f"d{n}") for n in range(self.device_count)),
             1,
             False,
+            SHARED_FORMAT_MIN,
+            newest_format=SHARED_FORMAT_MAX,
         )
         response = primary.admit(first, request, now_us)
         config = msgspec.structs.replace(
@@ -176,21 +196,24 @@ class LiveCluster:
         settings = Settings(PART_POWER, secrets.randbits(64), 3)
         return dataclasses.replace(staged, settings=settings, policies=tuple(policies))
 
-    def join_node(self) -> LiveNode:
+    def join_node(self, program: Program | None = None) -> LiveNode:
         """Add a node with the real `node join` command."""
         node = self._add_node()
+        node.program = program
         token = self.nodes[0].json("node", "token")
-        node.command(
-            "node",
-            "join",
-            token["address"],
-            *("--token", token["token"], "--name", node.name, "--zone", str(node.zone)),
+        options = self._node_options(node)
+        node.command("node", "join", token["address"], "--token", token["token"], *options)
+        return node
+
+    def _node_options(self, node: LiveNode) -> tuple[str, ...]:
+        """Return the options that `up` and `node join` have in common."""
+        return (
+            *("--name", node.name, "--zone", str(node.zone)),
             *("--cluster-listen", node.cluster_listen, "--listen", node.address),
             *("--devices", str(self.device_count), "--objectd-count", "1"),
             *("--object-port", str(OBJECT_PORT), "--api-port", str(API_PORT), "--proxies", "1"),
             *("--without", COMPUTE),
         )
-        return node
 
     def retire(self, node: LiveNode) -> None:
         """Stop an expelled node permanently."""

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from cli.locate_data_dir import environment_for
 from core.errors import Unavailable
@@ -28,6 +28,13 @@ CLUSTER_PORT = 7100
 COMMAND_TIMEOUT_S = 120.0
 
 
+class Program(NamedTuple):
+    """Another release: its Python interpreter, and its clone or an empty string."""
+
+    python: str
+    source: str
+
+
 class LiveNode:
     """One node's data directory, processes and injected faults."""
 
@@ -38,6 +45,7 @@ class LiveNode:
         self.zone = zone
         self.address = network.address(number)
         self.installation = Installation(data)
+        self.program: Program | None = None  # None selects this release.
         self._faults_file = data.with_suffix(".faults")
         self._fault_config = FaultConfig()
         self._starting: subprocess.Popen[str] | None = None
@@ -118,13 +126,15 @@ class LiveNode:
     # -- Commands ---------------------------------------------------------------------------------
 
     def _popen(self, *arguments: str) -> subprocess.Popen[str]:
-        command = [sys.executable, "-m", "cli.main", *arguments]
+        python, source = self.program or (sys.executable, os.environ.get("PYTHONPATH", ""))
+        command = [python, "-m", "cli.main", *arguments]
         return subprocess.Popen(
             self.network.command(self.number, *command, "--data", str(self.installation.data)),
             env={
                 **os.environ,
                 **environment_for(self.installation.data),
                 FAULTS_FILE: str(self._faults_file),
+                "PYTHONPATH": source,
             },
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,

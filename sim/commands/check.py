@@ -40,6 +40,8 @@ from sim.history import History
 
 if TYPE_CHECKING:
     from sim.chaos.cluster import LiveCluster
+    from sim.chaos.node import Program
+    from sim.chaos.rolling_upgrade import RollingUpgrade
 
 
 @click.group()
@@ -85,6 +87,14 @@ def parse_faults(_context: object, _option: object, value: str) -> tuple[str, ..
     metavar="N",
     help="Number of nodes in network namespaces, at least 3. [default: one machine]",
 )
+@click.option(
+    "--upgrade-from",
+    type=click.Path(exists=True, path_type=Path),
+    help=(
+        "Start three nodes on an older release, given as its clone or its Python interpreter, and "
+        "upgrade them one at a time instead of running a nemesis."
+    ),
+)
 @click.option("--seed", type=int, default=1, show_default=True)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def linear(
@@ -94,10 +104,20 @@ def linear(
     keys: int,
     nemesis: tuple[str, ...],
     nodes: int,
+    upgrade_from: Path | None,
     seed: int,
     as_json: bool,
 ) -> None:
     """Test that concurrent S3 and Swift requests are linearizable while daemons are killed."""
+    if upgrade_from is not None:
+        source = click.get_current_context().get_parameter_source("nemesis")
+        if nemesis and source is not click.core.ParameterSource.DEFAULT:
+            raise click.UsageError("an upgrade replaces the nemesis: omit --nemesis")
+        nemesis, nodes = (), nodes or 3
+        if clients < nodes:
+            raise click.UsageError(
+                f"an upgrade needs a client for each node: use --clients {nodes}"
+            )
     options = LinearizabilityOptions(clients, seconds, keys, nemesis, seed)
     if PARTITION in nemesis and not nodes:
         raise click.UsageError("a network partition requires several nodes: use --nodes 3")
@@ -106,7 +126,9 @@ def linear(
     if SPLIT in nemesis and nodes:
         raise click.UsageError("bucket splits require one machine: omit --nodes")
     with tempfile.TemporaryDirectory(prefix="ringstack-check-") as directory:
-        if nodes:
+        if upgrade_from is not None:
+            outcome = run_upgrade(Path(directory), nodes, options, upgrade_from)
+        elif nodes:
             outcome = run_on_nodes(Path(directory), nodes, options)
         else:
             outcome = run_on_single_node(Path(directory), options)
@@ -170,6 +192,22 @@ def run_on_nodes(directory: Path, count: int, options: LinearizabilityOptions) -
                 partition=cluster.random_partition,
             )
         )
+
+
+def run_upgrade(directory: Path, count: int, options: LinearizabilityOptions, old: Path) -> Outcome:
+    """Run the test while the nodes are upgraded from the release at `old`."""
+    from sim.chaos.rolling_upgrade import RollingUpgrade, program_at
+
+    program = program_at(old)
+    click.echo(f"creating {count} nodes with the release at {old}", err=True)
+    with live_cluster(count, 3, keep=False, quiet=True, directory=directory, program=program) as (
+        cluster,
+        say,
+    ):
+        endpoints = [node.endpoints() for node in cluster.nodes]
+        installations = [node.installation for node in cluster.nodes]
+        upgrade = RollingUpgrade(cluster.nodes, say)
+        return asyncio.run(run_clients(endpoints, installations, options, upgrade=upgrade))
 
 
 @check.command()
@@ -293,9 +331,18 @@ def rebalance(
 
 @contextlib.contextmanager
 def live_cluster(
-    nodes: int, zones: int, *, keep: bool, quiet: bool, directory: Path | None = None
+    nodes: int,
+    zones: int,
+    *,
+    keep: bool,
+    quiet: bool,
+    directory: Path | None = None,
+    program: Program | None = None,
 ) -> Iterator[tuple[LiveCluster, Callable[[str], None]]]:
-    """Yield a temporary multi-node cluster and a function that prints progress."""
+    """Yield a temporary multi-node cluster and a function that prints progress.
+
+    With `program`, the nodes run that release.
+    """
     from sim.chaos.cluster import LiveCluster
 
     directory = directory or Path(tempfile.mkdtemp(prefix="ringstack-check-"))
@@ -305,7 +352,10 @@ def live_cluster(
         click.echo(text, err=quiet)
 
     try:
-        cluster.start()
+        if program is None:
+            cluster.start()
+        else:
+            cluster.start_on(program)
         cluster.network.enter_hub()
         yield cluster, say
     finally:
@@ -342,8 +392,9 @@ async def run_clients(
     options: LinearizabilityOptions,
     *,
     partition: Partition | None = None,
+    upgrade: RollingUpgrade | None = None,
 ) -> Outcome:
-    """Run the clients and the nemesis.
+    """Run the clients and the nemesis. With `upgrade`, the clients run at least until it ends.
 
     Returns:
         The object history, the version history, the violations and the counts of injected faults.
@@ -388,10 +439,12 @@ async def run_clients(
     grower = growth.GrowthClient(endpoints[0], keys=options.keys, seed=options.seed)
     if SPLIT in options.nemesis:
         nemesis_tasks.append(asyncio.create_task(grower.run()))
-    await asyncio.gather(
-        *(worker.run(until) for worker in workers),
-        *(version_client.run(until) for version_client in version_clients),
-    )
+    client_loops = [client.run for client in workers] + [client.run for client in version_clients]
+    if upgrade is None:
+        await asyncio.gather(*(client_loop(until) for client_loop in client_loops))
+    else:
+        await upgrade.run_under_load(history, client_loops, until)
+        faults.fault_counts["upgrade"] = upgrade.upgraded_count
     for task in nemesis_tasks:
         task.cancel()
     for result in await asyncio.gather(*nemesis_tasks, return_exceptions=True):
