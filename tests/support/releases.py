@@ -1,0 +1,60 @@
+"""Source trees of other releases: the previous one from git, and an invented next one."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from core.data_format import SHARED_FORMAT_MAX
+from imaged.migrations import HEAD
+
+ROOT = Path(__file__).parents[2]
+PREVIOUS_REVISION = "1bb6b835a905"  # The last commit whose nodes advertise no formats.
+NEXT_FORMAT = SHARED_FORMAT_MAX + 1
+NEXT_HEAD = f"{int(HEAD) + 1:04}"
+NEXT_MIGRATION = f"""
+import sqlalchemy as sa
+from alembic import op
+
+revision, down_revision = "{NEXT_HEAD}", "{HEAD}"
+
+
+def upgrade():
+    op.add_column("image_image", sa.Column("added", sa.Integer()))
+"""
+
+
+def export_previous_release(directory: Path) -> Path:
+    """Export the previous release into an empty directory, or skip the test without git history."""
+    command = ["git", "-C", ROOT, "archive", PREVIOUS_REVISION, "--", ".", ":!tests", ":!docs"]
+    export = subprocess.run(command, capture_output=True, check=False)
+    if export.returncode:
+        pytest.skip(f"cannot export {PREVIOUS_REVISION}: {export.stderr.decode()}")
+    subprocess.run(["tar", "-x", "-C", directory], input=export.stdout, check=True)
+    return directory
+
+
+def create_next_release(directory: Path) -> Path:
+    """Copy the packages that a release with a new shared format and a migration would change."""
+    for package in ("core", "imaged"):
+        shutil.copytree(ROOT / package, directory / package)
+    migrations = directory / "imaged" / "migrations"
+    _set_constant(directory / "core" / "data_format.py", "SHARED_FORMAT_MAX", NEXT_FORMAT)
+    _set_constant(migrations / "__init__.py", "HEAD", NEXT_HEAD)
+    (migrations / "versions" / f"{NEXT_HEAD}_added_column.py").write_text(NEXT_MIGRATION)
+    return directory
+
+
+def running_from(source: Path) -> tuple[str, ...]:
+    """Return the prefix for commands and daemons that import `source` before this tree."""
+    return ("env", f"PYTHONPATH={source}")
+
+
+def _set_constant(path: Path, name: str, value: object) -> None:
+    text, count = re.subn(rf"(?m)^{name} = .*$", f"{name} = {value!r}", path.read_text())
+    assert count == 1
+    path.write_text(text)
