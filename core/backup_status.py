@@ -11,6 +11,7 @@ from core.real import make_directory, write_durably
 
 DIRECTORY = "backup"  # In the data directory.
 STATUS_FILE = "status.json"
+UNCHECKED_RESTORE = "unchecked-restore"  # Exists from a restore until `ringstack check cloud`.
 # The destinations of an archive. `FILE` is `ringstack backup create --output`.
 STORE, LOCAL_DIRECTORY, S3, FILE = "store", "directory", "s3", "file"
 EXTERNAL = (LOCAL_DIRECTORY, S3, FILE)

@@ -27,6 +27,7 @@ SECRETS = "secrets.json"
 RENAMING = "renaming"
 # Appended to the data directory's name for the directory of separately supervised agents.
 AGENTS_SUFFIX = ".agents"
+RESTORING = "restoring.json"  # Exists until a restore is complete; see `cli.backup.restore`.
 IDENTITY = "device.json"  # File at the root of each device.
 NOT_FOR_DEVICES = frozenset(  # Subdirectories of the data directory that cannot hold devices.
     {"backup", "block", "compute", "devices", "identity", "keys", "known", "logs", "policy"}

@@ -21,6 +21,7 @@ from core.real import RealEnv
 from core.rpc.mtls import Trust
 from core.runtime import daemon
 from noded import device_cluster_record
+from noded.backup.schedule import back_up_forever
 from noded.conductor import RingFiles, conduct, follow_throttle
 from noded.format_agreement import agree_forever
 from noded.gossip import Gossip
@@ -96,6 +97,8 @@ async def serve(data: Path) -> None:
         rings.track_built_epochs()
         sources.conductor = Conductor(cluster, store.registers, ring_files, agent.throttle)
         tasks.append(asyncio.create_task(conduct(sources.conductor)))
+        if hours := config.backup.interval_hours:
+            tasks.append(asyncio.create_task(back_up_forever(env, installation, hours)))
     if trust is not None:
         server = NodeServer(env, installation, trust, agent.request_pass)
         await server.listen()

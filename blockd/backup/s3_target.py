@@ -13,7 +13,7 @@ from core.auth.s3_signature import Account, headers_for, path_of
 from core.auth.sigv4 import canonical_query
 from core.env import Env
 from core.errors import Unavailable
-from core.http.client import Reply
+from core.http.client import BODY_BYTES_MAX, TIMEOUT_S, Reply
 from core.http.external_client import ExternalClient
 
 NAMES_MAX = 1000
@@ -23,11 +23,20 @@ PARSER_OPTIONS = {"resolve_entities": False, "no_network": True, "load_dtd": Fal
 class S3Chunks:
     """Backup object storage that uses path-style S3 requests.
 
-    The bucket is created on first use.
+    The bucket is created on first use. `timeout_s` limits each request, and `size_max` the bytes of
+    each response.
     """
 
-    def __init__(self, env: Env, target: BackupTarget) -> None:
+    def __init__(
+        self,
+        env: Env,
+        target: BackupTarget,
+        *,
+        timeout_s: float = TIMEOUT_S,
+        size_max: int = BODY_BYTES_MAX,
+    ) -> None:
         self._env = env
+        self._timeout_s, self._size_max = timeout_s, size_max
         self._client = ExternalClient(target.endpoint.rstrip("/"))
         self._host = target.endpoint.rstrip("/").partition("://")[2]
         self._bucket = target.bucket
@@ -47,7 +56,14 @@ class S3Chunks:
             now_us=self._env.wall_us(),
         )
         address = f"{path}?{pairs}" if pairs else path
-        return await self._client.call(method, address, body, headers=headers)
+        return await self._client.call(
+            method,
+            address,
+            body,
+            headers=headers,
+            timeout_s=self._timeout_s,
+            size_max=self._size_max,
+        )
 
     async def put(self, container: str, name: str, data: bytes) -> None:
         """Store an object."""

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from core.installation import CONFIG, IDENTITY, SECRETS, Installation
+from core.installation import CONFIG, IDENTITY, RESTORING, SECRETS, Installation
 from core.rpc.mtls import AUTHORITY_KEY
 from noded.backup.recovery_key import key_path
 from ring.store import local_devices
@@ -20,8 +20,8 @@ EXCLUDED = (
     *("devices", "logs", "run", "scratch", "lost+found"),
     "cloud.db*",  # The archive holds a snapshot instead.
     *(".*.tmp", "*/.*.tmp", "*.age"),  # Unfinished writes, and other archives.
-    *("backup/status.json", "backup/lock", "backup/unchecked-restore", "restoring.json"),
     "upgrading",  # The backup before an upgrade holds the state without it.
+    *("backup/status.json", "backup/lock", "backup/unchecked-restore", RESTORING),
     "identity/tokens.json",  # A join token that was used after the backup must stay invalid.
     # Unflushed writes and saved guest memory would corrupt a volume that has changed since.
     *("block/spool", "compute/lib"),
