@@ -29,6 +29,7 @@ COMMANDS = {
     "logs": ("cli.cloud.logs", "Show recent log lines of the daemons."),
     "doctor": ("cli.cloud.doctor", "Check this machine and the running cloud."),
     "metrics": ("cli.cloud.metrics", "Show metrics, and configure Prometheus to scrape them."),
+    "backup": ("cli.backup.command", "Back up and restore the database and the keys."),
     "demo": ("cli.demo.objects", "Upload a directory, kill a storage node, read all data back."),
     "upgrade": ("cli.upgrade.command", "Show the progress of an upgrade, or prepare a rollback."),
     "node": ("cli.cluster.node", "Add, list, repair and remove cluster nodes."),
@@ -69,7 +70,7 @@ SECTIONS = {
         "metrics",
         "demo",
     ),
-    "Cluster and storage": ("node", "ring", "upgrade", "fsck", "scrub", "sweep", "why"),
+    "Cluster and storage": ("node", "ring", "backup", "upgrade", "fsck", "scrub", "sweep", "why"),
     "Services": ("image", "volume", "nat", "encryption-key", "token-key", "meter", "usage"),
     "Developer tools": ("check", "sim", "bench"),
 }

@@ -18,6 +18,7 @@ from apid.check.compare import Difference, persistent_differences
 from apid.check.messages import PATH, REQUIRED_SERVICE, CheckResult, RepairRequest, RepairResult
 from cli.api_client import checked_body
 from cli.options import data_option, json_option
+from core.backup_status import UNCHECKED_RESTORE, backup_directory
 from core.errors import Conflict
 from core.installation import Installation
 from core.real import RealEnv
@@ -58,6 +59,7 @@ def cloud(data: Path, *, as_json: bool, mend: bool, remove: tuple[str, ...]) -> 
     result, differences, repair_result = asyncio.run(
         check_twice(installation, quiet=as_json, mend=mend, remove=remove)
     )
+    (backup_directory(installation) / UNCHECKED_RESTORE).unlink(missing_ok=True)
     if as_json:
         document = {
             "looked": result.looked,

@@ -16,6 +16,8 @@ import click
 from apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding, check_cloud, is_serving
 from apid.operate.processes import AGENT_SUPERVISOR, processes
 from apid.services import runs_guests
+from cli.cloud.backup_notices import check_backups
+from cli.cloud.up import command_line_for
 from cli.options import data_option
 from core.auth.keyring import Keyring
 from core.auth.service_token import ServiceIdentity
@@ -63,6 +65,7 @@ def check_installation(installation: Installation) -> Iterator[Finding]:
     if not installation.exists:
         yield Finding("cloud", True, "not created yet; run `ringstack up`")
         return
+    yield from check_backups(installation, RealEnv().wall_us(), command_line_for(installation))
     rows = processes(installation)
     if not rows:
         yield Finding("cloud", False, "not running; `ringstack up` starts it")
@@ -114,7 +117,6 @@ async def fetch_network_agents(env: Env, installation: Installation) -> list[dic
 def check_egress(installation: Installation) -> Iterator[Finding]:
     """Check whether guests can reach external networks."""
     from cli.cloud.nat import egress_problem
-    from cli.cloud.up import command_line_for
 
     try:
         text = asyncio.run(egress_problem(installation, command_line_for(installation)("nat on")))

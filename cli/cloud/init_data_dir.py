@@ -14,7 +14,7 @@ from pathlib import Path
 from core.auth.random_secret import random_secret
 from core.errors import Conflict, Refused
 from core.format_record import installed_release, write_formats
-from core.installation import CONFIG, IDENTITY, Config, Installation, Secrets
+from core.installation import CONFIG, IDENTITY, RESTORING, Config, Installation, Secrets
 from core.real import check_writable, make_directory
 from core.shared_format import FormatState
 from ring.draft import Draft
@@ -109,6 +109,11 @@ def check_never_ran(installation: Installation) -> None:
 
     Creating a new cloud would overwrite its secrets.
     """
+    if not installation.exists and (installation.data / RESTORING).exists():
+        raise Conflict(
+            "Restoring",
+            f"a restore into {installation.data} was interrupted: repeat the restore",
+        )
     if not installation.exists and (installation.known.exists() or installation.keys.exists()):
         raise Conflict(
             "NoSettings",

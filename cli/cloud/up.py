@@ -23,6 +23,7 @@ from apid.operate.shared_disks import shared_disk_warning
 from apid.services import OPTIONAL, runs_guests
 from cli import packaged
 from cli.cloud import compute_prerequisites
+from cli.cloud.backup_notices import startup_notices
 from cli.cloud.init_data_dir import REGION, default_proxy_count, device_paths, install
 from cli.cloud.optional_services import apply_without, requested_without
 from cli.cloud.ports import check_ports_free, free_port
@@ -351,6 +352,8 @@ def print_ready(installation: Installation, began: float) -> None:
     warn_about_devices(installation)
     for name, text in notices.items():
         click.echo(f"  {name:<12} {text}")
+    for line in startup_notices(installation, command_line_for(installation)):
+        click.echo(line)
 
 
 def warn_about_devices(installation: Installation) -> None:

@@ -98,15 +98,7 @@ class OfflineDevices:
             raise Corrupt("WrongDevice", f"{path} belongs to device {identity.device}")
         self._stack.enter_context(lock_device(path))
         scratch = self.scratch / f"d{ring_device.id}"
-        device, _ = _open_on_index_copy(path, scratch, identity, self._report, self._budget)
-        if device is None:
-            text = (
-                f"{ring_device.name}: the index is not trusted; it will be rebuilt from the "
-                "log at the next start"
-            )
-            self._report.notes.append(text)
-            index = ScratchIndex(scratch, self._budget)
-            device = Device(RealEnv(), ReadOnlyDisk(path), index, identity)
+        device = open_read_only(path, scratch, identity, self._report, self._budget)
         _report_lost(device, self._report)
         return device
 
@@ -115,6 +107,23 @@ class OfflineDevices:
         for device in self.devices.values():
             for kind, text in verify_device(device, deep=deep):
                 self._report.add_finding(kind, f"{device.identity.name}: {text}")
+
+
+def open_read_only(
+    path: Path, scratch: Path, identity: DeviceIdentity, report: Report, budget: MemoryBudget
+) -> Device:
+    """Open a locked device with a private index in `scratch`, or raise Corrupt.
+
+    If the device's own index is not trusted, the private one is rebuilt from the log.
+    """
+    device, _ = _open_on_index_copy(path, scratch, identity, report, budget)
+    if device is not None:
+        return device
+    report.notes.append(
+        f"{identity.name}: the index is not trusted; it will be rebuilt from the log at the next "
+        "start"
+    )
+    return Device(RealEnv(), ReadOnlyDisk(path), ScratchIndex(scratch, budget), identity)
 
 
 def identity_in(path: Path) -> DeviceIdentity:

@@ -76,6 +76,7 @@ def rotate(data: Path, name: str) -> None:
     click.echo(
         f"version {number} of the default master key is now active; older versions are retained"
     )
+    click.echo("backups need the new key: `ringstack doctor` shows whether a copy has it")
 
 
 @encryption_key.command()

@@ -133,6 +133,7 @@ TARGETS = {
         "The console with real guests, and markup injection",
         "dashboard/test_guests.py dashboard/test_markup_injection.py",
     ),
+    "backup": Target("Backup and restore of real clouds", "operations/test_backup.py"),
     "upgrade": Target("Upgrades and rollbacks of real clouds", "operations/test_upgrade.py"),
     "packages": Target(
         "The Debian package and the OCI image, in a chroot",

@@ -1,0 +1,309 @@
+"""Restore of a data directory, or only of its database, from an archive.
+
+The archive is extracted, checked and adjusted in a temporary directory, so an error changes
+nothing. A marker file then lists the files to be written, and `config.json` is written last. An
+interrupted restore therefore leaves no cloud that could start, and can be repeated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import os
+import shutil
+import stat
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+
+from cli.backup import preconditions
+from cli.backup.database import cancel_operations, has_tables, import_snapshot
+from cli.fsck.offline import lock_device
+from core.auth import keyring
+from core.auth.token import KEY_BYTES
+from core.backup_status import UNCHECKED_RESTORE, backup_directory
+from core.errors import Conflict, Refused
+from core.installation import CONFIG, RESTORING, Installation
+from core.real import RealEnv, make_directory, write_durably
+from noded import device_cluster_record
+from noded.backup import archive
+from noded.backup.archive import Manifest
+from noded.backup.contents import selected_files
+from noded.backup.create import copy_durably
+from noded.backup.recovery_key import mark_shown
+
+Report = Callable[[str], None]
+
+
+@dataclass(frozen=True)
+class RestoreOptions:
+    """The options of `ringstack backup restore`.
+
+    Attributes:
+        devices: The devices from which the archive was read, if any.
+        database_url: A PostgreSQL database that replaces the one in the archived settings.
+    """
+
+    devices: Sequence[Path] = ()
+    database_url: str = ""
+    keep_database: bool = False
+    database_only: bool = False
+    allow_missing_devices: bool = False
+
+
+class _Marker(msgspec.Struct, frozen=True):
+    """The contents of the `RESTORING` file.
+
+    `import_id` identifies the snapshot and the PostgreSQL database, which was empty at the time.
+    """
+
+    files: tuple[str, ...] = ()
+    import_id: str = ""
+
+
+class _StagedInstallation(Installation):
+    """An extracted data directory, whose devices are those of the directory to be restored."""
+
+    def __init__(self, data: Path, target: Installation) -> None:
+        super().__init__(data)
+        self._target = target
+
+    def device_path(self, ring_path: str) -> Path:
+        return self._target.device_path(ring_path)
+
+
+def check_target(target: Installation, options: RestoreOptions) -> None:
+    """Raise Refused if the cloud is running, or if it exists and would be overwritten."""
+    preconditions.check_stopped(target)
+    if options.database_only:
+        target.config()
+    elif target.exists:
+        raise Conflict(
+            "CloudExists",
+            f"{target.data} already holds a cloud. To restore only its database, pass "
+            "--database-only. Otherwise, move everything except the devices to another directory",
+        )
+
+
+class Restore:
+    """One restore of the archive that was extracted to `members`."""
+
+    def __init__(
+        self,
+        target: Installation,
+        members: Path,
+        manifest: Manifest,
+        options: RestoreOptions,
+        report: Report,
+    ) -> None:
+        self._target = target
+        self._members = members
+        self._manifest = manifest
+        self._options = options
+        self._report = report
+        self._staged = _StagedInstallation(members / archive.DATA, target)
+        self._snapshot = members / archive.DATABASE
+        self._restores_database = bool(manifest.database) and not options.keep_database
+
+    def run(self) -> None:
+        """Check all preconditions, and then restore.
+
+        Raises:
+            RingstackError: A precondition is not met, or PostgreSQL has failed.
+            OSError: A file cannot be written.
+        """
+        options = self._options
+        if (options.database_url or options.keep_database) and not self._staged.config().database:
+            raise Refused(
+                "NotPostgresql",
+                "the archived cloud uses SQLite: omit --database and --keep-database",
+            )
+        cancelled = cancel_operations(self._snapshot) if self._restores_database else []
+        if options.database_only:
+            self._restore_database()
+        else:
+            self._restore_directory()
+        for operation in cancelled:
+            self._report(f"cancelled an operation that was in progress at the backup: {operation}")
+
+    def _restore_database(self) -> None:
+        target, config = self._target, self._target.config()
+        if config.installation != self._manifest.installation:
+            raise Conflict(
+                "OtherCloud",
+                f"the archive belongs to cloud {self._manifest.installation}, but {target.data} "
+                f"holds cloud {config.installation}: use an archive of that cloud",
+            )
+        if not self._manifest.database or config.identity:
+            raise Refused(
+                "NoDatabase", "restore the database on the primary node, from that node's archive"
+            )
+        preconditions.check_nodes_stopped(target, all_nodes=True)
+        if config.database and asyncio.run(has_tables(config.database)):
+            raise _database_not_empty()
+        with contextlib.ExitStack() as locks:
+            for path in preconditions.partition_devices(target)[0]:
+                locks.enter_context(lock_device(path))
+            self._prepare_first_start(target)
+            if config.database:
+                self._import(config.database)
+                return
+            suffix = f".replaced-{time.time_ns() // 10**9}"
+            for ending in ("", "-wal"):
+                if (path := Path(f"{target.database_file}{ending}")).exists():
+                    copy_durably(path, Path(f"{target.database_file}{suffix}{ending}"))
+            # SQLite would apply the old write-ahead log to the restored file.
+            for ending in ("-wal", "-shm"):
+                Path(f"{target.database_file}{ending}").unlink(missing_ok=True)
+            copy_durably(self._snapshot, target.database_file)
+            self._report(f"any previous database was kept as {target.database_file}{suffix}")
+
+    def _restore_directory(self) -> None:
+        staged, previous = self._staged, self._read_marker()
+        devices = self._check_devices()
+        with contextlib.ExitStack() as locks:
+            for path in devices:
+                locks.enter_context(lock_device(path))
+            self._adjust_settings()
+            preconditions.check_nodes_stopped(staged, all_nodes=self._restores_database)
+            import_id, needs_import = self._check_postgresql(previous)
+            mark_shown(staged)
+            self._prepare_first_start(staged)
+            if self._manifest.database == "sqlite":
+                self._snapshot.replace(staged.database_file)
+            paths = (path for path in staged.data.rglob("*") if path.is_file())
+            files = sorted(str(path.relative_to(staged.data)) for path in paths)
+            self._check_no_leftovers(files, previous)
+            self._begin(_Marker(tuple(files), import_id), previous, devices)
+            if needs_import:
+                self._import(staged.config().database)
+            self._report(f"writing {len(files)} files to {self._target.data}")
+            for name in sorted(files, key=lambda name: name == CONFIG):
+                source, path = staged.data / name, self._target.data / name
+                make_directory(path.parent)
+                copy_durably(source, path, stat.S_IMODE(source.stat().st_mode))
+            (self._target.data / RESTORING).unlink()
+
+    def _check_devices(self) -> list[Path]:
+        """Adopt the newer cluster state on the node's devices, and return those devices."""
+        staged, installation_id = self._staged, self._manifest.installation
+        present, _ = preconditions.partition_devices(staged)
+        preconditions.check_devices_belong([*self._options.devices, *present], installation_id)
+        try:
+            device_cluster_record.adopt_newer(staged)
+        except Refused as error:
+            renamed = device_cluster_record.device_in_newer_ring(staged)
+            if error.code == "OlderThanCluster":
+                text = "the archive is older than the cluster and lacks its CA: use a newer archive"
+                raise Refused(error.code, text) from None
+            if error.code != "OlderThanName" or renamed is None:
+                raise
+            self._report(device_cluster_record.outdated_directory_message(self._target, renamed))
+        present, missing = preconditions.partition_devices(staged)
+        preconditions.check_devices_belong(present, installation_id)
+        if missing and not self._options.allow_missing_devices:
+            raise preconditions.missing_devices_error(missing)
+        for path in missing:
+            self._report(f"the device {path} is missing: replace it (docs/operations/disks.md)")
+        return present
+
+    def _adjust_settings(self) -> None:
+        """Apply `--database`, and use the archived TLS files if the original files are missing."""
+        staged, config = self._staged, self._staged.config()
+        changes = {"database": self._options.database_url} if self._options.database_url else {}
+        tls_files = (config.certificate, config.certificate_key) if config.certificate else ()
+        archived = [self._members / name for name in (archive.CERTIFICATE, archive.CERTIFICATE_KEY)]
+        if not all(map(os.path.exists, tls_files)) and all(path.exists() for path in archived):
+            # A restore writes nothing outside the data directory.
+            changes |= {"certificate": "tls/restored.crt", "certificate_key": "tls/restored.key"}
+            make_directory(staged.data / "tls")
+            for path, setting in zip(archived, ("certificate", "certificate_key"), strict=True):
+                shutil.copy(path, staged.data / changes[setting])
+            self._report(
+                f"{config.certificate} is missing: the cloud uses tls/restored.crt instead"
+            )
+        if changes:
+            # Every other key keeps its value, including the data format.
+            document = msgspec.json.decode((staged.data / CONFIG).read_bytes()) | changes
+            write_durably(staged.data / CONFIG, msgspec.json.format(msgspec.json.encode(document)))
+
+    def _check_postgresql(self, previous: _Marker) -> tuple[str, bool]:
+        """Return the marker's `import_id`, and whether the snapshot still has to be imported."""
+        url = self._staged.config().database
+        if not url:
+            return "", False
+        is_empty = not asyncio.run(has_tables(url))
+        if self._options.keep_database:
+            if is_empty:
+                raise Conflict("EmptyDatabase", "the database is empty: omit --keep-database")
+            return "", False
+        snapshot_digest = self._manifest.files[archive.DATABASE].sha256
+        import_id = hashlib.sha256(f"{snapshot_digest}{url}".encode()).hexdigest()
+        # The import is one transaction, so an interrupted restore left all of it or nothing.
+        if not is_empty and import_id != previous.import_id:
+            raise _database_not_empty()
+        return import_id, is_empty
+
+    def _import(self, url: str) -> None:
+        self._report("importing the database into PostgreSQL")
+        asyncio.run(import_snapshot(self._snapshot, url))
+
+    def _prepare_first_start(self, installation: Installation) -> None:
+        """Request a consistency check, and invalidate all tokens.
+
+        A token that was revoked after the backup would otherwise be valid again.
+        """
+        if installation.config().identity:
+            return  # The primary node distributes the token keys.
+        make_directory(backup_directory(installation))
+        write_durably(backup_directory(installation) / UNCHECKED_RESTORE, b"")
+        with keyring.locked(installation.keys):
+            env = RealEnv()
+            keyring.replace(installation.keys, {n: env.random_bytes(KEY_BYTES) for n in (0, 1)})
+
+    def _read_marker(self) -> _Marker:
+        try:
+            return msgspec.json.decode((self._target.data / RESTORING).read_bytes(), type=_Marker)
+        except (FileNotFoundError, msgspec.MsgspecError):
+            return _Marker()
+
+    def _existing_files(self) -> dict[str, Path]:
+        data = self._target.data
+        paths = (*selected_files(data), *data.glob("cloud.db"), *data.glob("cloud.db-wal"))
+        return {str(path.relative_to(data)): path for path in paths}
+
+    def _check_no_leftovers(self, files: Sequence[str], previous: _Marker) -> None:
+        """Raise Conflict if the restore would replace, or mix with, files that it did not write."""
+        restored = {name.partition("/")[0] for name in files} | {"cloud.db", "cloud.db-wal"}
+        existing = self._existing_files().keys() - previous.files
+        if leftovers := sorted(restored & {name.partition("/")[0] for name in existing}):
+            raise Conflict(
+                "Leftovers",
+                f"{self._target.data} still contains {', '.join(leftovers)}: move these to another "
+                "directory, and keep them, because they may be newer than the archive",
+            )
+
+    def _begin(self, marker: _Marker, previous: _Marker, devices: Sequence[Path]) -> None:
+        """Create the data directory, delete the files of an interrupted restore, and mark it."""
+        data = self._target.data
+        if not data.exists():
+            make_directory(data)
+            if not os.geteuid() and devices:  # The owner of the devices runs the cloud.
+                os.chown(data, devices[0].stat().st_uid, devices[0].stat().st_gid)
+        data.chmod(0o700)
+        for name, path in self._existing_files().items():
+            if name in previous.files:
+                path.unlink()
+        write_durably(data / RESTORING, msgspec.json.encode(marker))
+
+
+def _database_not_empty() -> Conflict:
+    return Conflict(
+        "DatabaseNotEmpty",
+        "the PostgreSQL database is not empty. If it is intact, pass --keep-database to restore "
+        "only the files. Otherwise, create an empty database and select it with --database",
+    )
