@@ -25,7 +25,5 @@ class MetricsSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ] = 0
     listen: Annotated[
         str,
-        msgspec.Meta(
-            description="The address of `/metrics`. Empty means the top-level `listen`."
-        ),
+        msgspec.Meta(description="The address of `/metrics`. Empty means the top-level `listen`."),
     ] = ""
