@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache
 
+from core.backup_status import STORE, read_status
 from core.data_format import DATA_FORMAT
 from core.errors import RingstackError
 from core.http.server_certificate import certificate_expiry
@@ -56,9 +57,12 @@ class NodeMetrics:
         """Yield the current samples."""
         yield from self._node_samples()
         yield from self._replication_samples()
-        # An unreadable ring file must not hide the other metrics. The conductor logs the error.
-        with contextlib.suppress(RingstackError, OSError):
-            yield from self._rebalance_samples()
+        if self.conductor is None:
+            return
+        for samples in (self._rebalance_samples(self.conductor), self._backup_samples()):
+            # An unreadable file must not hide the other metrics.
+            with contextlib.suppress(RingstackError, OSError):
+                yield from samples
 
     def _node_samples(self) -> Iterator[Sample]:
         yield catalog.CLOCK.sample(self.cluster.env.wall_us() / 1e6)
@@ -82,11 +86,18 @@ class NodeMetrics:
         yield catalog.LIFECYCLE_ACTIONS.sample(done.uploads, "abort_upload")
         yield catalog.LIFECYCLE_ACTIONS.sample(done.moved, "transition")
 
-    def _rebalance_samples(self) -> Iterator[Sample]:
-        if self.conductor is None:
-            return
+    def _rebalance_samples(self, conductor: Conductor) -> Iterator[Sample]:
         yield catalog.REBALANCE_ACTIVE.sample(self.cluster.epoch.joint or self.rings.active)
         yield catalog.REBALANCE_PAUSED.sample(self.rings.paused)
-        progress = self.conductor.last_progress
+        progress = conductor.last_progress
         yield catalog.REBALANCE_BYTES.sample(progress.movement.size_bytes)
         yield catalog.REBALANCE_PARTITIONS.sample(progress.movement.parts + progress.waiting)
+
+    def _backup_samples(self) -> Iterator[Sample]:
+        status, interval_hours = read_status(self.installation), self.config.backup.interval_hours
+        yield catalog.BACKUP_INTERVAL.sample(interval_hours * 3600)
+        copies = {"external": status.newest_external}
+        if interval_hours:
+            copies["store"] = status.copies.get(STORE)
+        for location, copy in copies.items():
+            yield catalog.BACKUP_TIME.sample(0 if copy is None else copy.created_us / 1e6, location)

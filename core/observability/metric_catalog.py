@@ -74,6 +74,15 @@ CERTIFICATE_EXPIRY = _node.gauge(
     "certificate_expiry_timestamp_seconds",
     "Unix time at which the HTTPS certificate expires. Absent without a certificate.",
 )
+BACKUP_TIME = _node.gauge(
+    "backup_last_success_timestamp_seconds",
+    "Unix time of the newest backup archive, or 0 if there is none. The location is store (the "
+    "cloud's own object store) or external. Only the primary node reports it.",
+    "location",
+)
+BACKUP_INTERVAL = _node.gauge(
+    "backup_interval_seconds", "Time between scheduled backups, or 0 if they are disabled."
+)
 
 _processes = _Section("Processes")
 PROCESS_UP = _processes.gauge(
@@ -162,8 +171,8 @@ SCRUB_ROUNDS = _devices.counter(
 _replication = _Section("Replication")
 MISSING_REPLICAS = _replication.gauge(
     "missing_replicas",
-    "Partition replicas that are unavailable (the device does not respond) or incomplete (the "
-    "device lacks data), as of the latest repair pass. Add the values of all nodes.",
+    "Partition replicas that are unavailable (the device is down or has failed) or incomplete "
+    "(the device lacks data), as of the latest repair pass. Add the values of all nodes.",
     "reason",
 )
 REPAIR_BYTES = _replication.counter(

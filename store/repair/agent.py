@@ -20,7 +20,13 @@ from ring.epoch import Epoch
 from store.cluster import Cluster, Target
 from store.cluster_store import ClusterStore
 from store.repair.blobs import BlobRepair
-from store.repair.missing import Replica, count_unavailable, lacking_pieces, lacking_registers
+from store.repair.missing import (
+    Replica,
+    count_assigned,
+    count_unavailable,
+    lacking_pieces,
+    lacking_registers,
+)
 from store.repair.peers import call_for_body
 from store.repair.plan import (
     DeviceSummary,
@@ -228,8 +234,9 @@ class Agent:
         self._tracker = TableTracker()
         self._local: tuple[int, set[int]] = (0, set())  # An epoch number and its local devices.
         self._pass_requested = asyncio.Event()
-        # An epoch number, its silent devices, and the result of `count_unavailable` for them.
-        self._unavailable: tuple[int, AbstractSet[int], int] = (0, frozenset(), 0)
+        self._read_only: set[int] = set()  # Local devices that have failed, but still respond.
+        # The number of unavailable replicas, after the inputs from which it was computed.
+        self._unavailable: tuple[object, int] = (None, 0)
 
     def request_pass(self) -> None:
         """Start the next pass immediately, and include the unchanged partitions."""
@@ -238,11 +245,13 @@ class Agent:
 
     def missing_replicas(self) -> tuple[int, int]:
         """Return the unavailable and the incomplete partition replicas of the latest pass."""
-        epoch, silent = self._cluster.epoch, self._tracker.silent
-        if self._unavailable[:2] != (epoch.number, silent):
-            count = count_unavailable(epoch, self._local_devices(), silent)
-            self._unavailable = epoch.number, silent, count
-        return self._unavailable[2], self._tracker.incomplete_count
+        epoch, silent, local = self._cluster.epoch, self._tracker.silent, self._local_devices()
+        read_only = (self._read_only & local) - silent
+        inputs = epoch.number, silent, read_only
+        if self._unavailable[0] != inputs:
+            count = count_unavailable(epoch, local, silent) + count_assigned(epoch, read_only)
+            self._unavailable = inputs, count
+        return self._unavailable[1], self._tracker.incomplete_count
 
     def _local_devices(self) -> set[int]:
         epoch = self._cluster.epoch
@@ -324,6 +333,10 @@ class Agent:
                 except RingstackError:
                     continue
                 for status in wire.decode_status(body):
+                    if status.writable:
+                        self._read_only.discard(status.device)
+                    else:
+                        self._read_only.add(status.device)
                     self.throttle.record_client_calls(
                         status.device, status.client_calls, loop.time()
                     )

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from itertools import compress
+from operator import countOf
 
 from ring.epoch import Epoch
 from store.layout import layout_of_piece
@@ -36,6 +37,14 @@ def count_unavailable(epoch: Epoch, local: AbstractSet[int], silent: AbstractSet
             responding = (device for device in primaries if device not in silent)
             count += next(responding, primaries[0]) in local
     return count
+
+
+def count_assigned(epoch: Epoch, devices: AbstractSet[int]) -> int:
+    """Return the number of replicas that the ring assigns to `devices`."""
+    positions = [position for position, device in enumerate(epoch.devices) if device.id in devices]
+    return sum(
+        countOf(table, position) for table in epoch.tables.values() for position in positions
+    )
 
 
 def lacking_pieces(

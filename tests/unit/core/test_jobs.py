@@ -121,6 +121,20 @@ def on_cloud(directory: Path, work: Callable[[Cloud], Awaitable[None]]) -> None:
     asyncio.run(run())
 
 
+def test_only_a_due_job_counts_as_waiting(tmp_path: Path) -> None:
+    async def work(cloud: Cloud) -> None:
+        async with cloud.database.write() as db:
+            job = await rows.by_id(db, QUEUE.table, "job")
+            assert job is not None
+            now_us = job["created_us"]
+            assert await QUEUE.longest_wait_us(db, now_us + 7) == 7
+            assert await JobQueue(QUEUE.table, slow=["make"]).longest_wait_us(db, now_us + 7) == 0
+            await QUEUE.claim(db, "owner", now_us, 4)
+            assert await QUEUE.longest_wait_us(db, now_us + 7) == 0
+
+    on_cloud(tmp_path, work)
+
+
 def test_frozen_worker_cannot_overwrite_a_newer_attempt(tmp_path: Path) -> None:
     """Every write checks ownership of the job, and a lost attempt reports no failure."""
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from objectd import maintenance_wire
-from store.repair.missing import count_unavailable, lacking_pieces
+from store.repair.missing import count_assigned, count_unavailable, lacking_pieces
 from store.repair.plan import DeviceSummary, Release, plan_piece_repair, plan_range_repair
 from tests.support.local_cluster import ring_of
 
@@ -67,6 +67,7 @@ def test_each_unavailable_replica_is_counted_by_exactly_one_node() -> None:
         )
         nodes = ({0, 1}, {2}, {3, 4, 5})
         assert sum(count_unavailable(EPOCH, local, silent) for local in nodes) == expected
+        assert count_assigned(EPOCH, silent) == expected
 
 
 def test_partitions_with_least_redundancy_come_first() -> None:
