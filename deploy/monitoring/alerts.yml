@@ -1,0 +1,238 @@
+# Prometheus alert rules for Ringstack. docs/operations/monitoring.md has a section for each alert.
+groups:
+  - name: ringstack
+    rules:
+      - alert: RingstackNodeDown
+        expr: up{job=~"ringstack.*"} == 0
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            Prometheus cannot scrape {{ $labels.instance }}.
+          remedy: >-
+            Run `ringstack status` on the node. If the cloud runs, check the firewall, the token and
+            the certificate.
+
+      - alert: RingstackProcessDown
+        expr: ringstack_process_up == 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            {{ $labels.process }} on {{ $labels.node }} is not ready or does not respond.
+          remedy: >-
+            Run `ringstack doctor` and `ringstack logs {{ $labels.process }}` on the node.
+
+      - alert: RingstackProcessRestarting
+        expr: increase(ringstack_process_restarts_total[15m]) > 2
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.process }} on {{ $labels.node }} restarts repeatedly.
+          remedy: >-
+            Find the cause in `ringstack logs {{ $labels.process }}`, and check the kernel log for
+            out-of-memory kills.
+
+      - alert: RingstackDeviceDown
+        expr: ringstack_device_up == 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            Device {{ $labels.device }} on {{ $labels.node }} is not served or is read-only.
+          remedy: >-
+            Run `ringstack doctor` on the node. Mount the disk again, or use `ringstack ring replace
+            {{ $labels.device }}`.
+
+      - alert: RingstackReplicasUnavailable
+        expr: sum by (job) (ringstack_missing_replicas{reason="unavailable"}) > 0
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            {{ $value }} partition replicas are on devices that are down or have failed.
+          remedy: >-
+            Run `ringstack ring status`. Restore the devices, or replace them so that repair copies
+            their data.
+
+      - alert: RingstackRepairBehind
+        expr: |
+          ringstack_missing_replicas{reason="incomplete"} > 0
+          unless on (job) ringstack_rebalance_active == 1
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $value }} partition replicas on {{ $labels.node }} lack data.
+          remedy: >-
+            Run `ringstack ring status` and `ringstack logs noded`. Check for full devices and a low
+            throttle.
+
+      - alert: RingstackRebalanceStalled
+        expr: |
+          ringstack_rebalance_active == 1
+          unless ringstack_rebalance_paused == 1
+          unless changes(ringstack_ring_epoch[15m]) > 0
+          unless delta(ringstack_rebalance_remaining_bytes[15m]) < 0
+          unless delta(ringstack_rebalance_remaining_partitions[15m]) < 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The ring change makes no progress.
+          remedy: >-
+            Run `ringstack ring status` on {{ $labels.node }}. Restore or replace the devices for
+            which the change waits.
+
+      - alert: RingstackDeviceSpaceLow
+        expr: ringstack_device_free_bytes / ringstack_device_size_bytes < 0.15
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Device {{ $labels.device }} on {{ $labels.node }} has {{ $value | humanizePercentage }}
+            free space.
+          remedy: >-
+            Delete data, or add a disk with `ringstack ring add`.
+
+      - alert: RingstackDeviceFillingUp
+        expr: |
+          predict_linear(ringstack_device_free_bytes[1d], 7 * 86400) < 0
+          and ringstack_device_free_bytes / ringstack_device_size_bytes < 0.4
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Device {{ $labels.device }} on {{ $labels.node }} will be full within a week.
+          remedy: >-
+            Add a disk with `ringstack ring add`, or find the source of the growth with `ringstack
+            usage`.
+
+      - alert: RingstackDataCorruption
+        expr: |
+          increase(ringstack_device_damage_found_total[1h]) > 0
+          or ringstack_device_damaged_records > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Device {{ $labels.device }} on {{ $labels.node }} has returned corrupt data.
+          remedy: >-
+            Run `ringstack scrub`, and check the disk's SMART data. Replace the disk if corruption
+            recurs.
+
+      - alert: RingstackErrorRateHigh
+        expr: |
+          sum by (job, node, api) (rate(ringstack_request_seconds_count{status="5xx"}[5m]))
+            / sum by (job, node, api) (rate(ringstack_request_seconds_count[5m])) > 0.05
+          and sum by (job, node, api) (rate(ringstack_request_seconds_count{status="5xx"}[5m])) > 0.05
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            {{ $value | humanizePercentage }} of the {{ $labels.api }} requests on {{ $labels.node
+            }} fail.
+          remedy: >-
+            Run `ringstack doctor`, and look for status 5xx in `ringstack logs`.
+
+      - alert: RingstackReadLatencyHigh
+        expr: |
+          histogram_quantile(0.99, sum by (job, node, le) (
+            rate(ringstack_request_seconds_bucket{api=~"s3|swift", method=~"GET|HEAD"}[5m])
+          )) > 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The slowest 1% of object reads on {{ $labels.node }} take {{ $value | humanizeDuration
+            }}.
+          remedy: >-
+            Check the CPU load and the disks of the node. `ringstack why request ID` explains a slow
+            request.
+
+      - alert: RingstackPeerUnreachable
+        expr: ringstack_peers{state="unreachable"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.node }} cannot reach {{ $value }} other nodes.
+          remedy: >-
+            Run `ringstack node list` on the node. Start the missing nodes, or check the network
+            between the nodes.
+
+      - alert: RingstackClockOffset
+        expr: |
+          abs(ringstack_clock_timestamp_seconds - timestamp(ringstack_clock_timestamp_seconds)) > 5
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The clock of {{ $labels.node }} is off by {{ $value | humanizeDuration }}.
+          remedy: >-
+            Check time synchronization on the node and on the Prometheus server with `timedatectl`.
+
+      - alert: RingstackCertificateExpiring
+        expr: ringstack_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The HTTPS certificate of {{ $labels.node }} expires in {{ $value | humanizeDuration }}.
+          remedy: >-
+            Replace the certificate files. A restart of the cloud renews a self-signed certificate.
+
+      - alert: RingstackDatabaseDown
+        expr: ringstack_database_up == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            The API process on {{ $labels.node }} cannot write to the database.
+          remedy: >-
+            Read `ringstack logs apid`. Check the PostgreSQL server, or the free space in the data
+            directory.
+
+      - alert: RingstackJobBacklog
+        expr: max by (job, queue) (ringstack_job_wait_seconds) > 300
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            A job in {{ $labels.queue }} has waited {{ $value | humanizeDuration }} for a worker.
+          remedy: >-
+            Look for failing jobs in `ringstack logs apid`, and for hosts that are down in
+            `ringstack doctor`.
+
+      - alert: RingstackBackupStale
+        expr: |
+          time() - ringstack_backup_last_success_timestamp_seconds
+            > ignoring (location) group_left ()
+          (ringstack_backup_interval_seconds > 0 or ringstack_backup_interval_seconds + 86400) + 7200
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            There is no recent backup in the location {{ $labels.location }}.
+          remedy: >-
+            Run `ringstack doctor` on {{ $labels.node }}. For an external copy, set backup.directory
+            or backup.s3_endpoint.
