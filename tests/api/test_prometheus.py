@@ -12,13 +12,12 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
-from shutil import which
 from typing import Any
 from urllib.parse import urlencode
 
 import pytest
 
-from tests.support import load_clock, tool_install
+from tests.support import load_clock, prometheus
 from tests.support.remote_write import encode_series
 from tests.support.telemetry_harness import TelemetryHarness
 
@@ -203,7 +202,8 @@ class ReferencePrometheus:
         config.write_text("global: {}\n")
         self._log = (directory / "log").open("wb")
         command = (
-            *("prometheus", f"--config.file={config}", f"--storage.tsdb.path={directory / 'data'}"),
+            *(prometheus.program("prometheus"), f"--config.file={config}"),
+            f"--storage.tsdb.path={directory / 'data'}",
             *(f"--web.listen-address={self.address}", "--web.enable-remote-write-receiver"),
             "--storage.tsdb.retention.time=100y",
         )
@@ -239,7 +239,6 @@ class ReferencePrometheus:
 
 @pytest.fixture(scope="module")
 def judge(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReferencePrometheus]:
-    tool_install.debian(lambda: set() if which("prometheus") else {"prometheus"})
     server = ReferencePrometheus(tmp_path_factory.mktemp("prometheus"))
     server.wait()
     assert server.request("/api/v1/write", encode_series(sample_series()), HEADERS)[0] == 204

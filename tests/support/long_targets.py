@@ -135,6 +135,9 @@ TARGETS = {
     ),
     "backup": Target("Backup and restore of real clouds", "operations/test_backup.py"),
     "upgrade": Target("Upgrades and rollbacks of real clouds", "operations/test_upgrade.py"),
+    "monitoring": Target(
+        "Prometheus with the alert rules and the dashboard queries", "operations/test_monitoring.py"
+    ),
     "packages": Target(
         "The Debian package and the OCI image, in a chroot",
         """operations/test_packages.py::test_package_installs
