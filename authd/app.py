@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from authd import purge, revocations, settings
+from authd import purge, revocations
 from authd.api.discovery import Discovery
 from authd.bootstrap import BootstrapPlan, bootstrap, register_services, update_endpoint_address
 from authd.federation.oidc import OpenIdConnect
@@ -26,6 +26,7 @@ from core.installation import Config, Installation, object_url
 from core.rpc.mtls import Trust
 from core.service.context import CatalogEntry, ServiceContext
 from core.service.definition import ApiDefinition, ServiceDefinition
+from core.settings.identity import IdentitySettings
 from core.sql.database import Database
 
 
@@ -36,7 +37,7 @@ async def load_service(
     node: str,
     keyring: Keyring,
     *,
-    settings_file: Path,
+    settings: IdentitySettings,
     federation_file: Path,
 ) -> Service:
     """Load the in-memory state and return the identity service."""
@@ -53,7 +54,7 @@ async def load_service(
         vault,
         known_addresses,
         OpenIdConnect(env, federation_file),
-        settings.load(settings_file),
+        settings,
     )
 
     async def follow() -> None:
@@ -109,7 +110,7 @@ async def open_service(context: ServiceContext) -> Service:
         load_service,
         POLICY,
         keyring,
-        settings_file=installation.policy / settings.FILE,
+        settings=context.config.identity_settings,
         federation_file=installation.data / "federation.yaml",
     )
     plan = bootstrap_plan(context)

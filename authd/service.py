@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 from authd.federation.oidc import OpenIdConnect
 from authd.identity.password import Hasher
 from authd.login.known_addresses import KnownAddresses
-from authd.settings import Settings
 from authd.vault import Vault
 from core.auth.keyring import Keyring
 from core.auth.revocation import RevocationList
 from core.service.base import BaseService
+from core.settings.identity import IdentitySettings
 
 TOKEN_LIFETIME_S = 3600
 TREE_DEPTH_MAX = 5
@@ -27,7 +27,7 @@ class Service(BaseService):
     vault: Vault
     known_addresses: KnownAddresses
     oidc: OpenIdConnect
-    settings: Settings = field(default_factory=Settings)
+    settings: IdentitySettings = field(default_factory=IdentitySettings)
 
     def new_id(self) -> str:
         """Return a random ID in the form of a UUID without dashes."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 
 from authd.identity_api import IdentityAPI
-from blockd import settings
 from blockd.agent.client import DaemonNodes
 from blockd.api.discovery import Discovery
 from blockd.api.paths import with_project_variants
@@ -81,7 +80,7 @@ def _open_nodes(context: ServiceContext) -> Nodes:
 
 def _open_chunks(context: ServiceContext) -> Chunks:
     """Return the backup storage: the cloud's object store, or a configured target."""
-    target = settings.load(context.installation.policy / settings.FILE).backup_target
+    target = context.config.block_storage.backup_target
     if target is not None:
         return S3Chunks(context.env, target)
     url = local_url(context.config, context.config.object_port)

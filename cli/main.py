@@ -21,6 +21,7 @@ COMMANDS = {
     "up": ("cli.cloud.up", "Start a cloud on this machine, creating it on first use."),
     "down": ("cli.cloud.down", "Stop the cloud."),
     "status": ("cli.cloud.status", "Show processes, ports and memory usage."),
+    "config": ("cli.cloud.config", "Show, check and change the settings."),
     "env": ("cli.cloud.env", "Print credentials for the openstack, aws and swift clients."),
     "console": ("cli.cloud.console", "Print a single-use login link for the web console."),
     "password": ("cli.cloud.password", "Reset the administrator password."),
@@ -62,6 +63,7 @@ SECTIONS = {
         "up",
         "down",
         "status",
+        "config",
         "env",
         "console",
         "password",
@@ -98,11 +100,16 @@ class RootRequired(Refused):
 def reexec_as_root(arguments: list[str], data: Path) -> None:
     """Re-execute this command under `sudo`, or return if `sudo` is not installed."""
     from cli.locate_data_dir import DATA_DIR_VARIABLE
+    from cli.settings.schema import SETTINGS
 
     if sudo := shutil.which("sudo"):
         click.echo("the cloud is owned by root: re-running with sudo", err=True)
         # The PATH of sudo lacks this program, and sudo drops the variable that selects the cloud.
-        os.execv(sudo, ["sudo", "env", f"{DATA_DIR_VARIABLE}={data}", sys.executable, *arguments])  # noqa: S606
+        command = ["env", f"{DATA_DIR_VARIABLE}={data}", sys.executable, *arguments]
+        # Settings may be secrets, so only the names of their variables become arguments.
+        variables = (setting.variable for setting in SETTINGS.values())
+        preserved = [f"--preserve-env={name}" for name in variables if name in os.environ]
+        os.execv(sudo, ["sudo", *preserved, *command])  # noqa: S606
 
 
 class LazyGroup(click.Group):

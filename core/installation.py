@@ -19,9 +19,14 @@ from core.errors import Corrupt, NotFound
 from core.limits import SHARD_ROWS
 from core.real import is_empty, write_durably
 from core.settings.backup import BackupSettings
+from core.settings.block_storage import BlockStorageSettings
+from core.settings.identity import IdentitySettings
+from core.settings.image import ImageSettings
 from core.settings.metrics import MetricsSettings
+from core.settings.network import NetworkSettings
 
 CONFIG = "config.json"
+SETTINGS = "ringstack.toml"  # The operator's desired settings. Only the CLI reads this file.
 SECRETS = "secrets.json"
 # Holds the former name and zone until a rename is complete; see `cli.cluster.rename`.
 RENAMING = "renaming"
@@ -38,9 +43,11 @@ T = TypeVar("T")
 
 
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The settings of one machine.
+    """The applied settings of one machine, and the state that Ringstack maintains for it.
 
-    An unknown key is an error.
+    `ringstack up` derives the settings from `ringstack.toml`, so a command that changes one must
+    also change that file (`cli.settings.file`). Each field that holds a Struct is a table of that
+    file, named without the suffix `_settings`. An unknown key is an error.
 
     Attributes:
         node: This machine's name in the ring, which lists its devices.
@@ -59,6 +66,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         certificate: The PEM certificate file for HTTPS, or empty for none.
         certificate_key: The PEM key file for HTTPS, or empty for none.
         chosen_metrics_port: Not a setting, but the port of `/metrics` while `metrics.port` is 0.
+        has_settings_file: False until the settings have been copied to `ringstack.toml`.
+        from_environment: The keys of the settings whose values came from environment variables.
         data_format: Not a setting, but the version of the stored data (`core.data_format`).
             Releases that predate it reject the file because the key is unknown to them.
     """
@@ -95,6 +104,12 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     backup: BackupSettings = BackupSettings()
     metrics: MetricsSettings = MetricsSettings()
     chosen_metrics_port: int = 0
+    identity_settings: IdentitySettings = IdentitySettings()
+    image: ImageSettings = ImageSettings()
+    block_storage: BlockStorageSettings = BlockStorageSettings()
+    network: NetworkSettings = NetworkSettings()
+    has_settings_file: bool = False
+    from_environment: tuple[str, ...] = ()
     data_format: int = UNVERSIONED
 
 
@@ -190,6 +205,7 @@ class Installation:
         self.devices = self.data / "devices"
         self.keys = self.data / "keys" / "token"
         self.policy = self.data / "policy"
+        self.settings_file = self.data / SETTINGS
         # Where services connect to the identity service.
         self.api_socket = f"unix:{self.run}/apid.sock"
         # RPC socket of this node's block daemon.

@@ -504,10 +504,13 @@ def _other_owner(directory: Path) -> tuple[int, int] | None:
     return (status.st_uid, status.st_gid) if status.st_uid else None
 
 
-def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
+def write_durably(
+    path: Path, data: bytes, mode: int = 0o600, *, like: os.stat_result | None = None
+) -> None:
     """Replace a file atomically and durably; this is thread-safe.
 
-    It writes and syncs a temporary file, renames it, and syncs the directory.
+    It writes and syncs a temporary file, renames it, and syncs the directory. With `like`, the
+    file gets that file's mode and, as far as this user may set them, its owner and group.
 
     Raises:
         OSError: The write failed. No temporary file remains. The old file is intact unless only
@@ -519,7 +522,11 @@ def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
     fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
     try:
         try:
-            if owner := _other_owner(path.parent):
+            if like is not None:
+                with contextlib.suppress(PermissionError):
+                    os.fchown(fd, -1 if os.geteuid() else like.st_uid, like.st_gid)
+                os.fchmod(fd, like.st_mode & 0o777)
+            elif owner := _other_owner(path.parent):
                 os.fchown(fd, *owner)
             write_all(fd, [data], 0)
             os.fsync(fd)

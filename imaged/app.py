@@ -14,7 +14,6 @@ from core.api.route import Route
 from core.http.server import Request, Response
 from core.service.context import CatalogEntry, ServiceContext
 from core.service.definition import ApiDefinition, ServiceDefinition
-from imaged import settings
 from imaged.api.data import Data
 from imaged.api.definitions import MetadefTags, Objects, Properties
 from imaged.api.images import Images
@@ -112,7 +111,7 @@ async def open_service(context: ServiceContext) -> Components:
         Service,
         POLICY,
         context.require(Volumes).for_service(IMAGES),
-        settings.load(context.installation.policy / settings.FILE),
+        context.config.image,
         context.installation.data / "scratch" / "image",
         f"{context.config.node}/{context.env.random_bytes(8).hex()}",
         context.callbacks,

@@ -10,31 +10,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 
-import msgspec
+from core.settings.image import ALL_ROLES, NO_ROLES, PropertyRule
 
-ALL_ROLES, NO_ROLES = "@", "!"
 VERBS = ("create", "read", "update", "delete")
-
-
-class PropertyRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Regular expression for property names, with the roles allowed for each verb."""
-
-    pattern: str
-    create: tuple[str, ...] = (NO_ROLES,)
-    read: tuple[str, ...] = (NO_ROLES,)
-    update: tuple[str, ...] = (NO_ROLES,)
-    delete: tuple[str, ...] = (NO_ROLES,)
-
-
-def check_rules(rules: Iterable[PropertyRule]) -> None:
-    """Raise ValueError if a rule's pattern is not a valid regular expression."""
-    for rule in rules:
-        try:
-            re.compile(rule.pattern)
-        except re.error as error:
-            raise ValueError(
-                f"{rule.pattern!r} is not a valid regular expression: {error}"
-            ) from None
 
 
 def is_allowed(rules: Sequence[PropertyRule], verb: str, name: str, roles: Iterable[str]) -> bool:

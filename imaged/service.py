@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from core.service.base import BaseService, Component
+from core.settings.image import ImageSettings
 from core.sql.callbacks import Callbacks
-from imaged.settings import Settings
 from volume.contract import Volumes
 
 STORE = "ringstack"  # API name of the only store.
@@ -22,7 +22,7 @@ class Service(BaseService):
     """
 
     volumes: Volumes
-    settings: Settings
+    settings: ImageSettings
     scratch: Path
     owner: str
     callbacks: Callbacks

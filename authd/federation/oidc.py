@@ -58,6 +58,20 @@ class _Providers(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     providers: dict[str, Provider] = {}
 
 
+def load_providers(path: Path) -> dict[str, Provider]:
+    """Return the providers by ID, or none if the file does not exist.
+
+    Raises:
+        Corrupt: The file is invalid.
+    """
+    try:
+        return msgspec.yaml.decode(path.read_bytes(), type=_Providers).providers
+    except FileNotFoundError:
+        return {}
+    except msgspec.MsgspecError as error:
+        raise Corrupt("BadFile", f"{path}: {error}") from None
+
+
 class _ProviderMetadata(NamedTuple):
     """A provider's discovery document and keys, and when they were fetched."""
 
@@ -82,15 +96,7 @@ class OpenIdConnect:
             Fault: The provider is not configured (401).
             Corrupt: The settings file is invalid.
         """
-        try:
-            raw = self._path.read_text()
-        except FileNotFoundError:
-            raise unauthorized("The identity provider is not configured.") from None
-        try:
-            config = msgspec.yaml.decode(raw, type=_Providers)
-        except msgspec.MsgspecError as error:
-            raise Corrupt("BadFile", f"{self._path}: {error}") from None
-        provider = config.providers.get(idp_id)
+        provider = load_providers(self._path).get(idp_id)
         if provider is None:
             raise unauthorized("The identity provider is not configured.")
         return provider

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import re
 
-from authd.settings import Settings
 from authd.tables.user import PasswordRow, UserOptions, UserRow
 from core.api.fault import bad_request
+from core.settings.identity import IdentitySettings
 
 DAY_US = 86_400_000_000
 SECOND_US = 1_000_000
 
 
-def check_strength(settings: Settings, password: str) -> None:
+def check_strength(settings: IdentitySettings, password: str) -> None:
     """Raise a 400 Fault if the password does not match the `password_regex` setting.
 
     The pattern is anchored only at the start of the password, as with `re.match`.
@@ -27,7 +27,7 @@ def check_strength(settings: Settings, password: str) -> None:
 
 
 def expires_us(
-    settings: Settings, options: UserOptions, now_us: int, *, self_service: bool
+    settings: IdentitySettings, options: UserOptions, now_us: int, *, self_service: bool
 ) -> int | None:
     """Return when a password set now expires, or None if it never does.
 
@@ -46,7 +46,7 @@ def is_expired(options: UserOptions, until_us: int | None, now_us: int) -> bool:
     return until_us is not None and until_us <= now_us and not options.get("ignore_password_expiry")
 
 
-def is_locked(settings: Settings, user: UserRow, now_us: int) -> bool:
+def is_locked(settings: IdentitySettings, user: UserRow, now_us: int) -> bool:
     """Return True if the user is locked out after too many recent failures."""
     if not settings.lockout_failure_attempts:
         return False
@@ -57,7 +57,7 @@ def is_locked(settings: Settings, user: UserRow, now_us: int) -> bool:
     return now_us < user["failed_us"] + settings.lockout_duration_s * SECOND_US
 
 
-def next_failure_count(settings: Settings, user: UserRow, now_us: int) -> int:
+def next_failure_count(settings: IdentitySettings, user: UserRow, now_us: int) -> int:
     """Return the user's count of failed logins after one more failure.
 
     The count restarts at 1 if the user was locked out and that lockout has expired.
@@ -68,7 +68,7 @@ def next_failure_count(settings: Settings, user: UserRow, now_us: int) -> int:
     return user["failed_count"] + 1
 
 
-def is_inactive(settings: Settings, user: UserRow, now_us: int) -> bool:
+def is_inactive(settings: IdentitySettings, user: UserRow, now_us: int) -> bool:
     """Return True if the user counts as disabled because of inactivity."""
     days = settings.disable_user_account_days_inactive
     if not days or user["options"].get("ignore_user_inactivity"):
@@ -76,7 +76,7 @@ def is_inactive(settings: Settings, user: UserRow, now_us: int) -> bool:
     return user["active_us"] + days * DAY_US <= now_us
 
 
-def check_age(settings: Settings, current: PasswordRow, now_us: int) -> None:
+def check_age(settings: IdentitySettings, current: PasswordRow, now_us: int) -> None:
     """Raise a 400 Fault if the user last changed the password too recently."""
     if not settings.minimum_password_age_days or not current["self_service"]:
         return
@@ -100,7 +100,7 @@ def check_changeable(options: UserOptions) -> None:
         )
 
 
-def password_reuse_error(settings: Settings) -> Exception:
+def password_reuse_error(settings: IdentitySettings) -> Exception:
     """Return the error for a recently used password."""
     return bad_request(
         "The new password cannot be identical to a previous password. The total number which "

@@ -14,10 +14,10 @@ from authd.identity import password_rules, users
 from authd.login.known_addresses import Failures, LoginSource
 from authd.resource.domains import DEFAULT
 from authd.service import Service
-from authd.settings import Settings
 from authd.tables.project import project
 from authd.tables.user import PasswordRow, UserRow
 from core.api.fault import unauthorized
+from core.settings.identity import IdentitySettings
 from core.sql import rows
 from core.sql.database import Connection
 
@@ -108,7 +108,7 @@ async def _record_attempt(
 
 
 def _is_exempt_from_lockout(
-    settings: Settings, user: UserRow, address_failures: Failures | None, now_us: int
+    settings: IdentitySettings, user: UserRow, address_failures: Failures | None, now_us: int
 ) -> bool:
     """Return True if the user may log in from this client address despite an account lockout.
 

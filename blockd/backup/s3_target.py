@@ -8,13 +8,13 @@ from __future__ import annotations
 from lxml import etree
 
 from blockd.backup.swift_target import raise_for_status
-from blockd.settings import BackupTarget
 from core.auth.s3_signature import Account, headers_for, path_of
 from core.auth.sigv4 import canonical_query
 from core.env import Env
 from core.errors import Unavailable
 from core.http.client import BODY_BYTES_MAX, TIMEOUT_S, Reply
 from core.http.external_client import ExternalClient
+from core.settings.block_storage import BackupTarget
 
 NAMES_MAX = 1000
 PARSER_OPTIONS = {"resolve_entities": False, "no_network": True, "load_dtd": False}

@@ -11,11 +11,14 @@ import secrets
 import socket
 from pathlib import Path
 
+import msgspec
+
 from core.auth.random_secret import random_secret
 from core.errors import Conflict, Refused
 from core.format_record import installed_release, write_formats
 from core.installation import CONFIG, IDENTITY, RESTORING, Config, Installation, Secrets
 from core.real import check_writable, make_directory
+from core.settings.node import REGION
 from core.shared_format import FormatState
 from ring.draft import Draft
 from ring.new_devices import new_devices
@@ -25,7 +28,6 @@ from ring.store import RingStore
 
 DEVICE_COUNT = 4
 DOMAINS = ("localhost", "s3.localhost")
-REGION = "us-east-1"
 REGION_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 CODEC = "isa_l_rs_cauchy"
 
@@ -125,6 +127,14 @@ def check_never_ran(installation: Installation) -> None:
         )
 
 
+def check_region(region: str) -> None:
+    """Raise Refused if a region name cannot be used in signatures and in the catalog."""
+    if REGION_NAME.fullmatch(region) is None:
+        raise Refused(
+            "BadRegion", f"{region[:80]!r} is not 1 to 64 letters, digits, '.', '_' or '-'"
+        )
+
+
 def install(
     installation: Installation,
     *,
@@ -142,27 +152,9 @@ def install(
     without: tuple[str, ...] = (),
     region: str = REGION,
 ) -> None:
-    """Create the data directory of a new cloud.
-
-    Raises:
-        Refused: The region or devices are invalid.
-        Conflict: The directory holds remains of another cloud.
-    """
-    from ring.build import build
-
-    if REGION_NAME.fullmatch(region) is None:
-        raise Refused(
-            "BadRegion", f"{region[:80]!r} is not 1 to 64 letters, digits, '.', '_' or '-'"
-        )
-    check_never_ran(installation)
-    paths = device_paths(installation, devices)
-    check_devices_unused(installation, paths)
-    make_directory(installation.data)
-    installation.data.chmod(0o700)
-    for directory in (installation.run, installation.logs, installation.ring):
-        make_directory(directory)
+    """Create the data directory of a new cloud for a test, without reading any settings."""
     config = Config(
-        installation=secrets.token_hex(16),
+        installation="",
         listen=listen,
         object_port=object_port,
         api_port=api_port,
@@ -177,6 +169,27 @@ def install(
         without=without,
         database=database,
     )
+    create_data_dir(installation, config, devices)
+
+
+def create_data_dir(installation: Installation, config: Config, devices: tuple[str, ...]) -> None:
+    """Create the data directory of a new cloud, with a new installation ID.
+
+    Raises:
+        Refused: The region or devices are invalid.
+        Conflict: The directory holds remains of another cloud.
+    """
+    from ring.build import build
+
+    check_region(config.region)
+    check_never_ran(installation)
+    paths = device_paths(installation, devices)
+    check_devices_unused(installation, paths)
+    make_directory(installation.data)
+    installation.data.chmod(0o700)
+    for directory in (installation.run, installation.logs, installation.ring):
+        make_directory(directory)
+    config = msgspec.structs.replace(config, installation=secrets.token_hex(16))
     store = RingStore(installation.ring)
     with store.locked():
         if store.has_draft() or store.numbers():
@@ -192,12 +205,12 @@ def install(
             zone=config.zone,
             region=config.ring_region,
             listen=installation.objectd_base_address(config),
-            objectd_count=objectd_count,
+            objectd_count=config.objectd_count,
         )
         draft = Draft(settings, policies_for(len(paths)), ring_devices)
         store.write(build(draft, None).epoch)
         store.write_draft(draft)
-    if cluster_listen is not None:
+    if config.cluster_listen is not None:
         from noded.primary import create_cluster
 
         create_cluster(installation, config)

@@ -17,9 +17,10 @@ import msgspec
 
 from apid.operate.processes import processes
 from cli.api_client import Body, OpenStack
+from cli.cloud.apply_settings import save_edits
 from cli.options import data_option
+from cli.settings.desired import DesiredSettings
 from core.installation import Installation
-from networkd.agent import settings
 
 AGENT = "network"
 GUIDE_PATH = "docs/guides/networks.md"
@@ -54,9 +55,14 @@ def off(data: Path) -> None:
 def set_nat(installation: Installation, *, wanted: bool) -> None:
     """Save the NAT setting and restart the network agent so that it takes effect."""
     installation.config()  # Raises if there is no cloud in the data directory.
-    current_settings = settings.load(installation.data)
+    desired = DesiredSettings(installation)
+    desired.file.update({"network.nat": wanted or None})
+    desired.file.check()
     try:
-        settings.save(installation.data, msgspec.structs.replace(current_settings, nat=wanted))
+        save_edits(desired)
+        config = installation.config()
+        network = msgspec.structs.replace(config.network, nat=wanted)
+        installation.write_config(msgspec.structs.replace(config, network=network))
         if installation.separate_agents():
             return  # The agent supervisor detects the change.
         for row in processes(installation):
@@ -77,7 +83,8 @@ async def egress_problem(installation: Installation, command: str) -> str:
     Raises:
         RingstackError: The APIs do not respond.
     """
-    if settings.load(installation.data).nat or installation.config().identity:
+    config = installation.config()
+    if config.network.nat or config.identity:
         return ""  # In a cluster, guest traffic leaves through the node that runs the APIs.
     cloud = OpenStack(installation)
     await cloud.log_in()

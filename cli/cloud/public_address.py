@@ -13,9 +13,8 @@ from urllib.parse import urlsplit
 
 import click
 
+from cli.settings.conversion import stored_path
 from core.errors import Refused
-from core.http.forwarded import TrustedProxies
-from core.http.server_certificate import ServerCertificate
 from core.installation import Config, Installation, host_of, public_addresses
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -34,71 +33,36 @@ OPTIONS = (
 )
 
 
-def public_options(command: Command) -> Any:
-    """Add the public address options to a command as one `public` argument.
-
-    The argument maps the names of the changed settings to their values.
-    """
-
-    @functools.wraps(command)
-    def with_settings(**kwargs: Any) -> Any:
-        installation = Installation(kwargs["data"])
-        options = {
-            name: kwargs.pop(name)
-            for name in (
-                *("tls", "certificate", "certificate_key"),
-                *("public_url", "public_object_url", "trusted_proxy"),
-            )
-        }
-        return command(public=settings_of(installation, **options), **kwargs)
-
-    return functools.reduce(
-        lambda decorated, option: option(decorated), reversed(OPTIONS), with_settings
-    )
+def public_options(command: Command) -> Command:
+    """Add the options for the public URLs and the certificate to a command."""
+    return functools.reduce(lambda decorated, option: option(decorated), reversed(OPTIONS), command)
 
 
-def settings_of(
+def certificate_options(
     installation: Installation,
     *,
     tls: bool | None = None,
     certificate: Path | None = None,
     certificate_key: Path | None = None,
-    public_url: str | None = None,
-    public_object_url: str | None = None,
-    trusted_proxy: tuple[str, ...] = (),
 ) -> dict[str, Any]:
-    """Return the settings that the public address options change.
-
-    None means that an option was not given, and "" clears a setting.
+    """Return the settings that the TLS options change. None means that an option was not given.
 
     Raises:
-        Refused: An option is invalid or conflicts with another.
+        Refused: The options conflict.
     """
     if (certificate is None) != (certificate_key is None):
         raise Refused(
             "HalfCertificate", "--certificate and --certificate-key must be used together"
         )
-    if certificate is not None and tls is False:
+    if certificate is None or certificate_key is None:
+        return {} if tls is None else {"tls": tls, "certificate": "", "certificate_key": ""}
+    if tls is False:
         raise Refused("HalfCertificate", "--no-tls cannot be used with a certificate")
-    files: tuple[Path | str, Path | str] | None = None
-    if certificate is not None and certificate_key is not None:
-        # Do not resolve symlinks, because renewal tools point them at the newest certificate.
-        files = certificate.absolute(), certificate_key.absolute()
-        ServerCertificate(*files)
-    elif tls is not None:
-        files = installation.generated_certificate if tls else ("", "")
-    settings: dict[str, Any] = {}
-    if files is not None:
-        settings = {"certificate": str(files[0]), "certificate_key": str(files[1])}
-    if public_url is not None:
-        settings["public_url"] = normalize_url(public_url)
-    if public_object_url is not None:
-        settings["public_object_url"] = normalize_url(public_object_url)
-    if trusted_proxy:
-        networks = tuple(filter(None, trusted_proxy))
-        TrustedProxies(networks)
-        settings["trusted_proxies"] = networks
-    return settings
+    return {
+        "tls": True,
+        "certificate": stored_path(installation, str(certificate.absolute())),
+        "certificate_key": stored_path(installation, str(certificate_key.absolute())),
+    }
 
 
 def normalize_url(url: str) -> str:

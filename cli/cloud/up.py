@@ -23,49 +23,37 @@ from apid.operate.shared_disks import shared_disk_warning
 from apid.services import OPTIONAL, runs_guests
 from cli import packaged
 from cli.cloud import compute_prerequisites
+from cli.cloud.apply_settings import apply_settings, check_unchanged, resolve
 from cli.cloud.backup_notices import startup_notices
-from cli.cloud.init_data_dir import REGION, default_proxy_count, device_paths, install
-from cli.cloud.optional_services import apply_without, requested_without
-from cli.cloud.ports import check_ports_free, free_port
-from cli.cloud.public_address import public_options, refresh_self_signed_certificate
+from cli.cloud.init_data_dir import device_paths
+from cli.cloud.optional_services import apply_without
+from cli.cloud.public_address import certificate_options, public_options
 from cli.cloud.service_manager import notify_ready, service_startup
-from cli.cluster.readdress import (
-    apply_new_address,
-    check_addresses,
-    check_cluster_listen,
-    set_cluster_address,
-)
 from cli.locate_data_dir import default_data
 from cli.options import data_option, without_option
+from cli.settings.desired import DesiredSettings
+from cli.settings.schema import Values
 from cli.upgrade.first_start import upgrade_node
 from core.auth import keyring
-from core.errors import Conflict, Refused, RingstackError, Unavailable
+from core.errors import Conflict, RingstackError, Unavailable
 from core.installation import (
-    RENAMING,
-    Config,
     Installation,
     identity_url,
     object_url,
-    public_addresses,
 )
 from core.real import RealEnv, make_directory
 from core.reserved_space import LOW_SPACE_BYTES
 from core.rpc.mtls import AUTHORITY_KEY, MEMBERSHIP_FILE
 from core.runtime.daemon_state import STOPPED, DaemonState
-from ring.store import RingStore, local_devices
+from core.settings.node import REGION
+from ring.store import local_devices
 
 START_TIMEOUT_S = 90.0
 SLOW_START_NOTICE_S = 15.0  # Seconds before `up` prints a notice that it is still starting.
 LEFTOVER_TIMEOUT_S = 30.0
 START_STOP_TIMEOUT_S = 180.0  # Allows for the minute that guests have to shut down.
-IMMUTABLE_OPTIONS = {  # Options that are fixed at creation, mapped to their settings.
-    "database": "database",
-    "region": "region",
-    "objectd_count": "objectd_count",
-}
-# Settings for the address at which clients reach the cloud.
-ADDRESS_SETTINGS = ("listen", "object_port", "api_port")
-DATABASE_URL_PREFIX = "postgresql+asyncpg://"
+# The settings of the options whose names differ. Any other option has the name of its setting.
+SETTING_BY_OPTION = {"name": "node", "proxies": "proxy_count", "trusted_proxy": "trusted_proxies"}
 
 
 @click.command()
@@ -92,6 +80,12 @@ DATABASE_URL_PREFIX = "postgresql+asyncpg://"
     metavar="NAME",
     help="Enable a disabled service again.",
 )
+@click.option(
+    "--force-services",
+    is_flag=True,
+    envvar="RINGSTACK_FORCE_SERVICES",  # For a cloud that only systemd starts.
+    help="Change this node's services, although the other nodes cannot be checked.",
+)
 @click.option("--objectd-count", type=click.IntRange(1, 64), help="[default: one per device]")
 @click.option(
     "--proxies",
@@ -105,85 +99,26 @@ def up(
     devices: tuple[str, ...],
     *,
     detach: bool,
-    listen: str,
-    object_port: int,
-    api_port: int,
-    database: str,
-    cluster_listen: str | None,
-    plain_links: bool,
-    name: str | None,
-    zone: int,
-    region: str,
-    objectd_count: int | None,
-    proxies: int | None,
     without: tuple[str, ...],
     enable: tuple[str, ...],
-    public: Mapping[str, Any],
+    force_services: bool,
+    **options: Any,
 ) -> None:
-    """Start a cloud on this machine, creating it on first use."""
+    """Start a cloud on this machine, creating it on first use.
+
+    Options override the RINGSTACK_* variables and DATA/ringstack.toml, and are saved in that file.
+    """
     began = time.monotonic()
     installation = Installation(data)
-    if database and not database.startswith(DATABASE_URL_PREFIX):
-        raise Refused(
-            "BadDatabase",
-            f"--database must have the form {DATABASE_URL_PREFIX}USER:PASSWORD@HOST/NAME",
-        )
     wait_until_settled(installation)
-    without = requested_without(installation, without, enable)
+    desired = resolve(installation, option_values(installation, options))
+    desired.change_services(without, enable)
+    select_devices(desired, devices)
     if installation.supervisor_pid() is not None:
-        if devices:
-            check_same_devices(installation, split_devices(devices))
-        check_unchanged(installation, explicit_options(), public)
-        click.echo(format_summary(installation, "already running"))
+        print_running(desired)
         return
     wait_for_leftovers(installation)
-    if installation.exists:
-        upgrade_node(installation, database)
-    if not installation.exists:
-        object_port, api_port = object_port or free_port(listen), api_port or free_port(listen)
-        check_ports_free(listen, object_port, api_port)
-        if cluster_listen:
-            check_cluster_listen(cluster_listen)
-        install(
-            installation,
-            devices=split_devices(devices),
-            listen=listen,
-            object_port=object_port,
-            api_port=api_port,
-            proxy_count=proxies or default_proxy_count(),
-            database=database,
-            node=name,
-            zone=zone,
-            cluster_listen=cluster_listen,
-            plain_links=plain_links,
-            objectd_count=objectd_count,
-            without=without,
-            region=region,
-        )
-    else:
-        if devices:
-            check_same_devices(installation, split_devices(devices))
-        cli_options = explicit_options()
-        check_same_settings(installation.config(), cli_options)
-        overrides = {
-            name: cli_options[name]
-            for name in (*ADDRESS_SETTINGS, "database")
-            if cli_options.get(name)
-        }
-        overrides |= {"proxy_count": proxies} if proxies else {}
-        overrides |= ({"node": name} if name else {}) | (
-            {"zone": zone} if "zone" in cli_options else {}
-        )
-        apply_changed_options(
-            installation, {**overrides, **public}, cluster_listen, plain_links=plain_links
-        )
-        apply_without(installation, without)
-    save_address_settings(installation, public)
-    refresh_self_signed_certificate(installation)
-    config = installation.config()
-    check_addresses(config)
-    check_storage_classes(installation)
-    check_ports_free(config.listen, config.object_port, config.api_port)
+    apply_settings(desired, force_services=force_services)
     with service_startup(installation, detach=detach):
         supervisor = start(installation, detach=detach)
         notify_ready()
@@ -192,13 +127,37 @@ def up(
         sys.exit(wait_in_foreground(supervisor))
 
 
-def check_storage_classes(installation: Installation) -> None:
-    """Raise Refused if an S3 storage class maps to a policy that does not exist."""
-    from proxy.s3.storage_class import validate_mapping
+def option_values(installation: Installation, options: Mapping[str, Any]) -> Values:
+    """Return the settings for those of the current command's `options` that were given."""
+    source = click.get_current_context().get_parameter_source
+    values = {
+        SETTING_BY_OPTION.get(name, name): value
+        for name, value in options.items()
+        if source(name) is click.core.ParameterSource.COMMANDLINE
+    }
+    if "trusted_proxies" in values:  # An empty argument clears the list.
+        values["trusted_proxies"] = list(filter(None, values["trusted_proxies"]))
+    tls = {key: values.pop(key, None) for key in ("tls", "certificate", "certificate_key")}
+    return values | certificate_options(installation, **tls)
 
-    classes, epoch = installation.config().storage_classes, RingStore(installation.ring).current()
-    if classes and epoch is not None:
-        validate_mapping(classes, epoch.policies)
+
+def select_devices(desired: DesiredSettings, devices: tuple[str, ...]) -> None:
+    """Use `--devices` for a new node, or compare it with the devices of an existing node.
+
+    The option is not saved, because the ring records the devices.
+    """
+    if devices and desired.applied is None:
+        desired.options["initial_devices"] = list(split_devices(devices))
+    elif devices:
+        check_same_devices(desired.installation, split_devices(devices))
+
+
+def print_running(desired: DesiredSettings) -> None:
+    """Print the summary of a running cloud, or raise Conflict if an option would change it."""
+    pending = check_unchanged(desired)
+    click.echo(format_summary(desired.installation, "already running"))
+    if pending:
+        click.echo(f"  warning      changed settings await a restart: {', '.join(pending)}")
 
 
 def wait_until_settled(installation: Installation) -> None:
@@ -232,108 +191,6 @@ def wait_for_leftovers(installation: Installation) -> None:
                     "Leftover", f"process {state.pid} from an earlier start has not exited: kill it"
                 )
             time.sleep(0.05)
-
-
-def apply_changed_options(
-    installation: Installation,
-    overrides: Mapping[str, Any],
-    cluster_listen: str | None,
-    *,
-    plain_links: bool,
-) -> None:
-    """Apply changed options to an existing cloud, or none of them if one is rejected.
-
-    Raises:
-        Conflict: A change conflicts with the cluster or machine state.
-        Refused: An option is invalid.
-        Unavailable: The primary node or the database is unreachable.
-    """
-    apply_new_address(installation)
-    if (installation.data / RENAMING).exists():
-        from cli.cluster.rename import apply_rename
-
-        apply_rename(installation, overrides.get("database", ""))
-    config, new_config = installation.config(), with_address_settings(installation, overrides)
-    is_renamed = (new_config.node, new_config.zone) != (config.node, config.zone)
-    if is_renamed:
-        from cli.cluster.rename import check_rename, rename
-
-        check_rename(installation, new_config)
-    if plain_links and not (cluster_listen := cluster_listen or new_config.cluster_listen):
-        raise Refused(
-            "NoCluster", "--plain-links applies only to links between nodes: see --cluster-listen"
-        )
-    if cluster_listen and cluster_listen != new_config.cluster_listen:
-        check_cluster_listen(cluster_listen)
-    with_cluster_listen = msgspec.structs.replace(
-        new_config, cluster_listen=cluster_listen or new_config.cluster_listen
-    )
-    check_addresses(with_cluster_listen)
-    check_ports_free(new_config.listen, new_config.object_port, new_config.api_port)
-    if cluster_listen:
-        set_cluster_address(installation, cluster_listen, plain_links=plain_links)
-    if is_renamed:
-        rename(installation, new_config)
-    save_address_settings(installation, overrides)
-
-
-def save_address_settings(installation: Installation, overrides: Mapping[str, Any]) -> None:
-    """Save changed client address settings, given as a mapping of names to values.
-
-    Raises:
-        Conflict: Other nodes know this node by its old address.
-    """
-    new_config = with_address_settings(installation, overrides)
-    if new_config != installation.config():
-        installation.write_config(new_config)
-
-
-def with_address_settings(installation: Installation, overrides: Mapping[str, Any]) -> Config:
-    """Return the configuration with the given address settings applied.
-
-    Raises:
-        Conflict: Other nodes know this node by its old address.
-    """
-    from noded.primary import membership_of
-
-    config = installation.config()
-    new_config = msgspec.structs.replace(config, **overrides)
-    if new_config == config:
-        return config
-    is_cluster_primary = config.cluster_listen and not config.identity
-    differs = any(getattr(new_config, name) != getattr(config, name) for name in ADDRESS_SETTINGS)
-    if differs and is_cluster_primary and len(membership_of(installation).members) > 1:
-        raise Conflict(
-            "NotAlone",
-            "the cluster address cannot change, because other nodes use it to reach this node",
-        )
-    former = sorted({*config.former, *public_addresses(config)})
-    return msgspec.structs.replace(new_config, former=tuple(former))
-
-
-def check_unchanged(
-    installation: Installation, cli_options: Mapping[str, object], public: Mapping[str, object]
-) -> None:
-    """Raise Conflict if an option would change the settings of a running cloud."""
-    config = installation.config()
-    if any(getattr(config, name) != value for name, value in public.items()):
-        raise Conflict(
-            "Running", "stop the cloud first (`ringstack down`) to change its public endpoints"
-        )
-    check_same_settings(config, cli_options)
-    settings = {
-        name: name for name in (*ADDRESS_SETTINGS, "cluster_listen", "plain_links", "database")
-    } | {
-        "proxies": "proxy_count",
-        "name": "node",
-        "zone": "zone",
-    }
-    for option, setting in settings.items():
-        # Port 0 means any port and counts as not given, but zone 0 is a real value.
-        is_given = cli_options.get(option) or (option == "zone" and option in cli_options)
-        if is_given and cli_options[option] != getattr(config, setting):
-            flag = option.replace("_", "-")
-            raise Conflict("Running", f"stop the cloud first (`ringstack down`) to change --{flag}")
 
 
 def print_ready(installation: Installation, began: float) -> None:
@@ -421,40 +278,6 @@ def check_same_devices(installation: Installation, devices: tuple[str, ...]) -> 
             (
                 f"the cloud in {installation.data} uses different devices; change them with "
                 "`ringstack ring`"
-            ),
-        )
-
-
-def explicit_options() -> dict[str, object]:
-    """Return the options that were given explicitly on the command line."""
-    context = click.get_current_context()
-    from_command_line = click.core.ParameterSource.COMMANDLINE
-    parameters = context.params.items()
-    return {
-        name: value
-        for name, value in parameters
-        if context.get_parameter_source(name) is from_command_line
-    }
-
-
-def check_same_settings(config: Config, cli_options: Mapping[str, object]) -> None:
-    """Raise Conflict if an option differs from a setting that is fixed at creation."""
-    for option, setting in IMMUTABLE_OPTIONS.items():
-        requested, current = cli_options.get(option), getattr(config, setting)
-        if (
-            option not in cli_options
-            or requested == current
-            or (option.endswith("_port") and requested == 0)
-        ):
-            continue
-        if option == "database" and requested and current:
-            continue  # The same database may have a new password or host.
-        raise Conflict(
-            "Settled",
-            (
-                f"--{option.replace('_', '-')} was set to {current or 'none'!r} when the "
-                "cloud was created and cannot change: omit it, or create another cloud with "
-                "--data"
             ),
         )
 
@@ -562,6 +385,7 @@ def format_summary(installation: Installation, state: str) -> str:
         f"  console      {identity_url(config).removesuffix('/identity')}/console\n"
         f'  credentials  eval "$({command("env")})"\n'
         f"  data         {installation.data} ({len(local_devices(installation))} devices)\n"
+        f"  settings     {installation.settings_file}\n"
         f"  stop         {command('down')}"
     )
 

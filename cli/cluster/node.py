@@ -14,25 +14,24 @@ import re
 import shutil
 import time
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote, urlsplit
 
 import click
 import msgspec
 
 from apid.operate.nodes import node_statuses
-from apid.services import COMPUTE, enabled_services
+from apid.services import COMPUTE
 from cli import packaged
 from cli.api_client import OpenStack
+from cli.cloud.apply_settings import new_node_config, resolve, save_joined
+from cli.cloud.desired_config import initial_devices
 from cli.cloud.init_data_dir import (
     check_devices_unused,
     check_never_ran,
-    default_proxy_count,
     device_paths,
-    node_name,
 )
-from cli.cloud.ports import check_ports_free, free_port
-from cli.cloud.up import print_ready, split_devices, start
-from cli.cluster.readdress import check_cluster_listen
+from cli.cloud.up import option_values, print_ready, select_devices, start
 from cli.options import data_option, json_option, without_option
 from core.data_format import SHARED_FORMAT_MAX, SHARED_FORMAT_MIN
 from core.errors import Conflict, Corrupt, Refused, RingstackError
@@ -40,7 +39,7 @@ from core.format_record import installed_release, write_formats
 from core.installation import Config, Installation, Secrets, is_loopback, object_url
 from core.real import RealEnv, make_directory, write_durably
 from core.rpc.link import Link
-from core.rpc.membership import Member, Membership, check_member
+from core.rpc.membership import Member, Membership
 from core.rpc.mtls import MEMBERSHIP_FILE, Trust
 from core.shared_format import FormatState, check_release
 from noded import wire
@@ -120,12 +119,7 @@ async def request_join_token(
 @click.option("--name", help="Node name. [default: hostname]")
 @click.option("--zone", type=click.IntRange(0, 65535), default=1, show_default=True)
 @click.option("--region", type=click.IntRange(0, 65535), default=1, show_default=True)
-@click.option(
-    "--cluster-listen",
-    required=True,
-    metavar="HOST:PORT",
-    help="Address for traffic between nodes.",
-)
+@click.option("--cluster-listen", metavar="HOST:PORT", help="Address for traffic between nodes.")
 @click.option("--plain-links", is_flag=True, help="Disable TLS for inter-node storage traffic.")
 @click.option("--listen", default="127.0.0.1", show_default=True, metavar="ADDR")
 @click.option("--object-port", type=click.IntRange(0, 65535), default=8080, show_default=True)
@@ -145,21 +139,16 @@ def join(
     *,
     token_text: str,
     devices: tuple[str, ...],
-    name: str | None,
-    zone: int,
     region: int,
-    cluster_listen: str,
-    plain_links: bool,
-    listen: str,
-    object_port: int,
-    api_port: int,
-    proxies: int | None,
-    objectd_count: int | None,
     without: tuple[str, ...],
     no_start: bool,
     as_json: bool,
+    **options: Any,
 ) -> None:
-    """Join this machine to a cluster through the existing node at ADDRESS."""
+    """Join this machine to a cluster through the existing node at ADDRESS.
+
+    Options override the RINGSTACK_* variables and DATA/ringstack.toml, and are saved in that file.
+    """
     began = time.monotonic()
     installation = Installation(data)
     no_start |= packaged.is_packaged(data)  # systemd starts that cloud.
@@ -168,29 +157,15 @@ def join(
             "Exists", f"a cloud already exists in {installation.data}: choose another --data"
         )
     check_never_ran(installation)
-    enabled_services(without)
-    member = Member(name or node_name(), f"tls:{cluster_listen}", zone, region)
-    check_member(member)
-    paths = device_paths(installation, split_devices(devices))
+    desired = resolve(installation, option_values(installation, options))
+    desired.is_joining = True
+    desired.change_services(without)
+    select_devices(desired, devices)
+    config = msgspec.structs.replace(new_node_config(desired), ring_region=region)
+    if config.cluster_listen is None:
+        raise Refused("NoCluster", "a joining node needs an address: pass --cluster-listen")
+    paths = device_paths(installation, initial_devices(desired))
     check_devices_unused(installation, paths)
-    config = Config(
-        installation="",
-        listen=listen,
-        object_port=object_port or free_port(listen),
-        api_port=api_port or free_port(listen),
-        region="",
-        domains=(),
-        proxy_count=proxies or default_proxy_count(),
-        node=member.name,
-        zone=zone,
-        ring_region=region,
-        cluster_listen=cluster_listen,
-        plain_links=plain_links,
-        objectd_count=objectd_count,
-        without=without,
-    )
-    check_cluster_listen(cluster_listen)
-    check_ports_free(config.listen, config.object_port, config.api_port)
     directories = (installation.identity, installation.ring, installation.keys.parent)
     new_directories = [directory for directory in directories if not directory.exists()]
     try:
@@ -201,14 +176,15 @@ def join(
             for directory in new_directories:
                 shutil.rmtree(directory, ignore_errors=True)
         raise
+    save_joined(desired)
     if not no_start and as_json:
         start(installation, detach=True)
     if as_json:
         url = object_url(config)
-        facts = {"node": member.name, "staged_devices": len(paths), "object_url": url}
+        facts = {"node": config.node, "staged_devices": len(paths), "object_url": url}
         click.echo(json.dumps({**facts, "started": not no_start}, indent=2))
         return
-    click.echo(f"{member.name} joined the cluster; its {len(paths)} devices are staged.")
+    click.echo(f"{config.node} joined the cluster; its {len(paths)} devices are staged.")
     if not no_start:
         start(installation, detach=True)
         print_ready(installation, began)

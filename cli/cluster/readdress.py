@@ -42,35 +42,46 @@ def set_cluster_address(installation: Installation, listen: str, *, plain_links:
         Refused: The address is invalid.
         Unavailable: The primary node is unreachable.
     """
-    from noded.primary import membership_of
-
     old = installation.config()
-    if old.cluster_listen is not None and len(membership_of(installation).members) > 1:
-        if plain_links and not old.plain_links:
-            raise Conflict(
-                "NotAlone", "other nodes expect TLS: --plain-links cannot change after they join"
-            )
-        if listen != old.cluster_listen:
-            readdress(installation, listen)
-        return
     config = msgspec.structs.replace(old, cluster_listen=listen, plain_links=plain_links)
     if config == old:
         return
-    store = RingStore(installation.ring)
-    with store.locked():
-        draft, current = store.draft(), store.current()
-        if current is None or current.joint or draft.devices != current.devices:
-            raise Conflict("Staged", "a ring change is staged: apply or unstage it first")
-        if any(device.node != config.node for device in draft.devices):
-            raise Conflict(
-                "NotAlone",
-                "the cluster address cannot change, because other nodes use it to reach this node",
-            )
-        # Validate now, so that the change cannot be rejected after it has started.
-        _addresses(installation, config, current)
+    if _has_other_members(installation, old):
+        check_cluster_change(installation, config)
+        readdress(installation, listen)
+        return
+    with RingStore(installation.ring).locked():
+        check_cluster_change(installation, config)
         write_durably(installation.data / READDRESS_MARKER, b"")
         installation.write_config(config)
     apply_new_address(installation)
+
+
+def _has_other_members(installation: Installation, config: Config) -> bool:
+    from noded.primary import membership_of
+
+    return config.cluster_listen is not None and len(membership_of(installation).members) > 1
+
+
+def check_cluster_change(installation: Installation, config: Config) -> None:
+    """Raise Conflict or Refused unless the node can take a new cluster address or link type."""
+    old = installation.config()
+    if _has_other_members(installation, old):
+        if config.plain_links != old.plain_links:
+            raise Conflict("NotAlone", "--plain-links cannot change after other nodes have joined")
+        _primary_address(Trust(installation.identity), old)
+        return
+    store = RingStore(installation.ring)
+    draft, current = store.draft(), store.current()
+    if current is None or current.joint or draft.devices != current.devices:
+        raise Conflict("Staged", "a ring change is staged: apply or unstage it first")
+    if any(device.node != old.node for device in draft.devices):
+        raise Conflict(
+            "NotAlone",
+            "the cluster address cannot change, because other nodes use it to reach this node",
+        )
+    # Validate now, so that the change cannot be rejected after it has started.
+    _addresses(installation, config, current)
 
 
 def apply_new_address(installation: Installation) -> None:
@@ -110,18 +121,22 @@ def _addresses(installation: Installation, config: Config, epoch: Epoch) -> dict
     return {device.id: device.address for device in readdressed}
 
 
+def check_cluster_syntax(address: str) -> None:
+    """Raise Refused unless a cluster address has the form HOST:PORT."""
+    try:
+        check_member(Member("any", f"tls:{address}", 1, 1))
+    except Refused:
+        raise Refused("BadAddress", f"the address must be HOST:PORT, not {address!r}") from None
+
+
 def check_cluster_listen(address: str) -> None:
     """Raise Refused if this node cannot listen on a cluster address.
 
     Call this before the address is saved anywhere.
     """
+    check_cluster_syntax(address)
     try:
-        check_member(Member("any", f"tls:{address}", 1, 1))
         listener_at(*split_host(address)).close()
-    except Refused:
-        raise Refused(
-            "BadAddress", f"--cluster-listen must be HOST:PORT, not {address!r}"
-        ) from None
     except OSError as error:
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
         text = f"cannot listen on {address} ({reason}): choose another with --cluster-listen"
@@ -136,6 +151,16 @@ def readdress(installation: Installation, address: str) -> None:
         Unavailable: The primary node does not respond.
     """
     config, trust = installation.config(), Trust(installation.identity)
+    primary_address = _primary_address(trust, config)
+    response = asyncio.run(_send_readdress(installation, trust, primary_address, f"tls:{address}"))
+    store = RingStore(installation.ring)
+    accept_membership(trust, store, response.roster)
+    store.store(decode_epoch(response.ring, "the primary node's ring"))
+    installation.write_config(msgspec.structs.replace(config, cluster_listen=address))
+
+
+def _primary_address(trust: Trust, config: Config) -> str:
+    """Return the primary node's address, or raise Conflict if this is the primary node."""
     membership = trust.membership()
     primary_member = membership.member(membership.keeper)
     if primary_member is None or primary_member.name == config.node:
@@ -146,13 +171,7 @@ def readdress(installation: Installation, address: str) -> None:
                 f"{config.cluster_listen}: restore that address on this machine"
             ),
         )
-    response = asyncio.run(
-        _send_readdress(installation, trust, primary_member.address, f"tls:{address}")
-    )
-    store = RingStore(installation.ring)
-    accept_membership(trust, store, response.roster)
-    store.store(decode_epoch(response.ring, "the primary node's ring"))
-    installation.write_config(msgspec.structs.replace(config, cluster_listen=address))
+    return primary_member.address
 
 
 async def _send_readdress(

@@ -28,17 +28,14 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, Trans
 from apid.operate.processes import processes
 from apid.services import runs_guests
 from cli.cloud import compute_prerequisites
+from cli.cloud.apply_settings import apply_settings, resolve
 from cli.cloud.console import link_to_console
 from cli.cloud.env import local_variables
-from cli.cloud.init_data_dir import default_proxy_count, install
-from cli.cloud.ports import check_ports_free
 from cli.cloud.up import (
-    ADDRESS_SETTINGS,
-    check_unchanged,
     command_line_for,
-    explicit_options,
     format_summary,
-    save_address_settings,
+    option_values,
+    print_running,
     start,
     wait_in_foreground,
     wait_until_settled,
@@ -82,7 +79,8 @@ def demo(
     With STACK: create, update and delete two web servers from one template.
     """
     installation = Installation(data)
-    supervisor = ensure_running(installation, object_port, api_port, detach=not remain)
+    ports = {"object_port": object_port, "api_port": api_port}
+    supervisor = ensure_running(installation, ports, detach=not remain)
     try:
         if part == "stack":
             if "orchestration" in installation.config().without:
@@ -116,32 +114,16 @@ def demo(
 
 
 def ensure_running(
-    installation: Installation, object_port: int, api_port: int, *, detach: bool
+    installation: Installation, ports: Mapping[str, int], *, detach: bool
 ) -> subprocess.Popen[bytes] | None:
     """Start the cloud if it is down, and return the supervisor if started here."""
     wait_until_settled(installation)
+    desired = resolve(installation, option_values(installation, ports))
     if installation.supervisor_pid() is not None:
-        check_unchanged(installation, explicit_options(), {})
-        click.echo(format_summary(installation, "already running"))
+        print_running(desired)
         return None
     began = time.monotonic()
-    if not installation.exists:
-        check_ports_free("127.0.0.1", object_port, api_port)
-        install(
-            installation,
-            devices=(),
-            listen="127.0.0.1",
-            object_port=object_port,
-            api_port=api_port,
-            proxy_count=default_proxy_count(),
-        )
-    else:
-        save_address_settings(
-            installation,
-            {name: port for name, port in explicit_options().items() if name in ADDRESS_SETTINGS},
-        )
-    config = installation.config()
-    check_ports_free(config.listen, config.object_port, config.api_port)
+    apply_settings(desired)
     supervisor = start(installation, detach=detach)
     click.echo(format_summary(installation, f"ready in {time.monotonic() - began:.1f} s"))
     return supervisor

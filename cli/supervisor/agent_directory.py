@@ -21,7 +21,7 @@ from core.rpc import mtls
 # Files that the agents read only when they start. `CONFIG` is last, because it marks completeness.
 STARTUP_FILES = (
     *(f"identity/{name}" for name in (mtls.AUTHORITY, mtls.CERTIFICATE, mtls.KEY)),
-    *("keys/signing.key", "network.json", "block/port", SECRETS, CONFIG),
+    *("keys/signing.key", "block/port", SECRETS, CONFIG),
 )
 MEMBERSHIP = f"identity/{mtls.MEMBERSHIP_FILE}"  # The agents reload this file while they run.
 LINKS = ("apid.sock", "nbd")  # In the `run` directory.

@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Any, Final
 
 from core.json_types import JsonObject
+from core.settings.image import PropertyRule
 from core.timestamps import format_seconds
 from imaged import states
-from imaged.protection import PropertyRule, is_allowed
+from imaged.protection import is_allowed
 from imaged.service import STORE
 from imaged.tables.image import ImageRow
 from imaged.tables.member import MemberRow

@@ -65,12 +65,11 @@ async def serve(data: Path) -> None:
     api = ServiceLink.to_api(env, installation)
     space = host_namespace(installation)
     closed_ports = settings.internal_port_ranges(installation, config)
-    host_settings = settings.load(installation.data)
-    host_config = settings.build_host_config(host_settings, config, space, closed_ports)
+    host_config = settings.build_host_config(config.network, config, space, closed_ports)
     metadata = MetadataProxy(env, api)
     host = Host(env, space, metadata)
     state_file = StateFile(installation.data / FILE)
-    refresh_config = partial(settings.with_current_name_servers, settings=host_settings)
+    refresh_config = partial(settings.with_current_name_servers, settings=config.network)
     loop = Loop(
         env, ApiClient(api, config.node), host, host_config, state_file, samples, refresh_config
     )

@@ -1,17 +1,4 @@
-"""Host network settings in `DATA/network.json`.
-
-Without the file, all traffic stays on this machine. Example: `{"tunnel_address": "192.0.2.11",
-"tunnel_device": "eth1", "bridges": {"public": "br-ex"}, "nat": true}`.
-
-- `tunnel_address` is the address at which other hosts reach this host's VXLAN tunnels. It defaults
-  to the address in `cluster_listen`, if that is an IP address. Tunnels are not encrypted, so use a
-  network that only hosts can reach.
-- `tunnel_mtu` is for paths between hosts whose MTU is lower than that of their interfaces.
-- `bridges` names a bridge on the machine for each physical network that leaves it. A network
-  without a bridge ends in the machine, which holds its gateway address.
-- `nat` (`ringstack nat on`) gives guests on such networks outbound access. DNS queries then go to
-  `name_servers`, or by default to the machine's name servers.
-"""
+"""The host configuration that results from the `[network]` settings and this machine's state."""
 
 from __future__ import annotations
 
@@ -21,62 +8,19 @@ import re
 from collections.abc import Iterable
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Annotated
 
 import msgspec
 
-from core.errors import Corrupt
 from core.installation import Config, Installation
-from core.real import write_durably
-from networkd.plan import values
-from networkd.plan.host_config import CONNTRACK_MAX, TUNNEL_PORT, HostConfig
+from core.settings.network import NetworkSettings
+from networkd.plan.host_config import CONNTRACK_MAX, HostConfig
 
-FILE = "network.json"
 VOLUMES_PORT = "block/port"  # Written by blockd, which starts before this agent.
 NODE_PORTS = 128  # Ports above that of noded, one for each objectd.
 PORT_MAX = 65_535
 RESOLVERS = (Path("/etc/resolv.conf"), Path("/run/systemd/resolve/resolv.conf"))
 NAME_SERVER = re.compile(r"^nameserver\s+(\d+\.\d+\.\d+\.\d+)\s*$", re.MULTILINE)
 CONNTRACK_MAX_FILE = Path("/proc/sys/net/netfilter/nf_conntrack_max")
-
-
-class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The contents of `network.json`."""
-
-    tunnel_address: str = ""
-    tunnel_device: str = ""
-    tunnel_port: int = TUNNEL_PORT
-    tunnel_mtu: Annotated[int, msgspec.Meta(ge=0, le=65_535)] = 0
-    bridges: dict[str, str] = {}
-    nat: bool = False
-    name_servers: tuple[str, ...] = ()
-
-
-def load(data: Path) -> Settings:
-    """Load the settings, or the defaults if the file does not exist.
-
-    Raises:
-        Corrupt: The file is invalid.
-    """
-    path = data / FILE
-    try:
-        settings = msgspec.json.decode(path.read_bytes(), type=Settings)
-        for value in (settings.tunnel_device, *settings.bridges.values()):
-            if value:
-                values.device(value)
-        for value in (settings.tunnel_address, *settings.name_servers):
-            if value:
-                values.address(value)
-    except FileNotFoundError:
-        return Settings()
-    except (msgspec.MsgspecError, ValueError) as error:
-        raise Corrupt("BadFile", f"{path}: {error}") from None
-    return settings
-
-
-def save(data: Path, settings: Settings) -> None:
-    """Write the settings file. The agent reads it at startup."""
-    write_durably(data / FILE, msgspec.json.format(msgspec.json.encode(settings)))
 
 
 def name_servers(files: Iterable[Path] = RESOLVERS) -> tuple[str, ...]:
@@ -90,7 +34,7 @@ def name_servers(files: Iterable[Path] = RESOLVERS) -> tuple[str, ...]:
 
 
 def with_current_name_servers(
-    host_config: HostConfig, settings: Settings, files: Iterable[Path] = RESOLVERS
+    host_config: HostConfig, settings: NetworkSettings, files: Iterable[Path] = RESOLVERS
 ) -> HostConfig:
     """Return the host configuration updated with the machine's current name servers.
 
@@ -103,7 +47,7 @@ def with_current_name_servers(
     )
 
 
-def tunnel_address(settings: Settings, config: Config) -> str:
+def tunnel_address(settings: NetworkSettings, config: Config) -> str:
     """Return the address at which other hosts reach this host's tunnels, or ""."""
     if settings.tunnel_address or not config.cluster_listen:
         return settings.tunnel_address
@@ -149,7 +93,7 @@ def default_conntrack_max(memory_bytes: int) -> int:
 
 
 def build_host_config(
-    settings: Settings,
+    settings: NetworkSettings,
     config: Config,
     host_space: str,
     closed_ports: tuple[tuple[int, int], ...] = (),

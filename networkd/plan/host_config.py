@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-TUNNEL_PORT = 4789  # RFC 7348
+from core.settings.network import TUNNEL_PORT
+
 CONNTRACK_MAX = 1 << 18  # Size of the conntrack table if the kernel does not report it.
 
 

@@ -24,9 +24,9 @@ from ipaddress import ip_network
 from types import MappingProxyType
 from typing import NamedTuple
 
+from core.settings.network import TUNNEL_PORT
 from networkd.contract import Network, Port
 from networkd.plan import names, values
-from networkd.plan.host_config import TUNNEL_PORT
 from networkd.plan.network import METADATA
 from networkd.plan.plan import Table
 

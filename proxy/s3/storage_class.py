@@ -61,7 +61,7 @@ def validate_mapping(configured: PolicyByClass, policies: Sequence[Policy]) -> P
             text = f"{name} is mapped to {policy!r}, but the storage policies are {names}"
         else:
             continue
-        raise Refused("BadStorageClass", f"storage_classes in config.json: {text}")
+        raise Refused("BadStorageClass", f"the setting storage_classes is invalid: {text}")
     return configured
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import threading
 from collections.abc import Callable, Iterator
@@ -36,11 +35,8 @@ def home(tmp_path_factory: pytest.TempPathFactory, away: RunningCloud) -> Iterat
         "secret_key": away.env["AWS_SECRET_ACCESS_KEY"],
         "region": away.env["AWS_DEFAULT_REGION"],
     }
-    path = data / "policy" / "block-settings.json"
-    path.parent.mkdir(parents=True)
-    path.write_text(json.dumps({"backup_target": target}))
-    path.chmod(0o600)
     running = RunningCloud(data)
+    running.configure({f"block_storage.backup_target.{name}": target[name] for name in target})
     running.up()
     yield running
     running.end()

@@ -12,10 +12,8 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-import msgspec
 import pytest
 
-from authd.settings import FILE
 from tests.support import tempest_run
 from tests.support.running_cloud import RunningCloud
 
@@ -40,9 +38,8 @@ KNOWN_FAILURES = {
 def strict_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     """A cloud with the password rules that tempest expects."""
     data = tmp_path_factory.mktemp("tempest") / "data"
-    (data / "policy").mkdir(parents=True)
-    (data / "policy" / FILE).write_bytes(msgspec.json.encode(SETTINGS))
     running = RunningCloud(data)
+    running.configure({f"identity.{name}": value for name, value in SETTINGS.items()})
     running.up()
     yield running
     running.end()

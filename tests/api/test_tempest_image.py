@@ -9,7 +9,6 @@ the run.
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 from collections import Counter
@@ -18,7 +17,6 @@ from pathlib import Path
 
 import pytest
 
-from imaged.settings import FILE
 from tests.support import disk_images, tempest_run
 from tests.support.running_cloud import RunningCloud
 from tests.support.web_server import WebServer
@@ -67,10 +65,8 @@ def web() -> Iterator[WebServer]:
 def image_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     """A cloud that may download images from loopback addresses."""
     data = tmp_path_factory.mktemp("tempest-image") / "data"
-    (data / "policy").mkdir(parents=True)
-    settings = {"download_allow": ["127.0.0.0/8"]}
-    (data / "policy" / FILE).write_text(json.dumps(settings))
     running = RunningCloud(data)
+    running.configure({"image.download_allow": ["127.0.0.0/8"]})
     running.up()
     yield running
     running.end()

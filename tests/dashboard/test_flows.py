@@ -246,8 +246,7 @@ FLOWS = {
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     """A cloud that runs guests and may download images from this machine."""
     running = RunningCloud(tmp_path_factory.mktemp("flows") / "data")
-    (running.data / "policy").mkdir(parents=True)
-    (running.data / "policy/image-settings.json").write_text('{"download_allow": ["127.0.0.0/8"]}')
+    running.configure({"image.download_allow": ["127.0.0.0/8"]})
     running.up(guests=True)
     running.run("openstack", "keypair", "create", "mine")
     yield running

@@ -9,13 +9,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from authd.identity import password_rules
-from authd.settings import Settings
 from core.api.fault import Fault
+from core.settings.identity import IdentitySettings
 
 COUNTS = st.integers(0, 5)
 TIMES = st.integers(0, 10**16)
 SETTINGS = st.builds(
-    Settings,
+    IdentitySettings,
     lockout_failure_attempts=COUNTS,
     lockout_duration_s=COUNTS,
     password_expires_days=COUNTS,
@@ -39,7 +39,7 @@ USERS = st.fixed_dictionaries(
 
 @given(SETTINGS, USERS, TIMES)
 def test_lockout_follows_failures_and_expires(
-    settings: Settings, user: dict[str, Any], now_us: int
+    settings: IdentitySettings, user: dict[str, Any], now_us: int
 ) -> None:
     """Enough consecutive failures lock a user for no longer than the set duration.
 
@@ -63,7 +63,7 @@ def test_lockout_follows_failures_and_expires(
 
 @given(SETTINGS, USERS, TIMES, st.booleans())
 def test_new_password_expires_only_if_change_is_required(
-    settings: Settings, user: dict[str, Any], now_us: int, self_service: bool
+    settings: IdentitySettings, user: dict[str, Any], now_us: int, self_service: bool
 ) -> None:
     """A new password expires immediately only if the user must choose their own.
 
@@ -80,7 +80,7 @@ def test_new_password_expires_only_if_change_is_required(
 
 @given(SETTINGS, TIMES, TIMES, st.booleans())
 def test_minimum_age_applies_only_to_self_service_passwords(
-    settings: Settings, created_us: int, age_us: int, self_service: bool
+    settings: IdentitySettings, created_us: int, age_us: int, self_service: bool
 ) -> None:
     """The restriction lasts only for the configured number of days."""
     current = {"self_service": self_service, "created_us": created_us}

@@ -11,7 +11,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from authd import settings
 from authd.identity.password import WORKERS, Hasher
 from authd.login.fair_queue import WAITING_MAX, FairQueue
 from authd.login.known_addresses import KnownAddresses, LoginSource, login_source_of
@@ -19,6 +18,7 @@ from authd.login.passcodes import FAILURES_BEFORE_WAIT, WAIT_US
 from authd.login.totp import STEP_S, passcode
 from core.api.fault import Fault
 from core.real import RealEnv
+from core.settings.identity import IdentitySettings
 from tests.support.identity_harness import IdentityHarness, Reply
 
 SECRET = b"12345678901234567890"
@@ -173,10 +173,8 @@ def test_lockout_does_not_affect_known_addresses(tmp_path: Path) -> None:
 
     At a known address, only failures from that address count.
     """
-    (tmp_path / "policy").mkdir()
-    lockout_settings = {"lockout_failure_attempts": 3, "lockout_duration_s": 60}
-    (tmp_path / "policy" / settings.FILE).write_bytes(msgspec.json.encode(lockout_settings))
-    site = IdentityHarness(tmp_path)
+    settings = IdentitySettings(lockout_failure_attempts=3, lockout_duration_s=60)
+    site = IdentityHarness(tmp_path, settings=settings)
     site.make("user", name="u", password="right")
 
     def log_in(source: str, password: str) -> int:

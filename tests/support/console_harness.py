@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import gzip
-import json
 import threading
 from pathlib import Path
 from typing import Any
@@ -32,6 +31,8 @@ from core.http.server import Request, Response
 from core.installation import Config, Installation, Secrets
 from core.observability.metrics import Metrics
 from core.service.context import CatalogEntry, ServiceContext
+from core.settings.identity import IdentitySettings
+from core.settings.image import ImageSettings
 from dashboard.app import Console
 from dashboard.login import cookie_name_for
 from dashboard.login_links import LoginLinks
@@ -106,13 +107,11 @@ class ConsoleHarness:
     async def _open(self, directory: Path, *, objects: bool) -> None:
         installation = Installation(directory)
         installation.policy.mkdir(exist_ok=True)
-        settings = {
-            "image": {"download_allow": ["127.0.0.0/8"]},
-            "identity": {"password_expires_days": 90},
-        }
-        for service, values in settings.items():
-            (installation.policy / f"{service}-settings.json").write_text(json.dumps(values))
-        config = Config("test", "127.0.0.1", 8080, 5000, "region", (), 1, "node1")
+        config = Config(
+            *("test", "127.0.0.1", 8080, 5000, "region", (), 1, "node1"),
+            image=ImageSettings(download_allow=("127.0.0.0/8",)),
+            identity_settings=IdentitySettings(password_expires_days=90),
+        )
         self.context = context = ServiceContext(
             self.env, self.database, installation, config, SECRETS
         )

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
-from authd import settings
 from authd.app import API, load_service
 from authd.authentication import authenticator
 from authd.bootstrap import BootstrapPlan, bootstrap
@@ -25,6 +24,7 @@ from core.env import Env
 from core.http.server import Request, Response
 from core.real import RealEnv
 from core.service.context import CatalogEntry
+from core.settings.identity import IdentitySettings
 from core.sql.database import Database
 from core.sql.schema_upgrade import migrate
 from tests.support.databases import open_database
@@ -68,15 +68,25 @@ class Reply(NamedTuple):
 
 
 async def open_service(
-    env: Env, database: Database, keyring: Keyring, *, policy_file: Path, federation_file: Path
+    env: Env,
+    database: Database,
+    keyring: Keyring,
+    *,
+    policy_file: Path,
+    federation_file: Path,
+    settings: IdentitySettings | None = None,
 ) -> Service:
     """Migrate the tables and return an identity service that is not yet bootstrapped."""
     await migrate(database, SCHEMA)
-    files = {
-        "settings_file": policy_file.with_name(settings.FILE),
-        "federation_file": federation_file,
-    }
-    return await load_service(env, database, Policy(RULES, policy_file), "node1", keyring, **files)
+    return await load_service(
+        env,
+        database,
+        Policy(RULES, policy_file),
+        "node1",
+        keyring,
+        settings=settings or IdentitySettings(),
+        federation_file=federation_file,
+    )
 
 
 def create_app(service: Service, address: str) -> App:
@@ -95,7 +105,9 @@ def basic_catalog(identity_url: str, object_url: str) -> list[CatalogEntry]:
 class IdentityHarness:
     """A harness for the Identity API that issues admin and demo tokens on demand."""
 
-    def __init__(self, directory: Path, url: str = "") -> None:
+    def __init__(
+        self, directory: Path, url: str = "", settings: IdentitySettings | None = None
+    ) -> None:
         self.directory = directory
         self.loop = asyncio.new_event_loop()
         self.env = FakeClockEnv()
@@ -111,6 +123,7 @@ class IdentityHarness:
                 self.keyring,
                 policy_file=self.policy_file,
                 federation_file=directory / "federation.yaml",
+                settings=settings,
             )
         )
         self.plan = BootstrapPlan(

@@ -24,6 +24,7 @@ from core.auth.policy import Policy
 from core.errors import NotFound
 from core.http.server import Request
 from core.jobs.worker import Worker
+from core.settings.image import ImageSettings
 from core.sql import rows
 from core.sql.callbacks import Callbacks
 from core.sql.database import Database
@@ -33,7 +34,6 @@ from imaged.app import Components
 from imaged.db import images
 from imaged.migrations import SCHEMA
 from imaged.service import Service
-from imaged.settings import FILE
 from imaged.tables.job import JobParameters
 from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv, Reply
@@ -85,8 +85,7 @@ class ImageHarness:
         self.env = FakeClockEnv()
         self._databases: list[Database] = []  # One per simulated process so far.
         self.volumes: Volumes = volumes or MemoryVolumes(self.env.wall_us)
-        if settings is not None:
-            (directory / FILE).write_bytes(msgspec.json.encode(settings))
+        self._settings = msgspec.convert(settings or {}, ImageSettings)
         self.start()
 
     def start(self, node: str = "node-1") -> None:
@@ -104,6 +103,7 @@ class ImageHarness:
                 policy_file=self.directory / "image.yaml",
                 node=node,
                 callbacks=Callbacks(),
+                settings=self._settings,
             )
         )
         self.service = Components(self.library)

@@ -6,10 +6,10 @@ from pathlib import Path
 
 from core.auth.policy import Policy
 from core.env import Env
+from core.settings.image import ImageSettings
 from core.sql.callbacks import Callbacks
 from core.sql.database import Database
 from core.sql.schema_upgrade import migrate
-from imaged import settings
 from imaged.migrations import SCHEMA
 from imaged.rules import RULES
 from imaged.service import Service
@@ -25,6 +25,7 @@ async def open_image_service(
     policy_file: Path,
     node: str,
     callbacks: Callbacks,
+    settings: ImageSettings | None = None,
 ) -> Service:
     """Migrate the tables and return an image service without default metadata definitions."""
     await migrate(database, SCHEMA)
@@ -34,7 +35,7 @@ async def open_image_service(
         Policy(RULES, policy_file),
         node,
         volumes,
-        settings.load(policy_file.with_name(settings.FILE)),
+        settings or ImageSettings(),
         data / "scratch" / "image",
         f"{node}/{env.random_bytes(8).hex()}",
         callbacks,

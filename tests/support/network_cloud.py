@@ -6,7 +6,6 @@ Agents apply the API's desired state, and their reports are passed back to it.
 from __future__ import annotations
 
 import contextlib
-import json
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -40,9 +39,10 @@ class Cloud:
             self.site.host(host.name)
 
     def settings(self, host: Host, **more: object) -> None:
-        """Add settings to a host's `network.json`; call this before its agent starts."""
-        path = host.installation.data / "network.json"
-        path.write_text(json.dumps({**json.loads(path.read_text()), **more}))
+        """Change a host's `[network]` settings; call this before its agent starts."""
+        config = host.installation.config()
+        network = msgspec.structs.replace(config.network, **more)
+        host.installation.write_config(msgspec.structs.replace(config, network=network))
 
     def sync(self) -> dict[str, str]:
         """Apply the desired state on all hosts and return their faults.

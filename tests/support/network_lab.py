@@ -35,6 +35,7 @@ from core.real import RealEnv, make_directory
 from core.rpc.link import FrameServer
 from core.rpc.service_server import ServiceCalls
 from core.runtime.netns import host_namespace, list_namespaces
+from core.settings.network import NetworkSettings
 from networkd.agent import prerequisites, tap
 from networkd.agent.netns import call_in_namespace, command_in_namespace
 from networkd.contract import HostReport, HostState
@@ -308,14 +309,13 @@ class Host:
             proxy_count=1,
             node=self.name,
             cluster_listen=f"{self.address}:{NODE_PORT}",
+            network=NetworkSettings(tunnel_address=self.address, tunnel_device="under"),
         )
         self.installation.write(
             config, Secrets(b"k" * 32, b"t" * 32, "a", "s", "u", "k", "account")
         )
         keyring.create(self.installation.keys, RealEnv())
         primary.create_cluster(self.installation, config)
-        settings = {"tunnel_address": self.address, "tunnel_device": "under"}
-        (self.installation.data / "network.json").write_text(json.dumps(settings))
 
     def start(self) -> None:
         """Start the agent in the machine's namespace."""

@@ -10,10 +10,12 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self
 
+from cli.settings.file import SettingsFile
+from core.installation import Installation
 from tests.support import load_clock, preloaded
 
 BIN = Path(sys.executable).parent
@@ -54,6 +56,12 @@ class RunningCloud:
         output = self.command("up", *options)
         self.env = json.loads(self.command("env", "--format", "json"))
         return output
+
+    def configure(self, settings: Mapping[str, object]) -> None:
+        """Write settings, by dotted key, to `ringstack.toml` for the next start."""
+        file = SettingsFile(Installation(self.data).settings_file)
+        file.update(dict(settings))
+        file.save()
 
     def down(self) -> None:
         """Stop the cloud cleanly."""

@@ -14,6 +14,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from apid.services import OPTIONAL, SERVICES
+from cli.cloud.apply_settings import apply_settings, resolve
 from cli.cloud.ports import free_port
 from core.installation import Installation
 from tests.support.running_cloud import BIN, RunningCloud
@@ -121,3 +122,8 @@ def test_a_joining_node_inherits_disabled_services(running: RunningCloud, tmp_pa
     )
     assert Installation(other.data).config().without == ("orchestration", "telemetry")
     assert "on the primary node" in run_command(other, "up", "--without", "compute-api").stderr
+    assert "valid and applied" in other.command("config", "check")
+    other.command("config", "set", "without", "compute-api,orchestration,telemetry")
+    assert "--force-services" in run_command(other, "up").stderr
+    apply_settings(resolve(Installation(other.data), {}), force_services=True)
+    assert "compute-api" in Installation(other.data).config().without

@@ -26,7 +26,6 @@ TYPES_ONLY = {
 
 # Protocols, plain types and constants that pure modules may import.
 ALLOWED_VALUES = {
-    "authd.settings.Settings",
     "blockd.contract.ExportInfo",
     "blockd.contract.ExportRow",
     "blockd.contract.Limits",

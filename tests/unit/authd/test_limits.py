@@ -5,12 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
-from authd import settings
 from authd.resource import limit_models
 from core.api.fault import Fault
-from core.errors import Corrupt
+from core.settings.identity import IdentitySettings
 from tests.support.identity_harness import IdentityHarness, Reply
 
 
@@ -100,9 +100,7 @@ def test_project_member_sees_only_own_limits(site: IdentityHarness) -> None:
 
 def test_strict_model_caps_project_limits_at_domain_limit(tmp_path: Path) -> None:
     """A project's limit can never exceed its domain's, whichever of the two changes."""
-    (tmp_path / "policy").mkdir()
-    (tmp_path / "policy" / settings.FILE).write_text('{"limit_model": "strict_two_level"}')
-    site = IdentityHarness(tmp_path)
+    site = IdentityHarness(tmp_path, settings=IdentitySettings(limit_model="strict_two_level"))
     assert site.admin("GET", "/v3/limits/model").body["model"]["name"] == "strict_two_level"
     register_limit(site, "ports")
     project = site.make("project", name="child")
@@ -137,9 +135,6 @@ def test_unlimited_is_greater_than_any_limit() -> None:
         '{"lockout_failure_attempts": -1}',
     ],
 )
-def test_invalid_settings_prevent_startup(tmp_path: Path, text: str) -> None:
-    path = tmp_path / settings.FILE
-    assert settings.load(path) == settings.Settings()
-    path.write_text(text)
-    with pytest.raises(Corrupt):
-        settings.load(path)
+def test_invalid_settings_prevent_startup(text: str) -> None:
+    with pytest.raises(msgspec.MsgspecError):
+        msgspec.json.decode(text, type=IdentitySettings)

@@ -7,11 +7,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 
-from authd import settings
 from core.auth.service_token import MACHINE_ID, ServiceIdentity, on_behalf
+from core.settings.identity import IdentitySettings
 from tests.support.identity_harness import ADMIN_PROJECT, IdentityHarness, Reply
 
 DAY_S = 86_400
@@ -24,10 +23,7 @@ def make(tmp_path: Path) -> Iterator[HarnessFactory]:
     harnesses: list[IdentityHarness] = []
 
     def build(**chosen: Any) -> IdentityHarness:
-        (tmp_path / "policy").mkdir()
-        path = tmp_path / "policy" / settings.FILE
-        path.write_bytes(msgspec.json.encode(chosen))
-        harnesses.append(IdentityHarness(tmp_path))
+        harnesses.append(IdentityHarness(tmp_path, settings=IdentitySettings(**chosen)))
         return harnesses[0]
 
     yield build

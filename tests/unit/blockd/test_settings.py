@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
+import msgspec
 import pytest
 
-from blockd import settings
 from core.auth.s3_signature import Account, headers_for, path_of, signed_url
 from core.auth.sigv4 import canonical_query
-from core.errors import Corrupt
+from core.settings.block_storage import BlockStorageSettings
 
 TARGET = (
     b'{"backup_target": {"endpoint": "https://s3.example.org", "bucket": "backups",'
@@ -17,19 +15,10 @@ TARGET = (
 )
 
 
-def test_missing_file_gives_default_settings(tmp_path: Path) -> None:
+def test_backup_target_is_optional() -> None:
     """By default, backups go to this cloud's object store."""
-    assert settings.load(tmp_path / "none").backup_target is None
-
-
-def test_settings_file_with_secret_must_be_private(tmp_path: Path) -> None:
-    path = tmp_path / "s.json"
-    path.write_bytes(TARGET)
-    path.chmod(0o644)
-    with pytest.raises(Corrupt):
-        settings.load(path)
-    path.chmod(0o600)
-    assert settings.load(path).backup_target is not None
+    assert BlockStorageSettings().backup_target is None
+    assert msgspec.json.decode(TARGET, type=BlockStorageSettings).backup_target is not None
 
 
 @pytest.mark.parametrize(
@@ -43,12 +32,9 @@ def test_settings_file_with_secret_must_be_private(tmp_path: Path) -> None:
         TARGET.replace(b"s3.example.org", b"u:p@s3.example.org/path"),
     ],
 )
-def test_invalid_settings_prevent_startup(tmp_path: Path, text: bytes) -> None:
-    path = tmp_path / "s.json"
-    path.write_bytes(text)
-    path.chmod(0o600)
-    with pytest.raises(Corrupt):
-        settings.load(path)
+def test_invalid_settings_prevent_startup(text: bytes) -> None:
+    with pytest.raises(msgspec.MsgspecError):
+        msgspec.json.decode(text, type=BlockStorageSettings)
 
 
 def test_request_signature_matches_aws_example() -> None:

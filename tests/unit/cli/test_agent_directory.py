@@ -44,11 +44,12 @@ def test_agents_get_copies_and_restart_only_after_a_change(cloud: Installation) 
     assert directory.copy_settings()
     assert directory.agents.secrets() == cloud.secrets()
     assert not directory.copy_settings()
-    (cloud.data / "network.json").write_text("{}")
+    (cloud.data / "block").mkdir()
+    (cloud.data / "block/port").write_text("1")
     assert directory.copy_settings()
-    (cloud.data / "network.json").unlink()
+    (cloud.data / "block/port").unlink()
     assert directory.copy_settings()
-    assert not (directory.agents.data / "network.json").exists()
+    assert not (directory.agents.data / "block/port").exists()
 
 
 @needs_root
@@ -64,11 +65,12 @@ def test_links_and_pipes_are_not_copied(cloud: Installation) -> None:
     private.mkdir(mode=0o700)
     (private / "port").write_text("secret of root")
     (cloud.data / "block").symlink_to(private)
-    os.mkfifo(cloud.data / "network.json")
+    (cloud.data / "keys").mkdir()
+    os.mkfifo(cloud.data / "keys/signing.key")
     directory = create_directory(cloud)
     directory.copy_settings()
     assert not (directory.agents.data / "block").exists()
-    assert not (directory.agents.data / "network.json").exists()
+    assert not (directory.agents.data / "keys/signing.key").exists()
 
 
 @needs_root

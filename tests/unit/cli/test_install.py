@@ -14,17 +14,10 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from authd.app import is_single_node
+from cli.cloud.apply_settings import apply_settings, check_unchanged, resolve
 from cli.cloud.init_data_dir import REGION, device_paths, install, node_name, policies_for
-from cli.cloud.optional_services import requested_without
 from cli.cloud.ports import free_port
-from cli.cloud.up import (
-    check_same_devices,
-    check_same_settings,
-    check_unchanged,
-    save_address_settings,
-    split_devices,
-    wait_until_settled,
-)
+from cli.cloud.up import check_same_devices, split_devices, wait_until_settled
 from cli.main import main
 from core.errors import Conflict, Refused
 from core.installation import IDENTITY, Installation, public_addresses
@@ -39,12 +32,22 @@ def install_cloud(data: Path, *devices: str, region: str = REGION) -> Installati
         installation,
         devices=devices,
         listen="127.0.0.1",
-        object_port=8080,
-        api_port=5000,
+        object_port=free_port("127.0.0.1"),
+        api_port=free_port("127.0.0.1"),
         proxy_count=2,
         region=region,
     )
     return installation
+
+
+def apply_options(installation: Installation, **options: object) -> None:
+    """Apply settings as the options of `ringstack up` do, without starting the cloud."""
+    apply_settings(resolve(installation, options))
+
+
+def check_running(installation: Installation, **options: object) -> None:
+    """Check settings as the options of `ringstack up` are checked while the cloud runs."""
+    check_unchanged(resolve(installation, options))
 
 
 @pytest.mark.parametrize(
@@ -138,9 +141,9 @@ def test_first_start_options_cannot_change_later(tmp_path: Path) -> None:
     """An option that would have no effect is rejected, and the error names it."""
     installation = install_cloud(tmp_path / "cloud", "1")
     with pytest.raises(Conflict, match="--region"):
-        check_same_settings(installation.config(), {"region": "mars"})
+        apply_options(installation, region="mars")
     with pytest.raises(Conflict, match="--without"):
-        requested_without(installation, ["compute"], [])
+        apply_options(installation, without=["compute"])
 
 
 def test_region_name_is_configurable_and_validated(tmp_path: Path) -> None:
@@ -160,27 +163,27 @@ def test_only_single_node_cloud_can_change_address(tmp_path: Path) -> None:
     installation = install_cloud(tmp_path / "cloud", "1")
     old = public_addresses(installation.config())
     new_address = address_settings("127.0.0.2")
-    save_address_settings(installation, new_address)
+    apply_options(installation, **new_address)
     config = installation.config()
     assert {name: getattr(config, name) for name in new_address} == new_address
     assert set(config.former) == set(old)
     primary, primary_address = create_primary(tmp_path / "keeper"), address_settings("127.0.0.2")
-    save_address_settings(primary, primary_address)
+    apply_options(primary, **primary_address)
     assert is_single_node(primary, primary.config())
     add_node(primary, tmp_path / "beta", "beta")
     assert not is_single_node(primary, primary.config())
-    save_address_settings(primary, primary_address)
+    apply_options(primary, **primary_address)
     with pytest.raises(Conflict, match="other nodes"):
-        save_address_settings(primary, address_settings("127.0.0.3"))
+        apply_options(primary, **address_settings("127.0.0.3"))
 
 
 def test_running_cloud_rejects_changed_options(tmp_path: Path) -> None:
     """The error advises stopping the cloud, rather than ignoring the option."""
     installation = install_cloud(tmp_path / "cloud", "1")
-    check_unchanged(installation, {"object_port": 8080, "proxies": None}, {})
-    for options in ({"object_port": 8081}, {"proxies": 7}, {"listen": "127.0.0.2"}):
+    check_running(installation, object_port=installation.config().object_port, api_port=0)
+    for options in ({"object_port": 8081}, {"proxy_count": 7}, {"listen": "127.0.0.2"}):
         with pytest.raises(Conflict, match="stop the cloud first"):
-            check_unchanged(installation, options, {})
+            check_running(installation, **options)
 
 
 def test_database_url_can_change_but_not_its_backend(tmp_path: Path) -> None:
@@ -188,12 +191,11 @@ def test_database_url_can_change_but_not_its_backend(tmp_path: Path) -> None:
     installation = install_cloud(tmp_path / "cloud", "1")
     old, new = (f"postgresql+asyncpg://cloud:{password}@db/cloud" for password in ("old", "new"))
     with pytest.raises(Conflict, match="--database"):
-        check_same_settings(installation.config(), {"database": old})
+        apply_options(installation, database=old)
     installation.write_config(replace(installation.config(), database=old))
-    check_same_settings(installation.config(), {"database": new})
     with pytest.raises(Conflict, match="stop the cloud first"):
-        check_unchanged(installation, {"database": new}, {})
-    save_address_settings(installation, {"database": new})
+        check_running(installation, database=new)
+    apply_options(installation, database=new)
     assert installation.config().database == new
 
 
@@ -215,8 +217,10 @@ def test_invalid_up_options_fail_with_a_short_message(
 
 def test_first_start_options_can_be_repeated(tmp_path: Path) -> None:
     """A service file passes the same options at every start."""
-    config = install_cloud(tmp_path / "cloud", "1").config()
-    check_same_settings(config, {"name": config.node, "zone": 1})
+    installation = install_cloud(tmp_path / "cloud", "1")
+    options = {"node": installation.config().node, "zone": 1, "region": REGION}
+    check_running(installation, **options)
+    apply_options(installation, **options)
 
 
 @pytest.mark.parametrize("command", ["up", "demo"])

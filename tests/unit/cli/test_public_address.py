@@ -11,10 +11,11 @@ import pytest
 from click.testing import CliRunner
 
 from cli.cloud import self_signed
+from cli.cloud.apply_settings import apply_settings, resolve
 from cli.cloud.env import local_variables, variables
 from cli.cloud.init_data_dir import install
-from cli.cloud.public_address import public_options, refresh_self_signed_certificate, settings_of
-from cli.cloud.up import save_address_settings
+from cli.cloud.public_address import normalize_url, public_options
+from cli.cloud.up import option_values
 from cli.main import main
 from core.errors import Refused
 from core.http.server_certificate import tls_context
@@ -31,8 +32,17 @@ def cloud(tmp_path: Path) -> Installation:
 
 def apply_options(cloud: Installation, **options: object) -> dict[str, str]:
     """Apply `up` options and return the resulting client environment."""
-    save_address_settings(cloud, settings_of(cloud, **options))
-    refresh_self_signed_certificate(cloud)
+
+    @click.command()
+    @public_options
+    def configure(**given: object) -> None:
+        apply_settings(resolve(cloud, option_values(cloud, given)))
+
+    arguments = [
+        {True: "--tls", False: "--no-tls"}.get(value, f"--{name.replace('_', '-')}={value}")
+        for name, value in options.items()
+    ]
+    configure.main(arguments, standalone_mode=False)
     return variables(cloud, cloud.secrets())
 
 
@@ -57,7 +67,7 @@ def test_self_signed_certificate_moves_with_the_cloud(cloud: Installation) -> No
     assert tls_context(moved.config()) is not None
     assert variables(moved, moved.secrets())["OS_CACERT"] == str(moved.generated_certificate[0])
     files = [Path(shutil.copy(source, moved.data.parent)) for source in moved.generated_certificate]
-    save_address_settings(moved, settings_of(moved, certificate=files[0], certificate_key=files[1]))
+    apply_options(moved, certificate=files[0], certificate_key=files[1])
     moved_back = Installation(moved.data.rename(cloud.data))
     assert moved_back.config().certificate == str(files[0])
 
@@ -87,47 +97,40 @@ def test_public_urls_omit_the_self_signed_ca(cloud: Installation) -> None:
 )
 def test_public_urls_are_normalized_like_browser_origins(told: str, kept: str) -> None:
     """They are compared with the Origin that browsers send."""
-    assert settings_of(Installation(Path("/")), public_url=told) == {"public_url": kept}
+    assert normalize_url(told) == kept
 
 
-def test_certificate_symlinks_are_not_resolved(tmp_path: Path) -> None:
+def test_certificate_symlinks_are_not_resolved(cloud: Installation, tmp_path: Path) -> None:
     """Renewal tools repoint the link, so it must be followed on each use."""
     names = ["--certificate", "--certificate-key"]
     targets = [tmp_path / f"{name}-1" for name in names]
     self_signed.ensure_certificate(*targets, ["a"], dt.datetime.now(dt.UTC))
     for name in names:
         (tmp_path / name).symlink_to(f"{name}-1")
-
-    @click.command()
-    @click.option("--data", type=Path, default=tmp_path)
-    @public_options
-    def show(data: Path, public: dict[str, str]) -> None:
-        click.echo("\n".join(public.values()))
-
-    arguments = [text for name in names for text in (name, str(tmp_path / name))]
-    output = CliRunner().invoke(show, arguments).output
-    assert output.split() == [str(tmp_path / name) for name in names]
+    links = [str(tmp_path / name) for name in names]
+    apply_options(cloud, certificate=links[0], certificate_key=links[1])
+    assert [cloud.config().certificate, cloud.config().certificate_key] == links
 
 
 @pytest.mark.parametrize(
     "options",
     [
-        {"certificate": Path("a")},
-        {"tls": False, "certificate": Path("a"), "certificate_key": Path("b")},
+        {"certificate": Path(__file__)},
+        {"tls": False, "certificate": Path(__file__), "certificate_key": Path(__file__)},
         {"certificate": Path(__file__), "certificate_key": Path(__file__)},
         {"public_url": "cloud.example.org"},
         {"public_url": "https://cloud.example.org/below"},
         {"public_object_url": "https://user:password@cloud.example.org"},
         {"public_url": "https://[::1"},
         {"public_url": "https://cloud example.org"},
-        {"trusted_proxy": ("everybody",)},
+        {"trusted_proxy": "everybody"},
     ],
 )
 def test_invalid_public_options_are_rejected(
     cloud: Installation, options: dict[str, object]
 ) -> None:
     with pytest.raises(Refused):
-        settings_of(cloud, **options)
+        apply_options(cloud, **options)
 
 
 def test_clouds_yaml_includes_the_ca_certificate(cloud: Installation) -> None:

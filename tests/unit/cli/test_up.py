@@ -12,15 +12,12 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 from apid.operate import ring_change
+from cli.cloud import desired_config
 from cli.cloud.ports import EPHEMERAL_PORT_RANGE, free_port
-from cli.cloud.up import (
-    apply_changed_options,
-    check_unchanged,
-    save_address_settings,
-    start,
-)
+from cli.cloud.up import start
 from cli.main import main
 from core.auth import keyring
 from core.errors import Conflict, Refused, Unavailable
@@ -32,7 +29,7 @@ from ring.file import encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore, local_devices
 from tests.support.small_disk import fill, small_disk
-from tests.unit.cli.test_install import address_settings, install_cloud
+from tests.unit.cli.test_install import apply_options, check_running, install_cloud
 
 
 def test_free_port_is_below_the_ephemeral_range() -> None:
@@ -49,7 +46,7 @@ def test_an_address_of_another_machine_is_an_error() -> None:
 
 def install_single_node(data: Path) -> Installation:
     installation = install_cloud(data, "3")
-    save_address_settings(installation, address_settings("127.0.0.1"))
+    apply_options(installation)
     return installation
 
 
@@ -81,11 +78,11 @@ def configured_hosts(installation: Installation) -> set[str]:
 def test_rejected_start_changes_nothing(tmp_path: Path, words: list[str]) -> None:
     """The next start, without options, would otherwise fail too."""
     installation = install_single_node(tmp_path / "cloud")
-    config = installation.config()
+    config, text = installation.config(), installation.settings_file.read_text()
     command = ["up", "--detach", "--data", str(installation.data), "--proxies", "7", *words]
     result = CliRunner().invoke(main, command)
     assert (result.exit_code, type(result.exception)) == (1, SystemExit)
-    assert installation.config() == config
+    assert (installation.config(), installation.settings_file.read_text()) == (config, text)
     assert RingStore(installation.ring).numbers() == [1]
 
 
@@ -93,24 +90,23 @@ def test_moved_primary_node_is_listed_at_its_new_address(tmp_path: Path) -> None
     """Join tokens direct new machines to the address in the membership list."""
     installation = install_single_node(tmp_path / "cloud")
     for host in ("127.0.0.2", "127.0.0.3"):
-        apply_changed_options(installation, {}, f"{host}:{free_port(host)}", plain_links=False)
+        apply_options(installation, cluster_listen=f"{host}:{free_port(host)}")
         assert configured_hosts(installation) == {f"tls:{host}"}
     with pytest.raises(Conflict, match="--plain-links"):
-        check_unchanged(installation, {"plain_links": True}, {})
-    apply_changed_options(installation, {}, None, plain_links=True)
+        check_running(installation, plain_links=True)
+    apply_options(installation, plain_links=True)
     assert configured_hosts(installation) == {"tls:127.0.0.3", "tcp:127.0.0.3"}
 
 
 KILLED_AT_WRITE_SCRIPT = """
 import itertools, json, os, pathlib, sys
-from cli.cloud.up import Installation, apply_changed_options
+from cli.cloud.apply_settings import Installation, apply_settings, resolve
 writes = itertools.count()
 def die(event, _):
-    if event == "os.rename" and next(writes) == int(sys.argv[3]):
+    if event == "os.rename" and next(writes) == int(sys.argv[2]):
         os._exit(9)
 sys.addaudithook(die)
-apply_changed_options(Installation(pathlib.Path(sys.argv[1])), json.loads(sys.argv[4]), \
-sys.argv[2], plain_links=False)
+apply_settings(resolve(Installation(pathlib.Path(sys.argv[1])), json.loads(sys.argv[3])))
 """
 
 
@@ -122,12 +118,13 @@ def test_interrupted_address_change_is_finished_by_next_start(tmp_path: Path) ->
     """
     for write in itertools.count():
         installation = install_single_node(tmp_path / str(write))
-        words = (str(installation.data), f"127.0.0.2:{free_port('127.0.0.2')}", str(write), "{}")
+        options = {"cluster_listen": f"127.0.0.2:{free_port('127.0.0.2')}"}
+        words = (str(installation.data), str(write), json.dumps(options))
         result = subprocess.run(
             [sys.executable, "-B", "-c", KILLED_AT_WRITE_SCRIPT, *words], check=False
         )
         assert result.returncode in {0, 9}
-        apply_changed_options(installation, {}, None, plain_links=False)
+        apply_options(installation)
         if installation.config().cluster_listen is None:
             assert RingStore(installation.ring).numbers() == [1]
         else:
@@ -142,17 +139,15 @@ def test_name_and_zone_change_is_atomic(tmp_path: Path) -> None:
     """A node with another name in the ring would serve no device. No data moves."""
     for write in itertools.count():
         installation = install_single_node(tmp_path / str(write))
-        apply_changed_options(
-            installation, {}, f"127.0.0.2:{free_port('127.0.0.2')}", plain_links=False
-        )
+        apply_options(installation, cluster_listen=f"127.0.0.2:{free_port('127.0.0.2')}")
         store = RingStore(installation.ring)
         before = store.current()
-        words = (str(installation.data), "", str(write), '{"node": "alpha", "zone": 7}')
+        words = (str(installation.data), str(write), '{"node": "alpha", "zone": 7}')
         result = subprocess.run(
             [sys.executable, "-B", "-c", KILLED_AT_WRITE_SCRIPT, *words], check=False
         )
         assert result.returncode in {0, 9}
-        apply_changed_options(installation, {}, None, plain_links=False)
+        apply_options(installation)
         config, epoch, membership = (
             installation.config(),
             store.current(),
@@ -170,11 +165,7 @@ def test_name_and_zone_change_is_atomic(tmp_path: Path) -> None:
             break
     assert (write > 3, locations) == (True, {("alpha", 7)})
     with pytest.raises(Conflict, match="to change --zone"):
-        check_unchanged(installation, {"zone": 0}, {})
-
-
-def rename(installation: Installation, **options: object) -> None:
-    apply_changed_options(installation, options, None, plain_links=False)
+        check_running(installation, zone=0)
 
 
 def initialize_devices(installation: Installation) -> None:
@@ -192,7 +183,7 @@ def initialize_devices(installation: Installation) -> None:
 def test_old_node_name_on_devices_is_not_another_machine(tmp_path: Path) -> None:
     installation = install_single_node(tmp_path)
     initialize_devices(installation)
-    rename(installation, node="alpha")
+    apply_options(installation, node="alpha")
     device_cluster_record.adopt_newer(installation)
     assert len(device_cluster_record.device_paths(installation)) == 3
 
@@ -203,20 +194,17 @@ def test_copy_from_before_a_rename_accepts_only_the_same_name(tmp_path: Path, op
     for letter in "abc":
         (tmp_path / letter).mkdir()
     installation = install_cloud(tmp_path / "data", *(str(tmp_path / letter) for letter in "abc"))
-    save_address_settings(installation, address_settings("127.0.0.1"))
     if opened:
-        apply_changed_options(
-            installation, {}, f"127.0.0.2:{free_port('127.0.0.2')}", plain_links=False
-        )
+        apply_options(installation, cluster_listen=f"127.0.0.2:{free_port('127.0.0.2')}")
     shutil.copytree(installation.data, tmp_path / "copy")
-    rename(installation, node="alpha", zone=7)
+    apply_options(installation, node="alpha", zone=7)
     initialize_devices(installation)
     copy = Installation(tmp_path / "copy")
     with pytest.raises(Refused, match="--name alpha --zone 7"):
         device_cluster_record.adopt_newer(copy)
     with pytest.raises(Conflict, match="--name alpha --zone 7"):
-        rename(copy, node="beta")
-    rename(copy, node="alpha", zone=7)
+        apply_options(copy, node="beta")
+    apply_options(copy, node="alpha", zone=7)
     device_cluster_record.adopt_newer(copy)
     assert len(device_cluster_record.device_paths(copy)) == 3
 
@@ -227,31 +215,38 @@ def test_rename_is_rejected_during_a_ring_change(tmp_path: Path) -> None:
     store = RingStore(installation.ring)
     store.write_goal(Goal(store.draft(), 0, max(store.numbers()), 0, 0))
     with pytest.raises(Conflict, match="in progress"):
-        rename(installation, node="alpha")
+        apply_options(installation, node="alpha")
 
 
 def test_ring_cannot_change_during_an_unfinished_rename(tmp_path: Path) -> None:
     """A staged device or a goal would otherwise keep the wrong name."""
     installation = install_single_node(tmp_path)
     with RingStore(installation.ring).locked(), pytest.raises(Conflict, match="another command"):
-        rename(installation, node="alpha")
+        apply_options(installation, node="alpha")
     with pytest.raises(Conflict, match="ringstack up"):
         ring_change.set_weight(installation, "0", 50)
-    rename(installation)
+    apply_options(installation)
     ring_change.set_weight(installation, "0", 50)
 
 
-def test_rename_uses_the_newly_given_database_url(tmp_path: Path) -> None:
+def test_rename_uses_the_newly_given_database_url(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """This also applies to an interrupted rename, or no start could fix the URL."""
     invalid_url, valid_url = (f"sqlite:///{tmp_path}/{stem}.db" for stem in ("gone/cloud", "cloud"))
-    installation = install_single_node(tmp_path / "data")
-    save_address_settings(installation, {"database": invalid_url})
-    rename(installation, zone=7)  # A zone change does not touch the database.
-    rename(installation, node="alpha", database=valid_url)
+    monkeypatch.setattr(desired_config, "DATABASE_URL_PREFIX", "sqlite:")
+    installation = install_cloud(tmp_path / "data", "3")
+
+    def set_database(url: str) -> None:
+        installation.write_config(replace(installation.config(), database=url))
+
+    set_database(invalid_url)
+    apply_options(installation, zone=7)  # A zone change does not touch the database.
+    apply_options(installation, node="alpha", database=valid_url)
     with RingStore(installation.ring).locked(), pytest.raises(Conflict, match="another command"):
-        rename(installation, node="beta")
-    save_address_settings(installation, {"database": invalid_url})
-    rename(installation, database=valid_url)
+        apply_options(installation, node="beta")
+    set_database(invalid_url)
+    apply_options(installation, database=valid_url)
     assert installation.config().database == valid_url
     assert {device.node for device in local_devices(installation)} == {"beta"}
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from core.errors import Corrupt
 from core.installation import Config, Installation
+from core.settings.network import NetworkSettings
 from networkd.agent import prerequisites
 from networkd.agent import settings as agent_settings
 from networkd.agent.metadata import is_safe_path
@@ -260,8 +260,8 @@ def config(listen: str | None) -> Config:
 
 
 def test_tunnel_address_defaults_to_the_node_address(tmp_path: Path) -> None:
-    """An invalid settings file is rejected with a clear error."""
-    default_settings = agent_settings.load(tmp_path)
+    """Invalid settings are rejected with a clear error."""
+    default_settings = NetworkSettings()
     assert agent_settings.tunnel_address(default_settings, config(None)) == ""
     assert agent_settings.tunnel_address(default_settings, config("192.0.2.7:7000")) == "192.0.2.7"
     assert (
@@ -271,11 +271,8 @@ def test_tunnel_address_defaults_to_the_node_address(tmp_path: Path) -> None:
     assert agent_settings.tunnel_address(default_settings, config("node-1:7000")) == ""
     assert agent_settings.tunnel_address(default_settings, config("0.0.0.0:7000")) == ""
     assert agent_settings.tunnel_address(default_settings, config("127.0.0.1:7000")) == ""
-    path = tmp_path / agent_settings.FILE
-    path.write_text('{"tunnel_address": "192.0.2.9", "bridges": {"public": "br-ex"}}')
-    host_config = agent_settings.build_host_config(
-        agent_settings.load(tmp_path), config("192.0.2.7:1"), HOST
-    )
+    settings = NetworkSettings(tunnel_address="192.0.2.9", bridges={"public": "br-ex"})
+    host_config = agent_settings.build_host_config(settings, config("192.0.2.7:1"), HOST)
     assert host_config == HostConfig(
         HOST,
         tunnel_address="192.0.2.9",
@@ -290,9 +287,8 @@ def test_tunnel_address_defaults_to_the_node_address(tmp_path: Path) -> None:
     found_ports = agent_settings.internal_port_ranges(installation, nearby_api_config)
     assert found_ports == ((7100, 7109), (7111, 7228), (40000, 40000))
     for text in ("{", '{"unknown": 1}', '{"tunnel_device": "a b"}', '{"tunnel_address": "x"}'):
-        path.write_text(text)
-        with pytest.raises(Corrupt):
-            agent_settings.load(tmp_path)
+        with pytest.raises(msgspec.MsgspecError):
+            msgspec.json.decode(text, type=NetworkSettings)
 
 
 def test_guest_dns_follows_the_machines_current_name_servers(tmp_path: Path) -> None:
@@ -301,7 +297,7 @@ def test_guest_dns_follows_the_machines_current_name_servers(tmp_path: Path) -> 
         tmp_path / "resolv.conf",
         HostConfig("rs-1", nat=True, name_servers=("192.0.2.1",)),
     )
-    nat_settings = agent_settings.Settings(nat=True)
+    nat_settings = NetworkSettings(nat=True)
     assert (
         agent_settings.with_current_name_servers(host_config, nat_settings, [file]) == host_config
     )
@@ -310,8 +306,8 @@ def test_guest_dns_follows_the_machines_current_name_servers(tmp_path: Path) -> 
         host_config, nat_settings, [file]
     ).name_servers == ("192.0.2.2",)
     for other in (
-        agent_settings.Settings(nat=True, name_servers=("192.0.2.1",)),
-        agent_settings.Settings(),
+        NetworkSettings(nat=True, name_servers=("192.0.2.1",)),
+        NetworkSettings(),
     ):
         assert agent_settings.with_current_name_servers(host_config, other, [file]) == host_config
 
@@ -326,8 +322,7 @@ def test_external_dns_queries_go_to_the_machines_name_servers(tmp_path: Path) ->
     real.write_text("search a\nnameserver 192.0.2.53\nnameserver 2001:db8::53\n")
     files = (tmp_path / "none", local, real)
     assert agent_settings.name_servers(files) == ("192.0.2.53",)
-    agent_settings.save(tmp_path, agent_settings.Settings(name_servers=("192.0.2.54",), nat=True))
-    loaded = agent_settings.load(tmp_path)
+    loaded = NetworkSettings(name_servers=("192.0.2.54",), nat=True)
     host_config = agent_settings.build_host_config(loaded, config(None), HOST)
     assert (host_config.nat, host_config.name_servers) == (True, ("192.0.2.54",))
     without_nat = agent_settings.build_host_config(

@@ -31,14 +31,7 @@ from tests.unit.noded.cluster import create_primary
 DRAFT = rings.draft(rings.devices(1, 3, 1), widths=(3,))
 EPOCH = build(DRAFT, None).epoch
 SECRETS = Secrets(b"k", b"t", "a", "s", "u", "k", "account")
-OPERATOR_WRITTEN_CLASSES = {
-    "Settings",
-    "Config",
-    "Provider",
-    "_Providers",
-    "PropertyRule",
-    "BackupTarget",
-}
+OPERATOR_WRITTEN_CLASSES = {"Config", "Provider", "_Providers"}  # And all in core/settings/.
 NODE_LOCAL_CLASSES = {"Served"}
 
 
@@ -147,7 +140,8 @@ def test_only_operator_written_files_are_parsed_strictly() -> None:
     Data exchanged between nodes must be extensible while some nodes are older.
     """
     strict = re.compile(r"^class (\w+)\([^)]*forbid_unknown_fields=True", re.MULTILINE)
-    strict_classes = {name for module in modules() for name in strict.findall(module.text)}
+    others = [module for module in modules() if not module.path.startswith("core/settings/")]
+    strict_classes = {name for module in others for name in strict.findall(module.text)}
     assert strict_classes <= OPERATOR_WRITTEN_CLASSES | NODE_LOCAL_CLASSES
     with pytest.raises(msgspec.ValidationError, match="regoin"):
         msgspec.json.decode(b'{"regoin": "x"}', type=Config)

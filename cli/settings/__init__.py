@@ -1,0 +1,1 @@
+"""The settings file `ringstack.toml`: its schema, its edits and the order of precedence."""
