@@ -23,6 +23,7 @@ import msgspec
 from cli.backup import preconditions
 from cli.backup.database import cancel_operations, has_tables, import_snapshot
 from cli.fsck.offline import lock_device
+from cli.settings.file import SettingsFile
 from core.auth import keyring
 from core.auth.token import KEY_BYTES
 from core.backup_status import UNCHECKED_RESTORE, backup_directory
@@ -230,6 +231,11 @@ class Restore:
             # Every other key keeps its value, including the data format.
             document = msgspec.json.decode((staged.data / CONFIG).read_bytes()) | changes
             write_durably(staged.data / CONFIG, msgspec.json.format(msgspec.json.encode(document)))
+            # Otherwise the next start would apply the archived values again.
+            file = SettingsFile(staged.settings_file)
+            if file.exists:
+                file.update({key: changes[key] for key in changes if key in file.values})
+                file.save()
 
     def _check_postgresql(self, previous: _Marker) -> tuple[str, bool]:
         """Return the marker's `import_id`, and whether the snapshot still has to be imported."""

@@ -16,7 +16,7 @@ from cli.settings.file import SettingsFile
 from cli.settings.schema import SETTINGS, Values
 from core.errors import Refused
 from core.installation import Config, Installation
-from core.real import sync_directory
+from core.real import make_directory, sync_directory, write_durably
 
 TABLES_BY_OLD_FILE = {
     "policy/identity-settings.json": "identity",
@@ -107,13 +107,13 @@ def finish_conversion(installation: Installation, file: SettingsFile) -> list[Pa
         file.save()
         return []
     old_files = _old_files(installation)
-    tables = {
-        schema.TABLES[table].attribute: _read_old_file(path, table)
-        for path, table in old_files.items()
-    }
-    config = msgspec.structs.replace(config, **tables)
+    for path, name in old_files.items():  # A rollback reads the tables from `config.json`.
+        table = schema.TABLES[name]
+        if getattr(config, table.attribute) == table.struct():
+            config = msgspec.structs.replace(
+                config, **{table.attribute: _read_old_file(path, name)}
+            )
     if old_files:
-        # This raises the data format, so that no older release starts without the renamed files.
         installation.write_config(config)
     file.save()
     for path in old_files:
@@ -121,3 +121,34 @@ def finish_conversion(installation: Installation, file: SettingsFile) -> list[Pa
         sync_directory(path.parent)
     installation.write_config(msgspec.structs.replace(config, has_settings_file=True))
     return list(old_files)
+
+
+def undo_conversion(installation: Installation) -> None:
+    """Return the applied settings to the files of the previous release. This is idempotent.
+
+    The settings file loses the keys that the previous release stores elsewhere, so that they do
+    not override later changes at the next upgrade. Comments and the other tables remain.
+
+    Raises:
+        Refused: The settings file is invalid or not writable. Nothing is changed.
+    """
+    config, file = installation.config(), SettingsFile(installation.settings_file)
+    old_tables = TABLES_BY_OLD_FILE.values()
+    recorded = applied_values(installation, config)
+    file.update(
+        dict.fromkeys(
+            key
+            for key in file.values
+            if key.partition(".")[0] in old_tables or ("." not in key and key in recorded)
+        )
+    )
+    file.check_writable()
+    # From here on, this release would repeat the conversion instead of applying the shorter file.
+    installation.write_config(msgspec.structs.replace(config, has_settings_file=False))
+    for name, table in TABLES_BY_OLD_FILE.items():
+        path, settings = installation.data / name, getattr(config, schema.TABLES[table].attribute)
+        if settings != type(settings)() and not path.exists():
+            make_directory(path.parent)
+            write_durably(path, msgspec.json.format(msgspec.json.encode(settings)))
+    if file.exists:
+        file.save()

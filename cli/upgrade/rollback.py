@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from cli.settings.conversion import undo_conversion
 from cli.upgrade.first_start import UPGRADING, node_lock, promised_format
 from core.data_format import FIRST_SHARED_FORMAT
 from core.errors import Conflict, Refused
@@ -50,6 +51,7 @@ def roll_back(installation: Installation) -> list[str]:
             )
         if installation.config().data_format <= PREVIOUS_FORMAT:
             return [f"The files of {installation.data} are not upgraded; nothing was changed."]
+        undo_conversion(installation)
         (installation.data / FORMATS).unlink(missing_ok=True)
         _write_previous_config(installation)
     return [f"The files of {installation.data} have format {PREVIOUS_FORMAT} again."]

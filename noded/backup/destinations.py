@@ -9,11 +9,11 @@ from typing import Protocol
 from urllib.parse import urlsplit
 
 from blockd.backup.s3_target import S3Chunks
-from blockd.settings import BackupTarget
 from core.backup_status import LOCAL_DIRECTORY, S3, STORE
 from core.errors import NotFound, Refused
 from core.installation import Config, Installation, local_url, object_url
 from core.real import RealEnv
+from core.settings.block_storage import BackupTarget
 from noded.backup.create import copy_durably
 from noded.backup.retention import NAME, name_prefix
 from store.cluster_store import ClusterStore

@@ -20,6 +20,7 @@ from cli.cloud.backup_notices import check_backups
 from cli.cloud.init_data_dir import check_never_ran, install
 from cli.fsck.offline import lock_device
 from cli.main import main
+from cli.settings.file import SettingsFile
 from core.auth import keyring
 from core.backup_status import STORE, BackupStatus, Copy, read_status
 from core.data_format import DATA_FORMAT
@@ -235,12 +236,16 @@ def test_lost_tls_files_are_restored_into_the_data_directory(cloud: StoppedCloud
     cloud.installation.write_config(
         msgspec.structs.replace(cloud.installation.config(), **settings)
     )
+    file = SettingsFile(cloud.installation.settings_file)
+    file.update(settings)
+    file.save()
     cloud.back_up()
     cloud.lose_data_directory()
     paths["certificate_key"].unlink()
     assert cloud.restore().exit_code == 0
     restored = Path(cloud.installation.config().certificate_key)
     assert (restored.parent, restored.read_text()) == (cloud.data / "tls", "certificate_key")
+    assert SettingsFile(file.path).values["certificate_key"] == "tls/restored.key"
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")

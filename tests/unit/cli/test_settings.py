@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
+from msgspec.structs import replace
 
 from cli.cloud.apply_settings import apply_settings, check_unchanged, resolve
 from cli.cloud.nat import set_nat
@@ -21,8 +22,9 @@ from cli.settings import reference, schema
 from cli.settings.conversion import TABLES_BY_OLD_FILE
 from cli.settings.file import SettingsFile, template
 from cli.settings.schema import SETTINGS
-from core.data_format import DATA_FORMAT
-from core.errors import Conflict, Refused
+from cli.upgrade.rollback import roll_back
+from core.errors import Conflict, Refused, Unavailable
+from core.format_record import FORMATS
 from core.installation import CONFIG, Installation
 from ring.store import local_devices
 from tests.unit.cli.test_install import apply_options, install_cloud
@@ -327,6 +329,7 @@ def install_old_cloud(data: Path) -> Installation:
     old_keys = ("installation", "listen", "object_port", "api_port", "region", "domains", "node")
     old = {key: document[key] for key in old_keys} | {"proxy_count": 63, "encrypt_objects": True}
     (data / CONFIG).write_text(json.dumps(old | {"data_format": 3}))
+    (data / FORMATS).unlink()
     cloud.policy.mkdir()
     for name, values in OLD_FILES.items():
         (data / name).write_text(json.dumps(values))
@@ -349,29 +352,43 @@ def test_old_directory_is_converted_only_by_a_valid_start(tmp_path: Path) -> Non
         apply_options(cloud)
 
 
+def test_rollback_returns_the_settings_to_the_old_files(tmp_path: Path) -> None:
+    """A change under the previous release survives the next upgrade, and so do the new tables."""
+    cloud = install_old_cloud(tmp_path)
+    apply_options(cloud)
+    run(cloud, "set", "network.tunnel_mtu", "1400", "backup.keep_days", "3")
+    apply_options(cloud)
+    upgraded = cloud.config()
+    roll_back(cloud)
+    assert json.loads((tmp_path / "network.json").read_text())["tunnel_mtu"] == 1400
+    assert stored(cloud) == {"backup.keep_days": 3}
+    (tmp_path / CONFIG).write_text((tmp_path / CONFIG).read_text().replace(": 63,", ": 62,"))
+    apply_options(cloud)
+    assert cloud.config() == replace(upgraded, proxy_count=62)
+
+
 def test_interrupted_conversion_loses_no_setting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The conversion is interrupted before each rename, which commits a write."""
     assert OLD_FILES.keys() == TABLES_BY_OLD_FILE.keys()
-    replace, remaining = Path.replace, [0]
+    rename, remaining = Path.replace, [0]
 
     def interrupt(path: Path, target: Path) -> Path:
         remaining[0] -= 1
         if not remaining[0]:
             raise KeyboardInterrupt
-        return replace(path, target)
+        return rename(path, target)
 
     monkeypatch.setattr(Path, "replace", interrupt)
     for write in itertools.count(1):
         cloud = install_old_cloud(tmp_path / str(write))
+        cloud.upgrade_data_format()
         remaining[0] = write
-        with contextlib.suppress(KeyboardInterrupt):
+        with contextlib.suppress(KeyboardInterrupt, Unavailable):
             apply_options(cloud)
         if remaining[0]:
             break
-        has_old_files = all((cloud.data / name).exists() for name in OLD_FILES)
-        assert has_old_files or cloud.config().data_format == DATA_FORMAT
         apply_options(cloud)
         config = cloud.config()
         assert (config.proxy_count, config.encrypt_objects, config.region) == (63, True, "home")
