@@ -14,16 +14,18 @@ tag="$(sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)"
 image="$layout:$tag"
 archive="build/packages/ringstack_${version}_$(dpkg --print-architecture).oci.tar"
 release="$(. /etc/os-release && echo "$VERSION_CODENAME")"
-packages=python3,ca-certificates,tzdata,libstdc++6,tini,qemu-utils,postgresql-client
+packages=python3,ca-certificates,tzdata,libstdc++6,tini,qemu-utils
 
 debian_sources() {
     apt-get indextargets --format 'deb $(REPO_URI) $(RELEASE) main' \
         'Created-By: Packages' 'Origin: Debian' 'Component: main' | sort -u
 }
 
-# The base layer is reused for a day, so that a later build gets Debian's security updates.
+# The base layer is reused only on the same day, so that a later build gets Debian's security updates.
 build_base() {
-    [ -z "$(find "$work/base.tar" -mtime -1 -newer deploy/image/build.sh 2>/dev/null)" ] || return 0
+    stamp="$(date -I && cat deploy/image/build.sh)"
+    [ "$stamp" != "$(cat "$work/base.stamp" 2>/dev/null)" ] || return 0
+    rm -f "$work/base.stamp"
     [ -n "$(debian_sources)" ] || "${sudo[@]}" apt-get update
     mapfile -t sources < <(debian_sources)
     mapfile -t options < <(apt-config dump | sed -nE 's/^Acquire::(Check-|http|Retries)/--aptopt=&/p')
@@ -35,11 +37,11 @@ build_base() {
             >>\"\$1/etc/passwd\" && echo ringstack:x:$user: >>\"\$1/etc/group\"" \
         --customize-hook="install -d -o $user -g $user -m 0700 \"\$1/var/lib/ringstack\"" \
         --customize-hook='find "$1" -xdev -type f -perm /6000 -exec chmod a-s {} +' \
-        "$release" - "${sources[@]}" >"$work/base.full.tar"
+        "$release" - "${sources[@]}" >"$work/base.tar"
     # Remove the apt settings, the name and the resolver of the build machine.
-    tar --delete --wildcards -f "$work/base.full.tar" './dev/?*' ./etc/apt ./etc/hostname \
+    tar --delete --wildcards -f "$work/base.tar" './dev/?*' ./etc/apt ./etc/hostname \
         ./etc/resolv.conf './var/log/?*'
-    mv "$work/base.full.tar" "$work/base.tar"
+    echo "$stamp" >"$work/base.stamp"
 }
 
 add_layers() {
