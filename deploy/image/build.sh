@@ -21,7 +21,7 @@ debian_sources() {
         'Created-By: Packages' 'Origin: Debian' 'Component: main' | sort -u
 }
 
-# The base layer is reused only on the same day, so that a later build gets Debian's security updates.
+# The base layer is reused only on the same day, so that later builds get security updates.
 build_base() {
     stamp="$(date -I && cat deploy/image/build.sh)"
     [ "$stamp" != "$(cat "$work/base.stamp" 2>/dev/null)" ] || return 0
@@ -35,7 +35,6 @@ build_base() {
         --dpkgopt='path-include=/usr/share/doc/*/copyright' \
         --customize-hook="echo ringstack:x:$user:$user::/var/lib/ringstack:/usr/sbin/nologin \
             >>\"\$1/etc/passwd\" && echo ringstack:x:$user: >>\"\$1/etc/group\"" \
-        --customize-hook="install -d -o $user -g $user -m 0700 \"\$1/var/lib/ringstack\"" \
         --customize-hook='find "$1" -xdev -type f -perm /6000 -exec chmod a-s {} +' \
         "$release" - "${sources[@]}" >"$work/base.tar"
     # Remove the apt settings, the name and the resolver of the build machine.
@@ -49,6 +48,10 @@ add_layers() {
     umoci init --layout "$layout"
     umoci new --image "$image"
     tar -c --owner=0 --group=0 --numeric-owner -f "$work/ringstack.tar" -C "$work/root" ./usr
+    # A new named volume takes the owner and mode of this directory.
+    mkdir -p "$work/volume/var/lib/ringstack"
+    tar -r --owner=$user --group=$user --numeric-owner --mode=0700 -f "$work/ringstack.tar" \
+        -C "$work/volume" ./var/lib/ringstack
     umoci raw add-layer --image "$image" --history.created_by "Debian $release" "$work/base.tar"
     umoci raw add-layer --image "$image" --history.created_by "Ringstack" "$work/ringstack.tar"
     rm "$work/ringstack.tar"
