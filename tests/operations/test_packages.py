@@ -267,7 +267,7 @@ def guest_image_with(package: Path, root: Path, public_key: str) -> Path:
         # `image_of` removes the host keys in /etc/ssh.
         "ssh-keygen -q -t ed25519 -N '' -f /root/host_key;"
         "echo HostKey /root/host_key >/etc/ssh/sshd_config.d/key.conf;"
-        "systemctl mask apt-daily.timer apt-daily-upgrade.timer; apt-get clean;"
+        "systemctl mask apt-daily.timer apt-daily-upgrade.timer e2scrub_reap; apt-get clean;"
         "rm -r /var/lib/apt/lists",
     )
     return debian_image.image_of(root, disk_bytes=4 << 30)
