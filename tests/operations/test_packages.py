@@ -47,7 +47,7 @@ GUEST_FILES = {
     "usr/lib/ringstack/lib/python3.11/site-packages/emulated.pth": (
         "import sys; 'cli.supervisor' in sys.orig_argv and exec('"
         "from cli.supervisor import daemon; daemon.Daemon.start.__defaults__ = (900,);"
-        "daemon.STOP_TIMEOUT_S = 120')\n"
+        "daemon.STOP_TIMEOUT_S = 120; daemon.hang_detection.BUSY_HUNG_S = 900')\n"
     ),
 }
 SWIFT = """. /root/credentials
