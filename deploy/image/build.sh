@@ -64,6 +64,7 @@ write_archive() {
         --config.entrypoint /usr/bin/tini --config.entrypoint -- \
         --config.entrypoint /usr/bin/ringstack --config.cmd up \
         --config.exposedports 8080/tcp --config.exposedports 5000/tcp \
+        --config.exposedports 9480/tcp \
         --config.env PATH=/usr/sbin:/usr/bin:/sbin:/bin --config.env LANG=C.UTF-8 \
         --config.env RINGSTACK_DATA=/var/lib/ringstack --config.env RINGSTACK_LISTEN=0.0.0.0 \
         --config.env RINGSTACK_WITHOUT=compute \

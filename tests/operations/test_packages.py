@@ -15,6 +15,7 @@ from typing import Any
 
 import openstack
 import pytest
+from msgspec.structs import replace
 
 from apid.services import OPTIONAL
 from cli.cloud import compute_prerequisites
@@ -108,7 +109,7 @@ def test_package_installs_upgrades_and_purges(package: Path, tmp_path: Path) -> 
         s3.create_bucket(Bucket="kept")
         s3.put_object(Bucket="kept", Key="object", Body=b"contents", ServerSideEncryption="AES256")
         assert "systemctl stop ringstack" in in_root(root, "! ringstack down")
-        in_root(root, "ringstack token-key rotate; ringstack fsck; ringstack logs")
+        in_root(root, "ringstack token-key rotate; ringstack fsck; ringstack backup create")
         assert "servers: not on this machine" in in_root(root, "ringstack doctor")
         advice = in_root(root, f"! {' '.join(as_user(65534))} ringstack status")
         assert "sudo ringstack status" in advice
@@ -246,7 +247,8 @@ def test_server_runs_with_root_agents_and_survives_restarts(host: Any) -> None:
     assert guest.run(write) == boot_id
 
     agent = cloud.pid("network")
-    cloud.command("nat", "off")
+    installation = Installation(cloud.data)
+    installation.write_config(replace(installation.config(), lifecycle_day_s=1000))
     until(lambda: not Path(f"/proc/{agent}").exists(), "restart of the agent", TIMEOUT_S)
     guest.delete()
 
