@@ -128,7 +128,7 @@ def scrape_job(
     }
     tls: dict[str, str | None] = {"ca_file": ca_file}
     if uses_self_signed_certificate(installation, config):
-        # Every generated certificate has this name, whatever address the endpoint listens on.
+        # Every generated certificate has this name, independent of the listening address.
         tls = {"ca_file": ca_file or config.certificate, "server_name": "localhost"}
     elif config.certificate and config.public_url:
         tls["server_name"] = urlsplit(config.public_url).hostname
