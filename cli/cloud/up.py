@@ -53,7 +53,12 @@ SLOW_START_NOTICE_S = 15.0  # Seconds before `up` prints a notice that it is sti
 LEFTOVER_TIMEOUT_S = 30.0
 START_STOP_TIMEOUT_S = 180.0  # Allows for the minute that guests have to shut down.
 # The settings of the options whose names differ. Any other option has the name of its setting.
-SETTING_BY_OPTION = {"name": "node", "proxies": "proxy_count", "trusted_proxy": "trusted_proxies"}
+SETTING_BY_OPTION = {
+    "name": "node",
+    "proxies": "proxy_count",
+    "metrics_port": "metrics.port",
+    "trusted_proxy": "trusted_proxies",
+}
 
 
 @click.command()
@@ -63,6 +68,9 @@ SETTING_BY_OPTION = {"name": "node", "proxies": "proxy_count", "trusted_proxy": 
 @click.option("--listen", default="127.0.0.1", show_default=True, metavar="ADDR")
 @click.option("--object-port", type=click.IntRange(0, 65535), default=8080, show_default=True)
 @click.option("--api-port", type=click.IntRange(0, 65535), default=5000, show_default=True)
+@click.option(
+    "--metrics-port", type=click.IntRange(0, 65535), help="[default: 9480, or a free port]"
+)
 @click.option(
     "--database", default="", metavar="URL", help="postgresql+asyncpg://… [default: SQLite]"
 )

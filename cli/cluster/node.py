@@ -124,6 +124,9 @@ async def request_join_token(
 @click.option("--listen", default="127.0.0.1", show_default=True, metavar="ADDR")
 @click.option("--object-port", type=click.IntRange(0, 65535), default=8080, show_default=True)
 @click.option("--api-port", type=click.IntRange(0, 65535), default=5000, show_default=True)
+@click.option(
+    "--metrics-port", type=click.IntRange(0, 65535), help="[default: 9480, or a free port]"
+)
 @click.option("--proxies", type=click.IntRange(1, 64), help="[default: one per two cores]")
 @click.option("--objectd-count", type=click.IntRange(1, 64), help="[default: one per device]")
 @without_option

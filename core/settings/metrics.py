@@ -21,6 +21,7 @@ class MetricsSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 f"The port of `/metrics`. With 0, a cloud on the default ports uses {DEFAULT_PORT} "
                 "if it is free. Any other cloud chooses a free port once and keeps it."
             ),
+            extra={"option": "--metrics-port"},
         ),
     ] = 0
     listen: Annotated[

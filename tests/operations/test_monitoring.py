@@ -17,6 +17,7 @@ import requests
 import yaml
 
 from cli.cloud import self_signed
+from cli.cloud.ports import free_port
 from cli.cloud.public_address import certificate_names
 from core.installation import Installation
 from tests.support.doc_page import run_page
@@ -164,7 +165,9 @@ def test_alerts_fire_from_their_causes_across_a_restart(cloud: RunningCloud, mon
 
 
 def test_cluster_shares_its_token_and_reports_a_ring_change(cloud: RunningCloud, tmp_path) -> None:
+    primary_port = free_port("127.0.0.1")
     cloud.up(
+        *("--metrics-port", str(primary_port)),
         *("--devices", "3", "--name", "alpha", "--cluster-listen", f"127.0.0.1:{free_ports()}"),
     )
     make_requests(cloud, "object", 60)
@@ -175,6 +178,7 @@ def test_cluster_shares_its_token_and_reports_a_ring_change(cloud: RunningCloud,
         cloud.command("metrics", "rotate")
         with prometheus_for(cloud, "--target", target) as prometheus:
             wait_for(prometheus, "sum(up) == 2")
+            assert prometheus.query(f'up{{instance="127.0.0.1:{primary_port}"}}')
             previous = {"Authorization": f"Bearer {job['authorization']['credentials']}"}
             reply = requests.get(f"http://{target}/metrics", headers=previous, timeout=60)
             assert reply.status_code == 401
