@@ -6,11 +6,13 @@ import asyncio
 import json
 import os
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 import requests
 
+from core.installation import Installation
 from core.sql.database import Database
 from core.sql.schema_upgrade import read_revisions
 from imaged.migrations import HEAD
@@ -92,7 +94,8 @@ def test_rolling_upgrade_under_load_is_linearizable(previous: Path, tmp_path: Pa
     )
     if "does not allow" in result.stderr:
         pytest.skip(result.stderr.strip())
-    assert result.returncode == 0, result.stdout + result.stderr
+    sys.stdout.write(result.stderr + result.stdout)
+    assert result.returncode == 0
     report = json.loads(result.stdout)
     assert (report["verdict"], report["faults: upgrade"]) == ("valid", 3)
 
@@ -104,12 +107,15 @@ def test_rollback_to_the_previous_release_loses_nothing(previous: Path, tmp_path
         store = contents.s3(cloud.env)
         store.create_bucket(Bucket="kept")
         store.put_object(Bucket="kept", Key="before", Body=b"before")
+        (cloud.data / "policy" / "image-settings.json").write_text('{"members_max": 7}')
         output = restart(cloud, None)
         assert output.index("the backup is") < output.index("from format 3 to 4")
         store.put_object(Bucket="kept", Key="after", Body=b"after", ServerSideEncryption="AES256")
         contents.admin_client(cloud.env).call(
             "POST", "/identity/v3/projects", {"project": {"name": "after"}}
         )
+        run(cloud, "config", "set", "identity.password_regex", "[a-z]")
+        restart(cloud, None)
         assert "stop the node first" in run(cloud, "upgrade", "rollback", status=1)
         assert "has data format 4" in refusal(cloud, previous)
 
@@ -119,6 +125,10 @@ def test_rollback_to_the_previous_release_loses_nothing(previous: Path, tmp_path
             for key in ("before", "after"):
                 assert store.get_object(Bucket="kept", Key=key)["Body"].read() == key.encode()
             contents.admin_client(cloud.env).named("/identity/v3/projects", "projects", "after")
+            if source is previous:
+                rules = json.loads((cloud.data / "policy" / "identity-settings.json").read_text())
+                assert rules["password_regex"] == "[a-z]"
+        assert Installation(cloud.data).config().image.members_max == 7
     finally:
         cloud.end()
 
