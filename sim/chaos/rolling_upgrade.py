@@ -8,6 +8,7 @@ until clients of each running node have completed requests.
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -20,7 +21,6 @@ from sim.history import UNKNOWN, History
 OPERATIONS_PER_PHASE = 20  # Completed operations of each running node's clients.
 PHASE_TIMEOUT_S = 180.0
 POLL_S = 0.5
-CLIENT_ROUND_S = 5.0
 
 
 def program_at(path: Path) -> Program:
@@ -54,21 +54,24 @@ class RollingUpgrade:
         """Upgrade every node, the primary node last, while the clients run.
 
         Each client runs until the event loop time that it receives. The load ends when the upgrade
-        is complete and the time has reached `until`.
+        is complete and the time has reached `until`. Operations in progress then count as unknown.
 
         Raises:
             Unavailable: A command failed, or a phase timed out.
         """
-        loop = asyncio.get_running_loop()
-        upgrade = asyncio.create_task(self._upgrade_nodes(history))
+        # A client logs in only once, because a login needs the primary node.
+        load = [asyncio.ensure_future(client(math.inf)) for client in clients]
+        upgrade = asyncio.create_task(self._upgrade_nodes(history, until))
+        try:
+            done, _ = await asyncio.wait([upgrade, *load], return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                task.result()
+        finally:
+            for task in (upgrade, *load):
+                task.cancel()
+            await asyncio.wait([upgrade, *load])
 
-        async def repeat(client: Callable[[float], Awaitable[None]]) -> None:
-            while not upgrade.done() or loop.time() < until:
-                await client(loop.time() + CLIENT_ROUND_S)
-
-        await asyncio.gather(upgrade, *map(repeat, clients))
-
-    async def _upgrade_nodes(self, history: History) -> None:
+    async def _upgrade_nodes(self, history: History, until: float) -> None:
         await self._wait_for_clients(history, self._nodes)
         for node in reversed(self._nodes):
             self._say(f"stopping {node.name}")
@@ -80,6 +83,7 @@ class RollingUpgrade:
             await self._wait_for_clients(history, self._nodes)
             await self._wait_for_devices(node)
             self.upgraded_count += 1
+        await asyncio.sleep(until - asyncio.get_running_loop().time())
 
     async def _wait_for_clients(self, history: History, nodes: Sequence[LiveNode]) -> None:
         first, deadline = len(history.operations), time.monotonic() + PHASE_TIMEOUT_S
