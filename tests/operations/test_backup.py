@@ -273,6 +273,34 @@ def test_primary_node_is_restored_with_an_archive_from_another_node(
         beta.command("down", check=False)
 
 
+def test_primary_node_is_restored_without_its_devices(cloud: RunningCloud, tmp_path: Path) -> None:
+    """The other nodes serve the data, and refill the replaced devices."""
+    cloud.up("--devices", "3", "--name", "alpha", "--cluster-listen", f"127.0.0.1:{free_ports()}")
+    with contextlib.ExitStack() as stack:
+        others = []
+        for zone, name in (("2", "beta"), ("3", "gamma")):
+            others.append(join(cloud, tmp_path / name, name, "--zone", zone))
+            stack.callback(others[-1].command, "down", check=False)
+        cloud.command("ring", "apply")
+        s3 = contents.s3(cloud.env)
+        s3.create_bucket(Bucket="files")
+        s3.put_object(Bucket="files", Key="one", Body=BODY, ServerSideEncryption="AES256")
+        key_file, archive = save_key(cloud), str(tmp_path / "cloud.age")
+        cloud.command("backup", "create", "--output", archive)
+        for node in (cloud, *others):
+            node.down()
+        shutil.rmtree(cloud.data)
+        restore = ("backup", "restore", archive, "--key-file", key_file)
+        cloud.command(*restore, "--allow-missing-devices")
+        for node in (*others, cloud):
+            node.command("up", "--detach")
+        assert s3.get_object(Bucket="files", Key="one")["Body"].read() == BODY
+        for device in ("d0", "d1", "d2"):
+            cloud.command("ring", "replace", device)
+        cloud.command("ring", "apply")
+        wait_until(lambda: "clean" in cloud.command("fsck", check=False).split(), TIMEOUT_S)
+
+
 def test_postgresql_snapshot_of_an_older_revision_is_imported_unchanged(
     postgres: PostgresServer, tmp_path: Path
 ) -> None:

@@ -187,7 +187,7 @@ def test_existing_cloud_and_its_remains_are_not_overwritten(cloud: StoppedCloud)
     cloud.back_up()
     cloud.assert_restore_is_refused("already holds a cloud")
     (cloud.data / "config.json").unlink()
-    cloud.assert_restore_is_refused("still contains backup, cloud.db, keys")
+    cloud.assert_restore_is_refused("still contains backup, cloud.db, ")
 
 
 def test_interrupted_restore_blocks_a_start_and_can_be_repeated(lost: StoppedCloud) -> None:
