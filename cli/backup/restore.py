@@ -209,7 +209,7 @@ class Restore:
         if missing and not self._options.allow_missing_devices:
             raise preconditions.missing_devices_error(missing)
         for path in missing:
-            self._report(f"the device {path} is missing: replace it (docs/operations/disks.md)")
+            self._report(f"the device {path} is missing: use `ringstack ring replace`")
         return present
 
     def _adjust_settings(self) -> None:

@@ -33,6 +33,7 @@ from cli.supervisor import hang_detection
 from cli.supervisor.backoff import after_exit
 from cli.supervisor.daemon import Daemon, DaemonSpec
 from core.auth.identity_address import locate_identity_service
+from core.backup_status import UNCHECKED_RESTORE, backup_directory
 from core.errors import Conflict
 from core.installation import Installation
 from core.observability import log as logs
@@ -147,8 +148,17 @@ class Supervisor:
                 member.state.served for member in group
             ):
                 log.error("none of this machine's devices is usable")
-                return False
+                if not self._is_restored_primary():
+                    return False
         return True
+
+    def _is_restored_primary(self) -> bool:
+        """Return True if this is a cluster's primary node that was just restored from a backup.
+
+        Such a node must start without its devices, because no other node can replace them.
+        """
+        is_restored = (backup_directory(self._installation) / UNCHECKED_RESTORE).exists()
+        return is_restored and self._installation.config().cluster_listen is not None
 
     def unready_daemons(self) -> list[str]:
         """Return the names of started daemons that are not ready or serve no device."""

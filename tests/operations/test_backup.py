@@ -295,7 +295,7 @@ def test_primary_node_is_restored_without_its_devices(cloud: RunningCloud, tmp_p
         for node in (*others, cloud):
             node.command("up", "--detach")
         assert s3.get_object(Bucket="files", Key="one")["Body"].read() == BODY
-        for device in ("d0", "d1", "d2"):
+        for device in ("alpha-d0", "alpha-d1", "alpha-d2"):
             cloud.command("ring", "replace", device)
         cloud.command("ring", "apply")
         wait_until(lambda: "clean" in cloud.command("fsck", check=False).split(), TIMEOUT_S)
