@@ -159,7 +159,7 @@ class DesiredSettings:
             return msgspec.convert(document, struct)
         except msgspec.ValidationError as error:
             # The rules in `__post_init__` name their setting in the message.
-            named = [key for key in keys if SETTINGS[key].name in str(error)] or keys
+            faulty_keys = [key for key in keys if SETTINGS[key].name in str(error)] or keys
             reason = str(error).replace("`$", f"`{table}").replace("Object missing", "missing")
-            labels = ", ".join(map(self.label, named))
+            labels = ", ".join(map(self.label, faulty_keys))
             raise Refused("BadSettings", f"{labels}: {reason}") from None

@@ -82,7 +82,9 @@ def _edit(text: str, key: str, value: Any, *, is_present: bool) -> str:
     import tomlkit
 
     *tables, name = key.split(".")
-    comments = [number for number, found in _keys_by_line(text, commented=True) if found == key]
+    comments = [
+        number for number, line_key in _keys_by_line(text, commented=True) if line_key == key
+    ]
     if comments and value is not None and not is_present:
         # tomlkit would append the key to its table, far from the comment that describes it.
         lines = text.split("\n")
@@ -140,8 +142,8 @@ class SettingsFile:
     def place_of(self, key: str) -> str:
         """Return the path and, if the key is written there, its line, for an error message."""
         if self.values.get(key) == self._stored.get(key):
-            for number, found in _keys_by_line(self._stored_text or ""):
-                if f"{found}.".startswith(f"{key}."):
+            for number, line_key in _keys_by_line(self._stored_text or ""):
+                if f"{line_key}.".startswith(f"{key}."):
                     return f"{self.path}, line {number}"
         return str(self.path)
 
