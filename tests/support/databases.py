@@ -53,7 +53,7 @@ def _empty_sqlite_file(schemas: tuple[Schema, ...]) -> bytes:
     engine = sa.create_engine("sqlite://")
     with engine.connect() as connection:
         for schema in schemas:
-            schema_upgrade._migrate(connection, schema)
+            schema_upgrade.migrate_in_transaction(connection, schema)
         connection.commit()
         content: bytes = connection.connection.serialize()
     engine.dispose()
