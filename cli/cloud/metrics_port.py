@@ -42,7 +42,7 @@ def check_metrics_address(config: Config) -> None:
     try:
         listener_at(host, settings.port).close()
     except OSError as error:
-        reason = os.strerror(error.errno) if (error.errno or 0) > 0 else str(error)
+        reason = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
         raise Conflict(
             "PortTaken",
             f"cannot serve /metrics on {host}:{settings.port} ({reason}): free the port, or change "
