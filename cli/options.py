@@ -37,7 +37,7 @@ def _data_option(
 ) -> Command:
     return click.option(
         "--data",
-        type=click.Path(file_okay=False, path_type=Path),
+        type=click.Path(file_okay=False, readable=False, path_type=Path),
         default=default_data,
         show_default="auto-detected",
         help="Data directory.",
