@@ -28,7 +28,8 @@ build_base() {
     rm -f "$work/base.stamp"
     [ -n "$(debian_sources)" ] || "${sudo[@]}" apt-get update
     mapfile -t sources < <(debian_sources)
-    mapfile -t options < <(apt-config dump | sed -nE 's/^Acquire::(Check-|http|Retries)/--aptopt=&/p')
+    mapfile -t options < <(apt-config dump |
+        sed -nE 's/^Acquire::(Check-|http|Retries)/--aptopt=&/p')
     "${sudo[@]}" mmdebstrap --verbose --variant=essential --format=tar --include="$packages" \
         "${options[@]}" --dpkgopt=force-unsafe-io \
         --dpkgopt='path-exclude=/usr/share/'{doc,info,locale,man}'/*' \
@@ -73,7 +74,8 @@ write_archive() {
     umoci gc --layout "$layout"
     chmod -R go+rX "$layout"
     rm -f build/packages/ringstack_*.oci.tar
-    tar -c --owner=0 --group=0 --numeric-owner -f "$archive" -C "$layout" oci-layout index.json blobs
+    tar -c --owner=0 --group=0 --numeric-owner -f "$archive" -C "$layout" \
+        oci-layout index.json blobs
 }
 
 STEPS=4
