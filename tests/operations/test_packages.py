@@ -226,6 +226,11 @@ def host(package: Path) -> Iterator[Any]:
         assert list_namespaces(host_namespace(Installation(cloud.agents_data))) == []
 
 
+def has_restarted(cloud: SplitCloud, name: str, old_pid: int) -> bool:
+    rows = cloud.processes()
+    return any(row["name"] == name and row["ready"] and row["pid"] != old_pid for row in rows)
+
+
 def test_server_runs_with_root_agents_and_survives_restarts(host: Any) -> None:
     cloud, compute = host.cloud, host.api.compute
     image, flavor = host.api.image.find_image("guest"), compute.find_flavor("tiny")
@@ -239,17 +244,16 @@ def test_server_runs_with_root_agents_and_survives_restarts(host: Any) -> None:
     assert tool_install.run("find", cloud.data, "-uid", "0") == ""
 
     boot_id, agent = guest.run("cat /proc/sys/kernel/random/boot_id"), cloud.pid("compute")
-    cloud.down()  # These three steps are the restart after a package upgrade.
     cloud.agent_supervisor.send_signal(signal.SIGHUP)
-    cloud.up(guests=True)
-    assert cloud.pid("compute") != agent
+    until(lambda: has_restarted(cloud, "compute", agent), "reload of the agents", TIMEOUT_S)
     write = "echo kept >/root/file && sync && cat /proc/sys/kernel/random/boot_id"
     assert guest.run(write) == boot_id
 
     agent = cloud.pid("network")
     installation = Installation(cloud.data)
     installation.write_config(replace(installation.config(), lifecycle_day_s=1000))
-    until(lambda: not Path(f"/proc/{agent}").exists(), "restart of the agent", TIMEOUT_S)
+    until(lambda: has_restarted(cloud, "network", agent), "restart of the agent", TIMEOUT_S)
+    until(lambda: has_restarted(cloud, "compute", 0), "start of the compute agent", TIMEOUT_S)
     guest.delete()
 
 
@@ -299,12 +303,14 @@ def test_package_runs_under_systemd_and_survives_a_reboot(
     assert guest.run(f"systemctl is-enabled ringstack && {start}") == "enabled"
     assert guest.run(f"{SWIFT} swift $url/kept/object") == "contents"
 
-    # An upgrade restarts the service but not the agents' unit, whose stop would shut guests down.
+    # An upgrade restarts both units, so that guests shut down before their disks disappear.
     invocations = f"systemctl show --value -p InvocationID {' '.join(UNITS)}"
     service, agents = guest.run(invocations).split()
     guest.run("/var/lib/dpkg/info/ringstack.postinst configure 0.0.1")
+    guest.run(start)
     new_service, new_agents = guest.run(invocations).split()
-    assert (new_service != service, new_agents) == (True, agents)
+    assert new_service != service
+    assert new_agents != agents
     guest.run("systemctl stop ringstack")
     states = guest.run(f"systemctl show --value -p ActiveState {' '.join(UNITS)}")
     assert states.split() == ["inactive", "inactive"]
