@@ -18,7 +18,7 @@ EXAMPLE_ARGUMENTS = {
     "env": "> openrc && . ./openrc",
     "console": "",
     "password": "--prompt",
-    "logs": "-f -n 50 proxy-0",
+    "logs": "--since 15m --level warning proxy apid",
     "doctor": "",
     "metrics": "config",
     "metrics config": "--token-file /etc/prometheus/ringstack.token",

@@ -14,6 +14,7 @@ from typing import Any
 import click
 
 from cli import packaged
+from cli.audit import add_audit
 from cli.examples import add_examples, example_epilog
 from core.errors import Refused, RingstackError, describe
 
@@ -27,7 +28,7 @@ COMMANDS = {
     "password": ("cli.cloud.password", "Reset the administrator password."),
     "token-key": ("cli.services.token_keys", "List and rotate token encryption keys."),
     "encryption-key": ("cli.services.encryption_keys", "Manage master keys for object encryption."),
-    "logs": ("cli.cloud.logs", "Show recent log lines of the daemons."),
+    "logs": ("cli.cloud.logs", "Show the logs of the daemons, or the audit log."),
     "doctor": ("cli.cloud.doctor", "Check this machine and the running cloud."),
     "metrics": ("cli.cloud.metrics", "Show metrics, and configure Prometheus to scrape them."),
     "backup": ("cli.backup.command", "Back up and restore the database and the keys."),
@@ -132,6 +133,7 @@ class LazyGroup(click.Group):
         module = importlib.import_module(COMMANDS[cmd_name][0])
         command: click.Command = getattr(module, cmd_name.replace("-", "_"))
         add_examples(command, cmd_name)
+        add_audit(command, cmd_name)
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

@@ -22,6 +22,7 @@ from core.settings.backup import BackupSettings
 from core.settings.block_storage import BlockStorageSettings
 from core.settings.identity import IdentitySettings
 from core.settings.image import ImageSettings
+from core.settings.log import LogSettings
 from core.settings.metrics import MetricsSettings
 from core.settings.network import NetworkSettings
 
@@ -36,7 +37,7 @@ RESTORING = "restoring.json"  # Exists until a restore is complete; see `cli.bac
 IDENTITY = "device.json"  # File at the root of each device.
 NOT_FOR_DEVICES = frozenset(  # Subdirectories of the data directory that cannot hold devices.
     {"backup", "block", "compute", "devices", "identity", "keys", "known", "logs", "policy"}
-    | {"ring", "run", "scratch", "tls"}
+    | {"audit", "ring", "run", "scratch", "tls"}
 )
 
 T = TypeVar("T")
@@ -103,6 +104,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     storage_classes: dict[str, str] = {}  # Maps S3 storage classes to storage policies.
     backup: BackupSettings = BackupSettings()
     metrics: MetricsSettings = MetricsSettings()
+    log: LogSettings = LogSettings()
     chosen_metrics_port: int = 0
     identity_settings: IdentitySettings = IdentitySettings()
     image: ImageSettings = ImageSettings()
@@ -202,6 +204,7 @@ class Installation:
         self.ring = self.data / "ring"
         self.run = self.data / "run"
         self.logs = self.data / "logs"
+        self.audit = self.data / "audit"
         self.devices = self.data / "devices"
         self.keys = self.data / "keys" / "token"
         self.policy = self.data / "policy"

@@ -18,7 +18,10 @@ import msgspec
 
 from core.api.app import uuid_text
 from core.errors import NotFound, Refused, RingstackError
+from core.http.listener import SAFE_METHODS
 from core.http.message import BodyTruncated, Request, Response
+from core.observability.audit import AUDIT, Operation
+from core.observability.request_scope import ACTOR, FAILED_ACTOR, LOGIN
 from dashboard import login, overview
 from dashboard.pages.admin import nodes, requests, ring, why
 from dashboard.pages.compute import images, servers, stacks
@@ -166,6 +169,7 @@ WITHOUT_PROJECT = (
     "/project",
     "/user",
 )  # Pages that are also available to users without a project.
+LOGIN_PATHS = frozenset({"/enter", "/login", "/logout", "/project", "/ticket"})
 CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: {0}; "
     "media-src {0}; "
@@ -195,6 +199,7 @@ class Console:
             log.exception("%s %s failed (%s)", request.method, request.path, request_id)
             text = f"Internal console error. See the log for request {request_id}.\n".encode()
             response = Response(500, [("Content-Type", "text/plain")], text)
+        self._audit(request, response.status)
         response.headers += [
             (
                 "Content-Security-Policy",
@@ -210,6 +215,17 @@ class Console:
             response.headers.append(("Cache-Control", "no-store"))
         compress(request, response)
         return response
+
+    def _audit(self, request: Request, status: int) -> None:
+        """Record a submitted form. The API calls that it made have events of their own.
+
+        Signing the parts of an upload is an object write, which only the access log records.
+        """
+        path = request.path.removeprefix(PREFIX)
+        if request.method not in SAFE_METHODS and not path.endswith("/sign"):
+            is_login = path in LOGIN_PATHS
+            operation = Operation("console", request.method, request.path, is_login=is_login)
+            AUDIT.record_request(request, operation, status, self._console.env.wall_us())
 
     async def _dispatch(self, context: PageRequest) -> Response:
         request = context.request
@@ -272,7 +288,9 @@ class Console:
     async def _log_in(self, context: PageRequest) -> Response:
         session, template_vars = await login.log_in(context)
         if session is None:
+            context.request.context[ACTOR] = FAILED_ACTOR
             return _login_page(context, 401, **template_vars)
+        context.name_caller(session, LOGIN)
         destination = login.safe_redirect_target(context.field("next"))
         return login.redirect(destination, login.set_cookie_header(context.request, session.token))
 
@@ -298,12 +316,14 @@ class Console:
         ticket = context.field("ticket") or context.query.get("ticket", "")
         session = self._console.tickets.find(ticket)
         if session is None:
+            context.request.context[ACTOR] = FAILED_ACTOR
             return _login_page(
                 context, 401, message="This login link has expired or was already used."
             )
         if not is_confirmed:
             return render_anonymous(context, "redeem-ticket.html", ticket=ticket, session=session)
         self._console.tickets.revoke(ticket)
+        context.name_caller(session, LOGIN)
         return login.redirect(
             f"{PREFIX}/overview", login.set_cookie_header(context.request, session.token)
         )

@@ -16,6 +16,7 @@ from core.env import Env
 from core.errors import NotFound, Refused, RingstackError, Unavailable
 from core.http.client import Client
 from core.http.message import Body, Request, Response
+from core.observability.request_scope import ACTOR, PARENT, TOKEN, Actor
 from core.rpc.service_server import read_response_body
 from dashboard.login_links import LoginLinks
 from dashboard.session import Session
@@ -95,6 +96,14 @@ class PageRequest:
     def set_session(self, session: Session | None) -> None:
         """Set the session for this request."""
         self._session = session
+        if session is not None:
+            self.name_caller(session, TOKEN)
+
+    def name_caller(self, session: Session, auth: str) -> None:
+        """Name the session's user in the access log and the audit log."""
+        self.request.context[ACTOR] = Actor(
+            auth, session.user_name, session.user_id, session.project_name, session.project_id
+        )
 
     async def read_form(self, size_max: int = FORM_BYTES_MAX) -> None:
         """Read and parse the form body, or raise Refused if it has too many fields."""
@@ -155,6 +164,7 @@ class PageRequest:
             {n.lower().encode(): v.encode() for n, v in request_headers.items()},
         )
         request.peer, request.scheme = self.request.peer, self.request.scheme
+        request.context[PARENT] = self.request.context.get("id", "")
         # URLs in API responses must use the host that the browser used.
         if b"host" in self.request.headers:
             request.headers[b"host"] = self.request.headers[b"host"]

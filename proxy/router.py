@@ -18,6 +18,8 @@ from core.http.request_recorder import RequestRecorder
 from core.http.server import Request, Response
 from core.observability.log import AccessLog
 from core.observability.metrics import Metrics
+from core.observability.request_scope import ACTOR, RELAYED, Actor
+from proxy.audit import OPERATION, record_marked
 from proxy.iam_relay import service_of
 from proxy.s3.app import add_request_id
 from proxy.traffic import Traffic
@@ -74,7 +76,14 @@ class Router:
         name, handler = ("swift", self._swift) if is_swift(request) else ("s3", self._s3)
         if self.relay is not None and (service := service_of(request)):
             name, handler = service, self.relay
-        response = await self._recorder.handle(name, handler.handle, request)
+            request.context[ACTOR] = Actor(RELAYED)  # The API process logs the user.
+        status = 0
+        try:
+            response = await self._recorder.handle(name, handler.handle, request)
+            status = response.status
+        finally:
+            if OPERATION in request.context:
+                record_marked(request, status, self._env.wall_us())
         self.traffic.count(request, response)
         return response
 

@@ -22,19 +22,21 @@ from authd.accounts import numbers
 from authd.accounts.members import invalidate_permissions
 from authd.identity_api import IamActions, IdentityAPI
 from authd.service import Service as Authority
-from core.api import query_protocol
-from core.api.app import ApiConventions, Authenticate
+from core.api import audit, query_protocol
+from core.api.app import SIGNER, ApiConventions, Authenticate
 from core.api.call import ApiRequest, ApiResponse
 from core.api.context import RequestContext
 from core.api.fault import Fault
 from core.api.query_protocol import COMMON_PARAMETER, FORM, XML, QueryFault, nested
 from core.api.route import OWN, Route
-from core.api.signed_query import CONTEXT, SIGNER, signed_query_authenticator
+from core.api.signed_query import CONTEXT, signed_query_authenticator
 from core.auth.identity_wire import KeyReply
 from core.auth.policy import Policy
 from core.auth.service_token import on_behalf
 from core.env import Env
 from core.errors import NotFound, Refused
+from core.observability.audit import AUDIT, DENIED, ERROR, SUCCESS
+from core.observability.request_scope import INTERNAL, actor_of, current_request_id
 from core.service.context import ServiceContext
 from core.service.definition import ApiDefinition, ServiceDefinition
 
@@ -106,6 +108,7 @@ class QueryApi:
             raise
         except Refused as error:
             raise QueryFault(error.code, error.message, STATUSES.get(error.code, 400)) from None
+        audit.note_result(call.request, result)
         headers = (XML, ("x-amzn-RequestId", call.request_id))
         namespace = self._service.namespace
         body = query_protocol.success_document(namespace, action, result, call.request_id)
@@ -171,7 +174,19 @@ async def run_for_stack(
     identity, operation = on_behalf(project_id, user_id, is_admin=True), IAM.operations[action]
     # Implied by the admin role.
     identity = msgspec.structs.replace(identity, roles=(*identity.roles, "manager"))
+
+    def record(result: str, response: Result = None) -> None:
+        if operation.writes:
+            AUDIT.record(
+                actor_of(identity, INTERNAL),
+                audit.query_operation("iam", action, parameters, audit.created_ids(response)),
+                result,
+                identity_service.now_us(),
+                parent_request_id=current_request_id(),
+            )
+
     if not RequestContext(policy, identity).is_allowed(CHANGE if operation.writes else SHOW):
+        record(DENIED)
         raise Refused("AccessDenied", f"the policy does not allow iam:{action}")
     try:
         async with identity_service.database.write() as db:
@@ -181,10 +196,13 @@ async def run_for_stack(
             request = IamRequest(
                 identity_service, db, KeyReply("", identity), account_number, parameters, {}
             )
-            return await operation.handler(request) or {}
+            response = await operation.handler(request) or {}
     except Refused as error:
+        record(ERROR)
         error_type = NotFound if error.code == "NoSuchEntity" else Refused
         raise error_type(error.code, error.message) from None
+    record(SUCCESS, response)
+    return response
 
 
 class IamService(NamedTuple):

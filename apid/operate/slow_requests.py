@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator
+from contextlib import closing
+from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
+from core.observability.log_reader import LogReader, Record
 from core.rpc import service_wire as services
+from core.timestamps import parse_time
 from objectd import wire as objects
 
-TAIL_BYTES = 1 << 20  # Read from the end of each log; about 8,000 requests.
+TAIL_BYTES = 2 << 20  # Read from the end of each log; about 6,000 requests.
+CALLER_FIELDS = ("auth", "user", "user_id", "project", "project_id")
 COUNT_MAX = 100
 OPERATION_LABELS = {  # Labels for frame types; other types are shown by number.
     str(number): word
@@ -47,45 +50,14 @@ OPERATION_LABELS = {  # Labels for frame types; other types are shown by number.
     }.items()
 }
 
-# The format that `core.observability.log.AccessLog` writes.
-Line = tuple[str, str, str, str, int, int, str]
-
-
-class Trace(msgspec.Struct):
-    """An access log record that lists the backend calls of a slow request, with their timings.
-
-    `core.observability.log.AccessLog.add_trace` writes these records.
-    """
-
-    trace: str
-    calls: list[tuple[str, str, int, int, int]]
-
-
-class Reasons(msgspec.Struct):
-    """An access log record that lists the reasons for a request's response.
-
-    `core.observability.log.AccessLog.add_notes` writes these records.
-    """
-
-    why: str
-    said: list[str]
-
-
-_decode = msgspec.json.Decoder(Line).decode
-_decode_trace = msgspec.json.Decoder(Trace).decode
-_decode_reasons = msgspec.json.Decoder(Reasons).decode
-
 
 def slowest(logs: Path, count: int = COUNT_MAX) -> list[dict[str, Any]]:
     """Return the `count` slowest requests, slowest first.
 
     The `daemon` field names the process that served each.
     """
-    lines = (
-        (path.stem, line) for path in sorted(logs.glob("*.log")) for line in read_requests(path)
-    )
-    chosen = heapq.nlargest(count, lines, key=lambda entry: entry[1][5])
-    return [_render_request(daemon, line) for daemon, line in chosen]
+    requests = (record for record in _recent_records(logs) if record["type"] == "access")
+    return list(map(_render_request, heapq.nlargest(count, requests, key=itemgetter("took_us"))))
 
 
 def find_request(logs: Path, request_id: str) -> dict[str, Any] | None:
@@ -94,39 +66,29 @@ def find_request(logs: Path, request_id: str) -> dict[str, Any] | None:
     If the request was slow, `calls` lists its calls in start order. `reasons` lists the logged
     reasons for the response.
     """
-    encoded_id = msgspec.json.encode(request_id)
     entry: dict[str, Any] | None = None
     calls: list[dict[str, Any]] = []
     reasons: list[str] = []
-    for path in sorted(logs.glob("*.log")):
-        for line in _tail(path):
-            if encoded_id not in line:
-                continue
-            try:
-                if line.startswith(b'{"trace":'):
-                    calls = [
-                        _render_call(*call_fields) for call_fields in _decode_trace(line).calls
-                    ]
-                elif line.startswith(b'{"why":'):
-                    reasons += _decode_reasons(line).said
-                elif line.startswith(b'["'):
-                    entry = _render_request(path.stem, _decode(line))
-            except msgspec.MsgspecError:
-                continue
+    for record in _recent_records(logs):
+        if record.get("request_id") != request_id:
+            continue
+        if record["type"] == "trace":
+            calls = [_render_call(*call_fields) for call_fields in record["calls"]]
+        elif record["type"] == "reasons":
+            reasons += record["reasons"]
+        elif record["type"] == "access":
+            entry = _render_request(record)
     return entry and {**entry, "calls": calls, "said": reasons}
 
 
-def _render_request(daemon: str, line: Line) -> dict[str, Any]:
-    wall_us, request_id, method, path, status, took_us, peer = line
+def _render_request(record: Record) -> dict[str, Any]:
+    """Render an access line for the API. Lines of earlier releases name no caller."""
     return {
-        "daemon": daemon,
-        "began_us": int(wall_us),
-        "id": request_id,
-        "method": method,
-        "path": path,
-        "status": status,
-        "took_us": took_us,
-        "peer": peer,
+        "daemon": record["source"],
+        "began_us": (parse_time(record["time"]) or 0) - record["took_us"],
+        "id": record["request_id"],
+        **{name: record[name] for name in ("method", "path", "status", "took_us", "peer")},
+        **{name: record.get(name, "") for name in CALLER_FIELDS},
     }
 
 
@@ -147,17 +109,8 @@ def _render_call(
     }
 
 
-def read_requests(path: Path) -> Iterator[Line]:
-    """Yield the requests in the tail of a log, skipping other or truncated lines."""
-    for line in _tail(path):
-        if line.startswith(b'["'):
-            try:
-                yield _decode(line)
-            except msgspec.MsgspecError:
-                continue
-
-
-def _tail(path: Path) -> list[bytes]:
-    with path.open("rb") as file:
-        file.seek(max(0, path.stat().st_size - TAIL_BYTES))
-        return file.read().splitlines()
+def _recent_records(logs: Path) -> Iterator[Record]:
+    """Yield the records in the tail of each log, which may reach into its rotated files."""
+    for path in sorted(logs.glob("*.log")):
+        with closing(LogReader(path, path.stem)) as reader:
+            yield from reader.history(tail_bytes=TAIL_BYTES)

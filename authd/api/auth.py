@@ -37,6 +37,7 @@ from core.auth.token import (
 )
 from core.errors import Refused
 from core.json_types import JsonObject
+from core.observability.request_scope import ACTOR, LOGIN, actor_of
 from core.timestamps import format_microseconds
 
 RECEIPT_LIFETIME_US = 300_000_000
@@ -67,10 +68,17 @@ class Auth(Resource):
 
     def routes(self) -> list[Route]:
         return [
-            Route("POST", "/v3/auth/tokens", PUBLIC, self.login, 201, LOGIN_BODY),
+            Route("POST", "/v3/auth/tokens", PUBLIC, self.login, 201, LOGIN_BODY, audit="login"),
             Route("GET", "/v3/auth/tokens", "identity:validate_token", self.validate),
             Route("HEAD", "/v3/auth/tokens", "identity:check_token", self.validate),
-            Route("DELETE", "/v3/auth/tokens", "identity:revoke_token", self.revoke, 204),
+            Route(
+                "DELETE",
+                "/v3/auth/tokens",
+                "identity:revoke_token",
+                self.revoke,
+                204,
+                audit="login",
+            ),
             Route("GET", "/v3/auth/catalog", OWN, self.catalog),
             Route("GET", "/v3/auth/projects", OWN, partial(list_scopes, self._database, "project")),
             Route("GET", "/v3/auth/domains", OWN, partial(list_scopes, self._database, "domain")),
@@ -247,4 +255,5 @@ async def issue_token_response(
     async with service.database.read() as db:
         identity = await tokens.identity_for(service, db, auth_result, scope)
         body = await tokens.render(db, identity, with_catalog=not call.query.flag("nocatalog"))
+    call.request.context[ACTOR] = actor_of(identity, LOGIN)
     return ApiResponse(body, 201, (("X-Subject-Token", tokens.encrypt_token(service, identity)),))

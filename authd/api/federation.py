@@ -390,8 +390,8 @@ class FederatedLogin(Resource):
     def routes(self) -> list[Route]:
         login = f"{BASE}/identity_providers/{{idp_id}}/protocols/{{protocol_id}}/auth"
         return [
-            Route("GET", login, PUBLIC, self.login, 201),
-            Route("POST", login, PUBLIC, self.login, 201),
+            Route("GET", login, PUBLIC, self.login, 201, audit="login"),
+            Route("POST", login, PUBLIC, self.login, 201, audit="login"),
             Route("GET", f"{BASE}/projects", OWN, partial(list_scopes, self._database, "project")),
             Route("GET", f"{BASE}/domains", OWN, partial(list_scopes, self._database, "domain")),
         ]

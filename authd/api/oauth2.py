@@ -19,6 +19,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault
 from core.api.route import PUBLIC, Route
 from core.json_types import JsonObject
+from core.observability.request_scope import ACTOR, LOGIN, actor_of
 
 NO_STORE = (("Cache-Control", "no-store"), ("Pragma", "no-cache"))
 CHALLENGE = ("WWW-Authenticate", 'Basic realm="identity"')
@@ -35,7 +36,7 @@ class OAuth2(Resource):
     """The token endpoint."""
 
     def routes(self) -> list[Route]:
-        return [Route("POST", "/v3/OS-OAUTH2/token", PUBLIC, self.token)]
+        return [Route("POST", "/v3/OS-OAUTH2/token", PUBLIC, self.token, audit="login")]
 
     async def token(self, call: ApiRequest) -> ApiResponse:
         """Issue an access token for an application credential."""
@@ -63,6 +64,7 @@ class OAuth2(Resource):
             if fault.status == 429:
                 raise
             return error_response(401, "invalid_client", "Client authentication failed.")
+        call.request.context[ACTOR] = actor_of(identity, LOGIN)
         lifetime_s = (identity.expires_us - identity.issued_us) // 1_000_000
         token = tokens.encrypt_token(self._service, identity)
         body = {"access_token": token, "expires_in": lifetime_s, "token_type": "Bearer"}

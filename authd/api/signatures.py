@@ -60,8 +60,24 @@ class Signatures(Resource):
 
     def routes(self) -> list[Route]:
         return [
-            Route("POST", "/v3/s3tokens", "identity:s3tokens_validate", self.s3, 200, S3BODY),
-            Route("POST", "/v3/ec2tokens", "identity:ec2tokens_validate", self.ec2, 200, _Ec2Body),
+            Route(
+                "POST",
+                "/v3/s3tokens",
+                "identity:s3tokens_validate",
+                self.s3,
+                200,
+                S3BODY,
+                audit="none",
+            ),
+            Route(
+                "POST",
+                "/v3/ec2tokens",
+                "identity:ec2tokens_validate",
+                self.ec2,
+                200,
+                _Ec2Body,
+                audit="login",
+            ),
         ]
 
     async def s3(self, call: ApiRequest) -> JsonObject:

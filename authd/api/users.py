@@ -28,6 +28,7 @@ from core.api.query import Query
 from core.api.route import PUBLIC, Route
 from core.api.validation import closed, length, wrapped
 from core.json_types import JsonObject
+from core.observability.request_scope import ACTOR, LOGIN, Actor
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.paging import RowFilter
@@ -128,6 +129,7 @@ class Users(Resource):
                 self.check_password,
                 200,
                 CHECK_PASSWORD_BODY,
+                audit="login",
             ),
             Route(
                 "DELETE", f"{item_path}/tokens", "identity:revoke_tokens_for_user", self.revoke, 204
@@ -253,6 +255,7 @@ class Users(Resource):
             self._service, enabled_user, attributes["original_password"], source, allow_expired=True
         )
         assert row is not None
+        call.request.context[ACTOR] = Actor(LOGIN, row["name"], row["id"])
         settings, now_us = self._service.settings, self._service.now_us()
         password_rules.check_changeable(row["options"])
         password_rules.check_age(settings, current, now_us)

@@ -17,6 +17,7 @@ from authd.service import Service
 from authd.tables.project import project
 from authd.tables.user import PasswordRow, UserRow
 from core.api.fault import unauthorized
+from core.observability.request_scope import FAILED, Actor, set_current_actor
 from core.settings.identity import IdentitySettings
 from core.sql import rows
 from core.sql.database import Connection
@@ -41,6 +42,8 @@ async def check_password(
     """
     stored = None
     if user is not None:
+        # An unknown name is never logged, because it may be a password in the wrong field.
+        set_current_actor(Actor(FAILED, user["name"], user["id"]))
         async with service.database.read() as db:
             stored = await users.current_password(db, user["id"])
     matches = await service.hasher.verify(password, stored["hash"] if stored else None, source)

@@ -25,6 +25,7 @@ from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
 from core.errors import Refused
 from core.json_types import JsonObject
+from core.observability.request_scope import FAILED, Actor, set_current_actor
 from core.sql import rows
 from core.sql.database import Connection
 
@@ -182,6 +183,8 @@ async def application_credential(
     async with service.database.read() as db:
         credential = await _find_application_credential(db, payload)
         row = await find_user(db, EntityRef(id=credential["user_id"])) if credential else None
+    if row is not None:
+        set_current_actor(Actor(FAILED, row["name"], row["id"]))
     matches = await service.hasher.verify(
         secret, credential["hash"] if credential else None, source
     )

@@ -26,6 +26,7 @@ from cli.cloud import compute_prerequisites
 from cli.cloud.apply_settings import apply_settings, check_unchanged, resolve
 from cli.cloud.backup_notices import startup_notices
 from cli.cloud.init_data_dir import device_paths
+from cli.cloud.logs import failure_lines
 from cli.cloud.optional_services import apply_without
 from cli.cloud.public_address import certificate_options, public_options
 from cli.cloud.service_manager import notify_ready, service_startup
@@ -356,8 +357,7 @@ def log_tail(installation: Installation, names: list[str]) -> str:
     lines = []
     for name in names:
         path = installation.logs / f"{name}.log"
-        text = path.read_text(errors="replace") if path.exists() else ""
-        lines += [f"  {path.name}: {line[-400:]}" for line in text.strip().splitlines()[-3:]]
+        lines += [f"  {path.name}: {line[-400:]}" for line in failure_lines(path)]
     return "\n".join(lines) + f"\nFull logs are in {installation.logs}."
 
 

@@ -21,6 +21,7 @@ import click
 from apid.operate.slow_requests import find_request
 from apid.operate.why_object import explain
 from cli.api_client import OpenStack, checked_body
+from cli.cloud.log_format import escape
 from cli.cluster.rebalance import query_cluster
 from cli.options import data_option, json_option
 from core.errors import Conflict, NotFound
@@ -92,16 +93,18 @@ def of_request(data: Path, *, as_json: bool, request_id: str) -> None:
     trace = find_request(Installation(data).logs, request_id)
     if trace is None:
         text = (
-            f"request {request_id} is not in this machine's logs, which hold only the last "
-            "few thousand requests"
+            f"request {request_id} is not among the last few thousand requests of this machine; "
+            "search the whole log with `ringstack logs --request-id`"
         )
         raise NotFound("NoSuchRequest", text)
     if as_json:
         click.echo(json.dumps(trace, indent=2))
         return
-    click.echo(f"{trace['method']} {trace['path']} from {trace['peer']}: {trace['status']}")
+    user = f" as {trace['user']}" if trace["user"] else ""
+    request = f"{trace['method']} {trace['path']} from {trace['peer']}{user}"
+    click.echo(escape(f"{request}: {trace['status']}"))
     for reason in trace["said"]:
-        click.echo(f"  {reason}")
+        click.echo(f"  {escape(reason)}")
     if not trace["said"]:
         click.echo(
             "  no policy, ACL or public access block was evaluated: the caller's role "

@@ -6,18 +6,21 @@ import asyncio
 import contextlib
 import logging
 import os
-import shutil
 import signal
 import socket
 import sys
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import NamedTuple
+from typing import BinaryIO, NamedTuple
 
 import msgspec
 
 from cli.supervisor import hang_detection
+from core.errors import RingstackError
 from core.installation import Installation
+from core.observability import log_files
+from core.runtime.daemon_log import LOG_FILE
 from core.runtime.daemon_state import WAITING, DaemonState
 from core.runtime.parent_death import ALIVE_FD, LISTEN_FD, PARENT
 
@@ -26,7 +29,6 @@ log = logging.getLogger("ringstack.supervisor")
 READY_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 15.0
 CLEANUP_TIMEOUT_S = 90.0  # Allows for the minute that guests have to shut down.
-LOG_BYTES_MAX = 32 * 1024 * 1024
 MALLOC_LOW_MEMORY = {  # glibc allocator settings that minimize memory use. See mallopt(3).
     "MALLOC_ARENA_MAX": "1",
     "MALLOC_TRIM_THRESHOLD_": "1000000",
@@ -107,7 +109,7 @@ class Daemon:
             heartbeat_writer,
             *([] if self.listener is None else [self.listener.fileno()]),
         ]
-        with self._log_path().open("ab") as log_file:
+        with self._open_log() as log_file:
             self._process = await asyncio.create_subprocess_exec(
                 sys.executable,
                 "-m",
@@ -120,6 +122,7 @@ class Daemon:
                     "RINGSTACK_READY_FD": str(writer),
                     ALIVE_FD: str(heartbeat_writer),
                     LISTEN_FD: "" if self.listener is None else str(self.listener.fileno()),
+                    LOG_FILE: str(self._log_path()),
                     PARENT: str(os.getpid()),
                     **(MALLOC_LOW_MEMORY if self.spec.low_memory else MALLOC_HIGH_THROUGHPUT),
                 },
@@ -217,6 +220,18 @@ class Daemon:
     def _log_path(self) -> Path:
         return self._installation.logs / f"{self.spec.name}.log"
 
+    def _open_log(self) -> BinaryIO:
+        """Open the daemon's log, and rotate it if it is full.
+
+        A daemon that crashes during every start never rotates its own log.
+        """
+        path = self._log_path()
+        fd = log_files.open_for_append(path)
+        with contextlib.suppress(OSError, RingstackError):
+            settings = self._installation.config().log
+            log_files.rotate_output(path, settings, time.time_ns() // 1000, (fd,))
+        return os.fdopen(fd, "ab")
+
     async def wait(self) -> int:
         """Wait for the process to exit and return its exit status."""
         assert self._process is not None
@@ -244,7 +259,7 @@ class Daemon:
         """
         if not self.spec.cleanup:
             return
-        with self._log_path().open("ab") as log_file:
+        with self._open_log() as log_file:
             process = await asyncio.create_subprocess_exec(
                 sys.executable, "-m", *self.spec.cleanup, stdout=log_file, stderr=log_file
             )
@@ -254,15 +269,6 @@ class Daemon:
         except TimeoutError:
             log.error("cleanup of %s timed out", self.spec.name)
             process.kill()
-
-    def rotate_log(self) -> None:
-        """Rotate the log if it exceeds `LOG_BYTES_MAX`, keeping one old file."""
-        path = self._log_path()
-        with contextlib.suppress(OSError):  # If the disk is full, retry at the next check.
-            if path.exists() and path.stat().st_size > LOG_BYTES_MAX:
-                shutil.copyfile(path, path.with_suffix(".log.1"))
-                # The daemon writes in append mode, so it continues at the new end.
-                os.truncate(path, 0)
 
 
 def thread_states(pid: int) -> str:

@@ -34,11 +34,12 @@ from cli.supervisor.backoff import after_exit
 from cli.supervisor.daemon import Daemon, DaemonSpec
 from core.auth.identity_address import locate_identity_service
 from core.backup_status import UNCHECKED_RESTORE, backup_directory
-from core.errors import Conflict
+from core.errors import Conflict, RingstackError
 from core.installation import Installation
 from core.observability import log as logs
 from core.real import write_durably
 from core.reserved_space import Ballast
+from core.runtime import daemon_log
 from core.runtime.daemon_state import STOPPED
 from core.runtime.parent_death import exit_with_parent
 from ring.local import objectd_names
@@ -47,7 +48,6 @@ from ring.store import RingStore
 log = logging.getLogger("ringstack.supervisor")
 BALLAST_INTERVAL_S = 2.0
 BACKLOG = 1024
-LOG_CHECK_S = 30.0
 RING_POLL_S = 1.0
 
 
@@ -256,10 +256,10 @@ class Supervisor:
             await asyncio.sleep(BALLAST_INTERVAL_S)
 
     async def _rotate_logs(self) -> None:
-        while True:
-            await asyncio.sleep(LOG_CHECK_S)
-            for daemon in self.daemons:
-                daemon.rotate_log()
+        """Rotate the supervisor's log. Each daemon rotates its own."""
+        path = self._installation.logs / "supervisor.log"
+        with contextlib.suppress(RingstackError):  # The daemons report unreadable settings.
+            await daemon_log.rotate_forever(path, daemon_log.apply_settings(path))
 
     def _write_state(self) -> None:
         states = [daemon.state for daemon in self.daemons]

@@ -50,7 +50,7 @@ class HostAgentApi:
         host_rule, metadata_rule = "ringstack:compute:host", "ringstack:compute:metadata"
         route_list = [
             Route("GET", "/host/{host}", host_rule, self.poll_desired_state),
-            Route("POST", "/host/{host}", host_rule, self.receive_report, 204),
+            Route("POST", "/host/{host}", host_rule, self.receive_report, 204, audit="none"),
             Route("GET", "/host/{host}/firmware/{server_id}", host_rule, self.firmware),
             Route(
                 "PUT",

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
+from core.api.audit import ACTION
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.microversion import Version
@@ -46,6 +47,7 @@ class Actions:
                 "There is no such action: the body must contain exactly one supported action."
             )
         action = self.actions[names[0]]
+        call.request.context[ACTION] = action.name
         if call.microversion < action.since:
             raise Fault(404, "The action is not available in this API microversion.")
         call.route = self.route._replace(rule=action.rule, success=action.success)

@@ -16,6 +16,7 @@ from core.api.context import RequestContext
 from core.api.fault import JSON
 from core.api.microversion import HEADER
 from core.http.message import Request
+from core.observability.request_scope import PARENT, SOURCE, current_request_id, current_source
 from core.rpc.service_server import CALLER, read_response_body
 
 
@@ -57,6 +58,7 @@ class InProcessClient:
             headers[HEADER.encode()] = version.encode()
         request = Request(method, path, query, headers)
         request.context[CALLER] = context.identity
+        request.context[PARENT], request.context[SOURCE] = current_request_id(), current_source()
         request.body.length = len(data)
         if data:
             request.body.feed(data)

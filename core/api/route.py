@@ -8,7 +8,7 @@ unsupported method (405 with `Allow`).
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, Literal, NamedTuple, TypeVar
 from urllib.parse import unquote
 
 from core.api.fault import Fault, bad_request
@@ -37,6 +37,8 @@ class Route(NamedTuple):
         since: The first microversion in which the route exists.
         streams: If set, the handler reads a body of any length from `call.request.body`.
         body_bytes_max: The maximum size of a body that is read for the handler.
+        audit: The kind of audit event. With "change", every request except a GET or HEAD is
+            recorded. "none" is for queries that use POST, metric samples and agent reports.
     """
 
     method: str
@@ -48,6 +50,7 @@ class Route(NamedTuple):
     since: Version = ANY_VERSION
     streams: bool = False
     body_bytes_max: int = BODY_BYTES_MAX
+    audit: Literal["change", "login", "none"] = "change"
 
 
 class Match(NamedTuple):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
 
-from core.api.app import Authenticate
+from core.api.app import SIGNER, Authenticate
 from core.api.query_protocol import FORM, QueryFault, form_of
 from core.auth import ec2_signature
 from core.auth.identity import Identity
@@ -19,10 +19,10 @@ from core.auth.sigv4 import ALGORITHM
 from core.errors import Refused
 from core.http.origin import ORIGIN, Origin
 from core.http.server import Request
+from core.observability.request_scope import ACTOR, FAILED, SOURCE, actor_of
 from core.rpc.service_server import caller_of
 
 FORM_BYTES_MAX = 256 * 1024
-SIGNER = "holder"  # Request context key for the signer's `KeyReply`.
 CONTEXT = "context"  # Request context key for the values used by policy conditions.
 
 
@@ -54,6 +54,8 @@ def signed_query_authenticator(
         return body
 
     async def authenticate(request: Request) -> Identity | None:
+        origin = _origin_of(request)
+        request.context[SOURCE] = origin.peer
         authorization = request.header("authorization") or ""
         if not authorization.startswith(ALGORITHM):
             if by_token is None:
@@ -72,7 +74,8 @@ def signed_query_authenticator(
         if signer is None:
             text = "The security token included in the request is invalid."
             raise QueryFault("InvalidClientTokenId", text, 403)
-        origin, body = _origin_of(request), await read_form(request)
+        request.context[ACTOR] = actor_of(signer.identity, FAILED)
+        body = await read_form(request)
         headers = {
             name.decode("latin-1"): value.decode("latin-1")
             for name, value in request.headers.items()

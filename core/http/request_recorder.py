@@ -8,6 +8,7 @@ from core.env import Env
 from core.http.server import Handler, Request, Response
 from core.observability.log import AccessLog
 from core.observability.metrics import Metrics
+from core.observability.request_scope import RequestScope
 from core.observability.trace import TRACE, Span, Trace
 
 SLOW_S = 0.1
@@ -28,33 +29,30 @@ class RequestRecorder:
         """
         outer, trace = TRACE.get(), Trace()
         loop = asyncio.get_running_loop()
-        start_s, wall_us = loop.time(), self._env.wall_us()
-        if outer is not None and not outer.is_over:
-            async with Span(f"{request.method} {request.path}", api):
-                response = await handler(request)
-        else:
-            token = TRACE.set(trace)
-            try:
-                response = await handler(request)
-            finally:
-                trace.is_over = True
-                TRACE.reset(token)
-        seconds = loop.time() - start_s - trace.long_poll_s
-        request_id = self.record(api, request, response, wall_us, seconds)
+        start_s = loop.time()
+        with RequestScope(request.context, request.peer):
+            if outer is not None and not outer.is_over:
+                async with Span(f"{request.method} {request.path}", api):
+                    response = await handler(request)
+            else:
+                token = TRACE.set(trace)
+                try:
+                    response = await handler(request)
+                finally:
+                    trace.is_over = True
+                    TRACE.reset(token)
+        seconds, end_us = loop.time() - start_s - trace.long_poll_s, self._env.wall_us()
+        self.record(api, request, response, end_us, seconds)
+        request_id = request.context.get("id", "")
         if trace.notes:
-            self._access.add_notes(request_id, trace.notes)
+            self._access.add_notes(request_id, trace.notes, end_us)
         if seconds >= SLOW_S and trace.calls:
-            self._access.add_trace(request_id, trace, start_s)
+            self._access.add_trace(request_id, trace, start_s, end_us)
         return response
 
     def record(
-        self, api: str, request: Request, response: Response, wall_us: int, seconds: float
-    ) -> str:
-        """Count and log a request that began at `wall_us`, and return its ID."""
+        self, api: str, request: Request, response: Response, end_us: int, seconds: float
+    ) -> None:
+        """Count and log a request whose response was ready at the wall time `end_us`."""
         self._metrics.request(api, request.method, response.status, seconds)
-        request_id = str(request.context.get("id", ""))
-        method, path, took_us = request.method, request.path, int(seconds * 1e6)
-        self._access.add(
-            (str(wall_us), request_id, method, path, response.status, took_us, request.peer)
-        )
-        return request_id
+        self._access.add(api, request, response.status, end_us, int(seconds * 1e6))

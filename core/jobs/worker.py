@@ -26,6 +26,7 @@ from core.errors import Refused, RingstackError, Unavailable
 from core.fair_lock import REQUESTER
 from core.jobs.attempt import Attempt, AttemptLost, current
 from core.jobs.queue import LEASE_US, SECOND_US, Job, JobQueue, JobRow, P, owner_name
+from core.observability.request_scope import RequestScope
 from core.sql import rows
 from core.sql.database import Connection, Database
 
@@ -194,9 +195,14 @@ class Worker(Generic[S, P]):
             return
         began_s = asyncio.get_running_loop().time()
         for row in await self._claim():
-            task = asyncio.create_task(self._run_job(row, began_s))
+            task = asyncio.create_task(self._run_in_scope(row, began_s))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
+
+    async def _run_in_scope(self, row: JobRow[P], began_s: float) -> None:
+        """Run a job, with the ID of the request that started it in its log lines."""
+        with RequestScope({"id": row["request_id"]}):
+            await self._run_job(row, began_s)
 
     async def _claim(self) -> list[JobRow[P]]:
         async with self._service.database.write() as db:

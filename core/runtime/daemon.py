@@ -24,6 +24,7 @@ from core.observability import log
 from core.observability.metrics import Metrics
 from core.rpc.link import FrameServer
 from core.rpc.mtls import Trust
+from core.runtime import daemon_log
 from core.runtime.daemon_state import WAITING
 from core.runtime.malloc_tuning import trim_heap_when_idle
 from core.runtime.parent_death import ALIVE_FD, LISTEN_FD, PARENT, exit_with_parent
@@ -140,6 +141,9 @@ def run(main: Callable[[], Awaitable[None]]) -> None:
             loop.create_task(send_heartbeats()),
             loop.create_task(trim_heap_when_idle()),
         ]
+        if log_path := daemon_log.supervised_log():
+            settings = daemon_log.apply_settings(log_path)
+            background_tasks.append(loop.create_task(daemon_log.rotate_forever(log_path, settings)))
         await main()
         for task in background_tasks:
             task.cancel()

@@ -42,7 +42,9 @@ class HostCalls:
         path = "/host/{host}"
         return [
             Route("GET", path, RULE, self.settings),
-            Route("POST", path, RULE, self.store_batch, body_bytes_max=BATCH_BYTES_MAX),
+            Route(
+                "POST", path, RULE, self.store_batch, body_bytes_max=BATCH_BYTES_MAX, audit="none"
+            ),
         ]
 
     async def settings(self, call: ApiRequest) -> ApiResponse:

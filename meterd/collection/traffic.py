@@ -33,7 +33,17 @@ class TrafficCalls:
 
     def routes(self) -> list[Route]:
         path = "/host/{host}/traffic"
-        return [Route("POST", path, RULE, self.store_report, 204, body_bytes_max=REPORT_BYTES_MAX)]
+        return [
+            Route(
+                "POST",
+                path,
+                RULE,
+                self.store_report,
+                204,
+                body_bytes_max=REPORT_BYTES_MAX,
+                audit="none",
+            )
+        ]
 
     async def store_report(self, call: ApiRequest) -> None:
         """Store a report idempotently, skipping accounts that are not projects."""

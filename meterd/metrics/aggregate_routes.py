@@ -53,7 +53,7 @@ class Aggregates(Component):
     """Handler for operations on the measures of many metrics."""
 
     def routes(self) -> list[Route]:
-        large = partial(Route, body_bytes_max=BODY_BYTES_MAX)
+        large = partial(Route, body_bytes_max=BODY_BYTES_MAX, audit="none")
         return [large("POST", "/v1/aggregates", "get metric", self.aggregates)]
 
     async def aggregates(self, call: ApiRequest) -> Any:

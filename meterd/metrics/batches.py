@@ -42,7 +42,7 @@ class Batches(Component):
     """Handlers for batch submission of measures."""
 
     def routes(self) -> list[Route]:
-        large = partial(Route, body_bytes_max=measures.BODY_BYTES_MAX)
+        large = partial(Route, body_bytes_max=measures.BODY_BYTES_MAX, audit="none")
         by_name_path = "/v1/batch/resources/metrics/measures"
         return [
             large("POST", "/v1/batch/metrics/measures", "post measures", self.by_id, 202),

@@ -36,7 +36,7 @@ class LegacyAggregation(Component):
 
     def routes(self) -> list[Route]:
         prefix = "/v1/aggregation"
-        large = partial(Route, body_bytes_max=BODY_BYTES_MAX)
+        large = partial(Route, body_bytes_max=BODY_BYTES_MAX, audit="none")
         of_type = f"{prefix}/resource/{{type}}/metric/{{name}}"
         return [
             Route("GET", f"{prefix}/metric", "get metric", self.aggregate_by_ids),

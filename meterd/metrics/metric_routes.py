@@ -54,7 +54,7 @@ class Metrics(Component):
 
     def routes(self) -> list[Route]:
         large = partial(Route, body_bytes_max=1 << 20)
-        bulk = partial(Route, body_bytes_max=measures.BODY_BYTES_MAX)
+        bulk = partial(Route, body_bytes_max=measures.BODY_BYTES_MAX, audit="none")
         all_routes = [
             Route("GET", COLLECTION_PATH, "list metric", self.index),
             Route("POST", COLLECTION_PATH, "create metric", self.create, 201),

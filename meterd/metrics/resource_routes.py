@@ -75,7 +75,7 @@ class Resources(Component):
             Route("GET", COLLECTION_PATH, "list resource", self.index),
             large("POST", COLLECTION_PATH, "create resource", self.create, 201),
             large("DELETE", COLLECTION_PATH, "delete resources", self.delete_matching),
-            large("POST", search_path, "search resource", self.search),
+            large("POST", search_path, "search resource", self.search, audit="none"),
             Route("GET", ITEM_PATH, "get resource", self.show),
             large("PATCH", ITEM_PATH, "update resource", self.update),
             Route("DELETE", ITEM_PATH, "delete resource", self.delete, 204),

@@ -91,11 +91,13 @@ class Prometheus:
             (("GET",), "/status/runtimeinfo", PUBLIC, self.runtime_info),
         ]
         query_routes = [
-            Route(method, API_PREFIX + path, rule, prometheus_response(handler))
+            Route(method, API_PREFIX + path, rule, prometheus_response(handler), audit="none")
             for methods, path, rule, handler in endpoints
             for method in methods
         ]
-        post = partial(Route, "POST", success=204, body_bytes_max=remote_write.BODY_BYTES_MAX)
+        post = partial(
+            Route, "POST", success=204, body_bytes_max=remote_write.BODY_BYTES_MAX, audit="none"
+        )
         return [
             *query_routes,
             post(f"{API_PREFIX}/write", "telemetry:write", prometheus_response(self.write)),

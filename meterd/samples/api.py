@@ -77,7 +77,7 @@ class Samples(Component):
             Route("GET", "/v2/resources/{resource_id}", "get resource", self.resource),
             Route("GET", "/v2/meters", "list metric", self.meters),
             Route("GET", "/v2/meters/{name}", "get measures", self.legacy_samples),
-            Route("POST", "/v2/meters/{name}", OWN, self.post),
+            Route("POST", "/v2/meters/{name}", OWN, self.post, audit="none"),
             Route("GET", "/v2/meters/{name}/statistics", "get measures", self.statistics),
             Route("GET", "/v2/samples", "get measures", self.samples),
             Route("GET", "/v2/samples/{sample_id}", "get measures", self.sample),

@@ -51,7 +51,9 @@ class Hosts:
         """Return the routes for fetching state and for reporting."""
         return [
             Route("GET", "/host/{host}", "get_host_state", self.state),
-            Route("POST", "/host/{host}", "report_host", self.report, 204, JsonObject),
+            Route(
+                "POST", "/host/{host}", "report_host", self.report, 204, JsonObject, audit="none"
+            ),
         ]
 
     def _name(self, call: ApiRequest) -> str:

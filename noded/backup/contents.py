@@ -17,7 +17,7 @@ from ring.store import local_devices
 
 # Patterns of paths relative to the data directory. A `*` also matches slashes.
 EXCLUDED = (
-    *("ballast", "devices", "logs", "run", "scratch", "lost+found"),
+    *("audit", "ballast", "devices", "logs", "run", "scratch", "lost+found"),
     "cloud.db*",  # The archive holds a snapshot instead.
     *(".*.tmp", "*/.*.tmp", "*.age"),  # Unfinished writes, and other archives.
     "upgrading",  # The backup before an upgrade holds the state without it.

@@ -19,7 +19,18 @@ from types import MappingProxyType
 
 from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
+from core.http.listener import SAFE_METHODS
 from core.http.server import Request, Response
+from core.observability.request_scope import (
+    ACTOR,
+    ANONYMOUS,
+    FAILED,
+    FAILED_ACTOR,
+    FORM,
+    PRESIGNED,
+    SIGNATURE,
+)
+from proxy.audit import name_caller
 from proxy.authenticator import Authenticator
 from proxy.bucket_directory import BucketDirectory, BucketLocation
 from proxy.caller import ANONYMOUS_IDENTITY, AccessKey, Identity
@@ -46,6 +57,7 @@ from proxy.s3 import (
     website_endpoint,
 )
 from proxy.s3 import object as object_
+from proxy.s3.audit import mark_bucket_change
 from proxy.s3.authorization import authorize_operation
 from proxy.s3.call import XML_TYPE, Call
 from proxy.s3.errors import S3Error, to_s3_error
@@ -246,15 +258,22 @@ class S3Api:
         if request.method == "OPTIONS":
             account = await self._claimed_account(request)
             return await self._cross_origin.preflight(request, self.target(request), account)
+        if request.method not in SAFE_METHODS:
+            mark_bucket_change(request, pairs, self.target)
         message = Message(request.method, request.path, pairs, request.headers)
-        authenticated = request.context.get(VERIFIED_CONTEXT_KEY) or await self._verify(message)
+        request.context[ACTOR] = FAILED_ACTOR
+        authenticated = request.context.get(VERIFIED_CONTEXT_KEY) or await self._verify(
+            request, message
+        )
         headers: Mapping[bytes, bytes] = request.headers
         if authenticated is None:
             if request.method == "POST" and not request.query and post.is_form(headers):
                 return await self._handle_form(request)
             verified, identity = sigv4.unsigned(headers), ANONYMOUS_IDENTITY
+            del request.context[ACTOR]
         else:
             verified, identity = authenticated[0], authenticated[1].identity
+            name_caller(request, identity, PRESIGNED if verified.signed.presigned else SIGNATURE)
         if verified.signed.presigned:
             headers = merge_query_headers(headers, pairs)
         if control.is_control_request(request.path, request.headers):
@@ -335,6 +354,7 @@ class S3Api:
             raise S3Error("AccessDenied")
 
         async def call_of(identity: Identity, key: str) -> Call:
+            name_caller(request, identity, FORM if identity.account else ANONYMOUS)
             verified = sigv4.unsigned(request.headers)
             call = self._new_call(request, target._replace(key=key), identity, verified)
             call.location = await self._locate_bucket(target.bucket, identity)
@@ -384,7 +404,9 @@ class S3Api:
         host = self._host(request.headers.get(b"host", b""))
         return target_of(request.path, host, self._domains)
 
-    async def _verify(self, message: Message) -> tuple[Verified, AccessKey] | None:
+    async def _verify(
+        self, request: Request, message: Message
+    ) -> tuple[Verified, AccessKey] | None:
         """Return the verified signature and its key, or None for an unsigned request.
 
         Raise S3Error if verification fails.
@@ -392,6 +414,8 @@ class S3Api:
         now_s = self._env.wall_us() // 1_000_000
         if sigv2.is_used(message):
             key = await self._lookup_key(sigv2.access_key_of(message), message.token)
+            if key is not None:
+                name_caller(request, key.identity, FAILED)
             host = self._host(message.headers.get(b"host", b""))
             verified = sigv2.verify(
                 message,
@@ -404,6 +428,8 @@ class S3Api:
             if signed is None:
                 return None
             key = await self._lookup_key(signed.scope.access_key, message.token)
+            if key is not None:
+                name_caller(request, key.identity, FAILED)
             verified = sigv4.verify(
                 message,
                 signed,

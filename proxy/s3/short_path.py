@@ -18,6 +18,8 @@ import msgspec
 from core.errors import RingstackError
 from core.http.server import Headers, Request, Response
 from core.limits import KIB
+from core.observability.request_scope import SIGNATURE
+from proxy.audit import name_caller
 from proxy.caller import AccessKey, Identity
 from proxy.encryption import envelope
 from proxy.s3 import metadata, sigv4, tagging, website_endpoint
@@ -124,6 +126,7 @@ class ShortPath:
         if known.checksum_headers and wants_checksum(request.headers):
             response.headers += known.checksum_headers
         request.context[BUCKET_CONTEXT_KEY] = known.bucket_key
+        name_caller(request, identity, SIGNATURE)
         return response
 
     def _describe(self, request: Request, url: tuple[str, bytes, str]) -> _Description | None:

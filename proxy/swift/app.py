@@ -16,6 +16,9 @@ import msgspec
 from core.env import Env
 from core.errors import Refused, Unavailable
 from core.http.server import Request, Response
+from core.observability.audit import Operation
+from core.observability.request_scope import ACTOR, FAILED_ACTOR
+from proxy.audit import OPERATION
 from proxy.authenticator import Authenticator
 from proxy.quota import Quotas
 from proxy.swift import (
@@ -45,6 +48,9 @@ Handler = Callable[[Call], Awaitable[Response]]
 
 # A page in one container must not find the response to another page's token in the browser cache.
 VARY = ("Vary", "X-Auth-Token")
+
+# The first words of the audit log's action names.
+CHANGE_VERBS = {"PUT": "Put", "POST": "Post", "DELETE": "Delete"}
 
 ACCOUNT_HANDLERS: dict[str, Handler] = {
     "GET": account.get,
@@ -170,9 +176,15 @@ class SwiftApi:
         handler = handlers.get(call.method)
         is_temporary = call.params and tempurl.is_temp_url(call.params)
         if not is_temporary and formpost.is_form(call):
+            call.request.context[ACTOR] = FAILED_ACTOR  # A valid signature replaces this.
             return await formpost.serve(call)
         call.request.context[BUCKET_CONTEXT_KEY] = call.account, call.container
+        if not call.name and call.method in CHANGE_VERBS and not is_bulk(call):
+            action = CHANGE_VERBS[call.method] + ("Container" if call.container else "Account")
+            resource = f"{call.account}/{call.container}".rstrip("/")
+            call.request.context[OPERATION] = Operation("swift", action, resource)
         if is_temporary:
+            call.request.context[ACTOR] = FAILED_ACTOR  # A valid signature replaces this.
             return await tempurl_handler.serve(call, handler)
         await self._auth.identify(call)
         if call.params and is_bulk(call):

@@ -10,13 +10,17 @@ response, in the same time, for an unknown user and a wrong key.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 
 from core.errors import Refused
 from core.http.server import Request, Response
+from core.observability.audit import Operation
+from core.observability.request_scope import ACTOR, FAILED, FAILED_ACTOR, LOGIN, TOKEN, Actor
 from proxy.access import actions
 from proxy.access.condition import UNKNOWN, request_tag_conditions
 from proxy.access.principal import ACCOUNT_PREFIX
+from proxy.audit import OPERATION, name_caller
 from proxy.authenticator import Authenticator
 from proxy.authorization import (
     LISTING_UNKNOWN,
@@ -48,6 +52,7 @@ WRITES = frozenset({"PUT", "POST"})
 EXPIRY_HEADERS = (b"x-delete-at", b"x-delete-after")
 LIST = "s3:ListBucket"
 LOGIN_PATHS = ("/auth/v1.0", "/auth/v1")
+LOGIN_NAME = re.compile(r"([\w.@ -]{1,64}):([\w.@ -]{1,64})")  # `project:user`
 
 
 def unauthorized(account: str) -> SwiftError:
@@ -74,9 +79,16 @@ class SwiftAuth:
             return status_page(405, [("Allow", "GET")])
         user = request.header("x-auth-user") or request.header("x-storage-user") or ""
         key = request.header("x-auth-key") or request.header("x-storage-pass") or ""
+        request.context[OPERATION] = Operation("swift", "Login", request.path, is_login=True)
+        # A name of another form is not logged, because it may be a key in the wrong header.
+        claimed = LOGIN_NAME.fullmatch(user)
+        request.context[ACTOR] = (
+            Actor(FAILED, claimed[2], project=claimed[1]) if claimed else FAILED_ACTOR
+        )
         login = await self._authenticator.login(user, key, request.peer)
         if login is None:
             raise unauthorized("unknown")
+        name_caller(request, login.identity, LOGIN)
         lifetime_s = (login.expires_us - self._context.env.wall_us()) // 1_000_000
         url = f"{request.site}/v1/{quoted(login.identity.account)}"
         return Response(
@@ -98,8 +110,10 @@ class SwiftAuth:
         raw = headers.get(b"x-auth-token") or headers.get(b"x-storage-token") or bearer_of(headers)
         if raw is None:
             return
+        call.request.context[ACTOR] = FAILED_ACTOR
         try:
             call.identity = await self._authenticator.identify(raw.decode("latin-1"))
+            name_caller(call.request, call.identity, TOKEN)
             if call.identity.access_rules_allow is not None:
                 check_access_rules(call, call.where, call.method)
         except Refused:

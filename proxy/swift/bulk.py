@@ -20,7 +20,7 @@ from proxy.swift.accept import PLAIN
 from proxy.swift.auth import authorize_container_delete, authorize_target, commit_check, denied
 from proxy.swift.bulk_result import BulkResult
 from proxy.swift.call import Call
-from proxy.swift.errors import SwiftError, status_line
+from proxy.swift.errors import SwiftError, status_line, status_of
 from proxy.swift.info import BULK_DELETES_MAX, BULK_FAILURES_MAX
 from proxy.swift.names import BAD_NAME, is_name, quoted
 from proxy.swift.report import Report, report_response
@@ -107,13 +107,22 @@ async def _delete_path(call: Call, path: str, result: BulkResult) -> None:
             check = version.require_existing(settings, commit_check(call, where))
             await call.store.delete_object(where, check=check)
         else:
-            await authorize_container_delete(call, container)
-            await call.store.delete_container(call.account, container)
+            await _delete_container(call, container)
         result.deleted += 1
     except NotFound:
         result.missing += 1
     except RingstackError as error:
         result.fail(path, error)
+
+
+async def _delete_container(call: Call, container: str) -> None:
+    try:
+        await authorize_container_delete(call, container)
+        await call.store.delete_container(call.account, container)
+    except RingstackError as error:
+        call.audit_container("DeleteContainer", container, status_of(error))
+        raise
+    call.audit_container("DeleteContainer", container, 204)
 
 
 async def delete_large(call: Call) -> Response:

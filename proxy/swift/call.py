@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from core.env import Env
 from core.http.server import Request
+from core.observability.audit import AUDIT, Operation
 from proxy.accounts import Accounts
 from proxy.authorization import AuthorizationResult
 from proxy.caller import Identity
@@ -111,6 +112,11 @@ class Call:
         if cached is None or cached.version_id != version_id or cached.where != where:
             cached = self._snapshot = Snapshot(self.store, where, version_id)
         return cached
+
+    def audit_container(self, action: str, container: str, status: int) -> None:
+        """Record that a bulk request has created or deleted a container, or has failed to."""
+        operation = Operation("swift", action, f"{self.account}/{container}")
+        AUDIT.record_request(self.request, operation, status, self.env.wall_us())
 
     def header(self, name: bytes) -> str | None:
         """Return a header as a string, or None. Invalid UTF-8 is decoded as Latin-1."""

@@ -158,4 +158,5 @@ class Unpacker:
                     400, f"More than {ARCHIVE_CONTAINERS_MAX} containers to create from tar."
                 ) from None
             await call.store.create_container(call.account, container, policy=None, change={})
+            call.audit_container("PutContainer", container, 201)
             seen_containers[container] = True

@@ -17,6 +17,8 @@ from urllib.parse import quote
 from core import limits
 from core.errors import Refused, RingstackError
 from core.http.server import BodyTruncated, Response
+from core.observability.request_scope import FORM
+from proxy.audit import name_account
 from proxy.multipart_form import Part
 from proxy.snapshot import Snapshot
 from proxy.swift import draft, metadata, tempurl
@@ -82,6 +84,7 @@ async def _store_files(call: Call, boundary: str, fields: dict[str, str]) -> tup
             continue
         count += 1
         await _check_signature(call, fields)
+        name_account(call.request, call.account, FORM)
         # Count traffic only after the signature check, because a redirect counts as success.
         call.request.context[BUCKET_CONTEXT_KEY] = call.account, call.container
         if count > _number(fields, "max_file_count"):

@@ -9,6 +9,8 @@ from collections.abc import Awaitable, Callable
 
 from core.errors import NotFound, RingstackError
 from core.http.server import Response
+from core.observability.request_scope import TEMP_URL
+from proxy.audit import name_account
 from proxy.swift import static_web, tempurl
 from proxy.swift.auth import READS, check_container_rules, unauthorized
 from proxy.swift.call import Call, SignedPrefix
@@ -48,6 +50,7 @@ async def serve(call: Call, handler: Handler | None) -> Response:
     scope = tempurl.signing_scope(url_params, call.method, target, await keys_by_scope(call))
     if scope is None:
         raise invalid(call)
+    name_account(call.request, call.account, TEMP_URL)
     if call.method in {"PUT", "POST"}:
         for header in tempurl.FORBIDDEN_HEADERS:
             if header in call.headers:

@@ -92,7 +92,7 @@ def _without_zeros(function: Any) -> Any:
 class SilentLog(AccessLog):
     """Access log that discards its entries."""
 
-    def add(self, fields: object) -> None:
+    def add(self, *_: object) -> None:
         """Discard the entry."""
 
     def add_trace(self, *_: object) -> None:

@@ -9,6 +9,7 @@ from typing import Any, TypedDict
 
 import sqlalchemy as sa
 
+from core.api import audit
 from core.api.body import decode_json
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
@@ -388,6 +389,7 @@ class Resources(Handlers):
         action = next(iter(body))
         if action not in ACTIONS:
             raise bad_request(f"Invalid action {action[:40]} specified")
+        call.request.context[audit.ACTION] = action
         async with self._database.write() as db:
             row = await find_stack(db, call)
             if action in STACK_ACTIONS:

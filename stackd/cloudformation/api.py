@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import msgspec
 import sqlalchemy as sa
 
+from core.api import audit
 from core.api.call import ApiRequest, ApiResponse
 from core.api.query_protocol import (
     COMMON_PARAMETER,
@@ -181,6 +182,7 @@ class CloudFormation:
             raise invalid(f"Template error: {error.message}") from None
         except RecursionError:
             raise invalid(TOO_DEEP) from None
+        audit.note_result(call.request, result)
         rendered = None if result is None else await mask_credentials(self._service, call, result)
         return ApiResponse(
             success_document(NAMESPACE, action, rendered, call.request_id), headers=(XML,)

@@ -10,6 +10,7 @@ import sqlalchemy as sa
 
 from core.jobs.queue import Job, JobQueue, Requester
 from core.json_types import JsonObject
+from core.observability.request_scope import current_request_id
 from core.sql import rows
 from core.sql.database import Connection, after_commit
 from core.sql.table import Partial
@@ -210,7 +211,7 @@ async def enqueue(db: Connection, service: Service, row: StackRow, *, force: boo
     """
     require_root_stack(row)
     if force or not await JOBS.has(db, row["root_id"], "stack.advance"):
-        requester = Requester(row["project_id"], row["user_id"])
+        requester = Requester(row["project_id"], row["user_id"], current_request_id())
         job_id, now_us = service.new_id(), service.now_us()
         await JOBS.add(
             db, Job(job_id, "stack.advance", row["root_id"], requester, now_us, NO_DEADLINE_S)

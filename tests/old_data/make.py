@@ -18,7 +18,7 @@ from pathlib import Path
 from tests.old_data import contents
 
 COMMAND = (sys.executable, "-m", "cli.main")
-DERIVED_FILES = ("index", "logs", "run", "lock", "*.hint")
+DERIVED_FILES = ("index", "logs", "audit", "run", "lock", "*.hint")
 
 
 def populate(env: dict[str, str]) -> None:

@@ -30,6 +30,7 @@ from core.http.server import HttpConnection, HttpServer
 from core.installation import Config
 from core.observability.log import AccessLog
 from core.observability.metrics import Metrics
+from core.observability.request_scope import ACTOR
 from proxy.authenticator import RpcAuthenticator
 from proxy.main import create_router
 from store import object_lock
@@ -184,14 +185,15 @@ class Log(AccessLog):
         super().__init__()
         self.entries: list[tuple] = []
 
-    def add(self, fields) -> None:
-        _, request_id, method, path, status, _, peer = fields
-        self.entries.append((len(request_id), method, path, status, peer))
+    def add(self, api, request, status, end_us, took_us) -> None:
+        caller = request.peer, request.context.get(ACTOR)
+        id_length = len(request.context["id"])
+        self.entries.append((id_length, api, request.method, request.path, status, caller))
 
-    def add_notes(self, request_id, notes) -> None:
+    def add_notes(self, request_id, notes, end_us) -> None:
         self.entries.append(tuple(notes))
 
-    def add_trace(self, request_id, trace, start_s) -> None:
+    def add_trace(self, request_id, trace, start_s, end_us) -> None:
         pass
 
 

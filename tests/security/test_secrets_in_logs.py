@@ -12,6 +12,7 @@ import pytest
 import sqlalchemy as sa
 
 from core.http.client import Client
+from core.http.message import Request
 from core.observability.log import AccessLog, JsonFormatter
 from core.observability.redaction import redacted
 from core.sql.database import Database
@@ -92,7 +93,7 @@ def test_access_log_redacts_secrets_in_paths(capfdbinary: pytest.CaptureFixture[
     async def work(_: World) -> None:
         log = AccessLog()
         for path in PATHS:
-            log.add(("1", "req", "GET", path, 200, 5, "1.2.3.4"))
+            log.add("compute", Request("GET", path, "", {}), 200, 1, 5)
         log.flush()
 
     run(work)

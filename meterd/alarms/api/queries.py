@@ -44,7 +44,7 @@ class Queries(Component):
     """Handlers for complex queries on alarms and their history."""
 
     def routes(self) -> list[Route]:
-        post = partial(Route, "POST", body=JsonObject)
+        post = partial(Route, "POST", body=JsonObject, audit="none")
         return [
             post(COLLECTION_PATH, "telemetry:query_alarm", self.alarms),
             post(f"{COLLECTION_PATH}/history", "telemetry:query_alarm_history", self.history),

@@ -64,24 +64,6 @@ def test_memory_is_the_proportional_set_size() -> None:
     assert pss_bytes(2**30) == 0
 
 
-def test_logs_prints_the_last_lines_of_each_daemon(tmp_path: Path) -> None:
-    """One daemon can be selected, and an unknown name is rejected."""
-    logs = tmp_path / "logs"
-    logs.mkdir()
-    for name in ("objectd-0", "proxy-0"):
-        (logs / f"{name}.log").write_bytes(b"".join(b"%d \xff\n" % n for n in range(50)))
-    assert invoke("logs", "--data", str(tmp_path), "-n", "2").splitlines() == [
-        "objectd-0: 48 �",
-        "objectd-0: 49 �",
-        "proxy-0: 48 �",
-        "proxy-0: 49 �",
-    ]
-    only = invoke("logs", "--data", str(tmp_path), "proxy-0", "-n", "1")
-    assert only == "proxy-0: 49 �\n"
-    assert "no daemon" in invoke("logs", "--data", str(tmp_path), "nobody", exit_code=1)
-    assert invoke("logs", "--data", str(tmp_path), "-n", "0") == ""
-
-
 @pytest.mark.parametrize("command", ["status", "env", "logs", "down", "doctor", "up"])
 def test_every_command_has_short_help(command: str) -> None:
     """The help text mentions the `--data` option."""

@@ -79,7 +79,11 @@ def test_slow_request_logs_the_calls_it_waited_for(
         assert TRACE.get() is None
 
     access, outer, trace = capture_log_lines(work, capfdbinary)
-    assert (access[1], outer[1], trace["trace"]) == ("req-/inner", "req-/outer", "req-/outer")
+    assert [line["request_id"] for line in (access, outer, trace)] == [
+        "req-/inner",
+        "req-/outer",
+        "req-/outer",
+    ]
     assert [entry[:3] for entry in trace["calls"]] == [
         ["9", "tcp:disk:7000", 5],
         ["GET /inner", "volume", -1],
@@ -104,5 +108,5 @@ def test_long_poll_is_not_counted_as_slow(capfdbinary: pytest.CaptureFixture[byt
         await recorder.handle("compute", poll, request("/poll"))
 
     [access] = capture_log_lines(work, capfdbinary)
-    assert access[1] == "req-/poll"
-    assert access[5] < SLOW_S * 1e6
+    assert access["request_id"] == "req-/poll"
+    assert access["took_us"] < SLOW_S * 1e6

@@ -108,7 +108,9 @@ def test_requests_get_ids_and_are_counted_and_logged(capfdbinary) -> None:
     assert len(set(ids)) == 3
     assert all(re.fullmatch(r"tx[0-9a-f]{21}-[0-9a-f]{10}", request_id) for request_id in ids)
     lines = [json.loads(line) for line in capfdbinary.readouterr().err.splitlines()]
-    assert [(line[1], line[2], line[3], line[4]) for line in lines] == [
+    assert [
+        (line["request_id"], line["method"], line["path"], line["status"]) for line in lines
+    ] == [
         (ids[0], "GET", "/v1/a", 201),
         (ids[1], "GET", "/bucket/key", 404),
         (ids[2], "GET", "/bucket/key", 404),
@@ -170,4 +172,4 @@ def test_internal_error_returns_500_and_is_logged(caplog, capfdbinary, fault) ->
     assert b"<Code>InternalError</Code>" in s3.body
     assert caplog.text.count("Traceback") == 2
     assert signed.context["id"] in caplog.text
-    assert capfdbinary.readouterr().err.count(b",500,") == 2
+    assert capfdbinary.readouterr().err.count(b'"status":500,') == 2

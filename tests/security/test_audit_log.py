@@ -1,0 +1,279 @@
+"""Every change leaves an audit event that names its caller, and floods displace no change."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode
+
+import pytest
+from botocore.auth import S3SigV4Auth, SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
+
+from apid.iam.app import IAM, STS
+from core.api.audit import QUERY_LOGIN, QUERY_READ
+from core.http.listener import SAFE_METHODS
+from core.http.message import Request
+from core.observability.audit import AUDIT, STREAMS, AuditLog, Operation
+from core.observability.log_files import rotated_files
+from core.observability.request_scope import ANONYMOUS_ACTOR, TOKEN, Actor
+from core.settings.log import LogSettings
+from dashboard.app import PAGES
+from proxy.s3.route import BUCKET, OPERATIONS
+from tests.support.console_harness import SECRETS, ConsoleHarness, ConsoleUser
+
+VARIABLE = re.compile(r"\{\w+\}")
+# The routes that accept POST but leave no event: queries, metric samples and agent reports.
+UNAUDITED = {
+    *("/compute/host/{}", "/network/host/{}", "/identity/v3/s3tokens"),
+    *("/alarming/v2/query/alarms", "/alarming/v2/query/alarms/history"),
+    *("/metering/v2/meters/{}", "/metric/host/{}", "/metric/host/{}/traffic"),
+    *("/metric/v1/aggregates", "/metric/v1/aggregation/metric", "/metric/v1/search/metric"),
+    *("/metric/v1/aggregation/resource/{}/metric/{}", "/metric/v1/search/resource/{}"),
+    *("/metric/v1/batch/metrics/measures", "/metric/v1/batch/resources/metrics/measures"),
+    "/metric/v1/metric/{}/measures",
+    "/metric/v1/resource/{}/{}/metric/{}/measures",
+    *(f"/prometheus/api/v1/{name}" for name in ("query", "query_range", "series", "labels")),
+    *("/prometheus/api/v1/write", "/prometheus/node/{}"),
+}
+
+
+class Site:
+    """The whole control plane and an object store, with an open audit log."""
+
+    def __init__(self, directory: Path) -> None:
+        self.harness = ConsoleHarness(directory, ring=True, objects=True)
+        self._directory = directory / "audit"
+        self._offsets = dict.fromkeys(STREAMS, 0)
+        AUDIT.open(self._directory, LogSettings())
+        self.admin = ConsoleUser(self.harness)
+        self.project = SECRETS.account.removeprefix("AUTH_")
+
+    def events(self) -> list[dict[str, Any]]:
+        """Return the events since the previous call, each with its `stream`."""
+        events = []
+        for stream, offset in self._offsets.items():
+            path = self._directory / f"{stream}.log"
+            files = [*rotated_files(path), *([path] if path.exists() else [])]
+            data = b"".join(file.read_bytes() for file in files)
+            events += [json.loads(line) | {"stream": stream} for line in data[offset:].splitlines()]
+            self._offsets[stream] = len(data)
+        return events
+
+    def send(self, method: str, path: str, headers: dict[str, str], body: bytes = b"") -> Any:
+        encoded = {name.lower().encode(): value.encode() for name, value in headers.items()}
+        request = Request(method, path, "", encoded)
+        request.peer, request.body.length = "192.0.2.7", len(body)
+        if body:
+            request.body.feed(body)
+        request.body.finish()
+        return self.harness.run(self.harness.site.apis(request))
+
+    def call(self, method: str, path: str, body: Any = None) -> Any:
+        headers = {"x-auth-token": self.admin.token, "accept": "application/json"}
+        return self.send(method, path, headers, b"" if body is None else json.dumps(body).encode())
+
+    def query(self, service: str, **form: str) -> Any:
+        body, path = urlencode(form).encode(), f"/{service}/"
+        request = AWSRequest("POST", f"http://localhost{path}", {"Host": "localhost"}, body)
+        credentials = Credentials(SECRETS.access_key, SECRETS.secret_key)
+        SigV4Auth(credentials, service, "region").add_auth(request)
+        return self.send("POST", path, dict(request.headers), body)
+
+    def s3(self, method: str, target: str, secret: str = SECRETS.secret_key) -> Any:
+        request = AWSRequest(method, f"http://localhost{target}", {"Host": "localhost"})
+        S3SigV4Auth(Credentials(SECRETS.access_key, secret), "s3", "region").add_auth(request)
+        return self.objects(method, target, dict(request.headers))
+
+    def objects(self, method: str, target: str, headers: dict[str, str], body: bytes = b"") -> Any:
+        return self.harness.run(self.harness.store.call(method, target, body, headers=headers))
+
+
+@pytest.fixture(scope="module")
+def shared_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    site = Site(tmp_path_factory.mktemp("audit"))
+    yield site
+    AUDIT.open(None, LogSettings())
+    site.harness.close()
+
+
+@pytest.fixture
+def site(shared_site: Site) -> Site:
+    shared_site.events()
+    return shared_site
+
+
+def summary(events: list[dict[str, Any]], *fields: str) -> list[tuple[Any, ...]]:
+    return sorted(tuple(event.get(field, "") for field in fields) for event in events)
+
+
+def test_every_changing_route_leaves_one_event(site: Site) -> None:
+    """Each route is called without credentials, so that the request changes nothing."""
+    assert site.harness.ring is not None
+    count, unaudited = 0, set()
+    for app in (*site.harness.apps, site.harness.ring.app):
+        for route in app.table.routes:
+            if route.method in SAFE_METHODS:
+                continue
+            path = (app.prefix + VARIABLE.sub("a" * 32, route.path)).rstrip("/")
+            site.send(route.method, path, {"accept": "application/json"})
+            events = summary(site.events(), "api", "action", "resource", "peer")
+            if events:
+                assert events == [(app.prefix[1:], route.method, path, "192.0.2.7")]
+                count += 1
+            else:
+                unaudited.add(app.prefix + VARIABLE.sub("{}", route.path))
+    assert sorted(unaudited) == sorted(UNAUDITED)
+    assert count > 400
+
+
+def test_every_console_form_leaves_an_event(site: Site) -> None:
+    paths = [(method, path) for method, path in PAGES if method != "GET" and "/sign" not in path]
+    for method, path in (*paths, *(("POST", path) for path in ("/login", "/enter", "/ticket"))):
+        request = Request(method, "/console" + VARIABLE.sub("x", path), "", {})
+        site.harness.run(site.harness.console.handle(request))
+        assert summary(site.events(), "api", "resource") == [("console", request.path)]
+
+
+def test_every_changing_iam_and_sts_action_leaves_an_event(site: Site) -> None:
+    for service in (IAM, STS):
+        for action, operation in service.operations.items():
+            site.query(service.name, Action=action, Unsupported="x")
+            is_audited = operation.writes or QUERY_LOGIN.match(action)
+            expected = [(action, "admin", "signature")] if is_audited else []
+            assert summary(site.events(), "action", "user", "auth") == expected
+    site.query("iam", Action="CreateUser", UserName="bob")
+    [event] = site.events()
+    assert (event["resource"], event["result"]) == ("UserName=bob", "success")
+    assert event["resource_id"].endswith(":user/bob")
+
+
+def test_every_changing_cloudformation_action_leaves_an_event(site: Site) -> None:
+    [app] = [app for app in site.harness.apps if app.prefix == "/cloudformation"]
+    for action, operation in app.table.routes[0].handler.__self__.operations.items():
+        site.query("cloudformation", Action=action, Unsupported="x")
+        changes = operation.rule in {
+            "stacks:create",
+            "stacks:update",
+            "stacks:delete",
+            "actions:action",
+        }
+        assert changes == (QUERY_READ.match(action) is None)
+        assert summary(site.events(), "action") == ([(action,)] if changes else [])
+
+
+def test_an_event_names_the_caller_the_created_resource_and_the_action(site: Site) -> None:
+    response = site.call("POST", "/volume/v3/volumes", {"volume": {"size": 1, "name": "private"}})
+    volume_id = json.loads(response.body)["volume"]["id"]
+    [event] = site.events()
+    assert re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z", event.pop("time"))
+    assert event.pop("user_id")
+    assert event == {
+        "type": "audit",
+        "stream": "changes",
+        "auth": "token",
+        "user": "admin",
+        "project": "admin",
+        "project_id": site.project,
+        "api": "volume",
+        "action": "POST",
+        "resource": "/volume/v3/volumes",
+        "resource_id": volume_id,
+        "result": "success",
+        "status": 202,
+        "peer": "192.0.2.7",
+        "request_id": dict(response.headers)["x-openstack-request-id"],
+    }
+    site.call("GET", f"/volume/v3/volumes/{volume_id}")
+    site.call("POST", "/compute/v2.1/servers/none/action", {"reboot": {"type": "HARD"}})
+    assert summary(site.events(), "action", "result", "stream") == [("reboot", "error", "refused")]
+
+
+def test_logins_name_only_existing_users(site: Site) -> None:
+    for name, password in (("admin", "wrong"), ("hunter2", "admin"), ("admin", SECRETS.key)):
+        user = {"name": name, "domain": {"id": "default"}, "password": password}
+        identity = {"methods": ["password"], "password": {"user": user}}
+        site.call("POST", "/identity/v3/auth/tokens", {"auth": {"identity": identity}})
+    assert summary(site.events(), "stream", "user", "auth", "result") == [
+        ("logins", "admin", "login", "success"),
+        ("unauthenticated", "", "failed", "denied"),
+        ("unauthenticated", "admin", "failed", "denied"),
+    ]
+
+
+def test_calls_of_a_stack_name_its_owner_and_the_request_that_created_it(site: Site) -> None:
+    resources = {"net": {"type": "OS::Neutron::Net"}, "user": {"type": "AWS::IAM::User"}}
+    template = {"heat_template_version": "2018-08-31", "resources": resources}
+    path = f"/orchestration/v1/{site.project}/stacks"
+    response = site.call("POST", path, {"stack_name": "audited", "template": template})
+    site.admin.until("/console/stacks", "omplete")
+    request_id = dict(response.headers)["x-openstack-request-id"]
+    assert summary(site.events(), "api", "user", "auth", "result", "parent_request_id") == [
+        ("iam", "admin", "internal", "success", request_id),
+        ("network", "admin", "internal", "success", request_id),
+        ("orchestration", "admin", "token", "success", ""),
+    ]
+
+
+def test_every_s3_bucket_change_leaves_an_event(site: Site) -> None:
+    site.s3("PUT", "/photos")
+    site.s3("PUT", "/photos/object")
+    assert summary(site.events(), "action", "resource", "user", "result") == [
+        ("CreateBucket", f"{SECRETS.account}/photos", "admin", "success")
+    ]
+    for name, operation in OPERATIONS.items():
+        if operation.level == BUCKET and operation.built:
+            site.s3(operation.method, f"/photos?{operation.selector}".rstrip("?"), secret="wrong")
+            changes = name.startswith(("Put", "Create", "Delete")) and name != "DeleteObjects"
+            expected = [(name, "admin", "failed", "denied")] if changes else []
+            assert summary(site.events(), "action", "user", "auth", "result") == expected
+
+
+def test_swift_account_and_container_changes_leave_events(site: Site) -> None:
+    headers, account = {"X-Auth-Token": site.admin.token}, f"/v1/{SECRETS.account}"
+    for method, path in (("POST", ""), ("PUT", "/c"), ("POST", "/c"), ("PUT", "/c/o")):
+        assert site.objects(method, account + path, headers).status < 300
+    site.objects("POST", f"{account}?bulk-delete", headers, b"/c/o\n/c\n")
+    site.objects("DELETE", f"{account}/c", {})
+    assert summary(site.events(), "action", "user", "result") == [
+        ("DeleteContainer", "", "denied"),
+        ("DeleteContainer", "admin", "success"),
+        ("PostAccount", "admin", "success"),
+        ("PostContainer", "admin", "success"),
+        ("PutContainer", "admin", "success"),
+    ]
+
+
+def test_floods_stay_within_their_space_and_displace_no_change(tmp_path: Path) -> None:
+    audit_log, user = AuditLog(), Actor(TOKEN, "eve", "1")
+    audit_log.open(tmp_path, LogSettings(audit_mib=8))
+    audit_log.record(user, Operation("compute", "DELETE", "/evidence"), "success", 1)
+    flood = Operation("compute", "POST", "x" * 4000)
+    for _ in range(600):
+        audit_log.record(ANONYMOUS_ACTOR, flood, "denied", 1)
+        audit_log.record(user, flood, "denied", 1)
+        audit_log.record(user, flood._replace(is_login=True), "success", 1)
+    assert "/evidence" in (tmp_path / "changes.log").read_text()
+    assert 2.5 * 2**20 < sum(path.stat().st_size for path in tmp_path.iterdir()) < 3.1 * 2**20
+
+
+def test_events_expire_by_day(tmp_path: Path) -> None:
+    audit_log, path = AuditLog(), tmp_path / "changes.log"
+    audit_log.open(tmp_path, LogSettings())
+    audit_log.record(Actor(TOKEN), Operation("compute", "DELETE", "/old"), "success", 1)
+    os.utime(path, (0, 0))
+    audit_log.record(Actor(TOKEN), Operation("compute", "DELETE", "/new"), "success", 10**15)
+    assert rotated_files(path) == []
+    assert [json.loads(line)["resource"] for line in path.read_text().splitlines()] == ["/new"]
+
+
+def test_an_event_that_cannot_be_written_goes_to_the_daemon_log(tmp_path: Path, caplog) -> None:
+    audit_log = AuditLog()
+    audit_log.open(tmp_path / "missing" / "audit", LogSettings())
+    audit_log.record(Actor(TOKEN), Operation("compute", "DELETE", "/kept"), "success", 1)
+    assert "/kept" in caplog.text
