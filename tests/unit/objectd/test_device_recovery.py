@@ -103,6 +103,31 @@ def test_device_removed_from_the_ring_is_closed(*, has_failed: bool) -> None:
     run(main)
 
 
+def test_no_health_check_runs_on_a_device_that_shutdown_has_closed(monkeypatch) -> None:
+    """A closed file is not at its path, so a check would report a removed directory."""
+
+    async def main(world: World) -> None:
+        node = await Node(world).start()
+
+        async def never(device: Device) -> bool:
+            del device
+            return False
+
+        checks: list[bool] = []
+        monkeypatch.setattr(node.device.log, "check_directory", lambda: checks.append(True))
+        maintenance = DeviceMaintenance(node.server, [node.device], never)
+        maintenance.add_device(node.device)
+        await asyncio.sleep(10)
+        assert checks
+        await maintenance.stop()
+        checks.clear()
+        await node.server.close(clean=True)
+        await asyncio.sleep(60)
+        assert checks == []
+
+    run(main)
+
+
 def test_missing_disk_is_not_reported_as_low_on_space() -> None:
     """Otherwise the cluster would rush to free space for as long as the disk is gone."""
 
