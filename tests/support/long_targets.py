@@ -138,6 +138,7 @@ TARGETS = {
     "monitoring": Target(
         "Prometheus with the alert rules and the dashboard queries", "operations/test_monitoring.py"
     ),
+    "logs": Target("Access lines, rotation and planted secrets", "operations/test_logs.py"),
     "packages": Target(
         "The Debian package and the OCI image, in a chroot",
         """operations/test_packages.py::test_package_installs
