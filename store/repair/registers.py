@@ -244,16 +244,19 @@ class RegisterRepair:
         Without such a majority, run a CASPaxos round that rewrites the current record on the
         replicas. `damaged` means that the device accepted a record, possibly this one, that it can
         no longer read.
+
+        Raises:
+            Unavailable: A replica does not respond, or the device has failed.
         """
         range_id, name = register.range_id, register.name
         frame = await self._read(peer, register, wire.WANT_ALL)
         state = wire.decode_replica_state(frame.head)
         if state.ballot == ZERO or wire.digest_of(frame.body) != state.digest:
             return
-        self.copied += 1
         await self._throttle.spend(len(frame.body), registers=True)
         floor = await self._floor_if_chosen(register, state, None if damaged else device, peer)
         if floor is None:
+            self.copied += 1
             await self._registers.renew(register)
             return
         accept = wire.Accept(
@@ -272,6 +275,9 @@ class RegisterRepair:
         )
         head, body = wire.encode(accept), bytes(frame.body)
         reply = await call_with_timeout(device.link, wire.ACCEPT, device.device, head, body)
+        if reply.status == wire.FAILED:  # Counting this as progress would repeat the pass at once.
+            raise Unavailable("DeviceFailed", f"device {device.device} is read-only")
+        self.copied += 1
         if reply.status != wire.REFUSED:
             return
         if damaged and wire.decode_rejection(reply.head).ballot > state.ballot:

@@ -6,6 +6,7 @@ Until then the device is *in doubt*; see "Devices in doubt" in docs/internals/re
 from __future__ import annotations
 
 import asyncio
+import errno
 import contextlib
 from collections.abc import Awaitable, Callable
 
@@ -95,6 +96,22 @@ def test_device_relearns_lost_records_before_voting(spoil: Damage) -> None:
         for name in NAMES:
             assert await cloud.get(name) == name.encode()
         assert await cloud.get("while in doubt") == b"new"
+
+    on_cloud(work)
+
+
+def test_repair_reports_no_progress_on_a_read_only_device() -> None:
+    """Progress shortens the pause between passes, so the passes would never rest."""
+
+    async def work(cloud: Cloud) -> None:
+        await cloud.put("photo 07", b"old")
+        await asyncio.sleep(1)
+        holders_of(cloud, "photo 07")[0].disk_state.write_errno = errno.EIO
+        for name in NAMES:
+            await cloud.put(name, b"new")
+        await asyncio.sleep(1)
+        result = await cloud.cluster.proxies[0].repair()
+        assert (result.registers, result.complete) == (0, False)
 
     on_cloud(work)
 
