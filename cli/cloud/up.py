@@ -69,9 +69,7 @@ SETTING_BY_OPTION = {
 @click.option("--listen", default="127.0.0.1", show_default=True, metavar="ADDR")
 @click.option("--object-port", type=click.IntRange(0, 65535), default=8080, show_default=True)
 @click.option("--api-port", type=click.IntRange(0, 65535), default=5000, show_default=True)
-@click.option(
-    "--metrics-port", type=click.IntRange(0, 65535), help="[default: 9480, or a free port]"
-)
+@click.option("--metrics-port", type=click.IntRange(0, 65535), help="[default: 9480 if free]")
 @click.option(
     "--database", default="", metavar="URL", help="postgresql+asyncpg://… [default: SQLite]"
 )
@@ -93,14 +91,14 @@ SETTING_BY_OPTION = {
     "--force-services",
     is_flag=True,
     envvar="RINGSTACK_FORCE_SERVICES",  # For a cloud that only systemd starts.
-    help="Change this node's services, although the other nodes cannot be checked.",
+    help="Change services, ignoring other nodes.",
 )
 @click.option("--objectd-count", type=click.IntRange(1, 64), help="[default: one per device]")
 @click.option(
     "--proxies",
     type=click.IntRange(1, 64),
     default=None,
-    help="Proxy processes. [default: one per two cores]",
+    help="[default: one per two cores]",
 )
 @public_options
 def up(
@@ -113,10 +111,7 @@ def up(
     force_services: bool,
     **options: Any,
 ) -> None:
-    """Start a cloud on this machine, creating it on first use.
-
-    Options override the RINGSTACK_* variables and DATA/ringstack.toml, and are saved in that file.
-    """
+    """Start a cloud on this machine, creating it on first use."""
     began = time.monotonic()
     installation = Installation(data)
     wait_until_settled(installation)

@@ -6,8 +6,8 @@ Until then the device is *in doubt*; see "Devices in doubt" in docs/internals/re
 from __future__ import annotations
 
 import asyncio
-import errno
 import contextlib
+import errno
 from collections.abc import Awaitable, Callable
 
 import pytest
