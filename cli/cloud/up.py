@@ -91,7 +91,7 @@ SETTING_BY_OPTION = {
     "--force-services",
     is_flag=True,
     envvar="RINGSTACK_FORCE_SERVICES",  # For a cloud that only systemd starts.
-    help="Change services, ignoring other nodes.",
+    hidden=True,  # The error that calls for this option names it.
 )
 @click.option("--objectd-count", type=click.IntRange(1, 64), help="[default: one per device]")
 @click.option(
