@@ -275,6 +275,31 @@ def device_xml(xml: str, kind: str, alias: str) -> str | None:
     return None
 
 
+def disks_without_reconnect(xml: str) -> list[Disk]:
+    """Return the NBD disks of a domain whose reconnect delay libvirt has dropped.
+
+    Each result has only the fields that identify the disk and describe its connection.
+    """
+    disks = []
+    for element in _parse_xml(xml).iterfind("devices/disk"):
+        source = element.find("source[@protocol='nbd']")
+        if source is None or source.find("reconnect") is not None:
+            continue
+        disks.append(
+            Disk(
+                volume_id="",
+                attachment_id=element.xpath("string(alias/@name)").removeprefix(ALIAS_PREFIX),
+                device=element.xpath("string(target/@dev)"),
+                export=source.get("name", ""),
+                unix_socket=source.xpath("string(host/@socket)"),
+                host=source.xpath("string(host/@name)"),
+                port=int(source.xpath("string(host/@port)") or 0),
+                read_only=element.find("readonly") is not None,
+            )
+        )
+    return disks
+
+
 def with_disk(xml: str, disk: Disk) -> str:
     """Return domain XML with a disk added.
 

@@ -14,17 +14,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import socket
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any, TypeVar
 
 import msgspec
 
-from computed.agent import disk_resize, libvirt_loader
+from computed.agent import libvirt_loader, nbd_connection
 from computed.agent.config_drive import write_config_drive
 from computed.agent.domain_xml import (
     UEFI,
@@ -34,6 +34,7 @@ from computed.agent.domain_xml import (
     device_xml,
     devices_of,
     disk_element,
+    disks_without_reconnect,
     domain_xml,
     interface_element,
     serial_log,
@@ -44,6 +45,7 @@ from computed.agent.domain_xml import (
     with_current_paths,
     with_disk,
 )
+from computed.agent.guest_files import connect_console, last_bytes, remove_files
 from computed.agent.libvirtd import rotated_logs
 from computed.contract import (
     CRASHED,
@@ -252,8 +254,9 @@ class LibvirtHypervisor:
         def call() -> None:
             domain = self._domain(server_id)
             if not domain.isActive():
-                domain.create()
+                domain.createWithFlags(self._libvirt.VIR_DOMAIN_START_PAUSED)
                 self._started_us[server_id] = self._env.wall_us()
+                _unpause(domain)
 
         await self._run(call)
 
@@ -303,7 +306,7 @@ class LibvirtHypervisor:
             domain = self._domain(server_id)
             power = self._power_state(domain)
             if power == PAUSED:
-                domain.resume()
+                _unpause(domain)
             elif power == SUSPENDED and domain.isActive():  # The guest initiated the suspend.
                 domain.pMWakeup()
             elif power == SUSPENDED:
@@ -313,7 +316,8 @@ class LibvirtHypervisor:
                 updated_xml = with_current_paths(saved_xml, disks, self._files(server_id))
                 if updated_xml is not None:
                     domain.managedSaveDefineXML(updated_xml)
-                domain.create()
+                domain.createWithFlags(self._libvirt.VIR_DOMAIN_START_PAUSED)
+                _unpause(domain)
 
         await self._run(call)
 
@@ -418,6 +422,7 @@ class LibvirtHypervisor:
                 and device_xml(domain.XMLDesc(), "disk", disk.attachment_id) is None
             ):
                 domain.attachDeviceFlags(hotplug_xml, libvirt.VIR_DOMAIN_AFFECT_LIVE)
+                _enable_reconnect(domain, disk.attachment_id)
 
         await self._run(call)
 
@@ -433,9 +438,7 @@ class LibvirtHypervisor:
         def call() -> None:
             domain = self._domain(server_id)
             if domain.isActive():
-                disk_resize.notify_guest(
-                    lambda command: libvirt_loader.monitor_command(domain, command), disk
-                )
+                nbd_connection.notify_guest(partial(libvirt_loader.monitor_command, domain), disk)
 
         await self._run(call)
 
@@ -562,34 +565,18 @@ class LibvirtHypervisor:
         return (self._env.wall_us() - started_us) // 1_000_000
 
 
-def connect_console(path: str) -> socket.socket:
-    """Connect to a guest's console socket without waiting.
+def _enable_reconnect(domain: Any, attachment_id: str | None = None) -> None:
+    """Make one disk of an active guest, or all its disks, survive a restart of the block daemon."""
+    monitor = partial(libvirt_loader.monitor_command, domain)
+    for disk in disks_without_reconnect(domain.XMLDesc()):
+        if attachment_id in {None, disk.attachment_id}:
+            nbd_connection.replace_connection(monitor, disk)
 
-    Raises:
-        NotFound: The console is unavailable or busy. A serial console serves one client at a time.
+
+def _unpause(domain: Any) -> None:
+    """Prepare the disks of a paused guest, and then run it.
+
+    A failure leaves the guest paused, so the agent's next plan resumes it and repeats both steps.
     """
-    connection = socket.socket(socket.AF_UNIX)
-    connection.setblocking(False)
-    try:
-        connection.connect(path)
-    except OSError as error:
-        connection.close()
-        raise NotFound("NoConsole", f"the console is not available: {error}") from None
-    connection.setblocking(True)
-    return connection
-
-
-def last_bytes(paths: Iterable[str], size: int) -> bytes:
-    """Return the last `size` bytes of the concatenated files, skipping missing ones."""
-    chunks: list[bytes] = []
-    for path in paths:
-        with contextlib.suppress(FileNotFoundError), Path(path).open("rb") as source:
-            source.seek(max(0, source.seek(0, os.SEEK_END) - size))
-            chunks.append(source.read(size))
-    return b"".join(chunks)[-size:]
-
-
-def remove_files(paths: Iterable[str]) -> None:
-    """Delete the given files, ignoring missing ones."""
-    for path in paths:
-        Path(path).unlink(missing_ok=True)
+    _enable_reconnect(domain)
+    domain.resume()

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import json
 import subprocess
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +20,7 @@ import pytest
 from msgspec.structs import replace
 
 from cli.cloud import compute_prerequisites
+from computed.agent import libvirt_loader
 from computed.agent.domain_xml import HostSettings
 from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.libvirt_driver import LibvirtHypervisor
@@ -107,12 +110,18 @@ class Exports:
 
     def __init__(self, root: Path, names: str) -> None:
         self.root = root
-        self.processes = []
+        self.names = names
         for name in names:
             with (root / f"{name}.raw").open("wb") as file:
                 file.truncate(1 << 20)
-            command = ["qemu-nbd", "-f", "raw", "-t", "-k", self.socket(name), "-x", name]
-            self.processes.append(subprocess.Popen([*command, str(root / f"{name}.raw")]))
+        self.start()
+
+    def start(self) -> None:
+        self.processes = []
+        for name in self.names:
+            Path(self.socket(name)).unlink(missing_ok=True)
+            command = ["qemu-nbd", "-f", "raw", "-t", "-e2", "-k", self.socket(name), "-x", name]
+            self.processes.append(subprocess.Popen([*command, str(self.root / f"{name}.raw")]))
 
     def socket(self, name: str) -> str:
         return str(self.root / f"{name}.sock")
@@ -162,6 +171,45 @@ def test_guest_boots_with_uefi_and_legacy_hardware(tmp_path: Path) -> None:
                 await asyncio.sleep(0.1)
             await hypervisor.destroy(SERVER)
             assert not list((tmp_path / "m").iterdir())
+            exports.close()
+
+    asyncio.run(work())
+
+
+def write_through_guest_disk(hypervisor: Any, disk: Disk, byte: int) -> None:
+    """Fill a disk's second sector through the device that the guest uses."""
+    monitor = partial(libvirt_loader.monitor_command, hypervisor._domain(SERVER))
+    devices = json.loads(monitor('{"execute": "query-block"}'))["return"]
+    [qdev] = [device["qdev"] for device in devices if disk.attachment_id in device["qdev"]]
+    arguments = {"command-line": f'qemu-io -d {qdev} "write -P {byte} 512 512"'}
+    monitor(json.dumps({"execute": "human-monitor-command", "arguments": arguments}))
+
+
+@pytest.mark.slow
+def test_disks_survive_a_restart_of_their_server(tmp_path: Path) -> None:
+    """This holds for booted, hot-plugged and restored disks, on virtio and on other buses."""
+
+    async def work() -> None:
+        async with asyncio.timeout(120), libvirt_hypervisor(tmp_path) as hypervisor:
+            exports = Exports(tmp_path, "abcd")
+            await exports.ready()
+            booted = (exports.disk("a", "vda", 0), replace(exports.disk("b", "sda"), bus="scsi"))
+            cdrom = replace(exports.disk("c", "hda"), bus="ide", kind="cdrom")
+            plugged = exports.disk("d", "vdb")
+            await hypervisor.define(Domain(SERVER, "instance-1", 64, 1, (*booted, cdrom)))
+            await hypervisor.start(SERVER)
+            await hypervisor.attach_disk(SERVER, plugged)
+            for byte in (1, 2):
+                exports.close()
+                exports.start()
+                for disk in (*booted, plugged):
+                    await asyncio.to_thread(write_through_guest_disk, hypervisor, disk, byte)
+                    stored = (tmp_path / f"{disk.export}.raw").read_bytes()
+                    assert stored[512:1024] == bytes([byte]) * 512, disk.device
+                await exports.ready()
+                await hypervisor.suspend(SERVER)
+                await hypervisor.resume(SERVER)
+            await hypervisor.destroy(SERVER)
             exports.close()
 
     asyncio.run(work())

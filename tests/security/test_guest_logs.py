@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from computed.agent.libvirt_driver import LOG_BYTES, last_bytes
+from computed.agent.guest_files import last_bytes
+from computed.agent.libvirt_driver import LOG_BYTES
 from computed.agent.libvirtd import LOG_BACKUPS, LOG_BYTES_MAX, Libvirtd, rotated_logs
 from computed.contract import Domain
 from core.real import RealEnv

@@ -16,8 +16,9 @@ import pytest
 from keystoneauth1.exceptions import ClientException
 from openstack.exceptions import SDKException
 
+from cli.api_client import OpenStack
 from cli.cloud import compute_prerequisites
-from cli.demo.server import run_server_demo
+from cli.demo.server import ServerDemo, run_server_demo
 from cli.guest import image as guest_image
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
@@ -88,6 +89,33 @@ def test_server_demo_runs_and_cleans_up(cloud: RunningCloud, tmp_path: Path) -> 
     assert openstack_json(cloud, "server", "list") == []
     assert openstack_json(cloud, "volume", "list", "--all-projects") == []
     wait_until(lambda: taps(cloud) == [] and guest_logs(cloud) == [])
+
+
+@pytest.mark.long
+def test_guest_keeps_its_disks_when_the_block_daemon_is_killed(
+    cloud: RunningCloud, tmp_path: Path
+) -> None:
+    """The root disk and a hot-plugged volume accept writes at once, and return the same data."""
+    files = "/mnt/data /data"
+
+    async def work() -> None:
+        installation = Installation(cloud.data)
+        api = OpenStack(installation)
+        await api.log_in()
+        demo = ServerDemo(installation, api, tmp_path)
+        try:
+            await demo.run(tmp_path / "screen.png")
+            kill(cloud.pid("blockd"))
+            await demo._ssh(f"head -c 2000000 /dev/urandom | tee {files} > /dev/null && sync")
+            written = await demo._ssh(f"md5sum {files}")
+            kill(cloud.pid("blockd"))
+            read = await demo._ssh(f"echo 3 > /proc/sys/vm/drop_caches && md5sum {files}")
+            assert read == written
+            assert "I/O error" not in await demo._ssh("dmesg")
+        finally:
+            await demo.remove()
+
+    asyncio.run(work())
 
 
 @pytest.mark.parametrize(

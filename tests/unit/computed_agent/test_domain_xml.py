@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from lxml import etree
 from msgspec.structs import replace
 
-from computed.agent import disk_resize
+from computed.agent import nbd_connection
 from computed.agent.config_drive import decode_files
 from computed.agent.domain_xml import (
     HostSettings,
@@ -214,27 +214,27 @@ class FakeMonitor:
 def test_resize_preserves_the_node_names_known_to_libvirt() -> None:
     """This also holds if an earlier attempt left a spare node behind."""
     monitor, disk = FakeMonitor(), Disk("v", "a1", "vda", "x", "/s", size_bytes=7)
-    monitor.nodes["libvirt-1-storage" + disk_resize.TEMPORARY_NODE_SUFFIX] = None
+    monitor.nodes["libvirt-1-storage" + nbd_connection.TEMPORARY_NODE_SUFFIX] = None
     for _ in range(2):
-        disk_resize.notify_guest(monitor, disk)
+        nbd_connection.notify_guest(monitor, disk)
         assert monitor.size == 7
         assert monitor.nodes == {
             "libvirt-1-storage": None,
             "libvirt-1-format": "libvirt-1-storage",
         }
     with pytest.raises(Unavailable):
-        disk_resize.notify_guest(monitor, Disk("v", "other", "vda", "x", "/s"))
+        nbd_connection.notify_guest(monitor, Disk("v", "other", "vda", "x", "/s"))
 
 
 def test_resize_succeeds_on_retry_after_failing_at_any_step() -> None:
     """The block daemon may restart at any step, leaving the disk on either connection."""
     disk = Disk("v", "a1", "vda", "x", "/s", size_bytes=7)
-    disk_resize.notify_guest(reference := FakeMonitor(), disk)
+    nbd_connection.notify_guest(reference := FakeMonitor(), disk)
     for step in range(1, reference.count + 1):
         monitor = FakeMonitor(fails_at=step)
         with pytest.raises(Unavailable):
-            disk_resize.notify_guest(monitor, disk)
-        disk_resize.notify_guest(monitor, disk)
+            nbd_connection.notify_guest(monitor, disk)
+        nbd_connection.notify_guest(monitor, disk)
         assert (monitor.size, monitor.nodes) == (7, reference.nodes), step
 
 

@@ -1,11 +1,11 @@
-"""Online resize of a guest's NBD disk through the QEMU monitor.
+"""Replacement of a running guest's NBD connection through the QEMU monitor.
 
-QEMU reads an export's size only when it connects, and libvirt has no operation to reconnect a disk.
-The resize therefore has three steps:
+libvirt has no operation to reconnect a disk, but two cases need one. QEMU reads an export's size
+only when it connects. libvirt before 9.2 also drops the reconnect delay of an NBD disk, so the
+guest would get I/O errors while the block daemon restarts. The replacement has two steps:
 
 1. Switch the disk to a new NBD connection, under a temporary QEMU node name.
 2. Switch it to another new connection, under the original node name that libvirt expects.
-3. Notify the guest of the new size.
 
 No in-flight request is lost, because QEMU drains the disk at each switch.
 
@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from computed.agent.domain_xml import ALIAS_PREFIX, RECONNECT_S
@@ -29,14 +30,29 @@ Monitor = Callable[[str], str]
 TEMPORARY_NODE_SUFFIX = "-grown"
 
 
+def _execute(monitor: Monitor, command: str, **arguments: Any) -> Any:
+    response = json.loads(monitor(json.dumps({"execute": command, "arguments": arguments})))
+    if "error" in response:
+        raise Unavailable("Monitor", f"{command}: {response['error'].get('desc')}")
+    return response["return"]
+
+
 def notify_guest(monitor: Monitor, disk: Disk) -> None:
     """Make a running guest see a disk's current size, or raise Unavailable."""
+    format_node = replace_connection(monitor, disk)
+    _execute(monitor, "block_resize", **{"node-name": format_node, "size": disk.size_bytes})
 
-    def execute(command: str, **arguments: Any) -> Any:
-        response = json.loads(monitor(json.dumps({"execute": command, "arguments": arguments})))
-        if "error" in response:
-            raise Unavailable("Monitor", f"{command}: {response['error'].get('desc')}")
-        return response["return"]
+
+def replace_connection(monitor: Monitor, disk: Disk) -> str:
+    """Switch a disk to a new connection that waits up to `RECONNECT_S` for a lost server.
+
+    Returns:
+        The name of the disk's raw format block node.
+
+    Raises:
+        Unavailable: The guest has no such disk, or QEMU rejected a step.
+    """
+    execute = partial(_execute, monitor)
 
     def delete_unless_in_use(node: str) -> bool:
         """Delete the QEMU block node of an NBD connection, if the node exists.
@@ -65,7 +81,7 @@ def notify_guest(monitor: Monitor, disk: Disk) -> None:
     if delete_unless_in_use(storage_node):
         raise Unavailable("Monitor", f"{storage_node} is still in use")
     move(temporary_node, storage_node)
-    execute("block_resize", **{"node-name": format_node, "size": disk.size_bytes})
+    return format_node
 
 
 def find_disk_nodes(devices: list[dict[str, Any]], attachment_id: str) -> tuple[str, str]:
@@ -78,7 +94,8 @@ def find_disk_nodes(devices: list[dict[str, Any]], attachment_id: str) -> tuple[
     """
     alias_part = f"/{ALIAS_PREFIX}{attachment_id}/"
     for device in devices:
-        if alias_part in f"{device.get('qdev', '')}/":
+        # `qdev` is an object path for a virtio disk, and the bare alias for IDE, SATA and SCSI.
+        if alias_part in f"/{device.get('qdev', '')}/":
             format_node = str(device["inserted"]["node-name"])
             return format_node, format_node.removesuffix("format") + "storage"
     raise Unavailable("NoDisk", "the guest has no such disk")
@@ -110,7 +127,7 @@ def reopen_options(disk: Disk, format_node: str, storage_node: str) -> dict[str,
     """
     return {
         "node-name": format_node,
-        "read-only": disk.read_only,
+        "read-only": disk.read_only or disk.kind == "cdrom",
         "cache": {"direct": True, "no-flush": False},
         "discard": "unmap",
         "driver": "raw",
