@@ -2,7 +2,8 @@
 
 It calls the real handlers on any proxy. A part or a completion can be in flight twice while other
 clients copy, replace and delete the object. Each upload is one write in the history, however often
-its completion was sent.
+its completion was sent. The only exception is a completion that the handler repeats under a new
+request ID, because the store has forgotten whether the first one took effect.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import asyncio
 import hashlib
 import random
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any
+from typing import Any, cast
 
 from core.auth.sigv4 import UNSIGNED_PAYLOAD
 from core.env import Env
@@ -27,7 +28,7 @@ from sim import history as h
 from sim.cluster import ProxyNode, SimCluster
 from sim.history import History
 from store.contract import Store
-from store.record import ObjectName
+from store.record import ObjectName, StoredObject
 
 RETRY_TIMEOUTS_S = (0.003, 0.02, 0.3, 2.0)  # Timeouts after which the client retries.
 ATTEMPTS = 4
@@ -74,6 +75,23 @@ def multipart_etag(body: bytes) -> str:
     return hashlib.md5(part, usedforsecurity=False).hexdigest() + "-1"
 
 
+class RepeatObserver:
+    """Store wrapper that records each repeated completion as another unacknowledged write."""
+
+    def __init__(self, store: Store, record_write: Callable[[bytes], None]) -> None:
+        self._store = store
+        self._record_write = record_write
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._store, name)
+
+    async def compose_object(self, *arguments: Any, **options: Any) -> StoredObject:
+        """Compose an object. Only a repeated completion does not adopt the blobs of its parts."""
+        if not options["adopt"]:
+            self._record_write(options["request_id"])
+        return await self._store.compose_object(*arguments, **options)
+
+
 class Uploader:
     """Multipart client whose objects other clients overwrite, copy and delete."""
 
@@ -104,8 +122,20 @@ class Uploader:
         loop = self._cluster.loop
         operation = self._history.call("uploader", h.PUT, "/".join(key[1:3]), loop.now)
         operation.value = multipart_etag(body)
+        repeated_requests: set[bytes] = set()
+
+        def record_repeat(request_id: bytes) -> None:
+            if request_id not in repeated_requests:
+                repeated_requests.add(request_id)
+                repeat = self._history.call("uploader", h.PUT, operation.key, loop.now)
+                repeat.value, repeat.outcome = operation.value, h.UNKNOWN
+
+        async def complete_upload(call: Call) -> Response:
+            call.store = cast(Store, RepeatObserver(call.store, record_repeat))
+            return await complete.complete_upload(call)
+
         completed = await self._request(
-            complete.complete_upload,
+            complete_upload,
             key,
             query={"uploadId": upload_id},
             body=completion_document({1: etag}),
