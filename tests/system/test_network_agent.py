@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import signal
 import socket
 import struct
@@ -690,11 +691,14 @@ def test_flows_survive_unrelated_rule_changes(site: Site) -> None:
             site.make()
 
     a1 = site.guests[A1]
-    pinging = a1.start("ping", "-q", "-i", "0.01", "-c", "300", OUTSIDE, stdout=subprocess.PIPE)
+    # Without a deadline, ping waits only two round trips for the last reply and may miss it.
+    options = ("-i", "0.01", "-c", "300", "-w", "60")
+    pinging = a1.start("ping", *options, OUTSIDE, stdout=subprocess.PIPE)
     transfer = run_transfer_during(site, a1, site.one.machine, OUTSIDE, change)
-    output = pinging.communicate(timeout=10)[0].decode()
+    output = pinging.communicate()[0].decode()
     assert transfer.gap_s < 0.5
-    assert " 0% packet loss" in output, output
+    replies = {int(number) for number in re.findall(r"icmp_seq=(\d+) ttl", output)}
+    assert set(range(1, 301)) - replies == set()
 
 
 def test_agent_restart_restores_missing_configuration(site: Site) -> None:
