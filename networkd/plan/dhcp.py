@@ -140,7 +140,7 @@ def ranges(network: Network) -> Iterator[str]:
         # dnsmasq accepts no IPv6 range larger than a /64, so list each /64 that has a port.
         length = max(parsed.prefixlen, 64)
         parts = {
-            ip_network((fixed_ip.address, length), strict=False)
+            ip_network((values.address(fixed_ip.address), length), strict=False)
             for port in network.ports
             for fixed_ip in port.addresses
             if fixed_ip.subnet_id == subnet.id
@@ -241,7 +241,9 @@ def upstream(network: Network, name_servers: Iterable[str]) -> Iterator[str]:
     Without a router, forwarded queries would only time out.
     """
     if any(port.owner == ROUTER_INTERFACE for port in network.ports):
-        yield from (f"server={values.address(server)}" for server in name_servers)
+        # A zone ID names an interface of the machine, which the namespace does not have.
+        reachable = (server for server in name_servers if "%" not in server)
+        yield from (f"server={values.address(server)}" for server in reachable)
         yield "bogus-priv"  # External servers cannot resolve private addresses.
 
 
@@ -260,18 +262,14 @@ def service(
     leases: set[tuple[str, str]] = set()
     faults: dict[str, str] = {}
     granted_names = host_names(network)
-    qualified_names = sorted(
-        {
-            hostname.lower().removesuffix(".")
-            for hostname in granted_names.values()
-            if hostname[-1] == "."
-        }
-    )
+    qualified_names: set[str] = set()
     for port in sorted(network.ports, key=lambda candidate: candidate.id):
         try:
             dns_name = granted_names.get(port.id, "")
             lines = list(host_lines(network, port, dns_name))
             addresses = list(name_lines(port, dns_name))
+            if dns_name.endswith("."):
+                qualified_names.update(map(str.lower, host_name(dns_name, "").dns_names))
         except ValueError as error:
             faults[port.id] = str(error)
             continue
@@ -292,7 +290,7 @@ def service(
         f"domain={DOMAIN}",
         # Answer that unlisted names do not exist, instead of refusing the query. This also covers
         # the other IP version.
-        *(f"local=/{domain}/" for domain in (DOMAIN, *qualified_names)),
+        *(f"local=/{domain}/" for domain in (DOMAIN, *sorted(qualified_names))),
         "local=//",
         *(upstream(network, name_servers) if name_servers else ()),
         "dhcp-authoritative",

@@ -93,6 +93,11 @@ class Service(msgspec.Struct, frozen=True):
     # The (MAC, address) pairs that may hold a lease.
     leases: frozenset[tuple[str, str]] = frozenset()
 
+    def __post_init__(self) -> None:
+        # dnsmasq reads its configuration as root, and an injected line can run a command.
+        if not all(map(str.isprintable, self.config)):
+            raise ValueError("a line of the dnsmasq configuration has a control character")
+
 
 class Listener(msgspec.Struct, frozen=True):
     """The place where the agent listens for one network's metadata requests.

@@ -1,7 +1,8 @@
 """Validation of values at the point where they enter a device, rule or file. Pure.
 
-The API has already validated them, but a line break that slipped through would inject a
-configuration line. An invalid value raises ValueError, and its resource is omitted and reported.
+The API has already validated them, but the agent runs as root and the API may be unprivileged. A
+line break would inject a configuration line, and with it a command. An invalid value raises
+ValueError, and its resource is omitted and reported.
 """
 
 from __future__ import annotations
@@ -29,6 +30,13 @@ def _require_match(pattern: re.Pattern[str], value: str, description: str) -> st
     return value
 
 
+def _without_zone(value: str) -> str:
+    """Reject an IPv6 zone ID, in which `ipaddress` accepts any text, including line breaks."""
+    if "%" in value:
+        raise ValueError(f"{value[:80]!r} is not a valid address: it has a zone ID")
+    return value
+
+
 def identifier(value: str) -> str:
     """Validate an API resource ID."""
     return _require_match(UUID, value, "ID")
@@ -51,7 +59,7 @@ def device(value: str) -> str:
 
 def address(value: str) -> str:
     """Return an IP address in canonical form."""
-    return str(ip_address(value))
+    return str(ip_address(_without_zone(value)))
 
 
 def version(value: str) -> int:
@@ -61,12 +69,12 @@ def version(value: str) -> int:
 
 def cidr(value: str) -> str:
     """Return a canonical CIDR. A single address becomes a full-length prefix."""
-    return str(ip_network(value, strict=False))
+    return str(ip_network(_without_zone(value), strict=False))
 
 
 def interface(value: str) -> str:
     """Return an address with its prefix length in canonical form (`10.0.0.1/24`)."""
-    return str(ip_interface(value))
+    return str(ip_interface(_without_zone(value)))
 
 
 def length(value: str) -> int:
@@ -79,7 +87,7 @@ def collapsed(values: Iterable[str], ip_version: int) -> list[str]:
     ipv4: list[IPv4Network] = []
     ipv6: list[IPv6Network] = []
     for value in values:
-        network = ip_network(value, strict=False)
+        network = ip_network(_without_zone(value), strict=False)
         if isinstance(network, IPv4Network):
             ipv4.append(network)
         else:
