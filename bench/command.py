@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from cli.options import data_option, json_option
+from cli.options import data_option, json_option, optional_data_option
 from core.installation import Installation
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ def subset_option(name: str) -> Callable[[F], F]:
 
 
 @bench.command("object")
-@click.option("--data", type=DIRECTORY, help="Measure the running cloud in this directory.")
+@optional_data_option("Measure the running cloud in this directory.")
 @click.option("--own", is_flag=True, help="Start a temporary cloud (the default).")
 @subset_option("api")
 @subset_option("operations")
@@ -318,7 +318,7 @@ def progress(*, quiet: bool) -> Iterator[Announce]:
 
 
 @bench.command("block")
-@click.option("--data", type=DIRECTORY, help="Measure the running cloud in this directory.")
+@optional_data_option("Measure the running cloud in this directory.")
 @click.option("--size", type=click.IntRange(1, 1024), default=1, show_default=True, help="GiB.")
 @click.option("--seconds", type=click.FloatRange(0.5), default=2.0, show_default=True)
 @click.option(
@@ -407,7 +407,7 @@ def peer_server(text: str) -> Any:
 
 
 @bench.command("identity")
-@click.option("--data", type=DIRECTORY, help="Measure the running cloud in this directory.")
+@optional_data_option("Measure the running cloud in this directory.")
 @click.option("--seconds", type=click.FloatRange(0.05), default=5.0, show_default=True)
 @click.option("--connections", type=click.IntRange(1), default=16, show_default=True)
 @click.option("--peer-keystone", is_flag=True, help="Also measure OpenStack Keystone.")
@@ -473,7 +473,7 @@ def identity(
 
 
 @bench.command()
-@click.option("--data", type=DIRECTORY, help="Load the running cloud in this directory.")
+@optional_data_option("Load the running cloud in this directory.")
 @click.option("--own", is_flag=True, help="Start a temporary cloud (the default).")
 @click.option("--seconds", type=click.FloatRange(1), default=30.0, show_default=True)
 @click.option("--clients", type=click.IntRange(1), default=16, show_default=True)

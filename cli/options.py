@@ -32,6 +32,16 @@ def credentials_option(command: Command) -> Command:
     return _data_option(command, _resolve_data_dir)
 
 
+def optional_data_option(help_text: str) -> Callable[[Command], Command]:
+    """Return `--data DIR` for a command that otherwise starts a temporary cloud."""
+
+    def resolve(context: click.Context, option: click.Parameter, value: Path | None) -> Path | None:
+        return None if value is None else _resolve_data_dir(context, option, value)
+
+    directory = click.Path(file_okay=False, readable=False, path_type=Path)
+    return click.option("--data", type=directory, help=help_text, callback=resolve)
+
+
 def _data_option(
     command: Command, callback: Callable[[click.Context, click.Parameter, Path], Path]
 ) -> Command:
@@ -51,10 +61,12 @@ def _resolve_data_dir(context: click.Context, _option: click.Parameter, value: P
     When running as root, give new files to the directory's owner after the command ends. For the
     cloud of the Debian package, switch to that owner instead.
     """
-    data = canonical_data_dir(expand_path(value))
+    data = expand_path(value)
+    # This comes first, because the service's user controls the PID file of `canonical_data_dir`.
     if packaged.is_packaged(data):
-        data = packaged.DATA
         packaged.prepare_command(context.command.name or "")
+        return packaged.DATA
+    data = canonical_data_dir(data)
     if not os.geteuid():
         context.call_on_close(partial(restore_owner_after, data))
     return data

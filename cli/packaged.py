@@ -6,9 +6,11 @@ no files that the service cannot access, and links in the data directory cannot 
 
 from __future__ import annotations
 
+import contextlib
 import os
 import pwd
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 from core.errors import Refused
@@ -51,7 +53,9 @@ def command_line(subcommand: str) -> str:
 
 
 def prepare_command(name: str) -> None:
-    """Switch from root to the service's user, unless the command `name` needs root.
+    """Switch from root to the service's user.
+
+    The commands in `ROOT_COMMANDS` change only their effective user; see `as_root`.
 
     Raises:
         Refused: The command would start or stop the cloud without systemd.
@@ -63,10 +67,30 @@ def prepare_command(name: str) -> None:
             f"`{command_line('down' if name == 'down' else 'up')}`, or select another cloud with "
             "--data",
         )
-    if os.geteuid() or name in ROOT_COMMANDS:
+    if os.geteuid():
         return
     account = pwd.getpwnam(USER)
     os.initgroups(USER, account.pw_gid)
     os.setgid(account.pw_gid)
+    if name in ROOT_COMMANDS:
+        os.seteuid(account.pw_uid)
+        return
     os.setuid(account.pw_uid)
     os.environ["HOME"] = HOME
+
+
+@contextlib.contextmanager
+def as_root() -> Iterator[None]:
+    """Regain root in one of the `ROOT_COMMANDS`. In any other process, do nothing.
+
+    The enclosed code must not use a path that the service's user can change.
+    """
+    user = os.geteuid()
+    if os.getuid() or not user:
+        yield
+        return
+    os.seteuid(0)
+    try:
+        yield
+    finally:
+        os.seteuid(user)

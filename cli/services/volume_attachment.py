@@ -1,9 +1,14 @@
-"""Volume attachments on this machine: state files and block devices."""
+"""Volume attachments on this machine: state files and block devices.
+
+With the Debian package, the service's user controls the state files and the API. Only the functions
+that manage a device therefore run as root, and they write only to root's own directory.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -14,8 +19,10 @@ from urllib.parse import quote
 
 import msgspec
 
-from core.errors import Refused, Unavailable
+from cli.packaged import as_root
+from core.errors import Corrupt, Refused, Unavailable
 from core.installation import Installation
+from core.observability.log_files import open_for_append
 from core.real import make_directory, write_durably
 
 DEVICE_TIMEOUT_S = 15.0
@@ -23,6 +30,8 @@ DETACH_TIMEOUT_S = 15.0
 NBDKIT_RETRY_OPTIONS = ("retries=120", "retry-delay=1", "retry-exponential=no")
 PACKAGES = {"nbdfuse": "libnbd-bin", "nbdkit": "nbdkit", "fusermount3": "fuse3", "losetup": "mount"}
 SYS_BLOCK, BOOT_ID_FILE = Path("/sys/block"), Path("/proc/sys/kernel/random/boot_id")
+ATTACHMENT_ID = re.compile(r"[A-Za-z0-9_-]+")
+DEVICE = re.compile(r"(/dev/(nbd|loop)[0-9]+)?")
 
 
 class LocalAttachment(msgspec.Struct):
@@ -46,6 +55,14 @@ class LocalAttachment(msgspec.Struct):
     read_only: bool = False
     # True for a view of a snapshot or past time, which has no API attachment.
     view: bool = False
+
+    def __post_init__(self) -> None:
+        # Root uses both values in paths.
+        if not (ATTACHMENT_ID.fullmatch(self.attachment_id) and DEVICE.fullmatch(self.device)):
+            raise Corrupt(
+                "BadAttachment",
+                f"the attachment {self.attachment_id[:80]!r} has an invalid ID or device",
+            )
 
 
 def uri_of(attachment: LocalAttachment) -> str:
@@ -92,7 +109,7 @@ def adjust_to_data_dir(installation: Installation, attachment: LocalAttachment) 
 
 def check_root() -> None:
     """Raise Refused unless running as root, which block devices require."""
-    if os.geteuid() != 0:
+    if os.getuid() and os.geteuid():
         raise Refused(
             "NotRoot",
             "attaching a block device requires root: use sudo, or `ringstack volume export`",
@@ -129,18 +146,36 @@ def create_device(
     """
     device = free_nbd_device()
     if device is not None:
-        run_command(
-            "nbd-client", "-unix", attachment.socket, device, "-name", attachment.export,
-            "-persist", "-timeout", "120", *(["-readonly"] if read_only else []),
-        )  # fmt: skip
+        with as_root():
+            run_command(
+                "nbd-client", "-unix", attachment.socket, device, "-name", attachment.export,
+                "-persist", "-timeout", "120", *(["-readonly"] if read_only else []),
+            )  # fmt: skip
         wait_for(lambda: client_of(device) != "", DEVICE_TIMEOUT_S)
         attachment.device, attachment.pid, attachment.client = device, 0, client_of(device)
         return
+    process = _start_nbdfuse(installation, attachment, read_only=read_only)
+    attachment.pid = process.pid
+    try:
+        save_attachment(installation, attachment)
+        attachment.device = _create_loop_device(
+            installation, attachment, process, read_only=read_only
+        )
+    except BaseException:
+        remove_device(installation, attachment)
+        raise
+
+
+@as_root()
+def _start_nbdfuse(
+    installation: Installation, attachment: LocalAttachment, *, read_only: bool
+) -> subprocess.Popen[bytes]:
     directory = mount_point(installation, attachment)
     directory.mkdir(parents=True, exist_ok=True)
-    log = installation.logs / f"attach-{attachment.attachment_id}.log"
-    with log.open("ab") as log_file:
-        process = subprocess.Popen(
+    log = _log_path(installation, attachment)
+    log.parent.mkdir(exist_ok=True)
+    with os.fdopen(open_for_append(log), "ab") as log_file:
+        return subprocess.Popen(
             [
                 "nbdfuse", *(["-r"] if read_only else []), str(directory / "volume"), "--command",
                 "nbdkit", "-s", "--exit-with-parent", "--filter=retry", "nbd",
@@ -151,26 +186,37 @@ def create_device(
             stderr=log_file,
             start_new_session=True,
         )  # fmt: skip
-    attachment.pid = process.pid
-    save_attachment(installation, attachment)
-    try:
-        wait_for(
-            lambda: (directory / "volume").exists() or process.poll() is not None, DEVICE_TIMEOUT_S
-        )
-        if not (directory / "volume").exists():
-            raise Unavailable("NoDevice", f"nbdfuse did not start: see {log}")
-        options = ["-r"] if read_only else []
-        attachment.device = run_command(
-            "losetup", "-f", "--show", "--direct-io=on", *options, str(directory / "volume")
-        ).strip()
-    except BaseException:
-        remove_device(installation, attachment)
-        raise
+
+
+@as_root()
+def _create_loop_device(
+    installation: Installation,
+    attachment: LocalAttachment,
+    nbdfuse: subprocess.Popen[bytes],
+    *,
+    read_only: bool,
+) -> str:
+    file = mount_point(installation, attachment) / "volume"
+    wait_for(lambda: file.exists() or nbdfuse.poll() is not None, DEVICE_TIMEOUT_S)
+    if not file.exists():
+        log = _log_path(installation, attachment)
+        raise Unavailable("NoDevice", f"nbdfuse did not start: see {log}")
+    options = ["-r"] if read_only else []
+    return run_command("losetup", "-f", "--show", "--direct-io=on", *options, str(file)).strip()
+
+
+def _root_directory(installation: Installation) -> Installation:
+    """Return the data directory in which root creates its files."""
+    return installation.separate_agents() or installation
+
+
+def _log_path(installation: Installation, attachment: LocalAttachment) -> Path:
+    return _root_directory(installation).logs / f"attach-{attachment.attachment_id}.log"
 
 
 def mount_point(installation: Installation, attachment: LocalAttachment) -> Path:
     """Return the directory in which nbdfuse exposes a volume as a file."""
-    return installation.run / "attached" / attachment.attachment_id
+    return _root_directory(installation).run / "attached" / attachment.attachment_id
 
 
 def client_of(device: str, blocks: Path = SYS_BLOCK) -> str:
@@ -207,6 +253,7 @@ def is_alive(
     )
 
 
+@as_root()
 def devices_of(installation: Installation, attachment: LocalAttachment) -> list[str]:
     """Return the paths of the block devices that currently serve an attachment.
 
@@ -218,6 +265,7 @@ def devices_of(installation: Installation, attachment: LocalAttachment) -> list[
     return loop_devices_of(mount_point(installation, attachment) / "volume")
 
 
+@as_root()
 def remove_device(installation: Installation, attachment: LocalAttachment) -> None:
     """Remove an attachment's device, mount and nbdfuse process, if they exist."""
     if not attachment.pid and is_alive(installation, attachment):

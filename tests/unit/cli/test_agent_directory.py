@@ -8,13 +8,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
-from cli import packaged
+from cli import options, packaged
+from cli.main import main
+from cli.services.volume_attachment import LocalAttachment, mount_point
 from cli.supervisor.agent_directory import AgentDirectory
 from cli.supervisor.main import specs_of
 from computed.agent.api_client import check_server_ids
 from computed.contract import DesiredHostState, DesiredServer
-from core.errors import Refused, Unavailable
+from core.errors import Corrupt, Refused, Unavailable
 from core.installation import Installation
 from tests.unit.cli.test_install import install_cloud
 
@@ -94,3 +97,45 @@ def test_packaged_cloud_is_started_and_stopped_with_systemctl(
     monkeypatch.delenv(packaged.NOTIFY_SOCKET, raising=False)
     with pytest.raises(Refused, match=f"systemctl {verb} ringstack"):
         packaged.prepare_command(name)
+
+
+@pytest.mark.parametrize(
+    "command", ["status", "volume detach x", "bench object", "bench block", "bench identity"]
+)
+def test_commands_give_up_root_before_they_read_the_data_directory(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, command: str
+) -> None:
+    def switch_user(_name: str) -> None:
+        raise Refused("Test", "switched the user")
+
+    monkeypatch.setattr(packaged, "is_packaged", lambda _: True)
+    monkeypatch.setattr(packaged, "prepare_command", switch_user)
+    monkeypatch.setattr(options, "canonical_data_dir", lambda _: pytest.fail("read the PID file"))
+    result = CliRunner().invoke(main, [*command.split(), "--data", str(tmp_path)])
+    assert "switched the user" in result.output
+
+
+@needs_root
+def test_attach_is_root_only_for_devices(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(packaged, "USER", "nobody")
+    for name in ("initgroups", "setgid"):
+        monkeypatch.setattr(os, name, lambda *_: None)
+    try:
+        packaged.prepare_command("attach")
+        with packaged.as_root():
+            assert os.geteuid() == 0
+        assert os.geteuid() == USER_ID
+    finally:
+        os.seteuid(0)
+
+
+@needs_root
+def test_volumes_are_mounted_in_the_directory_of_root(cloud: Installation) -> None:
+    agents = create_directory(cloud).agents
+    assert mount_point(cloud, LocalAttachment("v", "n", "a", "", "")).is_relative_to(agents.data)
+
+
+@pytest.mark.parametrize(("attachment_id", "device"), [("../../etc", ""), ("a", "/tmp/nbd0")])
+def test_attachment_cannot_name_another_path(attachment_id: str, device: str) -> None:
+    with pytest.raises(Corrupt, match="invalid ID or device"):
+        LocalAttachment("v", "n", attachment_id, "", "", device)
