@@ -49,9 +49,12 @@ AUDITED: dict[str, tuple[str, ...]] = {
     "ring set-weight": ("device", "weight"),
     "ring throttle": ("rate_mib_s",),
     "ring unstage": (),
+    "upgrade rollback": (),
+    "fsck": ("rebuild",),
+    "sweep": (),
 }
 # Commands that change nothing unless one of these flags is given.
-ONLY_WITH_FLAG = {"check cloud": ("mend", "remove")}
+ONLY_WITH_FLAG = {"check cloud": ("mend", "remove"), "fsck": ("rebuild",)}
 
 
 def add_audit(command: click.Command, path: str) -> None:
@@ -89,7 +92,7 @@ def _audited(callback: Callable[..., Any], path: str) -> Callable[..., Any]:
 def _record(path: str, parameters: Mapping[str, Any], result: str) -> None:
     # Imported here, so that other commands start faster.
     from core.installation import Installation
-    from core.observability.audit import AuditLog, Operation
+    from core.observability.audit import AuditLog, Operation, sync
     from core.observability.request_scope import LOCAL, Actor
 
     installation, audit_log = Installation(parameters["data"]), AuditLog()
@@ -100,6 +103,7 @@ def _record(path: str, parameters: Mapping[str, Any], result: str) -> None:
     audit_log.record(
         Actor(LOCAL, _operator()), operation, result, time.time_ns() // 1000, peer=peer
     )
+    sync(audit_log.take_unsynced())
 
 
 def _resource(path: str, parameters: Mapping[str, Any]) -> str:

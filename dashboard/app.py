@@ -20,7 +20,7 @@ from core.api.app import uuid_text
 from core.errors import NotFound, Refused, RingstackError
 from core.http.listener import SAFE_METHODS
 from core.http.message import BodyTruncated, Request, Response
-from core.observability.audit import AUDIT, Operation
+from core.observability.audit import AUDIT, Operation, canonical_path
 from core.observability.request_scope import ACTOR, FAILED_ACTOR, LOGIN
 from dashboard import login, overview
 from dashboard.pages.admin import nodes, requests, ring, why
@@ -224,7 +224,8 @@ class Console:
         path = request.path.removeprefix(PREFIX)
         if request.method not in SAFE_METHODS and not path.endswith("/sign"):
             is_login = path in LOGIN_PATHS
-            operation = Operation("console", request.method, request.path, is_login=is_login)
+            resource = canonical_path(request.path)
+            operation = Operation("console", request.method, resource, is_login=is_login)
             AUDIT.record_request(request, operation, status, self._console.env.wall_us())
 
     async def _dispatch(self, context: PageRequest) -> Response:

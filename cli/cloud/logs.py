@@ -18,7 +18,7 @@ import click
 from cli.cloud.log_format import LEVELS, describe, escape, format_record, level_of
 from cli.options import data_option, json_option
 from core.installation import Installation
-from core.observability.audit import RESULTS, STREAMS
+from core.observability.audit import LOG_NAMES, RESULTS
 from core.observability.log import format_time
 from core.observability.log_reader import LogReader, Record, merge
 from core.timestamps import parse_time
@@ -164,8 +164,8 @@ def log_paths(installation: Installation) -> dict[str, Path]:
 
 
 def audit_paths(installation: Installation) -> dict[str, Path]:
-    """Return the file of each audit stream, which may not exist yet."""
-    return {stream: installation.audit / f"{stream}.log" for stream in STREAMS}
+    """Return the files of each audit stream and its overflow, which may not exist yet."""
+    return {name: installation.audit / f"{name}.log" for name in LOG_NAMES}
 
 
 def select(paths: dict[str, Path], patterns: Sequence[str]) -> dict[str, Path]:

@@ -15,7 +15,7 @@ from core.api.query_protocol import FORM
 from core.api.route import Route
 from core.http.listener import SAFE_METHODS
 from core.http.message import Request
-from core.observability.audit import AUDIT, Operation
+from core.observability.audit import AUDIT, Operation, canonical_path
 
 # Keys of `Request.context`.
 ROUTE = "route"
@@ -94,7 +94,8 @@ def record_request(api: str, request: Request, status: int, time_us: int) -> Non
         operation = query_operation(api, action, context[FORM], resource_id)
     else:
         action = context.get(ACTION, request.method)
-        operation = Operation(api, action, request.path, resource_id, route.audit == "login")
+        path = canonical_path(request.path)
+        operation = Operation(api, action, path, resource_id, route.audit == "login")
     AUDIT.record_request(request, operation, status, time_us)
 
 

@@ -20,7 +20,7 @@ import msgspec
 import uvloop
 
 from core.http.server import HttpServer
-from core.observability import log
+from core.observability import audit, log
 from core.observability.metrics import Metrics
 from core.rpc.link import FrameServer
 from core.rpc.mtls import Trust
@@ -145,6 +145,7 @@ def run(main: Callable[[], Awaitable[None]]) -> None:
             settings = daemon_log.apply_settings(log_path)
             background_tasks.append(loop.create_task(daemon_log.rotate_forever(log_path, settings)))
         await main()
+        audit.sync(audit.AUDIT.take_unsynced())
         for task in background_tasks:
             task.cancel()
 

@@ -13,7 +13,7 @@ import os
 from pathlib import Path
 
 from core.installation import Installation
-from core.observability import log, log_files
+from core.observability import audit, log, log_files
 from core.observability.audit import AUDIT
 from core.real import RealEnv
 from core.settings.log import LogSettings
@@ -42,7 +42,10 @@ def apply_settings(path: Path) -> LogSettings:
 
 
 async def rotate_forever(path: Path, settings: LogSettings) -> None:
-    """Rotate this process's log whenever it is full, and delete expired files every hour."""
+    """Rotate this process's log whenever it is full, and delete expired files every hour.
+
+    Also sync this process's audit events, in a thread, so that no request waits for the disk.
+    """
     env = RealEnv()
     # Output that goes to a terminal or to the journal stays there.
     owns_output = log_files.is_at_path(1, path)
@@ -53,4 +56,6 @@ async def rotate_forever(path: Path, settings: LogSettings) -> None:
             if count % CHECKS_PER_PRUNE == 0:
                 log_files.prune_daemon_log(path, settings, env.wall_us())
                 AUDIT.delete_expired(env.wall_us())
+        if unsynced := AUDIT.take_unsynced():
+            await asyncio.to_thread(audit.sync, unsynced)
         await asyncio.sleep(CHECK_S)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import re
@@ -19,9 +20,10 @@ from apid.iam.app import IAM, STS
 from core.api.audit import QUERY_LOGIN, QUERY_READ
 from core.http.listener import SAFE_METHODS
 from core.http.message import Request
-from core.observability.audit import AUDIT, STREAMS, AuditLog, Operation
+from core.observability.audit import AUDIT, LOG_NAMES, AuditLog, Operation, canonical_path
 from core.observability.log_files import rotated_files
 from core.observability.request_scope import ANONYMOUS_ACTOR, TOKEN, Actor
+from core.runtime import daemon_log
 from core.settings.log import LogSettings
 from dashboard.app import PAGES
 from proxy.s3.route import BUCKET, OPERATIONS
@@ -49,7 +51,7 @@ class Site:
     def __init__(self, directory: Path) -> None:
         self.harness = ConsoleHarness(directory, ring=True, objects=True)
         self._directory = directory / "audit"
-        self._offsets = dict.fromkeys(STREAMS, 0)
+        self._offsets = dict.fromkeys(LOG_NAMES, 0)
         AUDIT.open(self._directory, LogSettings())
         self.admin = ConsoleUser(self.harness)
         self.project = SECRETS.account.removeprefix("AUTH_")
@@ -260,6 +262,70 @@ def test_floods_stay_within_their_space_and_displace_no_change(tmp_path: Path) -
         audit_log.record(user, flood._replace(is_login=True), "success", 1)
     assert "/evidence" in (tmp_path / "changes.log").read_text()
     assert 2.5 * 2**20 < sum(path.stat().st_size for path in tmp_path.iterdir()) < 3.1 * 2**20
+
+
+@pytest.mark.parametrize(("result", "is_login"), [("success", True), ("denied", False)])
+def test_a_project_displaces_only_its_own_excess(tmp_path: Path, result: str, is_login) -> None:
+    audit_log, eve = AuditLog(), Actor(TOKEN, project_id="eve")
+    audit_log.open(tmp_path, LogSettings(audit_mib=8))
+
+    def record(actor: Actor, resource: str) -> None:
+        audit_log.record(actor, Operation("compute", "POST", resource, "", is_login), result, 1)
+
+    record(eve, "/first")
+    for number in range(600):
+        record(Actor(TOKEN, project_id="alice") if number == 9 else eve, f"/{number}".ljust(999))
+        record(eve, "x" * 4000)
+    text = "".join(path.read_text() for path in tmp_path.iterdir())
+    assert [name in text for name in ('"/first', '"/9 ', '"/10 ', '"/599 ')] == [1, 1, 0, 1]
+
+
+def test_regular_events_take_space_from_the_overflow(tmp_path: Path) -> None:
+    audit_log, change = AuditLog(), Operation("compute", "POST", "x" * 4000)
+    audit_log.open(tmp_path, LogSettings(audit_mib=8))
+    for number in range(4000):
+        project_id = "eve" if number < 2200 else str(number)
+        audit_log.record(Actor(TOKEN, project_id=project_id), change, "success", 1)
+    sizes = {path.name: path.stat().st_size for path in tmp_path.iterdir()}
+    assert sum(sizes.values()) < 8.1 * 2**20
+    assert sum(size for name, size in sizes.items() if "overflow" not in name) > 5 * 2**20
+
+
+def test_the_spelling_of_a_path_does_not_hide_the_resource(site: Site) -> None:
+    for path in ("/identity" + "/" * 5000 + "v3/regions/ab", "/identity/v3/regions/%61%62/"):
+        site.call("POST", "/identity/v3/regions", {"region": {"id": "ab"}})
+        site.events()
+        assert site.call("DELETE", path).status == 204
+        assert summary(site.events(), "resource") == [("/identity/v3/regions/ab",)]
+    site.s3("PUT", "/users1.backup")
+    assert summary(site.events(), "resource") == [(f"{SECRETS.account}/users1.backup",)]
+
+
+@pytest.mark.parametrize("name", ["x" * 5000, "token=", 'secret="', "x-key:", "token%3Dhunter2"])
+def test_a_segment_does_not_hide_later_segments(tmp_path: Path, name: str) -> None:
+    audit_log, path = AuditLog(), canonical_path(f"/stacks/{name}/evidence")
+    audit_log.open(tmp_path, LogSettings())
+    audit_log.record(Actor(TOKEN), Operation("orchestration", "DELETE", path), "success", 1)
+    text = (tmp_path / "changes.log").read_text()
+    assert '/evidence"' in text
+    assert "hunter2" not in text
+
+
+def test_a_daemon_syncs_its_events(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    audit_log, synced = AuditLog(), []
+    audit_log.open(tmp_path, LogSettings())
+    audit_log.record(Actor(TOKEN), Operation("compute", "DELETE", "/kept"), "success", 1)
+
+    async def stop(_seconds: float) -> None:
+        raise EOFError
+
+    monkeypatch.setattr(daemon_log, "AUDIT", audit_log)
+    monkeypatch.setattr(asyncio, "sleep", stop)
+    monkeypatch.setattr(os, "fdatasync", lambda fd: synced.append(os.fstat(fd).st_ino))
+    with pytest.raises(EOFError):
+        asyncio.run(daemon_log.rotate_forever(tmp_path / "apid.log", LogSettings()))
+    assert synced == [(tmp_path / "changes.log").stat().st_ino]
+    assert not audit_log.take_unsynced()
 
 
 def test_events_expire_by_day(tmp_path: Path) -> None:
