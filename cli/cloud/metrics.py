@@ -28,7 +28,8 @@ SCRAPE_INTERVAL = "30s"
 SHOW_TIMEOUT_S = 30.0
 WILDCARDS = frozenset({"0.0.0.0", "::"})  # noqa: S104
 
-absolute_path = click.Path(dir_okay=False, resolve_path=True)
+# These files are for Prometheus, so this user may be unable to read them.
+absolute_path = click.Path(dir_okay=False, readable=False, resolve_path=True)
 
 
 @click.group()
