@@ -51,12 +51,13 @@ GUEST_FILES = {
         "daemon.STOP_TIMEOUT_S = 120; daemon.hang_detection.BUSY_HUNG_S = 900')\n"
     ),
 }
+# On an emulated processor, the first login can exceed the proxy's timeout and return 503.
 SWIFT = """. /root/credentials
-token=$(curl -fsS -o /dev/null -w '%header{x-auth-token}' \
-    -H "X-Auth-User: $ST_USER" -H "X-Auth-Key: $ST_KEY" "$ST_AUTH")
-url=$(curl -fsS -o /dev/null -w '%header{x-storage-url}' \
-    -H "X-Auth-User: $ST_USER" -H "X-Auth-Key: $ST_KEY" "$ST_AUTH")
-swift() { curl -fsS --retry 10 -H "X-Auth-Token: $token" "$@"; }
+request() { curl -fsS --retry 20 --retry-delay 5 "$@" || ! ringstack logs --level warning >&2; }
+request -o /dev/null -D /root/login -H "X-Auth-User: $ST_USER" -H "X-Auth-Key: $ST_KEY" "$ST_AUTH"
+header() { tr -d '\\r' </root/login | sed -n "s/^$1: //Ip"; }
+url=$(header x-storage-url)
+swift() { request -H "X-Auth-Token: $(header x-auth-token)" "$@"; }
 """
 
 
