@@ -41,7 +41,7 @@ class ManagedVolume(CommonFields, total=False):
     host: Required[RequiredText]
     ref: Required[JsonObject]
     volume_type: ShortText | None
-    bootable: Flag
+    bootable: Flag | None  # python-openstackclient sends null by default.
     availability_zone: ShortText | None
     cluster: ShortText | None
 
@@ -124,7 +124,8 @@ async def manage_volume(
     row = new_row(service, context, body, size=size, kind=type_row)
     row["status"] = "available"
     row["engine_id"] = unmanaged_row["engine_id"]
-    row["bootable"] = body.get("bootable", unmanaged_row["bootable"])
+    bootable = body.get("bootable")
+    row["bootable"] = unmanaged_row["bootable"] if bootable is None else bootable
     row["encrypted"] = unmanaged_row["encrypted"]
     row["encryption_key_id"] = unmanaged_row["encryption_key_id"]
     await rows.insert(db, volumes.TABLE, row)

@@ -225,8 +225,7 @@ def adopt_volume(data: Path, volume_id: str) -> None:
     asyncio.run(register_unmanaged(installation, volume_id))
     _progress("To give the volume to a project, run this command as an administrator there:")
     click.echo(
-        f"openstack volume create --host {config.node} --non-bootable "
-        f"--remote-source source-name={volume_id} NAME"
+        f"openstack volume create --host {config.node} --remote-source source-name={volume_id} NAME"
     )
 
 

@@ -196,13 +196,14 @@ def test_volumes_can_be_added_to_and_removed_from_groups(site: BlockStorageHarne
 
 
 def test_manage_applies_the_bootable_flag(site: BlockStorageHarness) -> None:
-    """The flag may be a string. Without it, the volume keeps its previous value."""
+    """The flag may be a string. If it is absent or null, the volume keeps its previous value."""
     volume_id = site.make("volume", size=1)["id"]
-    for flag, expected in (("false", "false"), ("true", "true"), (None, "true"), (False, "false")):
+    cases = (("false", "false"), ("true", "true"), (..., "true"), (None, "true"), (False, "false"))
+    for flag, expected in cases:
         assert site.admin("POST", f"/volumes/{volume_id}/action", {"os-unmanage": {}}).status == 202
         assert site.status("volume", volume_id) == "gone"
         fields = {"host": "node1@ringstack#ringstack", "ref": {"source-name": volume_id}}
-        body = {"volume": fields if flag is None else {**fields, "bootable": flag}}
+        body = {"volume": fields if flag is ... else {**fields, "bootable": flag}}
         volume = site.admin("POST", "/manageable_volumes", body).body["volume"]
         assert volume["bootable"] == expected
         volume_id = volume["id"]
