@@ -70,7 +70,8 @@ def _variables(
         "ST_AUTH": f"{url}/auth/v1.0",
         "ST_USER": secrets.user,
         "ST_KEY": secrets.key,
-        "ST_AUTH_VERSION": "1.0",
+        # Only `swift` reads this name. rclone would apply ST_AUTH_VERSION to OS_AUTH_URL.
+        "OS_AUTH_VERSION": "1.0",
         DATA_DIR_VARIABLE: str(installation.data),
     }
 

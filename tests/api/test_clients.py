@@ -85,6 +85,7 @@ def test_rclone_copies_through_both_apis(cloud: RunningCloud, small_tree: Path) 
     assert f"{file_count(small_tree)} matching files" in result.stderr
     cloud.run(*rclone, "copy", "s3:rcloned/share", "s3:rcloned-again/share")
     cloud.run(*rclone, "check", small_tree / "share", "swift:rcloned-again/share")
+    assert "rcloned-again" in cloud.run(*rclone, "lsd", ":swift,env_auth:").stdout
 
 
 def test_awscli_uses_multipart_for_large_files(cloud: RunningCloud, tmp_path: Path) -> None:
