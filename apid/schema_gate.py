@@ -22,7 +22,7 @@ from core.data_format import SHARED_FORMAT_MAX
 from core.env import Env
 from core.errors import RingstackError, Unavailable
 from core.format_record import is_active, read_formats
-from core.installation import Installation
+from core.installation import Installation, is_database_lost
 from core.rpc.mtls import Trust
 from core.runtime import daemon
 from core.shared_format import describe_blockers
@@ -34,6 +34,7 @@ log = logging.getLogger("ringstack.apid")
 POLL_S = 2.0
 RETRY_S = 30.0  # After a failed backup.
 UNAVAILABLE = "The APIs of this node are unavailable until its upgrade is complete."
+DATABASE_LOST = "The APIs are unavailable until the database is restored."
 
 
 async def apply_migrations(
@@ -83,6 +84,29 @@ async def _next_event(env: Env, installation: Installation, relay: IdentityRelay
     if membership.keeper != config.node:
         return f"the primary node {membership.keeper} to migrate the database"
     return ""
+
+
+async def wait_if_database_is_lost(
+    installation: Installation, database: Database, listener: socket.socket | None
+) -> None:
+    """Wait while the database of an existing cloud is empty, and respond to API clients with 503.
+
+    New tables would hide the loss, and the next backup would archive them.
+
+    Raises:
+        Unavailable: The database does not respond.
+    """
+    if not is_database_lost(installation, await read_revisions(database, VERSION_TABLES)):
+        return
+    event = (
+        "the database, which is missing or empty: stop the cloud, and run `ringstack backup "
+        f"restore --database-only`. To start without it, move {installation.credential_keys} away"
+    )
+    log.error("waiting for %s", event)
+    daemon.report_waiting(event)
+    async with serving_unavailable(installation.config(), listener, DATABASE_LOST):
+        while is_database_lost(installation, await read_revisions(database, VERSION_TABLES)):  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
 
 
 async def wait_for_schemas(

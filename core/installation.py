@@ -7,7 +7,7 @@ read.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Annotated, TypeVar
 from urllib.parse import quote, urlsplit
@@ -35,6 +35,7 @@ RENAMING = "renaming"
 AGENTS_SUFFIX = ".agents"
 RESTORING = "restoring.json"  # Exists until a restore is complete; see `cli.backup.restore`.
 IDENTITY = "device.json"  # File at the root of each device.
+IDENTITY_VERSION_TABLE = "identity_version"
 NOT_FOR_DEVICES = frozenset(  # Subdirectories of the data directory that cannot hold devices.
     {"backup", "block", "compute", "devices", "identity", "keys", "known", "logs", "policy"}
     | {"audit", "ring", "run", "scratch", "tls"}
@@ -222,6 +223,7 @@ class Installation:
         self.volume_sockets = self.run / "nbd"
         self.volume_keys = self.data / "keys" / "volume"
         self.object_keys = self.data / "keys" / "objects"  # Master keys of encrypted objects.
+        self.credential_keys = self.data / "keys" / "credential"
         self.known = self.data / "known"
         self.identity = self.data / "identity"
         self.generated_certificate = (self.data / "tls" / "own.crt", self.data / "tls" / "own.key")
@@ -405,6 +407,18 @@ class Installation:
         except OSError:
             return False
         return module.encode() in command and bytes(self.data) in command
+
+
+def is_database_lost(installation: Installation, tables: Collection[str]) -> bool:
+    """Return True if the node's APIs have run before, but its database lacks the identity tables.
+
+    The identity service creates its credential keys after its tables.
+    """
+    return (
+        IDENTITY_VERSION_TABLE not in tables
+        and installation.credential_keys.exists()
+        and not installation.config().identity
+    )
 
 
 def database_url(installation: Installation, config: Config) -> str:

@@ -15,7 +15,13 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from apid.services import SERVICES
 from core.errors import Refused, Unavailable, describe
 from core.sql.migration import config_of
-from noded.backup.snapshot import SEQUENCES_TABLE, connect_postgresql, quoted, service_tables
+from noded.backup.snapshot import (
+    SEQUENCES_TABLE,
+    connect_postgresql,
+    quoted,
+    service_tables,
+    table_names,
+)
 
 CANCELLED = "The operation was cancelled, because the database was restored from a backup."
 # The tables with an operation status, and the column that explains a failure.
@@ -27,12 +33,6 @@ FOREIGN_KEYS_QUERY = """
 DECODERS: Mapping[str, Callable[[Any], object]] = {"boolean": bool, "double precision": float}
 
 
-def _table_names(snapshot: sqlite3.Connection) -> list[str]:
-    return [
-        name for (name,) in snapshot.execute("SELECT name FROM sqlite_master WHERE type='table'")
-    ]
-
-
 def cancel_operations(path: Path) -> list[str]:
     """Remove the unfinished operations from a snapshot, and return a description of each.
 
@@ -41,7 +41,7 @@ def cancel_operations(path: Path) -> list[str]:
     """
     cancelled = []
     with contextlib.closing(sqlite3.connect(path)) as snapshot, snapshot:
-        for table in _table_names(snapshot):
+        for table in table_names(snapshot):
             if table.endswith("_job"):
                 jobs = snapshot.execute(f"SELECT kind, subject_id FROM {quoted(table)}")  # noqa: S608
                 cancelled += [f"{kind} of {subject_id}" for kind, subject_id in jobs]
@@ -89,7 +89,7 @@ async def import_snapshot(path: Path, url: str) -> None:
 
 
 def _create_tables(connection: sa.Connection, snapshot: sqlite3.Connection) -> None:
-    tables = _table_names(snapshot)
+    tables = table_names(snapshot)
     for schema in (entry.load().schema for entry in SERVICES):
         if schema is None or schema.version_table not in tables:
             continue
@@ -101,7 +101,7 @@ def _create_tables(connection: sa.Connection, snapshot: sqlite3.Connection) -> N
 
 async def _load_rows(connection: Any, snapshot: sqlite3.Connection) -> None:
     tables = await service_tables(connection)
-    if unknown := sorted(set(_table_names(snapshot)) - {SEQUENCES_TABLE, *tables}):
+    if unknown := sorted(set(table_names(snapshot)) - {SEQUENCES_TABLE, *tables}):
         raise _newer_release(f"the table {unknown[0]}")
     # Without the foreign keys, the tables can be loaded in any order.
     foreign_keys = await connection.fetch(FOREIGN_KEYS_QUERY)

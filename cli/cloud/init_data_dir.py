@@ -183,6 +183,12 @@ def create_data_dir(installation: Installation, config: Config, devices: tuple[s
 
     check_region(config.region)
     check_never_ran(installation)
+    if any(installation.devices.glob(f"*/{IDENTITY}")):
+        raise Conflict(
+            "NoSettings",
+            f"{installation.devices} holds the devices of a cloud whose other files are missing: "
+            "run `ringstack backup restore`. To create a new cloud, choose another --data",
+        )
     paths = device_paths(installation, devices)
     check_devices_unused(installation, paths)
     make_directory(installation.data)

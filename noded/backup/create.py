@@ -9,6 +9,7 @@ import logging
 import os
 import pwd
 import shutil
+import sqlite3
 import stat
 import time
 from collections.abc import Iterator
@@ -17,13 +18,13 @@ from typing import BinaryIO
 
 from core.backup_status import backup_directory
 from core.errors import Corrupt
-from core.installation import Config, Installation
+from core.installation import Config, Installation, is_database_lost
 from core.real import chown_to_owner, make_directory, sync_directory
 from noded.backup import archive
 from noded.backup.archive import Manifest
 from noded.backup.contents import selected_files
 from noded.backup.recovery_key import ensure_key
-from noded.backup.snapshot import snapshot_postgresql, snapshot_sqlite
+from noded.backup.snapshot import snapshot_postgresql, snapshot_sqlite, table_names
 from ring.store import local_devices
 
 log = logging.getLogger("ringstack.backup")
@@ -106,15 +107,22 @@ def _backup_lock(installation: Installation) -> Iterator[None]:
 
 def _stage_database(installation: Installation, config: Config, target: Path) -> str:
     """Write a snapshot of the node's database, and return its `Manifest.database`."""
+    engine, tables = "", []  # Another node may have the database, or the APIs have never started.
     if config.database:
+        engine = "postgresql"
         asyncio.run(snapshot_postgresql(config.database, target))
-        return "postgresql"
-    if not installation.database_file.exists():
-        if config.identity or not (installation.data / "keys" / "credential").exists():
-            return ""  # Another node has the database, or the APIs have never started.
-        raise Corrupt("NoDatabase", f"{installation.database_file} is missing: restore a backup")
-    snapshot_sqlite(installation.database_file, target)
-    return "sqlite"
+    elif installation.database_file.exists():
+        engine = "sqlite"
+        snapshot_sqlite(installation.database_file, target)
+    if engine:
+        with contextlib.closing(sqlite3.connect(target)) as snapshot:
+            tables = table_names(snapshot)
+    if is_database_lost(installation, tables):
+        raise Corrupt(
+            "NoDatabase",
+            "the database is missing or empty: run `ringstack backup restore --database-only`",
+        )
+    return engine
 
 
 def _stage_files(installation: Installation, config: Config, members: Path) -> None:

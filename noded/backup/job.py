@@ -14,9 +14,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from core.backup_status import FILE, BackupStatus, Copy, read_status, write_status
-from core.errors import RingstackError, describe
-from core.installation import Installation
+from core.errors import Corrupt, RingstackError, describe
+from core.installation import SECRETS, Installation
 from core.runtime.parent_death import exit_with_parent
+from noded.backup.archive import DATA, Manifest
 from noded.backup.contents import keys_digest, state_digest
 from noded.backup.create import copy_durably, staged_archive
 from noded.backup.destinations import archive_names, configured_kinds, open_destination
@@ -39,6 +40,7 @@ def back_up(installation: Installation, report: Report) -> bool:
         # A key that is created during the backup must start another backup.
         keys, state = keys_digest(installation), state_digest(installation)
         with staged_archive(installation) as (path, manifest):
+            _check_has_keys(installation, manifest)
             name = archive_name(manifest.installation, manifest.created_us)
             copy = Copy(name, manifest.created_us, path.stat().st_size, keys)
             errors = {}
@@ -57,6 +59,13 @@ def back_up(installation: Installation, report: Report) -> bool:
         errors = dict.fromkeys(kinds, describe(error))
         write_status(installation, BackupStatus(read_status(installation).copies, errors))
     return not errors
+
+
+def _check_has_keys(installation: Installation, manifest: Manifest) -> None:
+    """Raise Corrupt for an archive without keys, which would become the default of a restore."""
+    for path in (installation.data / SECRETS, installation.object_keys / "0"):
+        if f"{DATA}/{path.relative_to(installation.data)}" not in manifest.files:
+            raise Corrupt("NoKeys", f"{path} is missing: restore it before the cloud restarts")
 
 
 def back_up_to_file(installation: Installation, target: Path) -> Copy:

@@ -33,6 +33,13 @@ def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
+def table_names(snapshot: sqlite3.Connection) -> list[str]:
+    """Return the names of a snapshot's tables."""
+    return [
+        name for (name,) in snapshot.execute("SELECT name FROM sqlite_master WHERE type='table'")
+    ]
+
+
 def check_integrity(snapshot: Path) -> None:
     """Raise Corrupt if SQLite finds damage in a snapshot."""
     try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import io
 import json
@@ -16,6 +17,7 @@ import pyrage
 import pytest
 from click.testing import CliRunner, Result
 
+from apid import schema_gate
 from cli.cloud.backup_notices import check_backups
 from cli.cloud.init_data_dir import check_never_ran, install
 from cli.fsck.offline import lock_device
@@ -27,8 +29,10 @@ from core.data_format import DATA_FORMAT
 from core.errors import Conflict
 from core.installation import Installation
 from core.real import RealEnv
+from core.sql.database import Database
 from noded.backup import archive, recovery_key
 from noded.backup.create import create_local_archive
+from noded.backup.job import back_up
 from noded.backup.retention import archive_name, expired_names
 from noded.backup.schedule import HOUR_US, is_due
 from objectd.identity import DeviceIdentity, write_identity
@@ -304,3 +308,49 @@ def test_retention_keeps_daily_and_newest_archives() -> None:
     future = [archive_name("cloud", day * 24 * HOUR_US) for day in range(100, 110)]
     expired = expired_names([*names, *future, "other"], 3, names[-1])
     assert [hours[names.index(name)] for name in expired] == [0, 24, 240, 241, 242]
+
+
+def test_archive_without_the_database_or_the_keys_is_not_stored(cloud: StoppedCloud) -> None:
+    def backup_report() -> str:
+        lines: list[str] = []
+        assert not back_up(cloud.installation, lines.append)
+        return lines[0]
+
+    keyring.create(cloud.installation.credential_keys, RealEnv())
+    assert "the database is missing or empty" in backup_report()
+    cloud.installation.database_file.unlink()
+    assert "the database is missing or empty" in backup_report()
+    cloud.sql("CREATE TABLE identity_version (version_num)")
+    shutil.rmtree(cloud.installation.object_keys)
+    assert "objects/0 is missing" in backup_report()
+
+
+def test_apis_wait_instead_of_replacing_a_lost_database(
+    cloud: StoppedCloud, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    events: list[str] = []
+
+    def restore_database(event: str) -> None:
+        events.append(event)
+        cloud.sql("CREATE TABLE identity_version AS SELECT '0001' AS version_num")
+
+    async def start_apis() -> None:
+        database = Database(f"sqlite:///{cloud.installation.database_file}")
+        await schema_gate.wait_if_database_is_lost(cloud.installation, database, None)
+        await database.close()
+
+    monkeypatch.setattr(schema_gate.daemon, "report_waiting", restore_database)
+    monkeypatch.setattr(schema_gate, "serving_unavailable", lambda *_: contextlib.nullcontext())
+    asyncio.run(start_apis())
+    assert events == []
+    keyring.create(cloud.installation.credential_keys, RealEnv())
+    asyncio.run(start_apis())
+    assert "backup restore --database-only" in events[0]
+
+
+def test_no_new_cloud_is_created_around_the_remaining_devices(lost: StoppedCloud) -> None:
+    before = lost.files()
+    ports = {"object_port": 1, "api_port": 2}
+    with pytest.raises(Conflict, match="ringstack backup restore"):
+        install(lost.installation, devices=("1",), listen="127.0.0.1", proxy_count=1, **ports)
+    assert lost.files() == before
