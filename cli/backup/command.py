@@ -21,6 +21,7 @@ from core.errors import Conflict, NotFound, Refused, RingstackError, describe
 from core.installation import Installation
 from noded.backup import archive, recovery_key
 from noded.backup.archive import Manifest
+from noded.backup.contents import is_primary
 from noded.backup.create import copy_durably
 from noded.backup.destinations import archive_names, configured_kinds, open_destination
 from noded.backup.job import back_up, back_up_to_file
@@ -70,9 +71,9 @@ def create(data: Path, output: Path | None) -> None:
     With --output, the cloud may be stopped.
     """
     installation = Installation(data)
-    is_primary = not installation.config().identity
-    if output is None and not (is_primary and installation.supervisor_pid()):
-        reason = "the cloud is not running" if is_primary else "this is not the primary node"
+    on_primary = is_primary(installation)
+    if output is None and not (on_primary and installation.supervisor_pid()):
+        reason = "the cloud is not running" if on_primary else "this is not the primary node"
         raise Conflict("NoDestination", f"{reason}: pass --output FILE to back up this node")
     if output is not None:
         _check_new_file(output)

@@ -33,7 +33,7 @@ from core.real import RealEnv, make_directory, write_durably
 from noded import device_cluster_record
 from noded.backup import archive
 from noded.backup.archive import Manifest
-from noded.backup.contents import selected_files
+from noded.backup.contents import is_primary, selected_files
 from noded.backup.create import copy_durably
 from noded.backup.recovery_key import mark_shown
 
@@ -139,7 +139,7 @@ class Restore:
                 f"the archive belongs to cloud {self._manifest.installation}, but {target.data} "
                 f"holds cloud {config.installation}: use an archive of that cloud",
             )
-        if not self._manifest.database or config.identity:
+        if not self._manifest.database or not is_primary(target):
             raise Refused(
                 "NoDatabase", "restore the database on the primary node, from that node's archive"
             )
@@ -263,7 +263,7 @@ class Restore:
 
         A token that was revoked after the backup would otherwise be valid again.
         """
-        if installation.config().identity:
+        if not is_primary(installation):
             return  # The primary node distributes the token keys.
         make_directory(backup_directory(installation))
         write_durably(backup_directory(installation) / UNCHECKED_RESTORE, b"")

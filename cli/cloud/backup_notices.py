@@ -10,7 +10,7 @@ from core.backup_status import STORE, UNCHECKED_RESTORE, backup_directory, read_
 from core.duration import duration
 from core.errors import RingstackError
 from core.installation import RESTORING, Installation
-from noded.backup.contents import keys_digest
+from noded.backup.contents import is_primary, keys_digest
 from noded.backup.recovery_key import was_shown
 
 GRACE_HOURS = 24  # A copy is recent until this long after the next one was due.
@@ -28,7 +28,7 @@ def startup_notices(installation: Installation, command: CommandLine) -> Iterato
     The lines never contain the key, because the output of a start often goes to a log.
     """
     (installation.data / RESTORING).unlink(missing_ok=True)  # Left by a restore that completed.
-    if installation.config().identity:
+    if not is_primary(installation):
         return
     if not was_shown(installation):
         yield f"  backup       {_key_advice(command)}"
@@ -58,7 +58,7 @@ def check_backups(
 ) -> Iterator[Finding]:
     """Check the recovery key, the last backup and the newest external copy of the primary node."""
     config, status = installation.config(), read_status(installation)
-    if config.identity:
+    if not is_primary(installation):
         return
     if (backup_directory(installation) / UNCHECKED_RESTORE).exists():
         text = f"the cloud was restored from a backup: run `{command('check cloud')}`"

@@ -54,6 +54,12 @@ def selected_files(data: Path, devices: frozenset[Path] = frozenset()) -> Iterat
         yield from walk(data, frozenset({data.resolve()}))
 
 
+def is_primary(installation: Installation) -> bool:
+    """Return True on the node whose archives can restore the cloud: the primary or only node."""
+    is_clustered = installation.config().cluster_listen is not None
+    return not is_clustered or (installation.identity / AUTHORITY_KEY).exists()
+
+
 def keys_digest(installation: Installation) -> str:
     """Return a digest of the keys that a restore cannot recreate, and of the recovery key."""
     keyrings = (installation.data / "keys").glob("*/[0-9]*")

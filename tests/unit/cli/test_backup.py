@@ -36,6 +36,7 @@ from noded.backup.job import back_up
 from noded.backup.retention import archive_name, expired_names
 from noded.backup.schedule import HOUR_US, is_due
 from objectd.identity import DeviceIdentity, write_identity
+from tests.unit.noded.cluster import add_node, create_primary
 
 
 class StoppedCloud:
@@ -354,3 +355,12 @@ def test_no_new_cloud_is_created_around_the_remaining_devices(lost: StoppedCloud
     with pytest.raises(Conflict, match="ringstack backup restore"):
         install(lost.installation, devices=("1",), listen="127.0.0.1", proxy_count=1, **ports)
     assert lost.files() == before
+
+
+def test_other_node_that_serves_the_apis_is_not_the_primary(tmp_path: Path) -> None:
+    """With PostgreSQL, every node serves the APIs, but only one archive has the cluster's CA."""
+    beta = add_node(create_primary(tmp_path / "alpha"), tmp_path / "beta", "beta")
+    beta.write_config(msgspec.structs.replace(beta.config(), identity=""))
+    result = CliRunner().invoke(main, ["backup", "create", "--data", str(beta.data)])
+    assert "this is not the primary node" in result.stderr
+    assert list(check_backups(beta, 0, str)) == []
