@@ -192,8 +192,8 @@ def restore(
     from cli.backup.restore import Restore, RestoreOptions, check_target
 
     installation = Installation(data)
-    if flags["database_only"] and (database_url or sum(flags.values()) > 1):
-        raise click.UsageError("--database-only keeps the settings and the devices as they are")
+    if flags["database_only"] and sum(flags.values()) > 1:
+        raise click.UsageError("--database-only keeps the files and the devices as they are")
     if database_url and not database_url.startswith("postgresql+asyncpg://"):
         raise click.UsageError("--database needs postgresql+asyncpg://USER:PASSWORD@HOST/NAME")
     options = RestoreOptions(_find_devices(devices), database_url, **flags)

@@ -14,7 +14,7 @@ import os
 import shutil
 import stat
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -29,7 +29,7 @@ from core.auth.token import KEY_BYTES
 from core.backup_status import UNCHECKED_RESTORE, backup_directory
 from core.errors import Conflict, Refused
 from core.installation import CONFIG, RESTORING, Installation
-from core.real import RealEnv, make_directory, write_durably
+from core.real import RealEnv, make_directory, sync_directory, write_durably
 from noded import device_cluster_record
 from noded.backup import archive
 from noded.backup.archive import Manifest
@@ -144,24 +144,35 @@ class Restore:
                 "NoDatabase", "restore the database on the primary node, from that node's archive"
             )
         preconditions.check_nodes_stopped(target, all_nodes=True)
-        if config.database and asyncio.run(has_tables(config.database)):
+        url = self._options.database_url or config.database
+        if url and asyncio.run(has_tables(url)):
             raise _database_not_empty()
         with contextlib.ExitStack() as locks:
             for path in preconditions.partition_devices(target)[0]:
                 locks.enter_context(lock_device(path))
+            if url != config.database:
+                _change_settings(target, {"database": url})
             self._prepare_first_start(target)
-            if config.database:
-                self._import(config.database)
-                return
-            suffix = f".replaced-{time.time_ns() // 10**9}"
-            for ending in ("", "-wal"):
-                if (path := Path(f"{target.database_file}{ending}")).exists():
-                    copy_durably(path, Path(f"{target.database_file}{suffix}{ending}"))
-            # SQLite would apply the old write-ahead log to the restored file.
-            for ending in ("-wal", "-shm"):
-                Path(f"{target.database_file}{ending}").unlink(missing_ok=True)
-            copy_durably(self._snapshot, target.database_file)
-            self._report(f"any previous database was kept as {target.database_file}{suffix}")
+            if url:
+                self._import(url)
+            else:
+                self._replace_sqlite(target.database_file)
+
+    def _replace_sqlite(self, path: Path) -> None:
+        """Replace the database file. After a failed copy, the previous database is still whole."""
+        kept = path.with_name(f"{path.name}.replaced-{time.time_ns() // 10**9}")
+        restored = path.with_name(f"{path.name}.restored")
+        copy_durably(self._snapshot, restored)
+        for ending in ("", "-wal"):
+            if Path(f"{path}{ending}").exists():
+                copy_durably(Path(f"{path}{ending}"), Path(f"{kept}{ending}"))
+        # SQLite would apply the old write-ahead log to the restored file. Without the database
+        # file, the APIs do not start, so that file is removed first.
+        for ending in ("", "-wal", "-shm"):
+            Path(f"{path}{ending}").unlink(missing_ok=True)
+        restored.replace(path)
+        sync_directory(path.parent)
+        self._report(f"any previous database was kept as {kept}")
 
     def _restore_directory(self) -> None:
         staged, previous = self._staged, self._read_marker()
@@ -227,15 +238,10 @@ class Restore:
             self._report(
                 f"{config.certificate} is missing: the cloud uses tls/restored.crt instead"
             )
+        if staged.settings_file.exists():  # The original may have belonged to root and a group.
+            staged.settings_file.chmod(0o600)
         if changes:
-            # Every other key keeps its value, including the data format.
-            document = msgspec.json.decode((staged.data / CONFIG).read_bytes()) | changes
-            write_durably(staged.data / CONFIG, msgspec.json.format(msgspec.json.encode(document)))
-            # Otherwise the next start would apply the archived values again.
-            file = SettingsFile(staged.settings_file)
-            if file.exists:
-                file.update({key: changes[key] for key in changes if key in file.values})
-                file.save()
+            _change_settings(staged, changes)
 
     def _check_postgresql(self, previous: _Marker) -> tuple[str, bool]:
         """Return the marker's `import_id`, and whether the snapshot still has to be imported."""
@@ -305,6 +311,18 @@ class Restore:
             if name in previous.files:
                 path.unlink()
         write_durably(data / RESTORING, msgspec.json.encode(marker))
+
+
+def _change_settings(installation: Installation, changes: Mapping[str, str]) -> None:
+    """Change applied settings, and their keys in the file that the next start would apply."""
+    file = SettingsFile(installation.settings_file)
+    if file.exists:
+        file.update({key: changes[key] for key in changes if key in file.values})
+        file.save()
+    # Every other key keeps its value, including the data format.
+    path = installation.data / CONFIG
+    document = msgspec.json.decode(path.read_bytes()) | changes
+    write_durably(path, msgspec.json.format(msgspec.json.encode(document)))
 
 
 def _database_not_empty() -> Conflict:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import io
 import json
 import os
@@ -11,6 +12,7 @@ import shutil
 import sqlite3
 import tarfile
 from pathlib import Path
+from unittest import mock
 
 import msgspec
 import pyrage
@@ -18,6 +20,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from apid import schema_gate
+from cli.backup import restore
 from cli.cloud.backup_notices import check_backups
 from cli.cloud.init_data_dir import check_never_ran, install
 from cli.fsck.offline import lock_device
@@ -364,3 +367,38 @@ def test_other_node_that_serves_the_apis_is_not_the_primary(tmp_path: Path) -> N
     result = CliRunner().invoke(main, ["backup", "create", "--data", str(beta.data)])
     assert "this is not the primary node" in result.stderr
     assert list(check_backups(beta, 0, str)) == []
+
+
+def test_database_only_on_a_full_disk_keeps_the_write_ahead_log(
+    cloud: StoppedCloud, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cloud.back_up()
+    log = cloud.data / "cloud.db-wal"
+    log.write_bytes(b"commits")
+
+    def copy_except_snapshot(source: Path, target: Path) -> None:
+        if source.name == archive.DATABASE:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        shutil.copy(source, target)
+
+    monkeypatch.setattr(restore, "copy_durably", copy_except_snapshot)
+    assert cloud.restore("--database-only").exit_code == 1
+    assert log.read_bytes() == b"commits"
+
+
+def test_database_only_switches_to_a_new_postgresql_url(
+    cloud: StoppedCloud, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old_url, new_url = (f"postgresql+asyncpg://db/{name}" for name in ("old", "new"))
+    installation = cloud.installation
+    installation.write_config(msgspec.structs.replace(installation.config(), database=old_url))
+    installation.settings_file.write_text(f'database = "{old_url}"')
+    copy = mock.AsyncMock(side_effect=lambda _, path: shutil.copy(installation.database_file, path))
+    monkeypatch.setattr("noded.backup.create.snapshot_postgresql", copy)
+    monkeypatch.setattr(restore, "has_tables", mock.AsyncMock(side_effect=old_url.__eq__))
+    monkeypatch.setattr(restore, "import_snapshot", imported := mock.AsyncMock())
+    cloud.back_up()
+    cloud.assert_restore_is_refused("select it with --database", "--database-only")
+    assert cloud.restore("--database-only", "--database", new_url).exit_code == 0
+    assert imported.call_args.args[1] == installation.config().database == new_url
+    assert SettingsFile(installation.settings_file).values == {"database": new_url}
