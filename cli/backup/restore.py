@@ -36,6 +36,7 @@ from noded.backup.archive import Manifest
 from noded.backup.contents import is_primary, selected_files
 from noded.backup.create import copy_durably
 from noded.backup.recovery_key import mark_shown
+from ring.store import local_devices
 
 Report = Callable[[str], None]
 
@@ -219,8 +220,13 @@ class Restore:
         preconditions.check_devices_belong(present, installation_id)
         if missing and not self._options.allow_missing_devices:
             raise preconditions.missing_devices_error(missing)
-        for path in missing:
-            self._report(f"the device {path} is missing: use `ringstack ring replace`")
+        for device in local_devices(staged):
+            if (path := staged.device_path(device.path)) in missing:
+                # The archive has no usage marker for a newer device. Without the marker, the
+                # device would return empty and vote, see `objectd.main.check_identity`.
+                make_directory(staged.known)
+                (staged.known / f"device-{device.id}").touch(0o600)
+                self._report(f"the device {path} is missing: use `ringstack ring replace`")
         return present
 
     def _adjust_settings(self) -> None:

@@ -189,6 +189,7 @@ def test_foreign_busy_or_missing_devices_are_refused(lost: StoppedCloud) -> None
     shutil.rmtree(lost.device)
     lost.assert_restore_is_refused("mount the disks")
     assert lost.restore("--allow-missing-devices").exit_code == 0
+    assert (lost.installation.known / "device-0").exists()  # The device cannot return empty.
 
 
 def test_existing_cloud_and_its_remains_are_not_overwritten(cloud: StoppedCloud) -> None:
