@@ -9,6 +9,7 @@ before it writes any file.
 from __future__ import annotations
 
 import contextlib
+import errno
 import hashlib
 import hmac
 import io
@@ -25,7 +26,7 @@ import msgspec
 import pyrage
 
 from core.data_format import DATA_FORMAT
-from core.errors import Corrupt, Refused
+from core.errors import Corrupt, Refused, Unavailable
 
 ARCHIVE_FORMAT = 1
 MANIFEST, SIGNATURE = "manifest.json", "manifest.hmac"
@@ -113,6 +114,7 @@ def extract(archive: Path, key: str, directory: Path) -> Manifest:
     Raises:
         Refused: The key is wrong, or a newer release created the archive.
         Corrupt: The archive is damaged, truncated or forged.
+        Unavailable: The disk of `directory` is full.
     """
     with _decrypted(archive, key, directory) as plaintext:
         try:
@@ -133,6 +135,12 @@ def _decrypted(archive: Path, key: str, directory: Path) -> Iterator[IO[bytes]]:
         try:
             pyrage.decrypt_io(ciphertext, plaintext, [pyrage.x25519.Identity.from_str(key)])
         except (pyrage.DecryptError, OSError) as error:
+            if any(os.strerror(number) in str(error) for number in (errno.ENOSPC, errno.EDQUOT)):
+                raise Unavailable(
+                    "NoSpace",
+                    f"cannot decrypt {archive.name}, because the disk of {directory} is full: "
+                    "free some space, or set TMPDIR to a larger disk",
+                ) from None
             if "no matching keys" in str(error).lower():
                 raise Refused(
                     "WrongRecoveryKey",

@@ -16,8 +16,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
+import pyrage
+
 from core.backup_status import backup_directory
-from core.errors import Corrupt
+from core.errors import Corrupt, Unavailable
 from core.installation import Config, Installation, is_database_lost
 from core.real import chown_to_owner, make_directory, sync_directory
 from noded.backup import archive
@@ -39,7 +41,7 @@ def create_local_archive(installation: Installation, path: Path) -> Manifest:
 
     Raises:
         Corrupt: The settings or the database are damaged.
-        Unavailable: The PostgreSQL server is unreachable.
+        Unavailable: The PostgreSQL server is unreachable, or the disk is full.
         OSError: A file cannot be read or written.
     """
     with staged_archive(installation) as (staged, manifest):
@@ -71,6 +73,8 @@ def staged_archive(installation: Installation) -> Iterator[tuple[Path, Manifest]
             manifest = Manifest(config.installation, config.node, created_us, database, files)
             archive.pack(members, manifest, key, scratch / "archive.age")
             yield scratch / "archive.age", manifest
+        except (sqlite3.Error, pyrage.EncryptError) as error:  # Their errors for a full disk.
+            raise Unavailable("NoArchive", f"cannot write to {scratch}: {error}") from None
         finally:
             shutil.rmtree(scratch, ignore_errors=True)
 

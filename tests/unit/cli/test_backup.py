@@ -403,3 +403,13 @@ def test_database_only_switches_to_a_new_postgresql_url(
     assert cloud.restore("--database-only", "--database", new_url).exit_code == 0
     assert imported.call_args.args[1] == installation.config().database == new_url
     assert SettingsFile(installation.settings_file).values == {"database": new_url}
+
+
+def test_full_temporary_disk_is_not_reported_as_damage(
+    lost: StoppedCloud, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tempfile.TemporaryFile", lambda **_: io.FileIO("/dev/full", "r+"))
+    lost.archive.write_bytes(
+        pyrage.encrypt(bytes(1 << 17), [pyrage.x25519.Identity.from_str(lost.key).to_public()])
+    )
+    lost.assert_restore_is_refused("is full")
