@@ -12,11 +12,11 @@ from core.installation import Installation
 from noded.backup.create import create_local_archive
 
 
-def back_up_before_upgrade(installation: Installation) -> Path:
+def back_up_before_upgrade(installation: Installation, database_url: str = "") -> Path:
     """Write a new archive into the data directory, and return its path.
 
     An earlier archive is never replaced, because it may be the only one from before an interrupted
-    upgrade.
+    upgrade. `database_url` replaces the applied PostgreSQL URL.
 
     Raises:
         Unavailable: The backup failed.
@@ -26,7 +26,7 @@ def back_up_before_upgrade(installation: Installation) -> Path:
     paths = (backup_directory(installation) / name for name in names)
     path = next(path for path in paths if not path.exists())
     try:
-        create_local_archive(installation, path)
+        create_local_archive(installation, path, database_url)
     except (RingstackError, OSError) as error:
         reason = error.message if isinstance(error, RingstackError) else error
         raise Unavailable("BackupFailed", f"the backup failed: {reason}") from error

@@ -1,7 +1,8 @@
 """Creation of a node from its desired settings, and application of changed settings.
 
-Every check precedes the first change. Options are saved in the file after the steps that the
-database or the primary node can reject. After an interruption, the next start applies the file.
+The checks of values and addresses precede an upgrade, and all checks precede the first change of a
+setting. Options are saved in the file after the steps that the database or the primary node can
+reject. After an interruption, the next start applies the file.
 """
 
 from __future__ import annotations
@@ -158,6 +159,7 @@ def _change(desired: DesiredSettings, *, force_services: bool) -> None:
     keys = {change.key for change in changes}
     check_fixed(desired, changes)
     desired.file.check_writable()
+    check_machine(desired, config, keys)
     upgrade_node(installation, config.database)
     apply_new_address(installation)
     if (installation.data / RENAMING).exists():
@@ -165,7 +167,6 @@ def _change(desired: DesiredSettings, *, force_services: bool) -> None:
 
         apply_rename(installation, config.database)
     check_changes(desired, config, force_services=force_services)
-    check_machine(desired, config, keys)
 
     old = installation.config()
     if not old.has_settings_file:

@@ -188,14 +188,18 @@ def _migrate(installation: Installation, plan: Plan, database: str) -> None:
     from noded.pre_upgrade_backup import back_up_before_upgrade
 
     _say(f"Upgrading {installation.data} to release {plan.after.release.version}:")
+    is_resumed = (installation.data / UPGRADING).exists()
     write_durably(installation.data / UPGRADING, b"")
     _say("  backing up the settings, keys and database")
     try:
-        _say(f"  the backup is {back_up_before_upgrade(installation)}")
+        _say(f"  the backup is {back_up_before_upgrade(installation, database)}")
         if plan.migrations:
             url = database or database_url(installation, installation.config())
             asyncio.run(_migrate_database(url, plan.migrations))
     except Unavailable as error:
+        if is_resumed:  # The interrupted attempt may have migrated the database.
+            text = f"{error.message}: fix the cause and {RETRY_ADVICE}"
+            raise Unavailable(error.code, text) from None
         (installation.data / UPGRADING).unlink()
         raise Unavailable(
             error.code,

@@ -32,30 +32,35 @@ from ring.store import local_devices
 log = logging.getLogger("ringstack.backup")
 
 
-def create_local_archive(installation: Installation, path: Path) -> Manifest:
+def create_local_archive(
+    installation: Installation, path: Path, database_url: str = ""
+) -> Manifest:
     """Write an archive of this node to a file durably, and return its manifest.
 
     The cloud may be running or stopped, and its database may be at an older revision. The archive
     is encrypted with the node's recovery key. Give the file the suffix `.age` if it is inside the
-    data directory, so that later archives omit it.
+    data directory, so that later archives omit it. `database_url` replaces an applied PostgreSQL URL
+    whose host or password is outdated.
 
     Raises:
         Corrupt: The settings or the database are damaged.
         Unavailable: The PostgreSQL server is unreachable, or the disk is full.
         OSError: A file cannot be read or written.
     """
-    with staged_archive(installation) as (staged, manifest):
+    with staged_archive(installation, database_url) as (staged, manifest):
         make_directory(path.parent)
         copy_durably(staged, path)
     return manifest
 
 
 @contextlib.contextmanager
-def staged_archive(installation: Installation) -> Iterator[tuple[Path, Manifest]]:
+def staged_archive(
+    installation: Installation, database_url: str = ""
+) -> Iterator[tuple[Path, Manifest]]:
     """Yield a new archive in a scratch directory, and its manifest.
 
-    Other backups of this node wait until the block ends. The errors are those of
-    `create_local_archive`.
+    Other backups of this node wait until the block ends. `database_url` and the errors are
+    those of `create_local_archive`.
     """
     config = installation.config()
     scratch = installation.data / "scratch" / "backup"
@@ -67,7 +72,8 @@ def staged_archive(installation: Installation) -> Iterator[tuple[Path, Manifest]
         try:
             created_us = time.time_ns() // 1000
             # The files follow the database, so that they include every key that a row needs.
-            database = _stage_database(installation, config, members / archive.DATABASE)
+            url = database_url or config.database
+            database = _stage_database(installation, url, members / archive.DATABASE)
             _stage_files(installation, config, members)
             files = archive.describe_files(members)
             manifest = Manifest(config.installation, config.node, created_us, database, files)
@@ -109,12 +115,12 @@ def _backup_lock(installation: Installation) -> Iterator[None]:
         os.close(descriptor)
 
 
-def _stage_database(installation: Installation, config: Config, target: Path) -> str:
+def _stage_database(installation: Installation, postgresql_url: str, target: Path) -> str:
     """Write a snapshot of the node's database, and return its `Manifest.database`."""
     engine, tables = "", []  # Another node may have the database, or the APIs have never started.
-    if config.database:
+    if postgresql_url:
         engine = "postgresql"
-        asyncio.run(snapshot_postgresql(config.database, target))
+        asyncio.run(snapshot_postgresql(postgresql_url, target))
     elif installation.database_file.exists():
         engine = "sqlite"
         snapshot_sqlite(installation.database_file, target)

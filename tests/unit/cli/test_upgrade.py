@@ -9,6 +9,7 @@ import json
 import shutil
 import sqlite3
 from pathlib import Path
+from unittest import mock
 
 import click
 import pytest
@@ -193,3 +194,31 @@ def test_node_with_most_replicas_of_a_partition_is_essential() -> None:
     first, second, third = epoch.devices
     merged = epoch.with_devices((first, dataclasses.replace(second, node=first.node), third))
     assert essential_nodes(merged) == {first.node}
+
+
+def test_backup_uses_the_database_url_of_this_start(
+    old: Installation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old_url, new_url = (f"postgresql+asyncpg://cloud:{word}@db/cloud" for word in ("old", "new"))
+    config = json.loads((old.data / CONFIG).read_text()) | {"database": old_url}
+    (old.data / CONFIG).write_text(json.dumps(config))
+    monkeypatch.setattr(first_start, "_postgresql_revisions", mock.AsyncMock(return_value={}))
+    monkeypatch.setattr("noded.backup.create.snapshot_postgresql", snapshot := mock.AsyncMock())
+    upgrade_node(old, new_url)
+    assert snapshot.call_args.args[0] == new_url
+
+
+def test_failed_retry_does_not_permit_a_rollback(old: Installation) -> None:
+    (old.data / first_start.UPGRADING).touch()
+    (old.data / "scratch").write_text("not a directory")
+    with pytest.raises(Unavailable, match="again to complete the upgrade"):
+        upgrade_node(old)
+    with pytest.raises(Conflict, match="interrupted"):
+        roll_back(old)
+
+
+def test_unusable_address_is_refused_before_the_upgrade(old: Installation) -> None:
+    before = file_contents(old)
+    result = CliRunner().invoke(main, ["up", "--listen", "203.0.113.9", "--data", str(old.data)])
+    assert "203.0.113.9" in result.stderr
+    assert (result.exit_code, file_contents(old)) == (1, before)
