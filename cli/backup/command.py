@@ -14,6 +14,7 @@ from typing import Any, TextIO, TypeVar
 
 import click
 
+from cli.cloud.desired_config import check_database_url
 from cli.cloud.up import command_line_for
 from cli.options import data_option, json_option
 from core.backup_status import STORE
@@ -194,8 +195,8 @@ def restore(
     installation = Installation(data)
     if flags["database_only"] and sum(flags.values()) > 1:
         raise click.UsageError("--database-only keeps the files and the devices as they are")
-    if database_url and not database_url.startswith("postgresql+asyncpg://"):
-        raise click.UsageError("--database needs postgresql+asyncpg://USER:PASSWORD@HOST/NAME")
+    if database_url:
+        check_database_url(database_url)
     options = RestoreOptions(_find_devices(devices), database_url, **flags)
     check_target(installation, options)
     key = _recovery_key(installation, key_file)

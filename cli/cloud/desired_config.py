@@ -64,14 +64,27 @@ def _naming(desired: DesiredSettings, *keys: str) -> Iterator[None]:
         raise type(error)(error.code, f"{labels}: {error.message}") from None
 
 
+def check_database_url(url: str) -> None:
+    """Raise Refused for a malformed PostgreSQL URL, without quoting any part of the URL."""
+    from sqlalchemy.engine import make_url
+    from sqlalchemy.exc import ArgumentError
+
+    with contextlib.suppress(ArgumentError, ValueError):
+        # An unescaped `@` makes the rest of the password part of the host, which errors name.
+        if url.startswith(DATABASE_URL_PREFIX) and "@" not in (make_url(url).host or ""):
+            return
+    raise Refused(
+        "BadDatabase",
+        f"the URL must have the form {DATABASE_URL_PREFIX}USER:PASSWORD@HOST/NAME, with "
+        "percent-encoding in the password",
+    )
+
+
 def _check_values(desired: DesiredSettings, settings: NodeSettings) -> None:
     with _naming(desired, "database"):
         is_recorded = desired.applied and settings.database == desired.applied.database
-        if settings.database and not (
-            is_recorded or settings.database.startswith(DATABASE_URL_PREFIX)
-        ):
-            text = f"the URL must have the form {DATABASE_URL_PREFIX}USER:PASSWORD@HOST/NAME"
-            raise Refused("BadDatabase", text)
+        if settings.database and not is_recorded:
+            check_database_url(settings.database)
     with _naming(desired, "region"):
         init_data_dir.check_region(settings.region)
     with _naming(desired, "node"):

@@ -399,3 +399,10 @@ def test_interrupted_conversion_loses_no_setting(
         assert len(list(cloud.data.rglob("*.json.converted"))) == len(OLD_FILES)
         assert "valid and applied" in run(cloud, "check").output
     assert write > 7
+
+
+@pytest.mark.parametrize("rest", [f"cloud:{SECRET}/cloud", f"cloud:a@{SECRET}@db/cloud"])
+def test_malformed_database_url_is_refused_and_not_quoted(tmp_path: Path, rest: str) -> None:
+    result = run(Installation(tmp_path), "set", "database", f"postgresql+asyncpg://{rest}")
+    assert "must have the form" in result.stderr
+    assert (SECRET in result.output, list(tmp_path.iterdir())) == (False, [])
