@@ -231,6 +231,26 @@ def adopt_volume(data: Path, volume_id: str) -> None:
     )
 
 
+@backup.command("export-image")
+@data_option
+@click.argument("volume_id", metavar="ID")
+@click.option("--output", type=OUTPUT_FILE, required=True, help="The new file.")
+def export_image(data: Path, volume_id: str, output: Path) -> None:
+    """Save an image that `ringstack check cloud` reports as orphaned after a restore."""
+    from cli.backup.adopt import open_volumes, write_image
+
+    async def export() -> None:
+        async with open_volumes(installation) as volumes:
+            await write_image(volumes, volume_id, output)
+
+    installation = Installation(data)
+    if installation.supervisor_pid() is None:
+        raise Conflict("NotRunning", "the cloud is not running; start it with `ringstack up`")
+    _check_new_file(output)
+    asyncio.run(export())
+    click.echo(f"wrote {output}: upload it with `openstack image create --file`")
+
+
 def _progress(message: str) -> None:
     click.echo(message, err=True)
 

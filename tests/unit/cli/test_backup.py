@@ -21,6 +21,7 @@ from click.testing import CliRunner, Result
 
 from apid import schema_gate
 from cli.backup import restore
+from cli.backup.adopt import write_image
 from cli.cloud.backup_notices import check_backups
 from cli.cloud.init_data_dir import check_never_ran, install
 from cli.fsck.offline import lock_device
@@ -40,6 +41,8 @@ from noded.backup.retention import archive_name, expired_names
 from noded.backup.schedule import HOUR_US, is_due
 from objectd.identity import DeviceIdentity, write_identity
 from tests.unit.noded.cluster import add_node, create_primary
+from volume.contract import BLOCK_BYTES, IMAGES
+from volume.memory import MemoryVolumes
 
 
 class StoppedCloud:
@@ -413,3 +416,21 @@ def test_full_temporary_disk_is_not_reported_as_damage(
         pyrage.encrypt(bytes(1 << 17), [pyrage.x25519.Identity.from_str(lost.key).to_public()])
     )
     lost.assert_restore_is_refused("is full")
+
+
+@pytest.mark.parametrize("volume_id", ["image-1", "image-1-raw"])
+def test_orphaned_image_is_written_to_a_private_file(tmp_path: Path, volume_id: str) -> None:
+    contents = bytes(5 << 20) + b"x" * BLOCK_BYTES + bytes(BLOCK_BYTES)
+    path = tmp_path / "image"
+
+    async def store_and_export() -> None:
+        volumes = MemoryVolumes(RealEnv().wall_us).for_service(IMAGES)
+        await volumes.create(volume_id, len(contents))
+        disk = await volumes.attach(volume_id, "upload")
+        await disk.write(5 << 20, b"x" * BLOCK_BYTES, durable=True)
+        await disk.close()
+        await volumes.snapshot(volume_id, "image-1")
+        await write_image(volumes, volume_id, path)
+
+    asyncio.run(store_and_export())
+    assert (path.read_bytes() == contents, path.stat().st_mode & 0o777) == (True, 0o600)
