@@ -39,8 +39,8 @@ def create_local_archive(
 
     The cloud may be running or stopped, and its database may be at an older revision. The archive
     is encrypted with the node's recovery key. Give the file the suffix `.age` if it is inside the
-    data directory, so that later archives omit it. `database_url` replaces an applied PostgreSQL URL
-    whose host or password is outdated.
+    data directory, so that later archives omit it. `database_url` replaces an applied PostgreSQL
+    URL whose host or password is outdated.
 
     Raises:
         Corrupt: The settings or the database are damaged.

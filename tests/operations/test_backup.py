@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import random
+import re
 import shutil
 import sqlite3
 import subprocess
@@ -215,6 +216,8 @@ def test_restore_loses_nothing_that_is_newer_than_the_archive(
     openstack(cloud, "volume delete deleted")
     newer_volume = create_volume(cloud, "newer")
     use_volume(cloud, "newer", "write")
+    (tmp_path / "image").write_bytes(BODY)
+    openstack(cloud, "image create --file image newer")
     cloud.command("ring", "add", "--path", str(cloud.data / "devices" / "d3"))
     cloud.command("ring", "apply")
     epoch = json.loads(cloud.command("ring", "status", "--json"))["epoch"]
@@ -246,6 +249,9 @@ def test_restore_loses_nothing_that_is_newer_than_the_archive(
     manage = cloud.command("backup", "adopt-volume", newer_volume)
     cloud.run(*manage.replace("NAME", "newer").split())
     use_volume(cloud, "newer", "read")
+    (image_id,) = re.findall(r"stores volume (image-\S+)", started)
+    cloud.command("backup", "export-image", image_id, "--output", str(tmp_path / "exported"))
+    assert (tmp_path / "exported").read_bytes() == BODY
 
 
 def test_primary_node_is_restored_with_an_archive_from_another_node(
