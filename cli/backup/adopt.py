@@ -11,9 +11,10 @@ from pathlib import Path
 from blockd.db.references import is_referenced_by_volume
 from blockd.service import GIB
 from blockd.tables.unmanaged import UnmanagedRow, unmanaged
+from core.disk_writer import write_all
 from core.errors import Conflict
 from core.installation import Installation, database_url
-from core.real import RealEnv, write_all
+from core.real import RealEnv
 from core.sql import rows
 from core.sql.database import Database
 from imaged.content import CHUNK_BYTES, data_runs, raw_volume_id
