@@ -23,6 +23,7 @@ AUDITED: dict[str, tuple[str, ...]] = {
     "backup adopt-volume": ("volume_id",),
     "backup create": ("output",),
     "backup download": ("name", "output"),
+    "backup export-image": ("volume_id", "output"),
     "backup key": ("rotate",),
     "backup restore": ("source",),
     "encryption-key create": ("name",),
