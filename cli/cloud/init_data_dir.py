@@ -13,7 +13,9 @@ from pathlib import Path
 
 import msgspec
 
+from core.auth import keyring
 from core.auth.random_secret import random_secret
+from core.backup_status import read_status
 from core.errors import Conflict, Refused
 from core.format_record import installed_release, write_formats
 from core.installation import CONFIG, IDENTITY, RESTORING, Config, Installation, Secrets
@@ -104,6 +106,20 @@ def node_name() -> str:
     """Return this machine's host name, sanitized for use in the ring."""
     name = re.sub(r"[^A-Za-z0-9._-]+", "-", socket.gethostname()).lstrip("._-")[:64]
     return name or "node"
+
+
+def check_keys_not_lost(installation: Installation) -> None:
+    """Raise Conflict if the object master keys are missing although a backup has saved them.
+
+    A start would create new keys, and the daily backups would then displace the archives that can
+    still decrypt the existing objects.
+    """
+    if read_status(installation).copies and not keyring.key_paths(installation.object_keys):
+        raise Conflict(
+            "KeysLost",
+            f"the master keys of encrypted objects are missing from {installation.object_keys}: "
+            "copy them from another node, or run `ringstack backup restore`",
+        )
 
 
 def check_never_ran(installation: Installation) -> None:

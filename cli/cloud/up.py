@@ -25,7 +25,7 @@ from cli import packaged
 from cli.cloud import compute_prerequisites
 from cli.cloud.apply_settings import apply_settings, check_unchanged, resolve
 from cli.cloud.backup_notices import startup_notices
-from cli.cloud.init_data_dir import device_paths
+from cli.cloud.init_data_dir import check_keys_not_lost, device_paths
 from cli.cloud.logs import failure_lines
 from cli.cloud.optional_services import apply_without
 from cli.cloud.public_address import certificate_options, public_options
@@ -294,6 +294,7 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
     """
     from noded import device_cluster_record
 
+    check_keys_not_lost(installation)
     upgrade_node(installation)
     apply_without(installation, installation.config().without)
     for directory in (installation.run, installation.logs):

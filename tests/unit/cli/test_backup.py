@@ -24,6 +24,7 @@ from cli.backup import restore
 from cli.backup.adopt import write_image
 from cli.cloud.backup_notices import check_backups
 from cli.cloud.init_data_dir import check_never_ran, install
+from cli.cloud.up import start
 from cli.fsck.offline import lock_device
 from cli.main import main
 from cli.settings.file import SettingsFile
@@ -331,6 +332,14 @@ def test_archive_without_the_database_or_the_keys_is_not_stored(cloud: StoppedCl
     cloud.sql("CREATE TABLE identity_version (version_num)")
     shutil.rmtree(cloud.installation.object_keys)
     assert "objects/0 is missing" in backup_report()
+
+
+def test_start_does_not_replace_lost_object_keys(cloud: StoppedCloud) -> None:
+    cloud.back_up()
+    shutil.rmtree(cloud.installation.object_keys)
+    with pytest.raises(Conflict, match="master keys"):
+        start(cloud.installation, detach=True)
+    assert not cloud.installation.object_keys.exists()
 
 
 def test_apis_wait_instead_of_replacing_a_lost_database(
