@@ -130,7 +130,7 @@ def test_file_system_survives_a_block_daemon_kill(
     device.mount()
     source = Path(__file__).parents[2]
     tree = tmp_path / "tree"
-    skipped = shutil.ignore_patterns(".git", ".venv", ".*", "__pycache__")
+    skipped = shutil.ignore_patterns(".*", "__pycache__", "build")
     shutil.copytree(source, tree, ignore=skipped)
     threading.Timer(0.2, kill_daemon, (cloud, "blockd")).start()
     shutil.copytree(tree, device.where / "tree")
