@@ -202,7 +202,8 @@ def add_checksum_headers(
         return
     algorithm, value, kind = stored_checksum
     if part is not None:
-        value = part.checksum
+        # Amazon S3 omits the checksum of a part if the object has a full-object checksum.
+        value = part.checksum if kind == checksum.COMPOSITE else ""
     elif not whole:
         return
     if value:
