@@ -91,7 +91,14 @@ TARGETS = {
         "Real guests: evacuation, joining nodes, metering",
         "system/test_growth.py system/test_hosts.py system/test_metering.py",
     ),
-    "guests-debian": Target("Real guests: Debian with cloud-init", "system/test_cloud_image.py"),
+    "guests-debian": Target(
+        "Real guests: Debian with cloud-init and the metadata service",
+        "system/test_cloud_image.py::*[metadata-service]",
+    ),
+    "guests-drive": Target(
+        "Real guests: Debian on a volume, with a config drive",
+        "system/test_cloud_image.py::*[config-drive]",
+    ),
     "tempest-api": Target(
         "Tempest's API suites",
         """api/test_tempest.py api/test_tempest_compute.py api/test_tempest_image.py
