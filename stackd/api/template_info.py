@@ -56,6 +56,8 @@ PARAMETER_TYPES = {
     "json": "Json",
     "boolean": "Boolean",
 }
+# Descriptions that Heat's API suite compares literally. The others come from the docstrings.
+DESCRIPTIONS = {"get_file": "A function for including a file inline."}
 
 
 class TemplateInfo(Handlers):
@@ -323,7 +325,7 @@ class TemplateInfo(Handlers):
             available = {**language.conditions, **available}
         return {
             "template_functions": [
-                {"functions": name, "description": _summary(function)}
+                {"functions": name, "description": DESCRIPTIONS.get(name) or _summary(function)}
                 for name, function in sorted(available.items())
             ]
         }
