@@ -161,19 +161,19 @@ class Restore:
 
     def _replace_sqlite(self, path: Path) -> None:
         """Replace the database file. After a failed copy, the previous database is still whole."""
-        kept = path.with_name(f"{path.name}.replaced-{time.time_ns() // 10**9}")
+        previous_path = path.with_name(f"{path.name}.replaced-{time.time_ns() // 10**9}")
         restored = path.with_name(f"{path.name}.restored")
         copy_durably(self._snapshot, restored)
         for ending in ("", "-wal"):
             if Path(f"{path}{ending}").exists():
-                copy_durably(Path(f"{path}{ending}"), Path(f"{kept}{ending}"))
+                copy_durably(Path(f"{path}{ending}"), Path(f"{previous_path}{ending}"))
         # SQLite would apply the old write-ahead log to the restored file. Without the database
         # file, the APIs do not start, so that file is removed first.
         for ending in ("", "-wal", "-shm"):
             Path(f"{path}{ending}").unlink(missing_ok=True)
         restored.replace(path)
         sync_directory(path.parent)
-        self._report(f"any previous database was kept as {kept}")
+        self._report(f"any previous database was kept as {previous_path}")
 
     def _restore_directory(self) -> None:
         staged, previous = self._staged, self._read_marker()
