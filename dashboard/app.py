@@ -1,4 +1,4 @@
-"""Routing, access control and security headers for everything under `/console`.
+"""Dispatch, access control and security headers for everything under `/console`.
 
 A state-changing request must have this site's `Origin`, including the port. Cookies alone prove
 nothing, because all ports of a host share them.
@@ -11,8 +11,7 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Awaitable, Callable
-from urllib.parse import quote, unquote, urlencode
+from urllib.parse import quote, urlencode
 
 import msgspec
 
@@ -22,147 +21,14 @@ from core.http.listener import SAFE_METHODS
 from core.http.message import BodyTruncated, Request, Response
 from core.observability.audit import AUDIT, Operation, canonical_path
 from core.observability.request_scope import ACTOR, FAILED_ACTOR, LOGIN
-from dashboard import login, overview
-from dashboard.pages.admin import nodes, requests, ring, why
-from dashboard.pages.compute import images, servers, stacks
-from dashboard.pages.identity import account, keys, project_members, projects, providers, users
-from dashboard.pages.network import floating_ips, networks, routers, security_groups
-from dashboard.pages.storage import (
-    backups,
-    bucket_access,
-    buckets,
-    lifecycle,
-    protection,
-    versions,
-    volumes,
-    websites,
-)
-from dashboard.pages.telemetry import alarms, measurements, usage
+from dashboard import login
 from dashboard.render import asset, compress, render_anonymous, show
 from dashboard.request_context import PREFIX, ConsoleContext, PageRequest
+from dashboard.routes import find_route
 from dashboard.services import missing_for_page
 
 log = logging.getLogger("ringstack.console")
 
-PageHandler = Callable[[PageRequest], Awaitable[Response]]
-PAGES: dict[tuple[str, str], PageHandler] = {
-    ("GET", "/overview"): overview.overview,
-    ("GET", "/ring"): ring.ring,
-    ("GET", "/ring/change"): ring.change,
-    ("POST", "/ring/devices"): ring.add_device,
-    ("POST", "/ring/device/{device}/{action}"): ring.change_device,
-    ("POST", "/ring/{action}"): ring.ring_action,
-    ("GET", "/nodes"): nodes.nodes,
-    ("GET", "/request"): requests.request,
-    ("GET", "/why"): why.explain_placement,
-    ("GET", "/buckets"): buckets.buckets,
-    ("POST", "/buckets"): buckets.create_bucket,
-    ("GET", "/bucket/{bucket}"): buckets.bucket,
-    ("POST", "/bucket/{bucket}/end"): buckets.delete_bucket,
-    ("GET", "/bucket/{bucket}/object"): buckets.object_detail,
-    ("GET", "/bucket/{bucket}/download"): buckets.download,
-    ("POST", "/bucket/{bucket}/share"): buckets.share,
-    ("POST", "/bucket/{bucket}/delete"): buckets.delete,
-    ("POST", "/bucket/{bucket}/sign"): buckets.sign,
-    ("GET", "/bucket/{bucket}/versions"): versions.versions,
-    ("POST", "/bucket/{bucket}/versions/{action}"): versions.change,
-    ("GET", "/bucket/{bucket}/version"): versions.version,
-    ("POST", "/bucket/{bucket}/version/{action}"): versions.act,
-    ("GET", "/bucket/{bucket}/access"): bucket_access.bucket_access,
-    ("POST", "/bucket/{bucket}/access/{action}"): bucket_access.change,
-    ("GET", "/bucket/{bucket}/lifecycle"): lifecycle.lifecycle,
-    ("POST", "/bucket/{bucket}/lifecycle/{action}"): lifecycle.change,
-    ("GET", "/bucket/{bucket}/protection"): protection.protection,
-    ("POST", "/bucket/{bucket}/protection/{action}"): protection.change,
-    ("GET", "/bucket/{bucket}/measurements"): measurements.bucket,
-    ("GET", "/bucket/{bucket}/website"): websites.website,
-    ("POST", "/bucket/{bucket}/website/{action}"): websites.change,
-    ("GET", "/keys"): keys.keys,
-    ("POST", "/keys"): keys.create_key,
-    ("POST", "/keys/delete"): keys.delete_key,
-    ("POST", "/credentials"): keys.create_credential,
-    ("POST", "/credentials/delete"): keys.delete_credential,
-    ("GET", "/servers"): servers.servers,
-    ("POST", "/servers"): servers.create_server,
-    ("GET", "/servers/new"): servers.new_server,
-    ("POST", "/servers/delete"): servers.delete,
-    ("GET", "/server/{server}"): servers.server,
-    ("GET", "/server/{server}/screen"): servers.vnc_console,
-    ("GET", "/server/{server}/serial"): servers.serial,
-    ("GET", "/server/{server}/measurements"): measurements.server,
-    ("POST", "/server/{server}/{action}"): servers.act,
-    ("GET", "/volumes"): volumes.volumes,
-    ("POST", "/volumes"): volumes.create_volume,
-    ("POST", "/volumes/delete"): volumes.delete,
-    ("GET", "/volume/{volume}"): volumes.volume,
-    ("GET", "/volume/{volume}/measurements"): measurements.volume,
-    ("POST", "/volume/{volume}/{action}"): volumes.act,
-    ("GET", "/networks"): networks.networks,
-    ("POST", "/networks"): networks.create_network,
-    ("POST", "/networks/delete"): networks.delete,
-    ("GET", "/networks/map"): networks.topology,
-    ("GET", "/network/{network}"): routers.network,
-    ("GET", "/router/{router}"): routers.router,
-    ("POST", "/router/{router}/{action}"): routers.act,
-    ("GET", "/addresses"): floating_ips.addresses,
-    ("POST", "/addresses"): floating_ips.create_address,
-    ("POST", "/addresses/delete"): floating_ips.delete,
-    ("POST", "/address/{address}"): floating_ips.associate,
-    ("GET", "/security-groups"): security_groups.groups,
-    ("POST", "/security-groups"): security_groups.create_group,
-    ("POST", "/security-groups/delete"): security_groups.delete,
-    ("GET", "/security-group/{group}"): security_groups.group,
-    ("POST", "/security-group/{group}/{action}"): security_groups.act,
-    ("GET", "/backups"): backups.backups,
-    ("POST", "/backups"): backups.create_backup,
-    ("POST", "/backups/delete"): backups.delete,
-    ("POST", "/backup/{backup}/restore"): backups.restore,
-    ("GET", "/images"): images.images,
-    ("POST", "/images"): images.create_image,
-    ("GET", "/images/new"): images.new_image,
-    ("POST", "/images/delete"): images.delete,
-    ("GET", "/image/{image}"): images.image,
-    ("PUT", "/image/{image}/file"): images.upload_file,
-    ("POST", "/image/{image}/{action}"): images.act,
-    ("GET", "/stacks"): stacks.stacks,
-    ("POST", "/stacks"): stacks.create_stack,
-    ("GET", "/stacks/new"): stacks.new_stack,
-    ("POST", "/stacks/delete"): stacks.delete,
-    ("GET", "/stack/{stack}"): stacks.stack,
-    ("POST", "/stack/{stack}/{action}"): stacks.act,
-    ("GET", "/alarms"): alarms.alarms,
-    ("POST", "/alarms"): alarms.create_alarm,
-    ("POST", "/alarms/delete"): alarms.delete,
-    ("GET", "/alarm/{alarm}"): alarms.alarm,
-    ("GET", "/usage"): usage.usage,
-    ("GET", "/people"): project_members.project_members,
-    ("POST", "/people"): project_members.add,
-    ("POST", "/people/take"): project_members.revoke_roles,
-    ("GET", "/users"): users.users,
-    ("POST", "/users/delete"): users.delete,
-    ("GET", "/user/{user}"): users.user,
-    ("POST", "/user/{user}/{action}"): users.change_user,
-    ("POST", "/groups"): users.create_group,
-    ("GET", "/group/{group}"): users.group,
-    ("POST", "/group/{group}/{action}"): users.change_group,
-    ("GET", "/providers"): providers.providers,
-    ("POST", "/providers"): providers.create_provider,
-    ("POST", "/providers/delete"): providers.delete,
-    ("GET", "/provider/{provider}"): providers.provider,
-    ("POST", "/provider/{provider}/{action}"): providers.change_provider,
-    ("POST", "/mappings"): providers.create_mapping,
-    ("GET", "/mapping/{mapping}"): providers.mapping,
-    ("POST", "/mapping/{mapping}"): providers.change_mapping,
-    ("GET", "/projects"): projects.projects,
-    ("POST", "/projects"): projects.create_project,
-    ("GET", "/project/{project}"): project_members.project_members,
-    ("POST", "/project/{project}"): project_members.add,
-    ("GET", "/limits"): projects.limits,
-    ("GET", "/project/{project}/limits"): projects.limits,
-    ("POST", "/project/{project}/limits"): projects.change_limits,
-    ("GET", "/account"): account.account,
-    ("POST", "/account"): account.change_password,
-}
 WITHOUT_PROJECT = (
     "/account",
     "/group",
@@ -392,26 +258,3 @@ def _referring_page(request: Request) -> str:
     except NotFound:
         return ""
     return referrer
-
-
-def find_route(method: str, path: str) -> tuple[PageHandler, dict[str, str]]:
-    """Return the handler and path variables for a path below the console prefix.
-
-    Raises:
-        NotFound: No route matches.
-    """
-    parts = path.strip("/").split("/")
-    for (route_method, pattern), page in PAGES.items():
-        pattern_parts = pattern.strip("/").split("/")
-        pairs = list(zip(pattern_parts, parts, strict=False))
-        if route_method != method or len(pattern_parts) != len(parts):
-            continue
-        variables = {
-            segment[1:-1]: unquote(part) for segment, part in pairs if segment.startswith("{")
-        }
-        has_valid_variables = all(part and "/" not in part for part in variables.values())
-        if has_valid_variables and all(
-            segment.startswith("{") or segment == part for segment, part in pairs
-        ):
-            return page, variables
-    raise NotFound("NoPage", "Page not found.")

@@ -12,10 +12,10 @@ import pytest
 
 from core.http.message import Request
 from dashboard import failures
-from dashboard.app import PAGES
 from dashboard.pages.storage.buckets import Row
 from dashboard.render import compress, render_anonymous
 from dashboard.request_context import ConsoleContext, PageRequest
+from dashboard.routes import PAGES
 from dashboard.session import Session
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 

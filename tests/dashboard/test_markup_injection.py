@@ -12,7 +12,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import pytest
 
-from dashboard.app import PAGES, find_route
+from dashboard.routes import PAGES, find_route
 from tests.dashboard.browser import origin_of
 from tests.dashboard.cloud_resources import CloudResources, wait_until
 from tests.support.running_cloud import RunningCloud

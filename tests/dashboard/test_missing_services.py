@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from dashboard.app import PAGES
+from dashboard.routes import PAGES
 from dashboard.services import REQUIRED_SERVICES, missing_for_page
 from tests.dashboard.console_client import ConsoleClient
 from tests.dashboard.test_compute_pages import wait_for_text

@@ -12,9 +12,10 @@ from typing import NamedTuple
 class Target(NamedTuple):
     """A group of long tests that takes at most 25 minutes on two cores.
 
-    `patterns` holds whitespace-separated test files below `tests/`. A file may be followed by `::`
-    and the start of a test's name, in which `*` matches any text. Only tests that start no daemons
-    use more than one of the `workers`, because two clouds would compete for the cores.
+    `patterns` holds whitespace-separated test files or directories below `tests/`. A file may be
+    followed by `::` and the start of a test's name, in which `*` matches any text. Only tests that
+    start no daemons use more than one of the `workers`, because two clouds would compete for the
+    cores.
     """
 
     summary: str
@@ -135,6 +136,9 @@ TARGETS = {
     ),
     "console-flows": Target(
         "Each console form compared with its displayed command", "dashboard/test_flows.py"
+    ),
+    "console-tasks": Target(
+        "Daily tasks in Chromium, checked through the APIs", "dashboard/tasks/"
     ),
     "console-guests": Target(
         "The console with real guests, and markup injection",

@@ -19,7 +19,7 @@ def test_every_long_test_is_in_exactly_one_target(pytestconfig: pytest.Config) -
 
 def test_files_of_targets_exist() -> None:
     paths = [path for target in TARGETS.values() for path in target.files()]
-    assert [path for path in paths if not (ROOT / path).is_file()] == []
+    assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
 def test_runner_continues_after_a_failure(
