@@ -12,7 +12,7 @@ import pytest
 
 from core.http.message import Request
 from dashboard import failures
-from dashboard.pages.storage.buckets import Row
+from dashboard.pages.storage.folders import Row
 from dashboard.render import compress, render_anonymous
 from dashboard.request_context import ConsoleContext, PageRequest
 from dashboard.routes import PAGES

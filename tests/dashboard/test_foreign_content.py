@@ -15,7 +15,7 @@ from core.http.client import Client
 from core.http.message import Request, Response
 from dashboard.login_links import PER_USER_MAX, LoginLinks
 from dashboard.pages.network.networks import free_cidr
-from dashboard.pages.storage.buckets import breadcrumbs
+from dashboard.pages.storage.bucket_paths import breadcrumbs
 from dashboard.render import TEMPLATES
 from dashboard.request_context import ConsoleContext, PageRequest
 from dashboard.session import Session

@@ -11,7 +11,8 @@ from urllib.request import Request, urlopen
 import pytest
 
 from core.auth.s3_signature import FOR_ORIGIN
-from dashboard.pages.storage.buckets import DELETE_BATCH_SIZE, TEXT_PREVIEW_BYTES
+from dashboard.pages.storage.object_deletion import DELETE_BATCH_SIZE
+from dashboard.pages.storage.objects import TEXT_PREVIEW_BYTES
 from dashboard.request_context import encode_form_name
 from tests.dashboard.cloud_resources import create_empty_objects
 from tests.dashboard.console_client import ConsoleClient, LoadedPage

@@ -11,7 +11,8 @@ from core.http.message import Response
 from dashboard import login
 from dashboard.login import list_projects
 from dashboard.pages.storage import permissions
-from dashboard.pages.storage.buckets import bucket_url, describe_count
+from dashboard.pages.storage.bucket_paths import bucket_url
+from dashboard.pages.storage.folders import describe_count
 from dashboard.pages.storage.permissions import ARN, AccessSettings, escape_pattern
 from dashboard.pages.storage.s3_client import Bucket, Element, bucket_of, element, parse
 from dashboard.render import confirm, show

@@ -9,7 +9,7 @@ from urllib.parse import quote, urlencode
 from core.errors import NotFound, Refused
 from core.http.message import Response
 from dashboard import login
-from dashboard.pages.storage.buckets import breadcrumbs, bucket_url, requested_object_name
+from dashboard.pages.storage.bucket_paths import breadcrumbs, bucket_url, requested_object_name
 from dashboard.pages.storage.s3_client import Bucket, bucket_of, element, parse
 from dashboard.pages.storage.version_listing import ROWS_MAX, list_versions, object_versions
 from dashboard.render import confirm, show

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from core.errors import NotFound, Refused
 from core.http.message import Response
 from dashboard import login
-from dashboard.pages.storage.buckets import bucket_url
+from dashboard.pages.storage.bucket_paths import bucket_url
 from dashboard.pages.storage.s3_client import Bucket, Element, bucket_of, element, parse
 from dashboard.render import show
 from dashboard.request_context import PageRequest
