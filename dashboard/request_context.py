@@ -18,6 +18,7 @@ from core.http.client import Client
 from core.http.message import Body, Request, Response
 from core.observability.request_scope import ACTOR, PARENT, TOKEN, Actor
 from core.rpc.service_server import read_response_body
+from dashboard.form_body import Upload, parse_form
 from dashboard.login_links import LoginLinks
 from dashboard.session import Session
 
@@ -31,7 +32,6 @@ ERROR_MESSAGE_KEYS = (
     "error",
     "reason",
 )  # Keys under which APIs put their error message.
-FIELDS_MAX = 300  # Each field may cost one or two API calls; a page has 100 rows.
 JSON = "application/json"
 Apis = Callable[[Request], Awaitable[Response]]
 
@@ -84,6 +84,7 @@ class PageRequest:
         self.query = {name: values[0] for name, values in parse_qs(request.query).items()}
         self.form: dict[str, list[str]] = {}  # Without empty values.
         self.submitted_fields: set[str] = set()  # Field names, including those of empty fields.
+        self.uploads: dict[str, list[Upload]] = {}  # Uploaded text files, by field name.
         self._session: Session | None = None
 
     @property
@@ -106,14 +107,17 @@ class PageRequest:
         )
 
     async def read_form(self, size_max: int = FORM_BYTES_MAX) -> None:
-        """Read and parse the form body, or raise Refused if it has too many fields."""
-        raw = await self.request.body.read_all(size_max)
+        """Read and parse the form body. An uploaded text file becomes the value of its field.
+
+        Raises:
+            Refused: The form exceeds `size_max` bytes, or `parse_form` rejects it.
+        """
         try:
-            fields = parse_qs(
-                raw.decode("utf-8", "replace"), keep_blank_values=True, max_num_fields=FIELDS_MAX
-            )
-        except ValueError:
-            raise Refused("TooMany", "The form has too many fields.") from None
+            body = await self.request.body.read_all(size_max)
+        except Refused as error:
+            message = f"The form and its files exceed the limit of {size_max // 1024} KiB."
+            raise Refused(error.code, message) from None
+        fields, self.uploads = parse_form(self.request.header("content-type") or "", body)
         self.submitted_fields = set(fields)
         self.form = {
             name: list(filter(None, values)) for name, values in fields.items() if any(values)

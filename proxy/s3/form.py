@@ -8,7 +8,7 @@ headers, or the last bytes that may start a boundary.
 from __future__ import annotations
 
 from core.errors import Refused
-from proxy.multipart_form import End, Event, FormEvents, Part, form_boundary
+from core.http.multipart_form import End, Event, FormEvents, Part, form_boundary
 from proxy.s3.errors import S3Error
 
 FIELD_BYTES_MAX = 20 * 1024  # S3's limit for all fields together.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
 
-from proxy.multipart_form import End, Event, FormEvents, Part, bad_form, form_boundary
+from core.http.multipart_form import End, Event, FormEvents, Part, bad_form, form_boundary
 
 HEAD_BYTES_MAX = 16 * 1024
 TYPE_CHARS_MAX = 1000

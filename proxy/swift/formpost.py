@@ -16,10 +16,10 @@ from urllib.parse import quote
 
 from core import limits
 from core.errors import Refused, RingstackError
+from core.http.multipart_form import Part
 from core.http.server import BodyTruncated, Response
 from core.observability.request_scope import FORM
 from proxy.audit import name_account
-from proxy.multipart_form import Part
 from proxy.snapshot import Snapshot
 from proxy.swift import draft, metadata, tempurl
 from proxy.swift.auth import authorize_expiry, check_container_rules, commit_check

@@ -15,9 +15,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from core.errors import Refused
+from core.http.multipart_form import parameters
 from proxy.access import container_acl as acl
 from proxy.large_objects import Segment, decode_manifest, encode_manifest
-from proxy.multipart_form import parameters
 from proxy.swift import (
     accept,
     draft,

@@ -10,11 +10,13 @@ import asyncio
 import dataclasses
 import gzip
 import threading
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode, urljoin, urlsplit
+from urllib.parse import parse_qsl, urlencode, urljoin, urlsplit
 
 from lxml import html
+from urllib3 import encode_multipart_formdata
 
 from apid.control_plane import compose
 from apid.main import Mounts
@@ -223,15 +225,29 @@ class ConsoleUser:
         """Submit a form."""
         return self._site.run(self._send("POST", path, urlencode(fields, doseq=True).encode()))
 
+    def post_files(
+        self, path: str, files: Sequence[tuple[str, str, bytes]], **fields: str | list[str]
+    ) -> LoadedPage:
+        """Submit a multipart form. Each of `files` is a field name, a file name and the content."""
+        parts = [(name, (filename, content)) for name, filename, content in files]
+        body, content_type = encode_multipart_formdata(
+            [*parse_qsl(urlencode(fields, doseq=True), keep_blank_values=True), *parts]
+        )
+        return self._site.run(self._send("POST", path, body, content_type))
+
     def put(self, path: str, data: bytes) -> LoadedPage:
         """Upload a file, as a page's script would."""
         return self._site.run(self._send("PUT", path, data))
 
-    async def _send(self, method: str, path: str, data: bytes) -> LoadedPage:
+    async def _send(
+        self, method: str, path: str, data: bytes, content_type: str = ""
+    ) -> LoadedPage:
         for _ in range(5):
             parts = urlsplit(path)
             headers = {b"host": b"cloud.test:5000", b"origin": ADDRESS.encode()}
             headers[b"accept-encoding"] = b"gzip"
+            if content_type:
+                headers[b"content-type"] = content_type.encode()
             if self.token:
                 headers[b"cookie"] = f"{cookie_name_for(ADDRESS)}={self.token}".encode()
             request = Request(method, parts.path, parts.query, headers)

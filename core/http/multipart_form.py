@@ -1,4 +1,4 @@
-"""Incremental parsing of multipart/form-data (RFC 7578) for S3 and Swift form uploads. Pure.
+"""Incremental parsing of multipart/form-data (RFC 7578) for form uploads. Pure.
 
 python-multipart finds the boundaries and headers. This module turns its callbacks into events, and
 limits the size of everything except the bodies of parts.
