@@ -293,6 +293,7 @@ def test_back_button_does_not_resubmit_form(page: Any) -> None:
     page.go_forward()
     page.go_back()
     assert page.get_by_role("link", name="once", exact=True).count() == 1
+    page.get_by_role("button", name="User menu").click()
     page.get_by_role("button", name="Log out").click()
     page.wait_for_url("**/console/login")
     page.go_back()

@@ -79,8 +79,11 @@ def test_absent_service_is_not_reported_as_down(own_site: ConsoleHarness) -> Non
     disable_services(site, admin, *REQUIRED_SERVICES, "volumev3")
     page = admin.get("/console/overview")
     assert "Needs attention" not in page.main
-    assert page.values(MENU_XPATH) == ["Overview", "Access keys", "Users", "Quotas"]
-    assert page.values("//nav//h2/text()") == ["Storage", "Project"]
+    assert page.values(MENU_XPATH) == [
+        *("Overview", "Access keys", "Users", "Quotas"),
+        *("Projects", "All users"),
+    ]
+    assert page.values("//nav//h2/text()") == ["Storage", "Project", "Admin"]
     for link in set(page.values("//a[starts-with(@href, '/')]/@href")):
         assert admin.get(link).status == 200
         assert all("/identity/" in call for call in site.calls)
