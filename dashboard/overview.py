@@ -14,6 +14,7 @@ from core.errors import RingstackError
 from core.http.message import Response
 from dashboard import failures
 from dashboard.charts import ring_chart
+from dashboard.charts.capacity import capacity_chart
 from dashboard.pages.admin.common import (
     STATES,
     UNAVAILABLE_STATES,
@@ -141,7 +142,7 @@ async def overview(context: PageRequest) -> Response:
         ),
         ring=ring,
         drawing=ring_chart.ring(ring["places"], small=True) if ring else None,
-        chart=ring_chart.capacity_chart(ring["space"]["history"], ring["space"]["full_in_s"])
+        chart=capacity_chart(ring["space"]["history"], ring["space"]["full_in_s"])
         if ring
         else None,
     )

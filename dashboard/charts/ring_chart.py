@@ -1,4 +1,4 @@
-"""Geometry of the ring chart and the capacity chart, for use in templates. Pure.
+"""Geometry of the ring chart, for use in templates. Pure.
 
 The ring has one circle per replica. Each circle is divided into slices of the hash range, and the
 gap at the top is where that range starts and ends. To keep the page small, a circle is drawn as one
@@ -16,7 +16,6 @@ SIZE, OUTER, INNER = 520, 246, 140
 LABEL_GAP = 4  # Width in slices of the gap that holds the circles' numbers.
 SHADES = 4
 SPOKES_MAX = 256
-CHART_S_MIN = 2 * 86_400
 MARKS = (("next", "wait"), ("moving", "now"), ("missing", "lost"))
 
 
@@ -145,41 +144,3 @@ def circle_names(
             prefix = "zone " if kind == "zone" else ""
             return [prefix + next(iter(labels)) for labels in row_labels]
     return []
-
-
-class Chart(NamedTuple):
-    """Used capacity over time in a 600 by 100 frame whose top is the total capacity.
-
-    `now` is the x coordinate where the forecast starts. Durations are in seconds.
-    """
-
-    line: str
-    projection: str
-    now: float
-    past_s: float
-    future_s: float
-
-
-def capacity_chart(
-    history: Sequence[tuple[int, int, int]], full_in_s: float | None
-) -> Chart | None:
-    """Chart past and projected usage, or return None with under two days of history."""
-    if not history or history[-1][0] - history[0][0] < CHART_S_MIN * 1e6:
-        return None
-    begin_us, now_us = history[0][0], history[-1][0]
-    past_s = (now_us - begin_us) / 1e6
-    future_s = min(full_in_s, past_s * 0.6) if full_in_s is not None else 0.0
-    used, total = history[-1][1], history[-1][1] + history[-1][2]
-
-    def point(after_s: float, used_bytes: float) -> str:
-        return (
-            f"{600 * after_s / (past_s + future_s):.1f} "
-            f"{100 - 100 * min(used_bytes, total) / total:.1f}"
-        )
-
-    line = "L".join(point((us - begin_us) / 1e6, used_bytes) for us, used_bytes, _ in history)
-    projection = ""
-    if full_in_s:
-        projected_bytes = used + (total - used) * future_s / full_in_s
-        projection = f"M{point(past_s, used)}L{point(past_s + future_s, projected_bytes)}"
-    return Chart(line, projection, 600 * past_s / (past_s + future_s), past_s, future_s)

@@ -1,6 +1,8 @@
-"""Line charts of measurements over time. Pure.
+"""Layout of line charts of measurements over time. Pure.
 
-Every chart is 600 wide and 100 high regardless of its scale. Time runs to the right.
+The macro `time_chart` in `templates/charts.html` draws a chart. In a path, x counts steps since the
+start, and y runs from 0 at the top to `HEIGHT`. The browser stretches the paths to any size.
+`assets/chart.js` reads the points back from the paths to show the values under the pointer.
 """
 
 from __future__ import annotations
@@ -9,53 +11,79 @@ import math
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-WIDTH, HEIGHT = 600.0, 100.0
+from dashboard.charts.axes import TimeTick, ValueAxis, time_ticks, value_axis
+
+HEIGHT = 500
 GAP_STEPS = 3  # A gap longer than this many steps breaks the line.
+VALUE_MAX = 1e30  # Larger magnitudes are not drawn, so that the axis cannot overflow.
+COLOURS = 4  # Number of `series-N` classes in the style sheet.
 
 Point = tuple[float, float]  # Seconds since 1970 UTC, and a value.
 
 
+class Paths(NamedTuple):
+    """SVG paths of a series: its line, the area below it, and dots for isolated points."""
+
+    line: str
+    area: str
+    dots: str
+
+
 class Curve(NamedTuple):
-    """SVG path of a series, with its formatted latest and maximum values."""
+    """Drawn series.
+
+    Attributes:
+        values: The formatted value of each point of the line.
+        statistics: The formatted latest, average and maximum value. Empty for a forecast.
+    """
 
     name: str
-    path: str
-    now: str
-    maximum: str
+    css_class: str
+    paths: Paths
+    values: tuple[str, ...]
+    statistics: tuple[str, ...]
+
+
+class Threshold(NamedTuple):
+    """Horizontal line at `y`, with its name and formatted value."""
+
+    name: str
+    value: str
+    y: int
 
 
 class Chart(NamedTuple):
-    """Curves that share one scale from zero to `top`."""
+    """Curves that share both axes. `width` is the length of the time axis in steps."""
 
     title: str
-    top: str
+    start_s: float
+    step_s: float
+    width: float
+    axis: ValueAxis
+    ticks: list[TimeTick]
     curves: tuple[Curve, ...]
+    threshold: Threshold | None
 
 
-def rounded_up(value: float) -> float:
-    """Round up to 1, 2 or 5 times a power of ten, for the top of a scale."""
-    if value <= 0:
-        return 1.0
-    power: float = 10.0 ** math.floor(math.log10(value))
-    return next(step * power for step in (1, 2, 5, 10) if step * power >= value * 0.999999)
+def _y_of(value: float, axis: ValueAxis) -> int:
+    return round(HEIGHT * (axis.top - value) / (axis.top - axis.bottom))
 
 
-def path_of(
-    points: Sequence[Point], start_s: float, end_s: float, step_s: float, top: float
-) -> str:
-    """Return an SVG path through the points, broken where measurements are missing.
-
-    An isolated point becomes a short line so that it is visible.
-    """
-    runs, previous_s = list[list[str]](), -math.inf
+def paths_of(points: Sequence[Point], start_s: float, step_s: float, axis: ValueAxis) -> Paths:
+    """Return the SVG paths of a series, broken where measurements are missing."""
+    runs, previous_s = list[list[tuple[str, int]]](), -math.inf
     for time_s, value in points:
-        x = WIDTH * (time_s - start_s) / max(end_s - start_s, 1)
-        y = HEIGHT - HEIGHT * min(max(value / top, 0), 1)
         if time_s - previous_s > GAP_STEPS * step_s:
             runs.append([])
-        runs[-1].append(f"{x:.1f} {y:.1f}")
+        runs[-1].append((f"{round((time_s - start_s) / step_s, 3):g}", _y_of(value, axis)))
         previous_s = time_s
-    return "".join(f"M{'L'.join(run)}{'' if len(run) > 1 else 'm-8 0h16'}" for run in runs)
+    lines = ["M" + "L".join(f"{x} {y}" for x, y in run) for run in runs]
+    zero = _y_of(0, axis)
+    return Paths(
+        "".join(lines),
+        "".join(f"{line}V{zero}H{run[0][0]}Z" for line, run in zip(lines, runs, strict=True)),
+        "".join(f"{line}h0" for line, run in zip(lines, runs, strict=True) if len(run) == 1),
+    )
 
 
 def chart_of(
@@ -65,23 +93,46 @@ def chart_of(
     format_value: Callable[[float], str],
     *,
     top: float = 0,
+    threshold: float | None = None,
+    forecast: Sequence[Point] = (),
 ) -> Chart | None:
-    """Return a chart of named series, or None if they have no points.
+    """Return a chart of named series, or None if they have no finite points within `span`.
 
-    `span` is (start, end, step) in seconds. `format_value` converts a value to a label. A nonzero
-    `top` fixes the top of the scale.
+    Args:
+        title: The chart's heading.
+        lines: The name and the points of each series, oldest first. The position of a series
+            determines its colour.
+        span: The start, the end and the interval between points, in seconds.
+        format_value: Converts a value to a label with its unit. See `dashboard.charts.units`.
+        top: The value axis reaches at least this value.
+        threshold: The value at which to draw a horizontal line.
+        forecast: Future points, which are drawn as a dashed line.
     """
-    series = [(name, points) for name, points in lines if points]
+    start_s, end_s, step_s = span
+    series = [
+        (name, f"series-{index % COLOURS + 1}", visible)
+        for index, (name, points) in enumerate(lines)
+        if (visible := [p for p in points if start_s <= p[0] <= end_s and abs(p[1]) <= VALUE_MAX])
+    ]
     if not series:
         return None
-    end = top or rounded_up(max(value for _, points in series for _, value in points))
-    curves = (
-        Curve(
-            name,
-            path_of(points, *span, end),
-            format_value(points[-1][1]),
-            format_value(max(value for _, value in points)),
-        )
-        for name, points in series
-    )
-    return Chart(title, format_value(end), tuple(curves))
+    if forecast:
+        series.append(("Forecast", "forecast", list(forecast)))
+    if threshold is not None and not abs(threshold) <= VALUE_MAX:
+        threshold = None
+    extremes = [top, threshold or 0, *(value for _, _, points in series for _, value in points)]
+    axis = value_axis(min(extremes), max(extremes), format_value)
+    curves = []
+    for name, css_class, points in series:
+        values = [value for _, value in points]
+        mean = sum(values) / len(values)
+        statistics = () if css_class == "forecast" else (values[-1], mean, max(values))
+        paths = paths_of(points, start_s, step_s, axis)
+        labels = tuple(map(format_value, values)), tuple(map(format_value, statistics))
+        curves.append(Curve(name, css_class, paths, *labels))
+    rule = None
+    if threshold is not None:
+        rule = Threshold("Threshold", format_value(threshold), _y_of(threshold, axis))
+    width = round(max(end_s - start_s, 1) / step_s, 3)
+    ticks = time_ticks(start_s, end_s)
+    return Chart(title, start_s, step_s, width, axis, ticks, tuple(curves), rule)

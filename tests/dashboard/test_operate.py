@@ -164,17 +164,6 @@ def test_unavailable_disk_or_node_is_reported_once() -> None:
     assert [item.title for item in health_items(cloud)] == ["Node oak is offline"]
 
 
-def test_space_chart_extends_to_projected_full_time() -> None:
-    """The chart has a line for the history and a projection from the present."""
-    day = 86_400
-    history = [(index * day * 10**6, 20 + index * 10, 80 - index * 10) for index in range(5)]
-    chart = ring_chart.capacity_chart(history, 4 * day)
-    assert chart is not None
-    assert chart.line.startswith("0.0 80.0L")
-    assert chart.projection == "M375.0 40.0L600.0 16.0"
-    assert ring_chart.capacity_chart(history[:2], None) is None
-
-
 @pytest.mark.parametrize(
     ("headers", "expected"),
     [

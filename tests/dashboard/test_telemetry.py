@@ -16,7 +16,6 @@ from core.auth.policy import Policy
 from core.auth.service_token import SERVICE
 from core.http.client import Reply
 from core.telemetry.traffic import Report
-from dashboard.charts.time_series import chart_of, path_of, rounded_up
 from meterd.collection.requests import RequestCounter
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
@@ -28,28 +27,6 @@ def site(tmp_path: Path) -> Iterator[ConsoleHarness]:
     harness = ConsoleHarness(tmp_path)
     yield harness
     harness.close()
-
-
-@pytest.mark.parametrize(
-    ("value", "top"), [(0, 1), (0.3, 0.5), (1, 1), (1.1, 2), (49, 50), (51, 100), (7e9, 1e10)]
-)
-def test_scales_end_in_round_numbers(value: float, top: float) -> None:
-    assert rounded_up(value) == pytest.approx(top)
-
-
-def test_line_has_gap_where_data_is_missing() -> None:
-    points = [(0.0, 0.0), (60.0, 5.0), (600.0, 10.0)]
-    assert path_of(points, 0, 600, 60, 10) == "M0.0 100.0L60.0 50.0M600.0 0.0m-8 0h16"
-
-
-def test_isolated_point_is_drawn_as_short_line() -> None:
-    assert path_of([(0.0, 5.0), (300.0, 5.0), (360.0, 5.0)], 0, 600, 60, 10) == (
-        "M0.0 50.0m-8 0h16M300.0 50.0L360.0 50.0"
-    )
-
-
-def test_chart_without_data_is_omitted() -> None:
-    assert chart_of("Disk I/O", [("read", [])], (0, 60, 60), str) is None
 
 
 def create_server(site: ConsoleHarness, user: ConsoleUser) -> str:
@@ -109,8 +86,7 @@ def test_server_metrics_page(site: ConsoleHarness) -> None:
     assert "No data for this period" in user.get(metrics_path).main
     store_measures(site, server, "cpu_util", 10, 90, 30)
     page = user.get(metrics_path)
-    assert "30 %" in page.main
-    assert "max 90 %" in page.main
+    assert "Utilization 30 % 43.3 % 90 %" in page.main
     assert len(site.calls) <= 4
     assert user.get(f"{metrics_path}?span=month").status == 200
     assert ConsoleUser(site).get("/console/server/none/measurements").status == 404
@@ -159,9 +135,9 @@ def test_bucket_metrics_count_s3_and_swift_traffic(tmp_path: Path) -> None:
         site.run(objects.traffic.report(send))
         site.env.advance(1)
         page = user.get(metrics_path).main
-        assert "max 200 B/s" in page
-        assert re.search("max 40. B/s", page)  # Includes a listing.
-        assert re.search(r"Requests per minute\s*scale: [125]\b", page)
+        assert "Inbound 200 B/s" in page
+        assert re.search("Outbound 40. B/s", page)  # Includes a listing.
+        assert f"Requests {(before + 4) / 5:g}/min" in page  # Averaged over five minutes.
         assert user.get("/console/bucket/none/measurements").status == 404
 
 

@@ -11,13 +11,13 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 from core.http.message import Response
-from dashboard.charts import time_series
+from dashboard.charts import time_series, units
 from dashboard.charts.time_series import Point
 from dashboard.pages.compute.servers import API_PATH, VERSION, server_url
 from dashboard.pages.compute.servers import SERVICE as COMPUTE
 from dashboard.pages.storage import volumes
 from dashboard.pages.storage.s3_client import bucket_of
-from dashboard.render import show, size
+from dashboard.render import show
 from dashboard.request_context import PageRequest, raise_for_status
 
 SERVICE = "The telemetry service"
@@ -46,64 +46,53 @@ SPANS: Mapping[str, Span] = {
 class ChartSpec(NamedTuple):
     """Definition of a chart.
 
-    `lines` maps labels to meters, `format_value` formats a value, and a nonzero `top` fixes the
-    scale.
+    `lines` maps labels to meters. Each value is multiplied by `factor`, and then formatted with
+    `format_value`. The value axis reaches at least `top`.
     """
 
     title: str
     lines: Mapping[str, str]
     format_value: Callable[[float], str]
     top: float = 0
-
-
-def _percent(value: float) -> str:
-    return f"{value:.0f} %"
-
-
-def _megabytes(value: float) -> str:
-    return size(round(value * 1_048_576))
-
-
-def _speed(value: float) -> str:
-    return f"{size(round(value))}/s"
-
-
-def _format_rate(value: float) -> str:
-    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+    factor: float = 1
 
 
 DISKS = ChartSpec(
-    "Disk I/O", {"read": "disk.device.read.bytes", "write": "disk.device.write.bytes"}, _speed
+    "Disk I/O",
+    {"Read": "disk.device.read.bytes", "Write": "disk.device.write.bytes"},
+    units.byte_rate,
 )
 SERVER_CHARTS = (
-    ChartSpec("CPU", {"utilization": "cpu_util"}, _percent, 100),
-    ChartSpec("Memory", {"in use": "memory.usage"}, _megabytes),
+    ChartSpec("CPU", {"Utilization": "cpu_util"}, units.percent, 100),
+    ChartSpec("Memory", {"In use": "memory.usage"}, units.byte_size, factor=1 << 20),
     DISKS,
-    ChartSpec("Network", {"in": "network.incoming.bytes", "out": "network.outgoing.bytes"}, _speed),
+    ChartSpec(
+        "Network",
+        {"Inbound": "network.incoming.bytes", "Outbound": "network.outgoing.bytes"},
+        units.byte_rate,
+    ),
 )
 VOLUME_CHARTS = (
     DISKS,
-    ChartSpec("Size", {"total": "volume.size"}, "{:.0f} GB".format),
+    ChartSpec("Size", {"Total": "volume.size"}, "{:.0f} GB".format),
 )
 BUCKET_METER_PREFIX = "storage.containers."
 TRAFFIC = ChartSpec(
     "Traffic",
     {
-        "out": f"{BUCKET_METER_PREFIX}objects.outgoing.bytes",
-        "in": f"{BUCKET_METER_PREFIX}objects.incoming.bytes",
+        "Inbound": f"{BUCKET_METER_PREFIX}objects.incoming.bytes",
+        "Outbound": f"{BUCKET_METER_PREFIX}objects.outgoing.bytes",
     },
-    _speed,
+    units.byte_rate,
 )
 REQUESTS = ChartSpec(
-    "Requests per minute", {"requests": f"{BUCKET_METER_PREFIX}api.request"}, _format_rate
+    "Request rate", {"Requests": f"{BUCKET_METER_PREFIX}api.request"}, units.per_minute, factor=60
 )
 BUCKET_CHARTS = (
     TRAFFIC,
     REQUESTS,
-    ChartSpec(
-        "Size", {"total": f"{BUCKET_METER_PREFIX}objects.size"}, lambda value: size(round(value))
-    ),
-    ChartSpec("Objects", {"total": f"{BUCKET_METER_PREFIX}objects"}, "{:,.0f}".format),
+    ChartSpec("Size", {"Total": f"{BUCKET_METER_PREFIX}objects.size"}, units.byte_size),
+    ChartSpec("Objects", {"Total": f"{BUCKET_METER_PREFIX}objects"}, units.count),
 )
 
 
@@ -192,7 +181,10 @@ def chart_context(
     charts = (
         time_series.chart_of(
             spec.title,
-            [(name, points_by_meter.get(meter, [])) for name, meter in spec.lines.items()],
+            [
+                (name, [(at, spec.factor * value) for at, value in points_by_meter.get(meter, ())])
+                for name, meter in spec.lines.items()
+            ],
             (time_range.start_s, time_range.end_s, time_range.step_s),
             spec.format_value,
             top=spec.top,
@@ -253,8 +245,6 @@ async def bucket(context: PageRequest) -> Response:
     if not lines:
         # Raise NotFound if the bucket does not exist.
         await (await bucket_of(context)).request("HEAD")
-    for meter in REQUESTS.lines.values():
-        lines[meter] = [(instant, 60 * value) for instant, value in lines.get(meter, ())]
     idle = {instant: 0.0 for instant, _ in lines.get(f"{BUCKET_METER_PREFIX}objects", ())}
     for meter in (*TRAFFIC.lines.values(), *REQUESTS.lines.values()):
         lines[meter] = sorted((idle | dict(lines.get(meter, ()))).items())
