@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from authd.api.access_keys import AccessKeys
 from authd.api.application_credentials import AccessRules, ApplicationCredentials
 from authd.api.assignments import RoleAssignments
 from authd.api.auth import Auth
@@ -38,6 +39,7 @@ RESOURCES = (
     RoleAssignments,
     Credentials,
     Ec2Credentials,
+    AccessKeys,
     ApplicationCredentials,
     AccessRules,
     Signatures,

@@ -125,6 +125,7 @@ RULES = (
     Rule("identity:ec2_list_credentials", READ_OWN, SYSTEM_OR_PROJECT),
     Rule("identity:ec2_create_credential", CHANGE_EC2_CREDENTIAL, SYSTEM_OR_PROJECT),
     Rule("identity:ec2_delete_credential", CHANGE_EC2_CREDENTIAL, SYSTEM_OR_PROJECT),
+    Rule("identity:list_iam_policies", ADMIN_OR_READER, SYSTEM_OR_PROJECT),  # Not in Keystone.
     Rule("identity:get_endpoint", ADMIN_OR_READER, SYSTEM_OR_PROJECT),
     Rule("identity:list_endpoints", ADMIN_OR_READER, SYSTEM_OR_PROJECT),
     Rule("identity:create_endpoint", ADMIN, SYSTEM_OR_PROJECT),

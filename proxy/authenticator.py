@@ -13,6 +13,7 @@ from typing import NamedTuple, Protocol
 from core.auth.access_rules import permits
 from core.auth.identity_client import IdentityLink
 from core.auth.identity_wire import KeyReply, PrincipalName
+from core.auth.key_scope import buckets_in
 from proxy.access.principal import ACCOUNT_PREFIX, PrincipalIds
 from proxy.accounts import Accounts
 from proxy.caller import NO_IAM_ATTRIBUTES, AccessKey, IamAttributes, Identity, caller_of
@@ -126,4 +127,7 @@ def _access_key_of(key_record: KeyReply) -> AccessKey | None:
     iam = NO_IAM_ATTRIBUTES
     if key_record.policies is not None or key_record.account_number:
         iam = IamAttributes(key_record.policies, key_record.role, key_record.account_number)
-    return AccessKey(key_record.secret, caller_of(key_record.identity, iam), key_record.ends_us)
+    caller = caller_of(key_record.identity, iam)
+    if key_record.is_scoped and key_record.policies:
+        caller = caller._replace(key_buckets=buckets_in(key_record.policies[0][0]))
+    return AccessKey(key_record.secret, caller, key_record.ends_us)

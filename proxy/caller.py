@@ -11,10 +11,9 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from core.auth.identity import Identity as Verified
+from core.auth.key_scope import OPERATOR_ROLES, READER_ROLES
 from proxy.access.principal import ACCOUNT_PREFIX, Principal
 
-OPERATOR_ROLES = frozenset({"admin", "manager", "member", "swiftoperator"})
-READER_ROLES = frozenset({"reader"})
 RESELLER_ROLE = "ResellerAdmin"
 SYSTEM_OWNER_ROLES = frozenset({"admin"})
 SYSTEM_READER_ROLES = frozenset({"admin", "manager", "member", "reader"})
@@ -40,7 +39,8 @@ class Identity(NamedTuple):
 
     `verified` is the authenticated identity, from which ACLs take names. `access_rules_allow` tests
     a method and path against the token's access rules; None allows all requests. `iam` has the
-    IAM attributes of a caller that signs with an access key.
+    IAM attributes of a caller that signs with an access key. `key_buckets` has the sorted bucket
+    names of a key that is scoped to chosen buckets.
     """
 
     user: str
@@ -52,6 +52,7 @@ class Identity(NamedTuple):
     verified: Verified | None = None
     access_rules_allow: Callable[[str, str], bool] | None = None
     iam: IamAttributes = NO_IAM_ATTRIBUTES
+    key_buckets: tuple[str, ...] | None = None
 
     @property
     def principal(self) -> Principal:
@@ -81,7 +82,7 @@ ANONYMOUS_IDENTITY = Identity("", "", operator=False, reader=False)  # The anony
 class AccessKey(NamedTuple):
     """The secret of an S3 access key and the identity that signs with it.
 
-    `expires_us` is the exclusive expiry of a temporary key, or 0 for other keys.
+    `expires_us` is the exclusive expiry of a temporary or expiring key, or 0 for other keys.
     """
 
     secret: str

@@ -144,15 +144,15 @@ def _authorize(
 ) -> None:
     """Raise QueryFault unless the caller may perform the IAM action.
 
-    Temporary access keys, and keys created through a trust or an application credential, are
-    denied. They could otherwise create IAM users and keys that outlive them. Any key may call
-    GetUser without a user name.
+    Temporary keys, scoped keys, and keys created through a trust or an application credential are
+    denied. They could otherwise create IAM users and keys that outlive or exceed them. Any key may
+    call GetUser without a user name.
     """
     identity = signer.identity
     if action == "GetUser" and "UserName" not in parameters:
         return
     is_delegated = identity.trust_id or identity.application_credential_id or signer.ends_us
-    if is_delegated or not call.is_allowed(CHANGE if changes else SHOW):
+    if is_delegated or signer.is_scoped or not call.is_allowed(CHANGE if changes else SHOW):
         text = f"User: {identity.user_name} is not authorized to perform: iam:{action}"
         raise QueryFault("AccessDenied", text, 403)
 

@@ -96,7 +96,7 @@ async def show_user(request: IamRequest) -> Result:
     identity = request.signer.identity
     if request.signer.role:
         raise invalid("Must specify userName when calling with non-User credentials")
-    if request.signer.policies is not None:
+    if request.signer.policies is not None and not request.signer.is_scoped:
         caller_row = await rows.by_id(request.db, TABLE, identity.user_id)
         assert caller_row is not None, "the access key belongs to this user"
         return {"User": render_entity(request, caller_row, detailed=True)}

@@ -39,7 +39,7 @@ def _render_key(user: MemberRow, row: DecryptedCredential) -> JsonObject:
         "UserName": user["name"],
         "AccessKeyId": credentials.parse_ec2_blob(row["blob"])["access"],
         "Status": row["extra"].get(STATUS, ACTIVE),
-        "CreateDate": format_seconds(row["extra"].get("created_us", 0)),
+        "CreateDate": format_seconds(row["extra"].get(credentials.CREATED, 0)),
     }
 
 
@@ -69,7 +69,7 @@ async def create(request: IamRequest) -> Result:
     row = credentials.new_ec2_row(
         user["id"], request.project_id, {"access": access, "secret": secret}
     )
-    row["extra"] = {STATUS: ACTIVE, "created_us": request.identity_service.now_us()}
+    row["extra"] = {STATUS: ACTIVE, credentials.CREATED: request.identity_service.now_us()}
     await credentials.create(request.db, request.identity_service.vault, row)
     return {"AccessKey": {**_render_key(user, row), "SecretAccessKey": secret}}
 

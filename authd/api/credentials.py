@@ -102,6 +102,15 @@ def check_project(call: ApiRequest, project_id: str | None) -> None:
         raise forbidden("An EC2 credential must be for the project that the token is scoped to.")
 
 
+def _reject_scoped(*types: str) -> None:
+    """Raise a 400 Fault if a type is that of scoped keys, which this API cannot validate."""
+    if credentials.SCOPED in map(str.lower, types):
+        raise bad_request(
+            "A scoped access key cannot be changed, and can only be created with "
+            "POST /v3/users/{user_id}/access_keys."
+        )
+
+
 class Credentials(Resource):
     """Operations on credentials."""
 
@@ -137,6 +146,7 @@ class Credentials(Resource):
         """Create a credential. An EC2 credential's ID is derived from its access key."""
         attributes = call.body_as(_NewCredential)
         authorize(call, attributes["user_id"])
+        _reject_scoped(attributes["type"])
         row: DecryptedCredential = {
             "id": self._service.new_id(),
             "user_id": attributes["user_id"],
@@ -184,6 +194,7 @@ class Credentials(Resource):
                 "blob": attributes.get("blob", row["blob"]),
                 "extra": row["extra"] | extra_attributes(attributes, RESERVED),
             }
+            _reject_scoped(row["type"], updated["type"])
             self._check_ec2_changes(row, updated)
             if row["type"].lower() == EC2 and "project_id" in attributes:
                 check_project(call, attributes["project_id"])
@@ -246,6 +257,7 @@ class Ec2Credentials(Resource):
         access, secret = self._service.new_id(), self._service.new_id()
         blob: credentials.Ec2Blob = {"access": access, "secret": secret, "trust_id": None}
         row = credentials.new_ec2_row(user_id, project_id, blob)
+        row["extra"] = {credentials.CREATED: self._service.now_us()}
         async with self._database.write() as db:
             await users.get(db, user_id)
             await projects.get(db, project_id)

@@ -6,6 +6,7 @@ import operator
 from collections.abc import Callable, Sequence
 from typing import Annotated, TypedDict, cast
 
+from authd.accounts import members, policies
 from authd.accounts.members import invalidate_permissions
 from authd.api import projects as project_api
 from authd.api.attributes import extra_attributes
@@ -19,6 +20,7 @@ from authd.identity import password_rules, users
 from authd.login import logins
 from authd.login.known_addresses import LoginSource, login_source_of
 from authd.resource import domains, projects, tags
+from authd.tables.account import MemberRow
 from authd.tables.user import UserOptions, UserRow
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, unauthorized
@@ -36,6 +38,7 @@ from core.sql.table import Partial
 from core.timestamps import format_microseconds, parse_time
 
 PASSWORD_CHARS_MAX = 4096
+IAM_USER = "ringstack:iam_user"  # An attribute that only IAM users have.
 RESERVED = frozenset(
     {
         "name",
@@ -90,7 +93,9 @@ class _PasswordChange(TypedDict):
 CHANGE_PASSWORD_BODY = wrapped("user", _PasswordChange)
 
 
-def render(call: ApiRequest, row: users.UserWithExpiry) -> JsonObject:
+def render(
+    call: ApiRequest, row: users.UserWithExpiry, iam_user: MemberRow | None = None
+) -> JsonObject:
     """Render a user for a response. The only password data included is its expiry."""
     body = {
         **row["extra"],
@@ -104,6 +109,9 @@ def render(call: ApiRequest, row: users.UserWithExpiry) -> JsonObject:
     }
     if row["default_project_id"]:
         body["default_project_id"] = row["default_project_id"]
+    body.pop(IAM_USER, None)  # An extra attribute must not disguise a user as an IAM user.
+    if iam_user is not None:
+        body[IAM_USER] = {"name": iam_user["name"], "project_id": iam_user["project_id"]}
     return body
 
 
@@ -135,6 +143,9 @@ class Users(Resource):
                 "DELETE", f"{item_path}/tokens", "identity:revoke_tokens_for_user", self.revoke, 204
             ),
             Route("GET", f"{item_path}/projects", "identity:list_user_projects", self.projects),
+            Route(
+                "GET", f"{item_path}/iam_policies", "identity:list_iam_policies", self.iam_policies
+            ),
         ]
 
     async def list(self, call: ApiRequest) -> JsonObject:
@@ -146,17 +157,20 @@ class Users(Resource):
             users.TABLE, call.query, "name", "domain_id", "enabled", **scope
         )
         expiry, by_id = expiry_filter(call.query), dict[str, users.UserWithExpiry]()
+        iam_users: dict[str, MemberRow] = {}
 
-        async def read_expiry(db: Connection, batch: Sequence[UserRow]) -> None:
+        async def read_details(db: Connection, batch: Sequence[UserRow]) -> None:
             by_id.update({row["id"]: row for row in await users.with_expiry(db, [*batch])})
+            entities = await rows.filter_in(db, members.TABLE, "id", [row["id"] for row in batch])
+            iam_users.update({entity["id"]: entity for entity in entities})
 
-        row_filter = RowFilter(lambda row: expiry(by_id[row["id"]]["expires_us"]), read_expiry)
+        row_filter = RowFilter(lambda row: expiry(by_id[row["id"]]["expires_us"]), read_details)
         return await stored_collection(
             self._database,
             call,
             "users",
             statement,
-            lambda _, row: render(call, by_id[row["id"]]),
+            lambda _, row: render(call, by_id[row["id"]], iam_users.get(row["id"])),
             "name",
             row_filter=row_filter,
         )
@@ -196,8 +210,18 @@ class Users(Resource):
         """Show a user."""
         async with self._database.read() as db:
             row = await self._get(db, call)
+            iam_user = await rows.by_id(db, members.TABLE, row["id"])
         call.allow(user=policy_target(row))
-        return {"user": render(call, row)}
+        return {"user": render(call, row, iam_user)}
+
+    async def iam_policies(self, call: ApiRequest) -> JsonObject:
+        """List the policy documents of an IAM user and its groups. Other users have none."""
+        call.allow()
+        async with self._database.read() as db:
+            row = await users.get(db, call.variables["user_id"])
+            iam_user = await rows.by_id(db, members.TABLE, row["id"])
+            documents = () if iam_user is None else await policies.get_documents(db, iam_user)
+        return {"iam_policies": documents}
 
     async def _get(self, db: Connection, call: ApiRequest) -> users.UserWithExpiry:
         row = await users.get(db, call.variables["user_id"])

@@ -1,7 +1,8 @@
 """Resolution of access keys to identities.
 
 `get_signer` resolves identity users, which are authorized by their roles in every service.
-`get_key_holder` is for the object store, which also accepts IAM users and temporary keys.
+`get_key_holder` is for the object store, which also accepts IAM users, scoped keys and
+temporary keys.
 """
 
 from __future__ import annotations
@@ -13,7 +14,9 @@ import msgspec
 from authd import revocations
 from authd.accounts import members, numbers, policies, sessions
 from authd.accounts.sessions import Session
-from authd.credential import credentials, trusts
+from authd.credential import credentials, scoped_keys, trusts
+from authd.credential.credentials import DecryptedCredential
+from authd.credential.scoped_keys import ScopedKey
 from authd.login import methods
 from authd.login.auth_result import AuthResult
 from authd.login.scope import EntityRef, Scope
@@ -96,8 +99,8 @@ async def get_key_holder(service: Service, access: str, token: str = "") -> KeyR
 
     Return None if the key is not valid.
 
-    An expired session is still returned, with its `ends_us`, so that the caller can report the
-    expiry to the client.
+    An expired session or scoped key is still returned, with its `ends_us`, so that the caller can
+    report the expiry to the client.
     """
     if not token:
         return await _lookup_access_key(service, access)
@@ -107,11 +110,15 @@ async def get_key_holder(service: Service, access: str, token: str = "") -> KeyR
         return None
     if session.role_id:
         return await _lookup_role_session(service, session, parent)
-    return msgspec.structs.replace(parent, secret=session.secret, ends_us=session.ends_us)
+    ends_us = min(session.ends_us, parent.ends_us or session.ends_us)
+    return msgspec.structs.replace(parent, secret=session.secret, ends_us=ends_us)
 
 
 async def _lookup_access_key(service: Service, access: str) -> KeyReply | None:
     async with service.database.read() as db:
+        # Scoped keys come first, because any user can give an EC2 credential the same ID.
+        if scoped := await scoped_keys.find(db, service.vault, access):
+            return await _lookup_scoped_key(service, db, *scoped)
         key = await credentials.get_ec2(db, service.vault, access)
         if key is None or not key["project_id"] or key["status"] == INACTIVE:
             return None
@@ -130,6 +137,32 @@ async def _lookup_access_key(service: Service, access: str) -> KeyReply | None:
             return KeyReply(key["secret"], identity, policies=policy_sets, account_number=number)
     signer = await get_signer(service, access)
     return None if signer is None else KeyReply(*signer, account_number=number)
+
+
+async def _lookup_scoped_key(
+    service: Service, db: Connection, row: DecryptedCredential, key: ScopedKey
+) -> KeyReply | None:
+    """Return a scoped key as its user without roles, authorized only by the key's policy."""
+    user = await methods.find_user(db, EntityRef(id=row["user_id"]))
+    if user is None or not row["project_id"]:
+        return None
+    scope = Scope("project", EntityRef(id=row["project_id"]))
+    try:
+        owner = await tokens.identity_for(service, db, AuthResult(user, ("ec2credential",)), scope)
+    except Fault:
+        return None
+    policy = scoped_keys.policy_for(key, owner)
+    if policy is None:
+        return None
+    return KeyReply(
+        key.secret,
+        msgspec.structs.replace(owner, roles=(), access_key=key.access),
+        # The second group acts as a session policy, which no bucket policy or ACL can extend.
+        policies=((policy,), (policy,)),
+        account_number=await numbers.get_number(db, row["project_id"]),
+        ends_us=key.expires_us,
+        parent=owner,
+    )
 
 
 async def _lookup_role_session(

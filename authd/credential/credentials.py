@@ -14,7 +14,7 @@ from authd.lookup import get_or_404
 from authd.tables import credential
 from authd.tables.credential import CredentialRow
 from authd.vault import Vault
-from core.api.fault import bad_request, conflict, forbidden, not_found
+from core.api.fault import Fault, bad_request, conflict, forbidden, not_found
 from core.auth.revocation import CREDENTIAL, USER
 from core.json_types import JsonObject
 from core.sql import rows
@@ -24,6 +24,8 @@ TABLE = credential.credential
 PER_USER_MAX = 500
 USER_BATCH_SIZE = 5000  # User IDs per SQL statement.
 EC2 = "ec2"
+SCOPED = "scoped-s3"  # See `authd.credential.scoped_keys`.
+CREATED = "created_us"  # Key in an access key's `extra`.
 # Immutable fields that bind an EC2 credential to the delegation that created it.
 DELEGATION_FIELDS = ("trust_id", "app_cred_id", "access_token_id", "access_id")
 
@@ -230,9 +232,13 @@ async def delete(db: Connection, row: DecryptedCredential, now_us: int) -> None:
 
 
 async def _revoke(db: Connection, row: DecryptedCredential, now_us: int) -> None:
-    if row["type"].lower() == EC2:
+    if row["type"].lower() not in {EC2, SCOPED}:
+        return
+    try:
         access = parse_ec2_blob(row["blob"])["access"]
-        await revocations.add_under_parent(db, (USER, row["user_id"]), CREDENTIAL, access, now_us)
+    except Fault:  # The previous release stores any blob under the type SCOPED.
+        return
+    await revocations.add_under_parent(db, (USER, row["user_id"]), CREDENTIAL, access, now_us)
 
 
 async def delete_for_project(db: Connection, project_id: str) -> None:

@@ -65,9 +65,9 @@ class KeyReply(msgspec.Struct, array_like=True, frozen=True):
             every group allows it. None for users that are authorized by Keystone roles.
         role: The assumed IAM role, with its path.
         account_number: The project's AWS account number, which policies may use to refer to it.
-        ends_us: The exclusive expiry time of a temporary key, otherwise 0.
+        ends_us: The exclusive expiry time of a temporary or expiring key, otherwise 0.
         parent: For a role session, the identity that assumed the role. Revoking that identity's
-            key also ends the session.
+            key also ends the session. For a scoped key, its user with the user's roles.
     """
 
     secret: str
@@ -77,6 +77,11 @@ class KeyReply(msgspec.Struct, array_like=True, frozen=True):
     account_number: str = ""
     ends_us: int = 0
     parent: Identity | None = None
+
+    @property
+    def is_scoped(self) -> bool:
+        """True for a scoped key and its sessions, whose policy is from `core.auth.key_scope`."""
+        return self.parent is not None and not self.role
 
 
 class LoginCall(msgspec.Struct, array_like=True, frozen=True):

@@ -104,7 +104,7 @@ class KeyCache:
 
 
 def _identities(key: KeyReply) -> tuple[Identity, ...]:
-    """Return a key's identity and, for a role session, the identity that assumed the role."""
+    """Return a key's identity and the parent identity of a role session or scoped key."""
     return (key.identity,) if key.parent is None else (key.identity, key.parent)
 
 

@@ -114,6 +114,8 @@ _Value = TypeVar("_Value")
 
 async def authorize_operation(call: Call, operation: str) -> None:
     """Raise AccessDenied unless the caller may perform the operation."""
+    if operation == "ListBuckets" and call.identity.key_buckets is not None:
+        return  # The handler lists only the key's buckets.
     if operation not in AUTHORIZED_BY_HANDLER:
         await _authorize_operation(call, operation)
 

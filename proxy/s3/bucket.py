@@ -11,7 +11,7 @@ import ipaddress
 import re
 from collections.abc import Mapping
 
-from core.errors import Conflict
+from core.errors import Conflict, NotFound
 from core.http.server import Response
 from proxy.access import acl, ownership
 from proxy.access.principal import canonical_id
@@ -85,22 +85,22 @@ def _is_address(name: str) -> bool:
 
 
 async def list_buckets(call: Call) -> Response:
-    """Handle ListBuckets."""
+    """Handle ListBuckets. A key that is scoped to chosen buckets lists only those buckets."""
     query = call.query
     prefix = query.get("prefix", "")
     limit = _limit(query.get("max-buckets"))
     token = query.get("continuation-token")
     marker = "" if token is None else decode_token(token)
     region = query.get("bucket-region", call.region)
-    records, truncated = await call.store.list_container_records(
-        call.account, ListQuery(prefix=prefix, marker=marker, limit=limit)
+    records, truncated = await _list_records(
+        call, ListQuery(prefix=prefix, marker=marker, limit=limit)
     )
     rows = [_render_bucket(call, name, record) for name, record in records.items()]
     if region != call.region:
         rows = []
     more = ""
     if truncated and records:
-        more = element("ContinuationToken", encode_token(next(reversed(records))))
+        more = element("ContinuationToken", encode_token(list(records)[-1]))
     owner = element("ID", canonical_id(call.account)) + element("DisplayName", call.identity.user)
     return xml_response(
         document(
@@ -110,6 +110,24 @@ async def list_buckets(call: Call) -> Response:
             more,
         )
     )
+
+
+async def _list_records(call: Call, query: ListQuery) -> tuple[Mapping[str, ContainerRecord], bool]:
+    """Return a page of the caller's buckets, and whether more buckets follow."""
+    if call.identity.key_buckets is None:
+        return await call.store.list_container_records(call.account, query)
+    records: dict[str, ContainerRecord] = {}
+    for name in call.identity.key_buckets:
+        if name <= query.marker or not name.startswith(query.prefix):
+            continue
+        try:
+            record = await call.store.get_container(call.account, name)
+        except NotFound:
+            continue
+        if len(records) == query.limit:
+            return records, True
+        records[name] = record
+    return records, False
 
 
 def _render_bucket(call: Call, name: str, record: ContainerRecord) -> str:

@@ -47,6 +47,8 @@
 - DELETE /v3/credentials/<credential>:
 - POST /v3/users/<user>/credentials/OS-EC2: {tenant_id: <project>}
 - DELETE /v3/users/<user>/credentials/OS-EC2/<ec2_credential>:
+- POST /v3/users/<user>/access_keys: {access_key: {name: x, project_id: <project>, permission: read}}
+- DELETE /v3/users/<user>/access_keys/<ec2_credential>:
 - POST /v3/users/<user>/application_credentials: {application_credential: {name: x}}
 - DELETE /v3/users/<user>/application_credentials/<application_credential>:
 - DELETE /v3/users/<user>/access_rules/<access_rule>:
