@@ -154,8 +154,9 @@ async def create_bucket(call: Call) -> Response:
     check_name(call.bucket)
     access_attributes = access.new_bucket_attributes(call.headers, call.account)
     change: dict[str, str | None] = {}
+    storage_policy = None
     if call.body.length != 0:
-        change = await _parse_configuration(call)
+        change, storage_policy = await _parse_configuration(call)
     is_locking = call.headers.get(b"x-amz-bucket-object-lock-enabled", b"").lower() == b"true"
     if is_locking:
         change |= {
@@ -164,7 +165,7 @@ async def create_bucket(call: Call) -> Response:
         }
     if has_policies:
         await _check_may_create(call, {**change, **access_attributes})
-    created = await _create(call, change, access_attributes)
+    created = await _create(call, change | access_attributes, storage_policy)
     if not await call.directory.claim(call.bucket, call.account) and created:
         await call.store.delete_container(call.account, call.bucket)
         raise S3Error("BucketAlreadyExists", fields=(("BucketName", call.bucket),))
@@ -187,37 +188,40 @@ async def _check_may_create(call: Call, settings: Mapping[str, str | None]) -> N
         await require_addressed(call, action)
 
 
-async def _create(
-    call: Call, change: dict[str, str | None], access_attributes: dict[str, str]
-) -> bool:
+async def _create(call: Call, change: dict[str, str | None], storage_policy: str | None) -> bool:
     """Create the container and return True if it is new. An existing one is unchanged."""
-    is_locking = object_lock.BUCKET in change
     try:
         return await call.store.create_container(
             call.account,
             call.bucket,
-            policy=None,
-            change=change | access_attributes,
-            only_new=bool(change or access_attributes),
+            policy=storage_policy,
+            change=change,
+            only_new=bool(change or storage_policy),
         )
     except Conflict as error:
         if error.code != "ContainerExists":
             raise
-        if is_locking:
+        # These settings cannot be applied to an existing bucket.
+        if object_lock.BUCKET in change or storage_policy:
             fields = (("BucketName", call.bucket),)
             raise S3Error("BucketAlreadyOwnedByYou", fields=fields) from None
         return False
 
 
-async def _parse_configuration(call: Call) -> dict[str, str | None]:
-    """Return the attributes from the CreateBucket body, which may be empty."""
+async def _parse_configuration(call: Call) -> tuple[dict[str, str | None], str | None]:
+    """Return the attributes and the storage policy from the CreateBucket body, which may be empty.
+
+    As in Ceph, a location constraint of the form `[REGION]:NAME` selects the placement.
+    """
     try:
         node = await call.read_document("CreateBucketConfiguration")
     except S3Error as error:
         if error.code == "MissingRequestBodyError":
-            return {}
+            return {}, None
         raise
-    region = (node.value("LocationConstraint") or "").strip()
+    constraint = (node.value("LocationConstraint") or "").strip()
+    region, colon, policy_name = constraint.partition(":")
+    storage_policy = _storage_policy(call, policy_name, constraint) if colon else None
     if region and region != call.region:
         fields = (("LocationConstraint", region),)
         if not _REGION.match(region):
@@ -233,10 +237,23 @@ async def _parse_configuration(call: Call) -> dict[str, str | None]:
         raise S3Error("NotImplemented", "Directory buckets are not supported.")
     tags = node.one("Tags")
     if tags is None:
-        return {}
+        return {}, storage_policy
     pairs = [(tag.value("Key") or "", tag.value("Value") or "") for tag in tags.all("Tag")]
     encoded_tags = tagging.encode(tagging.validate(pairs, tagging.BUCKET_TAGS_MAX))
-    return {tagging.ATTRIBUTE: encoded_tags} if encoded_tags else {}
+    return {tagging.ATTRIBUTE: encoded_tags} if encoded_tags else {}, storage_policy
+
+
+def _storage_policy(call: Call, name: str, constraint: str) -> str:
+    """Return the storage policy with this name or alias, or raise InvalidLocationConstraint."""
+    for policy in call.store.policies:
+        if name.lower() in map(str.lower, (policy.name, *policy.aliases)):
+            return policy.name
+    names = ", ".join(policy.name for policy in call.store.policies)
+    raise S3Error(
+        "InvalidLocationConstraint",
+        f"The location constraint names an unknown storage policy. Valid policies: {names}.",
+        fields=(("LocationConstraint", constraint),),
+    )
 
 
 async def head_bucket(call: Call) -> Response:

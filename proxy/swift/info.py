@@ -24,11 +24,21 @@ MANIFEST_BYTES_MAX = 8 * limits.MIB
 
 
 def policy_entry(policy: Policy, *, default: bool) -> dict[str, Any]:
-    """Return the /info entry for a storage policy."""
+    """Return the /info entry for a storage policy.
+
+    Swift lists only the names. The redundancy is an extension, with the keys of `swift.conf`.
+    """
     entry: dict[str, Any] = {
         "name": policy.name,
         "aliases": ", ".join((policy.name, *policy.aliases)),
     }
+    if policy.kind == "erasure":
+        entry["policy_type"] = "erasure_coding"
+        entry["ec_num_data_fragments"] = policy.data
+        entry["ec_num_parity_fragments"] = policy.parity
+    else:
+        entry["policy_type"] = "replication"
+        entry["replicas"] = policy.replicas
     if default:
         entry["default"] = True
     return entry

@@ -32,6 +32,26 @@ def test_missing_bucket_error_uses_amazons_message(s3):
         s3.get_object(Bucket="pix", Key="k")
 
 
+def test_location_constraint_selects_storage_policy(s3):
+    """An unknown policy creates nothing, and an existing bucket does not ignore the policy."""
+
+    def create(constraint):
+        configuration = {"LocationConstraint": constraint}
+        try:
+            s3.create_bucket(Bucket="placed", CreateBucketConfiguration=configuration)
+        except s3.exceptions.ClientError as error:
+            return error.response["Error"]["Code"]
+        return "created"
+
+    assert [create(text) for text in (":unknown", ":", "us-east-1:Default", ":default")] == [
+        "InvalidLocationConstraint",
+        "InvalidLocationConstraint",
+        "created",
+        "BucketAlreadyOwnedByYou",
+    ]
+    s3.delete_bucket(Bucket="placed")
+
+
 def test_recreating_own_bucket_succeeds_only_in_us_east_1(s3, bucket):
     """This is a documented exception; other regions return BucketAlreadyOwnedByYou."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")

@@ -129,6 +129,8 @@ def test_info_and_healthcheck_need_no_token(swift):
     assert info["swift"]["policies"][0] == {
         "name": "gold",
         "aliases": "gold, default",
+        "policy_type": "replication",
+        "replicas": 3,
         "default": True,
     }
     for feature in ("slo", "dlo", "bulk_delete", "bulk_upload", "tempurl", "symlink"):
