@@ -19,12 +19,14 @@ from dashboard.pages.storage import (
     folders,
     lifecycle,
     object_deletion,
+    object_move,
     objects,
     presigning,
     protection,
     versions,
     volumes,
     websites,
+    zip_download,
 )
 from dashboard.pages.telemetry import alarms, measurements, usage
 from dashboard.request_context import PageRequest
@@ -48,6 +50,10 @@ PAGES: dict[tuple[str, str], PageHandler] = {
     ("GET", "/bucket/{bucket}/download"): objects.download,
     ("POST", "/bucket/{bucket}/share"): objects.share,
     ("POST", "/bucket/{bucket}/delete"): object_deletion.delete,
+    ("GET", "/bucket/{bucket}/folder"): folders.new_folder,
+    ("POST", "/bucket/{bucket}/folder"): folders.create_folder,
+    ("POST", "/bucket/{bucket}/move"): object_move.move,
+    ("POST", "/bucket/{bucket}/zip"): zip_download.download_zip,
     ("POST", "/bucket/{bucket}/sign"): presigning.sign,
     ("GET", "/bucket/{bucket}/versions"): versions.versions,
     ("POST", "/bucket/{bucket}/versions/{action}"): versions.change,

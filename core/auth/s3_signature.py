@@ -1,15 +1,19 @@
 """Signing of S3 requests with AWS Signature Version 4. Pure.
 
 Backups, the console and the load generator use it, for signed headers and presigned URLs.
+A URL that must outlive the seven days of version 4 is signed with version 2.
 """
 
 from __future__ import annotations
 
+import base64
 import hashlib
+import hmac
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import NamedTuple
+from urllib.parse import urlencode
 
 from core.auth import sigv4
 from core.auth.sigv4 import ALGORITHM
@@ -93,6 +97,18 @@ def signed_url(
         method, path.encode(), pairs, {b"host": host.encode()}, b"host", sigv4.UNSIGNED_PAYLOAD
     )
     return f"{site}{path}?{pairs}&X-Amz-Signature={_sign(account, timestamp, canonical)}"
+
+
+def signed_url_v2(account: Account, site: str, path: str, *, expires_s: int) -> str:
+    """Return a GET URL with Signature Version 2, valid until `expires_s` seconds since 1970."""
+    to_sign = f"GET\n\n\n{expires_s}\n{path}"
+    signature = hmac.digest(account.secret_key.encode(), to_sign.encode(), "sha1")
+    query = {
+        "AWSAccessKeyId": account.access_key,
+        "Expires": expires_s,
+        "Signature": base64.b64encode(signature).decode(),
+    }
+    return f"{site}{path}?{urlencode(query)}"
 
 
 def _timestamp(now_us: int) -> str:

@@ -25,7 +25,7 @@ const updateSelection = (list) => {
   list.querySelector(".bulk output").textContent = bytes ? size(bytes) : "";
   for (const button of list.querySelectorAll(".bulk button")) button.disabled = !selected.length;
 };
-const lists = () => document.querySelectorAll(".list:has(.bulk)"); // readers have no selection toolbar
+const lists = () => document.querySelectorAll(".list:has(.bulk)"); // some lists have no selection toolbar
 
 addEventListener("DOMContentLoaded", () => {
   applyTheme(theme);

@@ -216,6 +216,6 @@ taskStatus.textContent = sessionStore.getItem("uploaded") ?? "";
 sessionStore.removeItem("uploaded");
 tray.querySelector("[data-stop]").addEventListener("click", () => { stopped = true; for (const upload of files.splice(0)) { fileCount -= 1; totalBytes -= upload.file.size; } for (const request of activeRequests) request.abort(); showSummary(); });
 // Navigation aborts uploads, so links open in a new tab during an upload. So do downloads, because Firefox aborts requests on those too.
-const navigations = document.querySelectorAll("a:not([target], [href^='#']), form[role=search]");
+const navigations = document.querySelectorAll("a:not([target], [href^='#']), form[role=search], form.list");
 for (const navigation of navigations) navigation.addEventListener(navigation.href ? "click" : "submit", () => { navigation.target = workers ? "_blank" : ""; });
 addEventListener("beforeunload", (event) => { if (workers) event.preventDefault(); });

@@ -26,7 +26,7 @@ PAGE_PATHS = (
     *("overview", "ring", "ring/change", "nodes", "why"),
     *("people", "users", "projects", "providers", "limits", "account"),
 )
-BUCKET_TABS = ("versions", "access", "lifecycle", "protection", "website")
+BUCKET_TABS = ("folder", "versions", "access", "lifecycle", "protection", "website")
 VIEWPORTS = [(320, "light"), (320, "dark"), (1024, "dark"), (1600, "light")]
 
 

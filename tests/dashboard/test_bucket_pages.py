@@ -19,7 +19,7 @@ from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 BUCKET_TABS = ("versions", "access", "lifecycle", "protection", "website")
 ACTIONS = {
-    "versions": "keep undelete purge suspend none",
+    "versions": "keep undelete purge remove suspend none",
     "version": "restore retain hold remove none",
     "access": "open close block unblock own policy none",
     "lifecycle": "add remove none",
@@ -142,9 +142,12 @@ def test_old_versions_can_be_restored(site: ConsoleHarness, admin: ConsoleUser) 
     gone = admin.get(object_path)
     assert gone.main.count("This object is deleted. Restore one of its versions") == 1
     assert gone.values("//img") == []
-    listed = admin.get(f"{bucket.place}/versions")
+    listed = admin.get(f"{bucket.place}/versions?show=deleted")
     [mark] = listed.values("//input[@name='mark']/@value")
-    assert "None found." in admin.post(f"{bucket.place}/versions/undelete", mark=[mark]).main
+    assert (
+        "None found."
+        in admin.post(f"{bucket.place}/versions/undelete", mark=[mark], show="deleted").main
+    )
     assert "Size 5 bytes" in admin.get(object_path).main
     confirmation = admin.post(f"{bucket.place}/version/remove", **object_ref)
     assert oldest in versions_of(admin.get(object_path))
@@ -171,12 +174,16 @@ def test_deleted_objects_are_listed_in_pages_of_100(
         bucket.swift_request("PUT", f"{number:03}", b"")
         if number != 50:
             bucket.swift_request("DELETE", f"{number:03}")
-    first = admin.get(f"{bucket.place}/versions")
+    all_versions = admin.get(f"{bucket.place}/versions")
+    [next_link] = all_versions.values("//a[text()='Next versions']/@href")
+    assert len(all_versions.values("//tbody/tr")) == 100
+    assert admin.get(next_link).values("//tbody//a/@title")[:3] == ["050", "051", "051"]
+    first = admin.get(f"{bucket.place}/versions?show=deleted")
     [next_link] = first.values("//a[text()='Continue scanning']/@href")
     marks = first.values("//input[@name='mark']/@value")
     assert len(marks) == 100
     assert admin.get(next_link).values("//tbody//a/@title") == ["101", "102"]
-    remaining = admin.post(f"{bucket.place}/versions/undelete", mark=marks)
+    remaining = admin.post(f"{bucket.place}/versions/undelete", mark=marks, show="deleted")
     assert remaining.values("//tbody//a/@title") == ["101", "102"]
 
 
@@ -187,11 +194,15 @@ def test_versioned_bucket_can_be_purged(site: ConsoleHarness, admin: ConsoleUser
     for name in ("a", "a", "a b"):
         bucket.swift_request("PUT", name, b"")
     bucket.swift_request("DELETE", "a")
-    [mark] = admin.get(f"{bucket.place}/versions").values("//input[@name='mark']/@value")
+    [mark] = admin.get(f"{bucket.place}/versions?show=deleted").values(
+        "//input[@name='mark']/@value"
+    )
     assert "Versions tab" in admin.post(f"{bucket.place}/end").main
     assert "cannot be undone: a." in admin.post(f"{bucket.place}/versions/purge", mark=mark).main
-    assert "None found" not in admin.get(f"{bucket.place}/versions").main
-    remaining = admin.post(f"{bucket.place}/versions/purge", mark=mark, sure="yes").main
+    assert "None found" not in admin.get(f"{bucket.place}/versions?show=deleted").main
+    remaining = admin.post(
+        f"{bucket.place}/versions/purge", mark=mark, sure="yes", show="deleted"
+    ).main
     assert "0 shown, 1 version scanned" in remaining
     again = admin.post(f"{bucket.place}/versions/purge", mark=f"{mark.split()[0]} a b", sure="yes")
     assert "is no longer deleted" in again.main
@@ -427,7 +438,10 @@ def test_reader_is_offered_no_forbidden_action(site: ConsoleHarness, admin: Cons
         object_ref,
         f"/version?name=a&id={version_id}",
     )
-    changes = "//main//form[@method='post'][not(contains(@action, '/share'))]//button[not(@type)]"
+    changes = (
+        "//main//form[@method='post'][not(contains(@action, '/share'))]"
+        "//button[not(@type)][. != 'Download ZIP']"
+    )
     for view in views:
         page = reader.get(bucket.place + view)
         assert (view, page.status, page.values(changes)) == (view, 200, [])

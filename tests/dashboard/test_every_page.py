@@ -88,6 +88,8 @@ def test_long_listing_is_small_when_compressed() -> None:
     variables = {
         "bucket": "b",
         "keeps_versions": False,
+        "policy": None,
+        "moved": 0,
         "prefix_in": "holiday/2026/",
         "begins": "",
         "site": "https://cloud.example.org",

@@ -49,7 +49,7 @@ def test_bucket_lifecycle(admin: ConsoleClient) -> None:
     [command] = object_page.values("//pre[@class='c2']/text()")
     assert command == "swift download pictures " + "'" + HOSTILE_NAME.replace("'", "'\"'\"'") + "'"
     assert admin.get(f"{bucket}/download?name={quote(HOSTILE_NAME)}").text == "hello"
-    shared = admin.post(f"{bucket}/share", name=HOSTILE_NAME, life="a day")
+    shared = admin.post(f"{bucket}/share", name=HOSTILE_NAME, duration="1", unit="days")
     # Without authentication.
     with urlopen(shared.values("//pre/text()")[0], timeout=60) as response:
         assert response.read() == b"hello"
@@ -322,7 +322,7 @@ def test_displayed_bucket_commands_work(admin: ConsoleClient, cloud: RunningClou
     assert "objects expire after 30 days" in run_commands(f"{bucket_path}/lifecycle")
     assert "https://app.example.org GET, HEAD" in run_commands(f"{bucket_path}/website")
     cloud.run("aws", "s3", "rm", f"s3://{name}/it's")
-    assert "None found" in run_commands(f"{bucket_path}/versions")
+    assert "None found" in run_commands(f"{bucket_path}/versions?show=deleted")
 
 
 @pytest.mark.parametrize("name", ["file://secret", "-a?versionId=null"])
@@ -350,8 +350,8 @@ def test_commands_treat_object_names_literally(
         version["Key"] for version in json.loads(run(object_page, "list-object"))["Versions"]
     ] == [name] * 3
     admin.post(f"{bucket_path}/delete", object=[encode_form_name(name)], sure="yes")
-    run(f"{bucket_path}/versions", "delete-object")
-    assert "None found" in admin.get(f"{bucket_path}/versions").main
+    run(f"{bucket_path}/versions?show=deleted", "delete-object")
+    assert "None found" in admin.get(f"{bucket_path}/versions?show=deleted").main
     admin.post(f"{bucket_path}/website/serve", index="index.html", error=name)
     run(f"{bucket_path}/website", "index.html")
     assert admin.get(f"{bucket_path}/website").values("//input[@name='error']/@value") == [name]

@@ -31,7 +31,10 @@ from ring.policy import Policy
 from sim.plane.sim_cloud import SilentLog
 from tests.model.memory_store import MemoryStore
 
-POLICIES = (Policy(0, "gold", "replicated", replicas=3, is_default=True),)
+POLICIES = (
+    Policy(0, "gold", "replicated", replicas=3, is_default=True),
+    Policy(1, "erasure-2-1", "erasure", data=2, parity=1, codec="zfec"),
+)
 
 
 class DirectLink:

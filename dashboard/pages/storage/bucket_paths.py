@@ -1,13 +1,15 @@
-"""URLs and breadcrumbs of the bucket and object pages."""
+"""Object names, and the URLs and breadcrumbs of their pages."""
 
 from __future__ import annotations
 
+import re
 from urllib.parse import quote, urlencode
 
-from core.errors import NotFound
+from core.errors import NotFound, Refused
 from dashboard.request_context import PREFIX, PageRequest
 
 FOLDERS_MAX = 20  # Breadcrumb limit, because a name can consist entirely of slashes.
+CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f]")
 
 
 def bucket_url(bucket: str, prefix: str = "") -> str:
@@ -25,6 +27,20 @@ def breadcrumbs(bucket: str, prefix: str) -> list[tuple[str, str]]:
         steps.append((folder[len(parent) : -1] or "/", bucket_url(bucket, folder)))
         folder = parent
     return [(bucket, bucket_url(bucket)), *reversed(steps)]
+
+
+def parent_folder(name: str) -> str:
+    """Return the folder of an object or subfolder, with its final slash, or "" at the top level."""
+    return name[: name.rstrip("/").rfind("/") + 1]
+
+
+def check_new_name(name: str) -> None:
+    """Raise Refused if browsers and sync tools could not use a new name or path."""
+    if {"", ".", ".."} & set(name.split("/")):
+        reason = "a name between slashes cannot be empty, “.” or “..”"
+        raise Refused("BadName", f"“{name}” is not a valid name: {reason}.")
+    if CONTROL_CHARACTER.search(name):
+        raise Refused("BadName", "A name cannot contain control characters.")
 
 
 def requested_object_name(context: PageRequest) -> str:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 
 from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
 from dashboard.pages.storage.bucket_paths import bucket_url
-from dashboard.pages.storage.s3_client import Bucket, get_or_create_account
+from dashboard.pages.storage.s3_client import Bucket, element, get_or_create_account
+from dashboard.pages.storage.storage_policies import list_storage_policies
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest
 
@@ -18,10 +20,12 @@ NAME = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 
 
 async def buckets(context: PageRequest, message: str = "", name: str = "") -> Response:
-    """Render the buckets and their sizes, using one listing request."""
+    """Render the buckets and their sizes, and the form that creates a bucket."""
     after = context.query.get("after", "")
     query = {"format": "json", "limit": str(ROWS_MAX + 1), "marker": after}
-    reply = await context.objects("GET", query=query)
+    reply, policies = await asyncio.gather(
+        context.objects("GET", query=query), list_storage_policies(context)
+    )
     rows = reply.body or []
     totals = {
         "objects": int(reply.headers.get("x-account-object-count", 0)),
@@ -38,6 +42,8 @@ async def buckets(context: PageRequest, message: str = "", name: str = "") -> Re
         more=more,
         message=message,
         name=name,
+        policies=policies,
+        selected_policy=context.field("policy") or next(iter(policies)),
     )
 
 
@@ -47,12 +53,18 @@ async def create_bucket(context: PageRequest) -> Response:
     if NAME.fullmatch(name) is None:
         message = "Bucket names must be 3 to 63 lowercase letters, digits, dots and hyphens."
         return await buckets(context, message, name)
+    body = b""
+    if policy := context.field("policy"):
+        constraint = element("LocationConstraint", f":{policy}")
+        body = element("CreateBucketConfiguration", constraint).render().encode()
     try:
-        await Bucket(context, await get_or_create_account(context), name).request("PUT")
+        await Bucket(context, await get_or_create_account(context), name).request("PUT", body=body)
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await buckets(context, error.message, name)
+        is_duplicate = error.code == "BucketAlreadyOwnedByYou"
+        message = f"This project already has a bucket named {name}." if is_duplicate else ""
+        return await buckets(context, message or error.message, name)
     return login.redirect(bucket_url(name))
 
 

@@ -10,6 +10,7 @@ from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
 from dashboard.pages.storage.bucket_paths import breadcrumbs, bucket_url
+from dashboard.pages.storage.folders import next_batch
 from dashboard.pages.storage.s3_client import bucket_of
 from dashboard.render import show
 from dashboard.request_context import PageRequest
@@ -51,12 +52,7 @@ async def delete(context: PageRequest) -> Response:
             after="",
             **template_vars,
         )
-    names, after = list(objects), "".join(context.names("after"))
-    while folders and (limit := DELETE_BATCH_SIZE - len(names)) > 0:
-        query = {"format": "json", "prefix": folders[0], "limit": str(limit), "marker": after}
-        listed = (await context.objects("GET", bucket, query=query)).body or []
-        names += [entry["name"] for entry in listed]
-        folders, after = (folders, names[-1]) if len(listed) == limit else (folders[1:], "")
+    names, folders, after = await next_batch(context, DELETE_BATCH_SIZE)
     if names:
         await _delete_all(context, bucket, names)
     if not folders:

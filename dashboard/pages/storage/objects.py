@@ -12,14 +12,19 @@ from core.auth.s3_signature import Account
 from core.errors import NotFound, Refused, Unavailable
 from core.http.message import Response
 from dashboard import login
-from dashboard.pages.storage.bucket_paths import breadcrumbs, bucket_url, requested_object_name
+from dashboard.pages.storage.bucket_paths import (
+    breadcrumbs,
+    bucket_url,
+    parent_folder,
+    requested_object_name,
+)
 from dashboard.pages.storage.presigning import DOWNLOAD_URL_TTL_S, presigned_get_url
 from dashboard.pages.storage.s3_client import Bucket, get_or_create_account
+from dashboard.pages.storage.shared_links import UNITS_S, ShareForm, create_link
 from dashboard.pages.storage.version_listing import VersionPage, object_versions
 from dashboard.render import is_reachable, show
 from dashboard.request_context import PageRequest
 
-LIFETIMES_S = {"an hour": 3600, "a day": 86_400, "a week": 604_800}
 # Content types that each preview element can show. None of them executes content.
 PREVIEW_TYPES = {
     "img": re.compile(r"image/(png|jpeg|gif|webp|avif)"),
@@ -32,7 +37,7 @@ PREVIEW_TYPES = {
 TEXT_PREVIEW_BYTES = 8192  # Length of a text preview.
 
 
-async def object_detail(context: PageRequest, link: str = "", lifetime: str = "") -> Response:
+async def object_detail(context: PageRequest, link: ShareForm | None = None) -> Response:
     """Render an object's details and actions, or a deleted object's versions."""
     bucket, name = context.path_params["bucket"], requested_object_name(context)
     account, reachable = await _account(context), is_reachable(name)
@@ -53,10 +58,11 @@ async def object_detail(context: PageRequest, link: str = "", lifetime: str = ""
     preview = None
     if account is not None and headers is not None and reachable:
         preview = await _preview(context, account, name, headers)
-    folder = name[: name.rstrip("/").rfind("/") + 1]
+    folder = parent_folder(name)
     return await show(
         context,
         "object.html",
+        400 if link and link.message else 200,
         bucket=bucket,
         name=name,
         label=name.removeprefix(folder),
@@ -68,9 +74,8 @@ async def object_detail(context: PageRequest, link: str = "", lifetime: str = ""
         preview=preview,
         reachable=reachable,
         has_key=account is not None,
-        lifetimes=LIFETIMES_S,
-        link=link,
-        life=lifetime,
+        units=UNITS_S,
+        share=link or ShareForm(),
         versions=versions,
     )
 
@@ -198,12 +203,6 @@ async def download(context: PageRequest) -> Response:
 
 
 async def share(context: PageRequest) -> Response:
-    """Create and show a presigned URL that grants temporary read access."""
-    lifetime = context.field("life")
-    if lifetime not in LIFETIMES_S:
-        raise Refused("BadLife", "A link must be valid for an hour, a day or a week.")
+    """Create and show a link that grants temporary read access."""
     account, name = await get_or_create_account(context), requested_object_name(context)
-    link = presigned_get_url(
-        context, account, context.path_params["bucket"], name, LIFETIMES_S[lifetime]
-    )
-    return await object_detail(context, link, lifetime)
+    return await object_detail(context, create_link(context, account, name))

@@ -9,14 +9,24 @@ from urllib.parse import quote, urlencode
 from core.errors import NotFound, Refused
 from core.http.message import Response
 from dashboard import login
-from dashboard.pages.storage.bucket_paths import breadcrumbs, bucket_url, requested_object_name
+from dashboard.pages.storage.bucket_paths import (
+    breadcrumbs,
+    bucket_url,
+    parent_folder,
+    requested_object_name,
+)
 from dashboard.pages.storage.s3_client import Bucket, bucket_of, element, parse
 from dashboard.pages.storage.version_listing import ROWS_MAX, list_versions, object_versions
 from dashboard.render import confirm, show
-from dashboard.request_context import PageRequest, delete_each
+from dashboard.request_context import PageRequest, delete_each, encode_form_name
 
 CONFIRMED_NAMES_MAX = 10  # Names listed in a confirmation.
 SCANNED_PER_PAGE = 1000  # Versions scanned per page of deleted objects.
+RESULTS = {  # Messages after the actions of the version list.
+    "undelete": "The deletion was undone.",
+    "purge": "The objects and all their versions were permanently deleted.",
+    "remove": "The selected versions were permanently deleted.",
+}
 MODES = ("GOVERNANCE", "COMPLIANCE")
 BYPASS = {"x-amz-bypass-governance-retention": "true"}
 
@@ -25,20 +35,21 @@ BYPASS = {"x-amz-bypass-governance-retention": "true"}
 
 
 async def versions(context: PageRequest) -> Response:
-    """Render the versioning status and the deleted objects that can be restored."""
+    """Render the versioning status, and either all versions or only the deleted objects."""
     bucket, query = await bucket_of(context), context.query
-    prefix = query.get("begins", "")
+    prefix, only_deleted = query.get("begins", ""), query.get("show") == "deleted"
     after = query.get("after", ""), query.get("version", "")
     state, lock, page = await asyncio.gather(
         bucket.configuration("versioning"),
         bucket.configuration("object-lock"),
-        list_versions(bucket, prefix, SCANNED_PER_PAGE, after),
+        list_versions(bucket, prefix, SCANNED_PER_PAGE if only_deleted else ROWS_MAX, after),
     )
-    deleted = [row for row in page.rows if row.is_newest and row.is_delete_marker]
-    next_marker = page.after
-    if len(deleted) > ROWS_MAX:
-        del deleted[ROWS_MAX:]
-        next_marker = deleted[-1].name, deleted[-1].id
+    rows, next_marker = page
+    if only_deleted:
+        rows = [row for row in rows if row.is_newest and row.is_delete_marker]
+    if len(rows) > ROWS_MAX:
+        del rows[ROWS_MAX:]
+        next_marker = rows[-1].name, rows[-1].id
     return await show(
         context,
         "versions.html",
@@ -47,52 +58,68 @@ async def versions(context: PageRequest) -> Response:
         state=state.text_at("Status") if state else "",
         is_locked=lock is not None,
         begins=prefix,
-        deleted=deleted,
+        only_deleted=only_deleted,
+        rows=rows,
         scanned_count=len(page.rows),
         after=next_marker,
+        result=RESULTS.get(query.get("done", ""), ""),
     )
 
 
 async def change(context: PageRequest) -> Response:
-    """Enable or suspend versioning, or undelete or purge the selected objects."""
+    """Enable or suspend versioning, undelete or purge objects, or delete the selected versions."""
     bucket, action = await bucket_of(context), context.path_params["action"]
+    selected = context.names("version" if action == "remove" else "mark")
+    is_confirmed = context.field("sure") == "yes"
     if action in {"keep", "suspend"}:
         state = element("Status", "Enabled" if action == "keep" else "Suspended")
         await bucket.configure("versioning", element("VersioningConfiguration", state))
-    elif action == "undelete":
-        await _undelete(bucket, context.names("mark"))
-    elif action == "purge":
-        markers = context.names("mark")
-        if markers and context.field("sure") != "yes":
-            return await _confirm_purge(context, [marker.partition(" ")[2] for marker in markers])
-        await delete_each(markers, lambda delete_marker: _purge(bucket, delete_marker))
-    else:
+    elif action not in RESULTS:
         raise NotFound("NoPage", "Unknown action.")
-    return login.redirect(f"{bucket_url(bucket.name)}/versions")
+    elif selected and action != "undelete" and not is_confirmed:
+        return await _confirm_deletion(context, [entry.partition(" ")[2] for entry in selected])
+    elif action == "purge":
+        await delete_each(selected, lambda delete_marker: _purge(bucket, delete_marker))
+    else:
+        await _delete_versions(bucket, selected)
+    return login.redirect(_listing_url(context, done=action if selected else ""))
 
 
-async def _undelete(bucket: Bucket, markers: list[str]) -> None:
-    """Remove delete markers, given as `ID NAME`, to expose the previous versions."""
+def _listing_url(context: PageRequest, done: str = "") -> str:
+    """Return the URL of the version list, with the filters of the submitted form."""
+    filters = {"show": context.field("show"), "begins": context.field("begins"), "done": done}
+    query = urlencode({name: value for name, value in filters.items() if value})
+    return f"{bucket_url(context.path_params['bucket'])}/versions{'?' * bool(query)}{query}"
 
-    async def remove(delete_marker: str) -> None:
-        version_id, _, name = delete_marker.partition(" ")
+
+async def _delete_versions(bucket: Bucket, selected: list[str]) -> None:
+    """Permanently delete versions or delete markers, given as `ID NAME`."""
+
+    async def remove(entry: str) -> None:
+        version_id, _, name = entry.partition(" ")
+        if not version_id or not name:  # The request would address the object or the bucket.
+            raise Refused("BadVersion", "The selection does not name a version.")
         await bucket.request("DELETE", name, query={"versionId": version_id})
 
-    await delete_each(markers, remove)
+    await delete_each(selected, remove)
 
 
-async def _confirm_purge(context: PageRequest, names: list[str]) -> Response:
-    more = (
-        f", and {len(names) - CONFIRMED_NAMES_MAX} more" if len(names) > CONFIRMED_NAMES_MAX else ""
-    )
-    return await confirm(
-        context,
-        "Permanently delete all versions of "
-        f"{'this object' if len(names) == 1 else f'these {len(names)} objects'}?",
-        f"This cannot be undone: {', '.join(names[:CONFIRMED_NAMES_MAX])}{more}.",
-        "Delete permanently",
-        f"{bucket_url(context.path_params['bucket'])}/versions",
-    )
+async def _confirm_deletion(context: PageRequest, names: list[str]) -> Response:
+    distinct = list(dict.fromkeys(names))
+    unlisted = len(distinct) - CONFIRMED_NAMES_MAX
+    more = f", and {unlisted} more" if unlisted > 0 else ""
+    warning = f"This cannot be undone: {', '.join(distinct[:CONFIRMED_NAMES_MAX])}{more}."
+    if context.path_params["action"] == "purge":
+        objects = "this object" if len(names) == 1 else f"these {len(names)} objects"
+        subject = f"all versions of {objects}"
+    else:
+        subject = "this version" if len(names) == 1 else f"these {len(names)} versions"
+        warning += (
+            " If you delete a current version or delete marker, the previous version "
+            "becomes current."
+        )
+    title = f"Permanently delete {subject}?"
+    return await confirm(context, title, warning, "Delete permanently", _listing_url(context))
 
 
 async def _purge(bucket: Bucket, delete_marker: str) -> None:
@@ -131,7 +158,7 @@ async def version(context: PageRequest) -> Response:
         bucket.request("GET", name, query={"acl": "", **version_query}),
         bucket.configuration("object-lock"),
     )
-    headers, folder = head.headers, name[: name.rstrip("/").rfind("/") + 1]
+    headers, folder = head.headers, parent_folder(name)
     until = headers.get("x-amz-object-lock-retain-until-date", "").removesuffix("Z")
     now = dt.datetime.fromtimestamp(context.console.env.wall_us() / 1e6, dt.UTC)
     return await show(
@@ -187,8 +214,22 @@ async def act(context: PageRequest) -> Response:
 
 
 async def _restore(context: PageRequest, name: str, version_id: str) -> Response:
-    """Copy a version to make it the latest. Nothing is deleted and no data is moved."""
+    """Copy a version to make it the latest, which moves no data.
+
+    While versioning is suspended, the copy replaces the `null` version, so it needs confirmation.
+    """
     bucket = await bucket_of(context)
+    state = await bucket.configuration("versioning")
+    if state and state.text_at("Status") == "Suspended" and context.field("sure") != "yes":
+        context.form |= {"name": [encode_form_name(name)], "id": [version_id]}
+        return await confirm(
+            context,
+            f"Restore this version of {name}?",
+            "Versioning is suspended, so restoring permanently replaces the content that was "
+            "written without versioning. To keep that content, enable versioning first.",
+            "Restore",
+            object_url(bucket.name, name),
+        )
     source = f"/{quote(bucket.name)}/{quote(name)}?versionId={quote(version_id)}"
     await bucket.request("PUT", name, query={"x-amz-copy-source": source})
     return login.redirect(object_url(bucket.name, name))
