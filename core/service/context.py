@@ -42,7 +42,8 @@ class ServiceContext:
         loops: Background loops, which the process runs until it stops.
         job_queues: The job queues of all enabled services, for monitoring.
         handlers: HTTP handlers by URL prefix, for requests that bypass the API pipeline.
-        request_observers: Functions that receive the project ID of each client request.
+        request_observers: Functions that receive the project ID, the status and the duration in
+            seconds of each client request.
         cleanup: Callbacks that run in reverse order after the process has stopped serving.
     """
 
@@ -57,7 +58,7 @@ class ServiceContext:
     loops: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
     job_queues: list[JobQueue[Any]] = field(default_factory=list)
     handlers: dict[str, Handler] = field(default_factory=dict)
-    request_observers: list[Callable[[str], None]] = field(default_factory=list)
+    request_observers: list[Callable[[str, int, float], None]] = field(default_factory=list)
     cleanup: AsyncExitStack = field(default_factory=AsyncExitStack)
     _policies: dict[str, Policy] = field(default_factory=dict)
     _provided: dict[object, Any] = field(default_factory=dict)

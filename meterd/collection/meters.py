@@ -55,9 +55,9 @@ ACCOUNT_METERS = (
     "storage.objects.outgoing.bytes",
 )
 BUCKET_METERS = tuple(name.replace("storage.", "storage.containers.") for name in ACCOUNT_METERS)
-API_REQUEST = "api.request"
+API_REQUEST, API_ERRORS, API_DURATION = "api.request", "api.request.errors", "api.request.duration"
 TRAFFIC: Mapping[str, Mapping[str, str]] = {
-    "identity": {API_REQUEST: REQUESTS},
+    "identity": {API_REQUEST: REQUESTS, API_ERRORS: REQUESTS, API_DURATION: "s"},
     "swift_account": dict(
         zip(ACCOUNT_METERS + BUCKET_METERS, (REQUESTS, BYTES, BYTES) * 2, strict=True)
     ),

@@ -1,4 +1,4 @@
-"""Counting of API requests per project in this process.
+"""Counting of API requests, their errors and their total duration per project in this process.
 
 One point is written for each minute with requests, so `sum` gives the total for a period. Every
 authenticated request counts, regardless of its status. Calls between services do not.
@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter
+from collections import defaultdict
 
 import sqlalchemy as sa
 
 from core.auth.service_token import SERVICE
 from core.errors import RingstackError
-from meterd.collection.meters import API_REQUEST
+from meterd.collection.meters import API_DURATION, API_ERRORS, API_REQUEST
 from meterd.collection.pollsters import BATCH_SIZE, caller_resource
 from meterd.collection.resource_registry import ResourceRegistry, ResourceSample
 from meterd.service import Service
@@ -26,35 +26,43 @@ FLUSH_INTERVAL_S = 60.0
 SHUTDOWN_TIMEOUT_S = 1.0
 
 
+def _no_requests() -> dict[str, float]:
+    return dict.fromkeys((API_REQUEST, API_ERRORS, API_DURATION), 0.0)
+
+
 class RequestCounter:
     """Request counter of one process."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._registry = ResourceRegistry(service)
-        self._counts = Counter[str]()
+        self._totals: dict[str, dict[str, float]] = defaultdict(_no_requests)  # By project.
         # Unwritten samples, retried with the same timestamp so that they count once.
         self._unwritten: list[ResourceSample] = []
 
-    def count(self, project_id: str) -> None:
+    def count(self, project_id: str, status: int, duration_s: float) -> None:
         """Count one request, unless it has no project or comes from a service."""
         if project_id and project_id != SERVICE.project_id:
-            self._counts[project_id] += 1
+            totals = self._totals[project_id]
+            totals[API_REQUEST] += 1
+            totals[API_ERRORS] += status >= 400
+            totals[API_DURATION] += duration_s
 
     async def store(self) -> None:
-        """Store each project's API request count as a sample, and reset the counts.
+        """Store each project's totals as a sample, and reset them.
 
         If the write raises Unavailable or Full, the samples are kept and the next call retries
         them.
         """
         await self._write()
-        counted, self._counts, now_us = self._counts, Counter(), self._service.now_us()
-        if API_REQUEST in settings_of(self._service).traffic:
-            self._unwritten = [
-                ResourceSample(caller_resource(project, now_us), now_us, {API_REQUEST: float(n)})
-                for project, n in counted.items()
-            ]
-            await self._write()
+        counted, self._totals = self._totals, defaultdict(_no_requests)
+        now_us, enabled_meters = self._service.now_us(), settings_of(self._service).traffic
+        self._unwritten = [
+            ResourceSample(caller_resource(project, now_us), now_us, values)
+            for project, totals in counted.items()
+            if (values := {name: totals[name] for name in totals if name in enabled_meters})
+        ]
+        await self._write()
 
     async def _write(self) -> None:
         while self._unwritten:

@@ -189,5 +189,7 @@ def test_api_requests_are_counted_per_calling_project(site: ConsoleHarness) -> N
     for caller, path in ((user, "flavors"), (user, "servers/none"), (admin, "flavors")):
         site.call_api(caller, "GET", f"{COMPUTE}/{path}")
     assert request_counts() == [3, *before]  # Includes the previous query.
-    (meter,) = site.call_api(user, "GET", "/metering/v2/meters?unique=true").body
-    assert (meter["name"], meter["type"]) == ("api.request", "delta")
+    meters = site.call_api(user, "GET", "/metering/v2/meters?unique=true").body
+    assert {(meter["name"], meter["type"]) for meter in meters} == {
+        (f"api.request{suffix}", "delta") for suffix in ("", ".errors", ".duration")
+    }
