@@ -34,7 +34,7 @@ from dashboard.request_context import (
 SLICES = 128
 ITEMS_MAX = 8
 NEARLY_FULL_PERCENT = 80
-REDUNDANCY = "redundancy"  # This finding is shown beside the capacity, where copies are counted.
+REDUNDANCY = "redundancy"  # This finding is a lasting property, so it has its own section.
 
 
 class AttentionItem(NamedTuple):
@@ -126,13 +126,12 @@ async def overview(context: PageRequest) -> Response:
     ]
     items.sort(key=lambda item: item.severity != "bad")
     service_errors = list(dict.fromkeys(service_errors))
-    findings = cloud["health"]["findings"] if cloud else ()
     ring = cloud["ring"] if cloud else None
     return await show(
         context,
         "overview.html",
         headline=summary(cloud, len(items) + len(service_errors), context.session.project_name),
-        redundancy=[finding["text"] for finding in findings if finding["name"] == REDUNDANCY],
+        redundancy=redundancy_warnings(cloud),
         silent=service_errors,
         todos=items[:ITEMS_MAX],
         more=max(0, len(items) - ITEMS_MAX),
@@ -163,7 +162,13 @@ def limits_of(
         ("vCPUs", compute, "totalCoresUsed", "maxTotalCores", ""),
         ("Memory", compute, "totalRAMUsed", "maxTotalRAMSize", "MiB"),
         ("Volumes", volumes, "totalVolumesUsed", "maxTotalVolumes", ""),
-        ("Volume storage", volumes, "totalGigabytesUsed", "maxTotalVolumeGigabytes", "GB"),
+        (
+            "Volume storage",
+            volumes,
+            "totalGigabytesUsed",
+            "maxTotalVolumeGigabytes",
+            "GB",
+        ),
     ]
     limits = [
         Limit(name, values[used], values[max_key], unit)
@@ -197,6 +202,8 @@ def limit_warnings(limits: Sequence[Limit]) -> list[AttentionItem]:
             limit.severity,
             f"{limit.name}: {'quota reached' if limit.percent >= 100 else 'quota nearly reached'}",
             f"{limit.text}. Delete unused resources, or request a quota increase.",
+            f"{PREFIX}/limits",
+            "View quotas",
         )
         for limit in limits
         if limit.severity and limit.used
@@ -261,19 +268,27 @@ def health_items(cloud: dict[str, Any]) -> list[AttentionItem]:
     return sorted(items, key=lambda item: item.severity != "bad")
 
 
+def redundancy_warnings(cloud: dict[str, Any] | None) -> list[str]:
+    """Return the health report's warnings about replicas that share a disk."""
+    findings = cloud["health"]["findings"] if cloud else ()
+    return [finding["text"] for finding in findings if finding["name"] == REDUNDANCY]
+
+
 def summary(cloud: dict[str, Any] | None, attention_count: int, project: str) -> str:
     """Return the page's headline.
 
     Args:
         cloud: The operator API's health report; None for users without access to it.
-        attention_count: The length of the "Needs attention" list. The headline uses no other
-            source, so that it cannot contradict the list.
+        attention_count: The length of the "Needs attention" list. The headline reports no
+            failure from another source, so that it cannot contradict the list.
         project: The name of the current project.
     """
     if attention_count == 1:
         return "1 item needs attention"
     if attention_count:
         return f"{attention_count} items need attention"
+    if redundancy_warnings(cloud):
+        return "Running with limited redundancy"
     return "No issues found" if cloud else f"No issues found in {project}"
 
 
@@ -306,5 +321,10 @@ def resource_summaries(
     if volumes:
         count, space = volumes["totalVolumesUsed"], volumes["totalGigabytesUsed"]
         text = f"{count:,} with {space:,} GB" if count else ""
+        if snapshots := volumes["totalSnapshotsUsed"]:  # The API reports only the combined size.
+            text = (
+                f"{count:,} volume{'s' * (count != 1)} and "
+                f"{snapshots:,} snapshot{'s' * (snapshots != 1)}, {space:,} GB in total"
+            )
         summaries.append(ResourceSummary("Volumes", "volumes", text, "Create volume"))
     return summaries

@@ -28,12 +28,13 @@ from dashboard.pages.storage import (
     websites,
     zip_download,
 )
-from dashboard.pages.telemetry import alarms, measurements, usage
+from dashboard.pages.telemetry import alarms, measurements, overview_charts, usage
 from dashboard.request_context import PageRequest
 
 PageHandler = Callable[[PageRequest], Awaitable[Response]]
 PAGES: dict[tuple[str, str], PageHandler] = {
     ("GET", "/overview"): overview.overview,
+    ("GET", "/overview/metrics"): overview_charts.overview_charts,
     ("GET", "/ring"): ring.ring,
     ("GET", "/ring/change"): ring.change,
     ("POST", "/ring/devices"): ring.add_device,

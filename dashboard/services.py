@@ -19,7 +19,7 @@ REQUIRED_SERVICES = {
     "orchestration": re.compile(r"stacks?\b"),
     "alarming": re.compile(r"alarms?\b"),
     "metric": re.compile(r"usage\b"),
-    "metric-storage": re.compile(r"\w+/[^/]+/measurements"),
+    "metric-storage": re.compile(r"\w+/[^/]+/measurements|overview/metrics"),
     "operate": re.compile(r"(ring|nodes|request|why)\b"),
 }
 

@@ -103,3 +103,21 @@ const enhance = (chart) => {
 const enhanceNewCharts = () => document.querySelectorAll(".chart:has(.plot[role=img])").forEach(enhance);
 new MutationObserver(enhanceNewCharts).observe(document.querySelector("main"), { childList: true, subtree: true });
 enhanceNewCharts();
+
+// The overview loads its charts from another page, so that slow telemetry cannot delay it.
+const embedded = document.querySelector("[data-charts]");
+const loadCharts = async () => {
+  if (document.hidden && embedded.querySelector(".charts") || embedded.querySelector(".plot.active")) return;
+  const response = await fetch(`${embedded.dataset.charts}?shown_in=${document.body.dataset.mark}`).catch(() => null);
+  const html = response?.ok ? await response.text().catch(() => "") : "";
+  const charts = new DOMParser().parseFromString(html, "text/html").querySelector(".charts"), notice = htmlElement("p", "The charts could not be loaded.");
+  notice.className = "no-chart";
+  if (!embedded.contains(document.activeElement)) embedded.replaceChildren(charts ?? notice);
+};
+if (embedded) {
+  const main = document.querySelector("main");
+  // A refreshed live section contains an empty placeholder again.
+  new MutationObserver(() => { if (!embedded.isConnected) main.querySelector("[data-charts]")?.replaceWith(embedded); }).observe(main, { childList: true });
+  loadCharts();
+  setInterval(loadCharts, MINUTE_MS);
+}

@@ -23,7 +23,7 @@ PAGE_PATHS = (
     *("buckets", "keys", "servers", "servers/new", "volumes", "networks", "none"),
     *("stacks", "stacks/new"),
     *("images", "images/new", "backups", "networks/map", "addresses", "security-groups"),
-    *("overview", "ring", "ring/change", "nodes", "why"),
+    *("overview", "overview/metrics", "ring", "ring/change", "nodes", "why"),
     *("people", "users", "projects", "providers", "limits", "account"),
 )
 BUCKET_TABS = ("folder", "versions", "access", "lifecycle", "protection", "website")

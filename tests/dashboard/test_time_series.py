@@ -13,7 +13,7 @@ from dashboard.charts import units
 from dashboard.charts.axes import ValueAxis, time_ticks, value_axis
 from dashboard.charts.capacity import capacity_chart
 from dashboard.charts.time_series import Paths, Threshold, chart_of, paths_of
-from dashboard.pages.telemetry.measurements import STEPS
+from dashboard.pages.telemetry.range_queries import STEPS
 from dashboard.render import GZIP_LEVEL, TEMPLATES
 
 DAY_S = 86_400

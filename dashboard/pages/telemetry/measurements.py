@@ -5,56 +5,32 @@ from __future__ import annotations
 import asyncio
 import datetime as dt
 import json
-import math
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple
-from urllib.parse import quote, urlencode
+from collections.abc import Mapping, Sequence
+from typing import Any
+from urllib.parse import quote
 
 from core.http.message import Response
-from dashboard.charts import time_series, units
+from dashboard.charts import units
 from dashboard.charts.time_series import Point
 from dashboard.pages.compute.servers import API_PATH, VERSION, server_url
 from dashboard.pages.compute.servers import SERVICE as COMPUTE
 from dashboard.pages.storage import volumes
 from dashboard.pages.storage.s3_client import bucket_of
+from dashboard.pages.telemetry.range_queries import (
+    SAMPLE_INTERVAL_S,
+    SPANS,
+    ChartSpec,
+    TimeRange,
+    charts_of,
+    query_meters,
+    selected_range,
+)
 from dashboard.render import show
 from dashboard.request_context import PageRequest, raise_for_status
 
 SERVICE = "The telemetry service"
-STEPS = 240  # Maximum number of steps per chart.
 RATE_WINDOW_S = 300  # Averaging window for rates, unless the step is longer.
-SAMPLE_INTERVAL_S = 60  # Interval between measurements.
 GAUGE_WINDOW_S = 600  # How long a size sample stays valid: twice its usual interval.
-
-
-class Span(NamedTuple):
-    """Selectable time range, with its labels and its length in seconds."""
-
-    name: str
-    length: str
-    seconds: int
-
-
-SPANS: Mapping[str, Span] = {
-    "hour": Span("Hour", "an hour", 3600),
-    "day": Span("Day", "a day", 86_400),
-    "week": Span("Week", "a week", 7 * 86_400),
-    "month": Span("Month", "a month", 30 * 86_400),
-}
-
-
-class ChartSpec(NamedTuple):
-    """Definition of a chart.
-
-    `lines` maps labels to meters. Each value is multiplied by `factor`, and then formatted with
-    `format_value`. The value axis reaches at least `top`.
-    """
-
-    title: str
-    lines: Mapping[str, str]
-    format_value: Callable[[float], str]
-    top: float = 0
-    factor: float = 1
 
 
 DISKS = ChartSpec(
@@ -157,40 +133,11 @@ def _gauge_expression(names: str, selector: str, step_s: int) -> str:
     return f"max by (counter) (last_over_time({range_selector}))"
 
 
-class TimeRange(NamedTuple):
-    """Time range and step of a page's charts."""
-
-    span: Span
-    start_s: int
-    end_s: int
-    step_s: int
-
-
-def _time_range(context: PageRequest) -> TimeRange:
-    span = SPANS.get(context.query.get("span", "hour"), SPANS["hour"])
-    end_s = context.console.env.wall_us() // 1_000_000
-    return TimeRange(
-        span, end_s - span.seconds, end_s, max(SAMPLE_INTERVAL_S, span.seconds // STEPS)
-    )
-
-
 def chart_context(
     specs: Sequence[ChartSpec], points_by_meter: Mapping[str, list[Point]], time_range: TimeRange
 ) -> dict[str, Any]:
     """Return the template context with the charts that have data."""
-    charts = (
-        time_series.chart_of(
-            spec.title,
-            [
-                (name, [(at, spec.factor * value) for at, value in points_by_meter.get(meter, ())])
-                for name, meter in spec.lines.items()
-            ],
-            (time_range.start_s, time_range.end_s, time_range.step_s),
-            spec.format_value,
-            top=spec.top,
-        )
-        for spec in specs
-    )
+    charts = charts_of(specs, points_by_meter, time_range)
     return {
         "charts": [chart for chart in charts if chart is not None],
         "spans": SPANS,
@@ -200,12 +147,12 @@ def chart_context(
 
 async def server(context: PageRequest) -> Response:
     """Render a server's charts for the last hour, day, week or month."""
-    server_id, time_range = quote(context.path_params["server"], safe=""), _time_range(context)
+    server_id, time_range = quote(context.path_params["server"], safe=""), selected_range(context)
     # Keep only characters that IDs contain.
     name = "".join(char for char in server_id if char.isalnum() or char == "-")
     reply, lines = await asyncio.gather(
         context.call_api("GET", f"{API_PATH}/servers/{server_id}", headers=VERSION),
-        _query_range(context, server_expression(name, time_range.step_s), time_range),
+        query_meters(context, server_expression(name, time_range.step_s), time_range),
     )
     server_info = raise_for_status(COMPUTE, reply).body["server"]
     page_url = server_url(server_info["id"])
@@ -220,9 +167,9 @@ async def server(context: PageRequest) -> Response:
 
 async def volume(context: PageRequest) -> Response:
     """Render a volume's charts for the last hour, day, week or month."""
-    name, time_range = quote(context.path_params["volume"], safe=""), _time_range(context)
+    name, time_range = quote(context.path_params["volume"], safe=""), selected_range(context)
     volume_info = (await volumes.call_api(context, "GET", f"/volumes/{name}"))["volume"]
-    lines = await _query_range(
+    lines = await query_meters(
         context, volume_expression(volume_info, time_range.step_s), time_range
     )
     return await show(
@@ -239,9 +186,9 @@ async def bucket(context: PageRequest) -> Response:
     At times when the bucket has an object count but no traffic sample, its traffic and request
     rates are drawn as 0.
     """
-    name, time_range = context.path_params["bucket"], _time_range(context)
+    name, time_range = context.path_params["bucket"], selected_range(context)
     selector = _selector(f"{context.session.project_id}_{name}")
-    lines = await _query_range(context, bucket_expression(selector, time_range.step_s), time_range)
+    lines = await query_meters(context, bucket_expression(selector, time_range.step_s), time_range)
     if not lines:
         # Raise NotFound if the bucket does not exist.
         await (await bucket_of(context)).request("HEAD")
@@ -250,25 +197,3 @@ async def bucket(context: PageRequest) -> Response:
         lines[meter] = sorted((idle | dict(lines.get(meter, ()))).items())
     charts = chart_context(BUCKET_CHARTS, lines, time_range)
     return await show(context, "bucket-measurements.html", bucket=name, selector=selector, **charts)
-
-
-async def _query_range(
-    context: PageRequest, query: str, time_range: TimeRange
-) -> dict[str, list[Point]]:
-    """Run a range query and return the finite points by meter."""
-    params = {
-        "query": query,
-        "start": time_range.start_s,
-        "end": time_range.end_s,
-        "step": time_range.step_s,
-    }
-    reply = await context.call_api("GET", f"/prometheus/api/v1/query_range?{urlencode(params)}")
-    data: Any = raise_for_status(SERVICE, reply).body["data"]
-    return {
-        series["metric"].get("counter", ""): [
-            (instant, float(value))
-            for instant, value in series["values"]
-            if math.isfinite(float(value))
-        ]
-        for series in data["result"]
-    }

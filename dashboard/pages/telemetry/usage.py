@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 from core.errors import Refused
 from core.http.message import Response
-from dashboard.pages.telemetry.measurements import SERVICE
+from dashboard.pages.telemetry.range_queries import SERVICE
 from dashboard.render import show
 from dashboard.request_context import PageRequest, raise_for_status
 
