@@ -91,6 +91,28 @@ def test_guest_that_reappears_after_its_deletion_is_removed(small: ComputeHarnes
     assert small.run(desired_after()) == []
 
 
+def test_device_that_reappears_after_its_detach_is_removed(small: ComputeHarness) -> None:
+    """A late attach call must be undone, but the removal orders must not grow without limit."""
+    name = small.boot(networks="none")["id"]
+    host = small.show(name)["OS-EXT-SRV-ATTR:host"]
+    hypervisor, volume = small.fakes[host], small.volumes.add(size_gb=1)
+    guest, path = hypervisor.machines[name], f"/servers/{name}/os-volume_attachments"
+    [root_disk] = guest.disks
+    for _ in range(sent_state.REMOVED_DEVICES_MAX + 2):
+        assert small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}}).status == 200
+        small.run_until_idle()
+        [disk] = (disk for key, disk in guest.disks.items() if key != root_disk)
+        assert small.call("DELETE", f"{path}/{volume.id}").status == 202
+        small.run_until_idle()
+    [server] = small.run(desired_state.prepare_to_send(small.service, host)).servers
+    assert len(server.gone) == sent_state.REMOVED_DEVICES_MAX
+    guest.disks[disk.attachment_id] = disk
+    small.run(small.agents[host].reconcile_once())
+    small.begin()  # Start other work, so that `run_until_idle` has a job to wait for.
+    small.run_until_idle()
+    assert list(guest.disks) == [root_disk]
+
+
 def test_servers_stop_and_start_after_a_database_restore(small: ComputeHarness) -> None:
     """The hosts have already executed commands with higher IDs than those in the backup."""
     name = small.boot()["id"]
