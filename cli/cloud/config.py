@@ -25,7 +25,7 @@ from cli.cloud.desired_config import (
 from cli.options import data_option, json_option
 from cli.settings import file as settings_file
 from cli.settings.conversion import applied_values
-from cli.settings.desired import ENVIRONMENT, KEPT, DesiredSettings
+from cli.settings.desired import ENVIRONMENT, RETAINED, DesiredSettings
 from cli.settings.schema import SETTINGS, Values, describe_invalid, describe_unknown
 from core.errors import Conflict, Refused, RingstackError
 from core.installation import Installation
@@ -202,7 +202,7 @@ def _print_notes(desired: DesiredSettings, edits: Values, overridden: Sequence[s
     for key in edits:
         if key in overridden:
             click.echo(f"{SETTINGS[key].variable} overrides {key} while the variable is set.")
-        elif desired.source(key) == KEPT:
+        elif desired.source(key) == RETAINED:
             click.echo(f"{key} keeps its current value, {_text(key, desired.value(key))}.")
 
 

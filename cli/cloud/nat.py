@@ -37,7 +37,7 @@ def nat() -> None:
 @data_option
 def on(data: Path) -> None:
     """Enable outbound NAT: IP forwarding, address translation and external DNS."""
-    set_nat(Installation(data), wanted=True)
+    set_nat(Installation(data), enabled=True)
     click.echo(
         "NAT enabled: guests behind a router with an external gateway get outbound access "
         "within a few seconds"
@@ -48,20 +48,20 @@ def on(data: Path) -> None:
 @data_option
 def off(data: Path) -> None:
     """Disable outbound NAT. IP forwarding stays enabled, because other software may need it."""
-    set_nat(Installation(data), wanted=False)
+    set_nat(Installation(data), enabled=False)
     click.echo("NAT disabled: guests can reach only this machine")
 
 
-def set_nat(installation: Installation, *, wanted: bool) -> None:
+def set_nat(installation: Installation, *, enabled: bool) -> None:
     """Save the NAT setting and restart the network agent so that it takes effect."""
     installation.config()  # Raises if there is no cloud in the data directory.
     desired = DesiredSettings(installation)
-    desired.file.update({"network.nat": wanted or None})
+    desired.file.update({"network.nat": enabled or None})
     desired.file.check()
     try:
         save_edits(desired)
         config = installation.config()
-        network = msgspec.structs.replace(config.network, nat=wanted)
+        network = msgspec.structs.replace(config.network, nat=enabled)
         installation.write_config(msgspec.structs.replace(config, network=network))
         if installation.separate_agents():
             return  # The agent supervisor detects the change.

@@ -16,7 +16,8 @@ from core.errors import Refused
 from core.installation import Installation
 from core.settings.node import NodeSettings
 
-OPTION, ENVIRONMENT, FILE, KEPT, DEFAULT = "option", "environment", "file", "kept", "default"
+OPTION, ENVIRONMENT, FILE, DEFAULT = "option", "environment", "file", "default"
+RETAINED = "kept"  # The value of the last start, for a setting that has no other source.
 MISSPELLING_SIMILARITY = 0.85
 Struct = TypeVar("Struct", bound=msgspec.Struct)
 
@@ -72,7 +73,7 @@ class DesiredSettings:
         self.is_joining = False
         self.environment = environment_values(os.environ)
         recorded = applied_values(installation, self.applied) if self.applied else {}
-        self._kept = {key: value for key, value in recorded.items() if SETTINGS[key].is_kept}
+        self._retained = {key: value for key, value in recorded.items() if SETTINGS[key].is_kept}
 
     def add_options(self, options: Values) -> None:
         """Override settings with command-line options, and add the options to the file.
@@ -105,11 +106,11 @@ class DesiredSettings:
             OPTION: self.options,
             ENVIRONMENT: self.environment,
             FILE: self.file.values,
-            KEPT: self._kept,
+            RETAINED: self._retained,
         }
 
     def source(self, key: str) -> str:
-        """Return OPTION, ENVIRONMENT, FILE, KEPT or DEFAULT."""
+        """Return OPTION, ENVIRONMENT, FILE, RETAINED or DEFAULT."""
         return next((name for name, values in self._layers().items() if key in values), DEFAULT)
 
     def value(self, key: str) -> Any:
@@ -124,7 +125,7 @@ class DesiredSettings:
     def keys_from_environment(self) -> tuple[str, ...]:
         """Return the keys whose values must not reach the file."""
         earlier = self.applied.from_environment if self.applied else ()
-        return (*self.environment, *(key for key in earlier if self.source(key) == KEPT))
+        return (*self.environment, *(key for key in earlier if self.source(key) == RETAINED))
 
     def label(self, key: str) -> str:
         """Return a setting as the operator wrote it, for an error message."""

@@ -35,8 +35,8 @@ def apply_options(cloud: Installation, **options: object) -> dict[str, str]:
 
     @click.command()
     @public_options
-    def configure(**given: object) -> None:
-        apply_settings(resolve(cloud, option_values(cloud, given)))
+    def configure(**options: object) -> None:
+        apply_settings(resolve(cloud, option_values(cloud, options)))
 
     arguments = [
         {True: "--tls", False: "--no-tls"}.get(value, f"--{name.replace('_', '-')}={value}")
@@ -87,7 +87,7 @@ def test_public_urls_omit_the_self_signed_ca(cloud: Installation) -> None:
 
 
 @pytest.mark.parametrize(
-    ("told", "kept"),
+    ("url", "origin"),
     [
         ("https://Cloud.Example.org:443/", "https://cloud.example.org"),
         ("http://cloud:80", "http://cloud"),
@@ -95,9 +95,9 @@ def test_public_urls_omit_the_self_signed_ca(cloud: Installation) -> None:
         ("https://wölke.example", "https://xn--wlke-5qa.example"),
     ],
 )
-def test_public_urls_are_normalized_like_browser_origins(told: str, kept: str) -> None:
+def test_public_urls_are_normalized_like_browser_origins(url: str, origin: str) -> None:
     """They are compared with the Origin that browsers send."""
-    assert normalize_url(told) == kept
+    assert normalize_url(url) == origin
 
 
 def test_certificate_symlinks_are_not_resolved(cloud: Installation, tmp_path: Path) -> None:

@@ -315,11 +315,11 @@ def test_concurrent_edit_is_not_overwritten(cloud: Installation) -> None:
 
 
 def test_nat_survives_the_next_start(cloud: Installation) -> None:
-    for wanted in (True, False):
-        set_nat(cloud, wanted=wanted)
-        assert cloud.config().network.nat is wanted
+    for enabled in (True, False):
+        set_nat(cloud, enabled=enabled)
+        assert cloud.config().network.nat is enabled
         apply_options(cloud)
-        assert cloud.config().network.nat is wanted
+        assert cloud.config().network.nat is enabled
 
 
 def install_old_cloud(data: Path) -> Installation:
