@@ -106,6 +106,7 @@ def download_range(sdk: Connection, image: str, start: int, length: int) -> byte
     return bytes(reply.content)
 
 
+@pytest.mark.long
 def test_openstack_cli_volume_workflow(blocks: RunningCloud) -> None:
     """`openstack volume` creates, updates, extends, snapshots, clones and deletes."""
 

@@ -76,6 +76,7 @@ def test_deleted_index_is_rebuilt_from_log(synced: RunningCloud) -> None:
     assert json.loads(cloud.run(*listing).stdout)["Contents"] == before
 
 
+@pytest.mark.long
 def test_rclone_copies_through_both_apis(cloud: RunningCloud, small_tree: Path) -> None:
     """A tree written through Swift downloads identically through S3."""
     config = write_rclone_config(cloud, cloud.data.parent)

@@ -133,6 +133,7 @@ def wait_for_status(cloud: RunningCloud, name: str, status: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_openstacksdk_boots_attaches_and_removes(cloud: RunningCloud) -> None:
     """The SDK waits for each operation, so none may remain unfinished."""
     process = cloud.run(sys.executable, "-c", SDK_SCRIPT)

@@ -28,7 +28,7 @@ def fresh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     [
         pytest.param("guides/identity.md", 8, marks=pytest.mark.long),
         pytest.param("guides/block-storage.md", 8, marks=pytest.mark.long),
-        ("guides/images.md", 6),
+        pytest.param("guides/images.md", 6, marks=pytest.mark.long),
         pytest.param("guides/iam.md", 2, marks=pytest.mark.long),
         pytest.param("guides/versions.md", 3, marks=pytest.mark.long),
         pytest.param("guides/networks.md", 6, marks=pytest.mark.long),

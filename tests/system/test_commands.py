@@ -239,6 +239,7 @@ def run_until_signal(running: RunningCloud, signal_number: int) -> None:
         assert marker.read_bytes().startswith(b"clean")
 
 
+@pytest.mark.long
 def test_foreground_run_stops_cleanly_on_signals(tmp_path: Path) -> None:
     """After Ctrl-C or SIGTERM, all processes exit and the next start replays nothing."""
     running = RunningCloud(tmp_path / "data")
