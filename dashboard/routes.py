@@ -9,7 +9,7 @@ from core.errors import NotFound
 from core.http.message import Response
 from dashboard import overview
 from dashboard.pages.admin import nodes, requests, ring, why
-from dashboard.pages.compute import images, servers, stacks
+from dashboard.pages.compute import images, servers, stack_creation, stack_update, stacks
 from dashboard.pages.identity import account, keys, project_members, projects, providers, users
 from dashboard.pages.network import floating_ips, networks, routers, security_groups
 from dashboard.pages.storage import (
@@ -117,11 +117,16 @@ PAGES: dict[tuple[str, str], PageHandler] = {
     ("PUT", "/image/{image}/file"): images.upload_file,
     ("POST", "/image/{image}/{action}"): images.act,
     ("GET", "/stacks"): stacks.stacks,
-    ("POST", "/stacks"): stacks.create_stack,
-    ("GET", "/stacks/new"): stacks.new_stack,
+    ("POST", "/stacks"): stack_creation.create_stack,
+    ("GET", "/stacks/new"): stack_creation.new_stack,
     ("POST", "/stacks/delete"): stacks.delete,
     ("GET", "/stack/{stack}"): stacks.stack,
-    ("POST", "/stack/{stack}/{action}"): stacks.act,
+    ("GET", "/stack/{stack}/events"): stacks.events,
+    ("GET", "/stack/{stack}/template"): stacks.template,
+    ("GET", "/stack/{stack}/update"): stack_update.update_form,
+    ("POST", "/stack/{stack}/update"): stack_update.update,
+    ("POST", "/stack/{stack}/preview"): stack_update.preview,
+    ("POST", "/stack/{stack}/cancel"): stack_update.cancel,
     ("GET", "/alarms"): alarms.alarms,
     ("POST", "/alarms"): alarms.create_alarm,
     ("POST", "/alarms/delete"): alarms.delete,

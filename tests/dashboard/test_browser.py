@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 HOSTILE_NAME = "<img src=x onerror=alert(1)>.txt"
 PAGE_PATHS = (
     *("buckets", "keys", "servers", "servers/new", "volumes", "networks", "none"),
-    *("stacks", "stacks/new"),
+    *("stacks", "stacks/new", "stacks/new?example=web-server"),
     *("images", "images/new", "backups", "networks/map", "addresses", "security-groups"),
     *("overview", "overview/metrics", "ring", "ring/change", "nodes", "why"),
     *("people", "users", "projects", "providers", "limits", "account"),

@@ -25,6 +25,7 @@ from urllib.request import urlopen
 
 import pytest
 
+from dashboard.pages.compute.stack_creation import EXAMPLE_TEXTS
 from tests.dashboard.browser import origin_of
 from tests.dashboard.cloud_resources import (
     LIST_PATHS,
@@ -40,10 +41,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 PLUGINS = ("python-openstackclient==10.5.0", "python-heatclient==5.3.0", "aodhclient==3.12.0")
 BY_FORM, BY_COMMAND = "twin-a", "twin-b"
 PASSWORD = "a long password, 1"
-TEMPLATE = """heat_template_version: 2018-08-31
-parameters: {size: {type: number}}
-resources: {disk: {type: OS::Cinder::Volume, properties: {size: {get_param: size}}}}
-"""
+TEMPLATE = EXAMPLE_TEXTS["volume"]
+NEW_TEMPLATE = TEMPLATE.replace("A block storage volume", "A new volume")
 # Values that differ between any two resources: IDs, times of day, addresses and counters.
 UNIQUE_VALUES = re.compile(
     r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|(?<=\d{4}-\d\d-\d\d)[T ][\d:.+]+Z?|(\w\w:){5}\w\w"
@@ -219,16 +218,16 @@ FLOWS = {
     "security group deleted": delete_flow("security-groups", "guard"),
     "network deleted": delete_flow("networks", "network subnet"),
     "stack": Flow(
-        "stacks/new", "Create", "create", "stack parameters",
-        "name={name} template='{template}' parameters=size:1", "TEMPLATE={hot} KEY=size VALUE=1",
+        "stacks/new?example=volume", "Create stack", "create", "stack parameters",
+        "name={name} parameter.size_gb=2", "TEMPLATE={hot} KEY=size_gb VALUE=2",
     ),
     "stack changed": Flow(
-        "stack/{stack}", "Update stack", "parameter", "stack parameters", "parameters=size:2",
-        "KEY=size VALUE=2",
+        "stack/{stack}/update", "Update stack", "parameter", "stack parameters",
+        "parameter.size_gb=3", "KEY=size_gb VALUE=3",
     ),
     "stack of another template": Flow(
-        "stack/{stack}", "Update stack", "update", "stack parameters",
-        "template='{template}description: new'", "TEMPLATE={hot}.new",
+        "stack/{stack}/update", "Update stack", "template", "stack parameters",
+        "template_file={hot}.new", "TEMPLATE={hot}.new", ("Edit or replace the template",),
     ),
     "stack deleted": delete_flow("stacks", "stack"),
     "disk staged": Flow(
@@ -361,7 +360,7 @@ def twins(cloud: RunningCloud) -> Iterator[tuple[Twin, Twin]]:
     (home / "files").mkdir()
     (home / "files" / "it's here").write_text("hello")
     (home / "hot.yaml").write_text(TEMPLATE)
-    (home / "hot.yaml.new").write_text(f"{TEMPLATE}description: new")
+    (home / "hot.yaml.new").write_text(NEW_TEMPLATE)
     web.files["/disk.raw"] = os.urandom(1 << 20)
     (home / "disk").write_bytes(web.files["/disk.raw"])
     placeholders = {"files": f"{home}/files", "hot": f"{home}/hot.yaml", "disk": f"{home}/disk"}
@@ -373,7 +372,7 @@ def twins(cloud: RunningCloud) -> Iterator[tuple[Twin, Twin]]:
         "demo": resources.id_of("project", "demo"),
         "way": resources.id_of("router", "router"),
     }
-    placeholders |= {"url": f"{web.url}/disk.raw", "template": TEMPLATE}
+    placeholders |= {"url": f"{web.url}/disk.raw"}
     first, second = (
         Twin(resources, home / name, name, **placeholders) for name in (BY_FORM, BY_COMMAND)
     )

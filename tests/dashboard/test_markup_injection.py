@@ -139,7 +139,15 @@ def create_infrastructure(resources: CloudResources) -> str:
         **alarm_fields,
     )
     template = {"heat_template_version": "2018-08-31", "description": LONG_PAYLOAD}
+    parameter = {"type": "string"} | dict.fromkeys(
+        ("label", "description", "default"), LONG_PAYLOAD
+    )
     parts = {
+        "parameter_groups": [{"label": LONG_PAYLOAD, "parameters": [SHORT_PAYLOAD]}],
+        "parameters": {
+            SHORT_PAYLOAD: parameter,
+            "choice": {**parameter, "constraints": [{"allowed_values": [LONG_PAYLOAD]}]},
+        },
         "resources": {SHORT_PAYLOAD: {"type": "OS::Heat::None"}},
         "outputs": {LONG_PAYLOAD: {"value": LINK_PAYLOAD}},
     }

@@ -1,33 +1,67 @@
-"""Stack pages: listing, creation, resources, and previewing and applying updates."""
+"""Stack pages: the list, a stack's overview, events and template, and deletion."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import re
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
 from dashboard.charts import stack_graph
+from dashboard.pages.compute.stack_source import template_text
 from dashboard.render import show
-from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
+from dashboard.request_context import (
+    PREFIX,
+    PageRequest,
+    delete_each,
+    is_number,
+    raise_for_status,
+)
+from dashboard.session import Session
 
 SERVICE = "The orchestration service"
 ROWS_MAX = 100
-EVENTS_MAX = 20
-EXAMPLE = """heat_template_version: 2018-08-31
-resources:
-  network: {type: OS::Neutron::Net}
-  subnet:
-    type: OS::Neutron::Subnet
-    properties: {network: {get_resource: network}, cidr: 10.30.0.0/24}
-  disk: {type: OS::Cinder::Volume, properties: {size: 1}}
-outputs:
-  disk: {value: {get_resource: disk}}
-"""
-CHANGE_TYPES = ("replaced", "updated", "added", "deleted", "unchanged")
+RECENT_EVENTS = 6
+NESTED_DEPTH_MAX = 5
+PSEUDO_PARAMETERS = ("OS::stack_name", "OS::stack_id", "OS::project_id")
+WEB_URL = re.compile(r"https?://\S+")
+# The console page of each resource type. `{}` stands for the physical resource ID.
+RESOURCE_PAGES = {
+    type_name: page
+    for page, type_names in {
+        "server/{}": "OS::Nova::Server AWS::EC2::Instance",
+        "volume/{}": "OS::Cinder::Volume AWS::EC2::Volume",
+        "network/{}": "OS::Neutron::Net OS::Neutron::ProviderNet AWS::EC2::VPC",
+        "router/{}": "OS::Neutron::Router",
+        "security-group/{}": "OS::Neutron::SecurityGroup AWS::EC2::SecurityGroup",
+        "addresses": "OS::Neutron::FloatingIP OS::Nova::FloatingIP AWS::EC2::EIP",
+        "bucket/{}": "OS::Swift::Container AWS::S3::Bucket",
+        "user/{}": "OS::Keystone::User",
+        "group/{}": "OS::Keystone::Group",
+        "project/{}": "OS::Keystone::Project",
+    }.items()
+    for type_name in type_names.split()
+}
+
+
+class Output(NamedTuple):
+    """A stack output for display. `text` is None if the output has no value."""
+
+    key: str
+    description: str
+    text: str | None
+    error: str
+    is_url: bool
+
+
+class Deletion(NamedTuple):
+    """A stack to delete, with the path, the type and the fate of each of its resources."""
+
+    stack: dict[str, Any]
+    resources: list[tuple[str, str, str]]
 
 
 async def call_api(context: PageRequest, method: str, path: str, body: Any = None) -> Any:
@@ -36,31 +70,31 @@ async def call_api(context: PageRequest, method: str, path: str, body: Any = Non
     return raise_for_status(SERVICE, await context.call_api(method, target, body)).body
 
 
-def _path(name: str) -> str:
+def api_path(stack_id: str) -> str:
     """Return the API path `/stacks/NAME/ID`, with the stack's ID in both positions."""
-    quoted_id = quote(name, safe="")
+    quoted_id = quote(stack_id, safe="")
     return f"/stacks/{quoted_id}/{quoted_id}"
 
 
-def parse_parameters(text: str) -> dict[str, str]:
-    """Parse `name: value` or `name=value` lines; raise Refused for any other form."""
-    parameters = {}
-    for number, line in enumerate(text.splitlines(), 1):
-        name, *value = (part.strip() for part in re.split("[:=]", line, maxsplit=1))
-        if name and value:
-            parameters[name] = value[0]
-        elif name or value:
-            raise Refused(
-                "NoParameter", f"Line {number} of the parameters must have the form name: value."
-            )
-    return parameters
+def stack_url(stack_id: str) -> str:
+    """Return the URL of a stack's page."""
+    return f"{PREFIX}/stack/{quote(stack_id, safe='')}"
+
+
+async def stored_template(context: PageRequest) -> str:
+    """Return the template of the stack in the path, as YAML."""
+    document = await call_api(context, "GET", f"{api_path(context.path_params['stack'])}/template")
+    return await context.console.env.offload(lambda: template_text(document))
+
+
+def _page_query(context: PageRequest) -> str:
+    after = context.query.get("after", "")
+    return urlencode({"limit": ROWS_MAX, **({"marker": after} if after else {})})
 
 
 async def stacks(context: PageRequest) -> Response:
     """Render the project's stacks, 100 per page."""
-    after = context.query.get("after", "")
-    query = urlencode({"limit": ROWS_MAX, **({"marker": after} if after else {})})
-    rows = (await call_api(context, "GET", f"/stacks?{query}"))["stacks"]
+    rows = (await call_api(context, "GET", f"/stacks?{_page_query(context)}"))["stacks"]
     return await show(
         context,
         "stacks.html",
@@ -70,94 +104,134 @@ async def stacks(context: PageRequest) -> Response:
     )
 
 
-async def new_stack(context: PageRequest, message: str = "") -> Response:
-    """Render the stack creation form with an example template."""
-    form_values = {name: context.field(name) for name in ("name", "template", "parameters")}
-    form_values["template"] = form_values["template"] or EXAMPLE
-    return await show(
-        context, "new-stack.html", 400 if message else 200, submitted=form_values, message=message
+def _is_nested_stack(resource: dict[str, Any]) -> bool:
+    return any(link["rel"] == "nested" for link in resource["links"])
+
+
+def _resource_url(session: Session, resource: dict[str, Any]) -> str:
+    """Return the URL of a resource's own page, or "" if it has none."""
+    physical_id, type_name = resource["physical_resource_id"], resource["resource_type"]
+    if not physical_id or resource["resource_status"] == "DELETE_COMPLETE":
+        return ""
+    if _is_nested_stack(resource):
+        return stack_url(physical_id)
+    is_alarm = type_name.startswith(("OS::Aodh::", "OS::Ceilometer::"))
+    page = "alarm/{}" if is_alarm else RESOURCE_PAGES.get(type_name, "")
+    path = page.format(quote(physical_id, safe=""))
+    return f"{PREFIX}/{path}" if path and session.offers(path) else ""
+
+
+def _output(document: dict[str, Any]) -> Output:
+    value, description = document["output_value"], document["description"]
+    is_text = value is None or isinstance(value, str)
+    text = value if is_text else json.dumps(value, ensure_ascii=False)
+    return Output(
+        document["output_key"],
+        "" if description == "No description given" else description,
+        text,
+        document.get("output_error", ""),
+        is_url=WEB_URL.fullmatch(text or "") is not None,
     )
 
 
-async def create_stack(context: PageRequest) -> Response:
-    """Create a stack from the submitted template, or show the validation error."""
-    body: dict[str, Any] = {
-        "stack_name": context.field("name"),
-        "template": context.field("template"),
-        "disable_rollback": not context.field("rollback"),
-    }
-    try:
-        body["parameters"] = parse_parameters(context.field("parameters"))
-        created = await call_api(context, "POST", "/stacks", body)
-    except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await new_stack(context, error.message)
-    return login.redirect(f"{PREFIX}/stack/{created['stack']['id']}")
-
-
-async def stack(context: PageRequest, message: str = "", changes: Any = None) -> Response:
-    """Render a stack's outputs, resources and recent events."""
-    path = _path(context.path_params["stack"])
-    body, resources, events = await asyncio.gather(
+async def stack(context: PageRequest) -> Response:
+    """Render a stack's outputs, resources (100 per page), recent events and parameters."""
+    path = api_path(context.path_params["stack"])
+    body, listing, recent = await asyncio.gather(
         call_api(context, "GET", path),
         call_api(context, "GET", f"{path}/resources"),
-        call_api(context, "GET", f"{path}/events?sort_dir=desc&limit={EVENTS_MAX}"),
+        call_api(context, "GET", f"{path}/events?sort_dir=desc&limit={RECENT_EVENTS}"),
     )
-    stack_info = body["stack"]
-    form_values = {name: context.field(name) for name in ("template", "parameters")}
+    stack_info, after = body["stack"], context.query.get("after", "")
+    resources = sorted(
+        listing["resources"],
+        key=lambda row: (not row["resource_status"].endswith("FAILED"), row["resource_name"]),
+    )
+    start = int(after) if is_number(after) else 0
+    graph = stack_graph.layout(resources)
     return await show(
         context,
         "stack.html",
-        400 if message else 200,
         stack=stack_info,
-        resources=resources["resources"],
-        graph=stack_graph.layout(resources["resources"]),
-        events=events["events"],
-        is_changing=stack_info["stack_status"].endswith("IN_PROGRESS")
-        and changes is None
-        and not message,
-        submitted=form_values,
-        changes=changes,
-        change_types=CHANGE_TYPES,
-        message=message,
+        outputs=[_output(document) for document in stack_info["outputs"]],
+        resources=[
+            (resource, _resource_url(context.session, resource))
+            for resource in resources[start : start + ROWS_MAX]
+        ],
+        resource_count=len(resources),
+        more=start + ROWS_MAX if len(resources) > start + ROWS_MAX else 0,
+        graph=graph if graph is not None and graph.lines else None,
+        events=recent["events"],
+        parameters={
+            name: value
+            for name, value in stack_info["parameters"].items()
+            if name not in PSEUDO_PARAMETERS
+        },
     )
 
 
-async def act(context: PageRequest) -> Response:
-    """Preview, start or cancel a stack update."""
-    action, path = context.path_params["action"], _path(context.path_params["stack"])
-    body: dict[str, Any] = {}
-    if context.field("template"):
-        body["template"] = context.field("template")
-    try:
-        body["parameters"] = parse_parameters(context.field("parameters"))
-        if action == "preview":
-            preview = await call_api(context, "PATCH", f"{path}/preview", body)
-            return await stack(context, changes=preview["resource_changes"])
-        if action == "update":
-            await call_api(context, "PATCH", path, body)
-        elif action == "cancel":
-            await call_api(context, "POST", f"{path}/actions", {"cancel_update": None})
+async def events(context: PageRequest) -> Response:
+    """Render a stack's events, newest first and 100 per page."""
+    path = api_path(context.path_params["stack"])
+    body, listing = await asyncio.gather(
+        call_api(context, "GET", path),
+        call_api(context, "GET", f"{path}/events?sort_dir=desc&{_page_query(context)}"),
+    )
+    rows = listing["events"]
+    more = rows[-1]["id"] if len(rows) == ROWS_MAX else ""
+    return await show(context, "stack-events.html", stack=body["stack"], events=rows, more=more)
+
+
+async def template(context: PageRequest) -> Response:
+    """Render a stack's template."""
+    body, text = await asyncio.gather(
+        call_api(context, "GET", api_path(context.path_params["stack"])), stored_template(context)
+    )
+    return await show(context, "stack-template.html", stack=body["stack"], text=text)
+
+
+def _deletion_effect(definition: Any) -> str:
+    """Return the effect of a stack's deletion on a resource with this template definition."""
+    if not isinstance(definition, dict):
+        return "Delete"
+    policy = definition.get("deletion_policy") or definition.get("DeletionPolicy") or "delete"
+    if definition.get("external_id"):
+        return "Keep"
+    effects = {"delete": "Delete", "retain": "Keep", "snapshot": "Back up, then delete"}
+    return effects.get(str(policy).lower(), "Depends on a parameter")
+
+
+async def _plan_deletion(context: PageRequest, stack_id: str) -> Deletion:
+    path = api_path(stack_id)
+    body, listing, document = await asyncio.gather(
+        call_api(context, "GET", path),
+        call_api(context, "GET", f"{path}/resources?nested_depth={NESTED_DEPTH_MAX}"),
+        call_api(context, "GET", f"{path}/template"),
+    )
+    definitions = document.get("resources") or document.get("Resources")
+    definitions = definitions if isinstance(definitions, dict) else {}
+    # By nested stack ID: the path and effect of its resource, which the API lists first.
+    parents: dict[str, tuple[str, str]] = {}
+    rows = []
+    for resource in listing["resources"]:
+        name = resource["resource_name"]
+        owner = next(link["href"] for link in resource["links"] if link["rel"] == "stack")
+        if parent := parents.get(owner.rpartition("/")[2]):
+            name, effect = f"{parent[0]}/{name}", parent[1]
         else:
-            raise Refused("NoAction", "Unknown action.")
-    except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await stack(context, error.message)
-    return login.redirect(f"{PREFIX}/stack/{quote(context.path_params['stack'], safe='')}")
+            effect = _deletion_effect(definitions.get(name))
+        if _is_nested_stack(resource):
+            parents[resource["physical_resource_id"]] = name, effect
+        if resource["resource_status"] not in {"INIT_COMPLETE", "DELETE_COMPLETE"}:
+            rows.append((name, resource["resource_type"], effect))
+    return Deletion(body["stack"], sorted(rows))
 
 
 async def delete(context: PageRequest) -> Response:
-    """Delete the selected stacks and their resources after a confirmation."""
+    """Delete the selected stacks after a confirmation that lists their resources."""
     selected = context.form.get("stack", [])
     if selected and context.field("sure") != "yes":
-        selected_stacks = [
-            (await call_api(context, "GET", _path(stack_id)))["stack"] for stack_id in selected
-        ]
-        items = [(stack_info["id"], stack_info["stack_name"]) for stack_info in selected_stacks]
-        return await show(
-            context, "confirm-delete.html", kind="stack", items=items, plural="stacks"
-        )
-    await delete_each(selected, lambda stack_id: call_api(context, "DELETE", _path(stack_id)))
+        deletions = [await _plan_deletion(context, stack_id) for stack_id in selected]
+        return await show(context, "delete-stacks.html", deletions=deletions, rows_max=ROWS_MAX)
+    await delete_each(selected, lambda stack_id: call_api(context, "DELETE", api_path(stack_id)))
     return login.redirect(f"{PREFIX}/stacks")
