@@ -10,7 +10,15 @@ from core.http.message import Response
 from dashboard import overview
 from dashboard.pages.admin import nodes, requests, ring, why
 from dashboard.pages.compute import images, servers, stack_creation, stack_update, stacks
-from dashboard.pages.identity import account, keys, project_members, projects, providers, users
+from dashboard.pages.identity import (
+    account,
+    keys,
+    new_key,
+    project_members,
+    projects,
+    providers,
+    users,
+)
 from dashboard.pages.network import floating_ips, networks, routers, security_groups
 from dashboard.pages.storage import (
     backups,
@@ -70,7 +78,8 @@ PAGES: dict[tuple[str, str], PageHandler] = {
     ("GET", "/bucket/{bucket}/website"): websites.website,
     ("POST", "/bucket/{bucket}/website/{action}"): websites.change,
     ("GET", "/keys"): keys.keys,
-    ("POST", "/keys"): keys.create_key,
+    ("GET", "/keys/new"): new_key.new_key,
+    ("POST", "/keys"): new_key.create_key,
     ("POST", "/keys/delete"): keys.delete_key,
     ("POST", "/credentials"): keys.create_credential,
     ("POST", "/credentials/delete"): keys.delete_credential,

@@ -11,7 +11,7 @@ from core.auth.access_rules import type_of
 # Patterns match the start of a path below the console prefix. Other pages need only the Identity
 # service.
 REQUIRED_SERVICES = {
-    "object-store": re.compile(r"buckets?\b"),
+    "object-store": re.compile(r"keys/new|buckets?\b"),
     "compute": re.compile(r"servers?\b"),
     "block-storage": re.compile(r"(volume|backup)s?\b"),
     "image": re.compile(r"images?\b|servers/new|server/[^/]+/image"),

@@ -36,7 +36,7 @@ LIST_PATHS = {
     "group": "/identity/v3/groups",
     "project": "/identity/v3/projects",
     "role": "/identity/v3/role_assignments?include_names=true",
-    "key": "/identity/v3/users/{me}/credentials/OS-EC2",
+    "key": "/identity/v3/users/{me}/access_keys",
     "credential": "/identity/v3/users/{me}/application_credentials",
 }
 TRANSITIONAL_STATUS = re.compile(
@@ -64,12 +64,17 @@ class CloudResources:
         subject = {"X-Subject-Token": self.visitor.cookie() or ""}
         token = api_request(self.visitor, "GET", "/identity/v3/auth/tokens", **subject)["token"]
         self.own, self.me = token["project"]["id"], token["user"]["id"]
-        self.s3: Any = boto3.client(
-            "s3",
-            env["AWS_REGION"],
-            endpoint_url=env["AWS_ENDPOINT_URL"],
-            aws_access_key_id=env["AWS_ACCESS_KEY_ID"],
-            aws_secret_access_key=env["AWS_SECRET_ACCESS_KEY"],
+        self._env = env
+        self.s3: Any = self.aws_client("s3")
+
+    def aws_client(self, service: str, access: str = "", secret: str = "") -> Any:
+        """Return a boto3 client with this key, by default the administrator's."""
+        return boto3.client(
+            service,
+            self._env["AWS_REGION"],
+            endpoint_url=self._env["AWS_ENDPOINT_URL"],
+            aws_access_key_id=access or self._env["AWS_ACCESS_KEY_ID"],
+            aws_secret_access_key=secret or self._env["AWS_SECRET_ACCESS_KEY"],
         )
 
     def api_request(self, method: str, path: str, body: Any = b"") -> Any:

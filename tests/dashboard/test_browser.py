@@ -20,7 +20,7 @@ from tests.support.running_cloud import RunningCloud
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 HOSTILE_NAME = "<img src=x onerror=alert(1)>.txt"
 PAGE_PATHS = (
-    *("buckets", "keys", "servers", "servers/new", "volumes", "networks", "none"),
+    *("buckets", "keys", "keys/new", "servers", "servers/new", "volumes", "networks", "none"),
     *("stacks", "stacks/new", "stacks/new?example=web-server"),
     *("images", "images/new", "backups", "networks/map", "addresses", "security-groups"),
     *("overview", "overview/metrics", "ring", "ring/change", "nodes", "why"),
@@ -180,6 +180,9 @@ def test_main_flows_work_with_keyboard_only(page: Any, tmp_path: Path) -> None:
     page.wait_for_url("**/console/keys")
     tab_to(page, "Create access key")
     page.keyboard.press("Enter")
+    page.wait_for_url("**/console/keys/new")
+    tab_to(page, "Name")
+    page.keyboard.type("by-keyboard\n")
     page.get_by_text("AWS_SECRET_ACCESS_KEY").first.wait_for()
     page.keyboard.type("gp")
     page.wait_for_url("**/console/people")

@@ -8,11 +8,9 @@ from urllib.parse import quote, urlencode
 
 import pytest
 
-from core.http.message import Request
-from dashboard.login import TOKENS
 from dashboard.pages.storage.lifecycle import describe_rule
 from dashboard.pages.storage.s3_client import element
-from dashboard.request_context import PageRequest, encode_form_name
+from dashboard.request_context import encode_form_name
 from tests.dashboard.console_client import LoadedPage
 from tests.dashboard.test_identity_pages import add_user
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
@@ -403,10 +401,7 @@ def test_website_and_cors_settings(site: ConsoleHarness, admin: ConsoleUser) -> 
 
 
 def test_reader_is_offered_no_forbidden_action(site: ConsoleHarness, admin: ConsoleUser) -> None:
-    """A reader without a key is referred to an administrator.
-
-    With a key, every page renders without forms that modify anything.
-    """
+    """Every page renders, without forms that modify anything."""
     bucket = NewBucket(site, admin, "read-only")
     admin.post(f"{bucket.place}/versions/keep")
     for name in ("a", "b"):
@@ -418,20 +413,6 @@ def test_reader_is_offered_no_forbidden_action(site: ConsoleHarness, admin: Cons
     [version_id] = versions_of(admin.get(f"{bucket.place}/object?name=a"))
     reader = ConsoleUser(site, "rita", add_user(admin, "rita", "reader"))
     object_ref = "/object?name=a"
-    assert "an administrator can create for you" in reader.get(bucket.place + object_ref).main
-    assert "An administrator can create one" in reader.get(f"{bucket.place}/versions").main
-    keys = reader.get("/console/keys")
-    assert "An administrator can create one for you" in keys.main
-    assert keys.values("//form[@action='/console/keys']") == []
-    headers = {"x-auth-token": reader.token, "x-subject-token": reader.token}
-    validation = site.run(
-        PageRequest(site.site, Request("GET", "/", "", {}), {}).call_api(
-            "GET", TOKENS, headers=headers
-        )
-    )
-    user = validation.body["token"]["user"]["id"]
-    path = f"/identity/v3/users/{user}/credentials/OS-EC2"
-    assert site.call_api(admin, "POST", path, {"tenant_id": "a" * 32}).status == 201
     views = (
         *(f"/{view}" for view in BUCKET_TABS),
         "",

@@ -85,15 +85,15 @@ FLOWS = {
     "link": Flow(OBJECT, "Create presigned URL", "presign", "link"),
     "object deleted": delete_flow(BUCKET, "bucket", "it's here"),
     "bucket deleted": Flow(BUCKET, "Delete this bucket", "delete", "bucket"),
-    "key": Flow("keys", "Create access key", "create S3 key", "key"),
+    "key": Flow("keys/new", "Create access key", "create", "key", NAME_FIELD),
     "key deleted": Flow(
-        "keys", "Delete…", "delete S3 key", "key", "", "KEY={key}", ("Select {key}",), "Delete",
+        "keys", "Delete…", "delete S3 key", "key", "", "KEY={key}", ("Select {name}",), "Delete",
     ),
     "credential": Flow("keys", "Create", "create", "credential", NAME_FIELD),
     "credential deleted": Flow("keys", "Delete", "delete", "credential", first=("Select {name}",)),
     "project": Flow("projects", "Create project", "create", "project", NAME_FIELD),
     "colleague": Flow(
-        "project/{project}", "Add member", "add member", "user role", "name={name} role=member",
+        "project/{project}", "Add member", "add member", "user role", NAME_FIELD,
     ),
     "group": Flow("users", "Create group", "create group", "group", NAME_FIELD),
     "group joined": Flow("group/{group}", "Add user", "add user", "members", NAME_FIELD),
@@ -104,8 +104,8 @@ FLOWS = {
         first=("Select member of {name}",),
     ),
     "group let in": Flow(
-        "project/{project}", "Add member", "add group", "role", "name={name} role=member",
-        first=("This is an existing group",),
+        "project/{project}", "Add member", "add group", "role", NAME_FIELD,
+        first=("More options", "This is an existing group"),
     ),
     "user deleted": delete_flow("users", "user"),
     "limits": Flow(
@@ -259,14 +259,14 @@ class Twin(dict[str, str]):
         super().__init__(words, name=name, mount=str(home / "mount"))
         self.things, self.home, self.name = resources, home, name
         self.said = ""  # The output of the last page or command.
-        # IDs of this twin's access keys and floating IPs, which have no names.
+        # IDs of this twin's floating IPs, which have no names.
         self.known: set[str] = set()
         (home / "mount").mkdir(parents=True)
 
     def __missing__(self, kind: str) -> str:
-        if kind in {"key", "address"}:
+        if kind == "address":
             [resource] = self.rows(kind)
-            return str(resource.get("access") or resource["floating_ip_address"])
+            return str(resource["floating_ip_address"])
         return (
             str(PLACEHOLDER_LOOKUPS[kind](self))
             if kind in PLACEHOLDER_LOOKUPS
@@ -276,8 +276,8 @@ class Twin(dict[str, str]):
     def rows(self, kind: str) -> Any:
         """Return the API representations of this twin's resources of one type."""
         all_rows = self.things.all(kind) if kind in LIST_PATHS else []
-        if kind in {"key", "address"}:
-            return [row for row in all_rows if (row["id"] or row["access"]) in self.known]
+        if kind == "address":
+            return [row for row in all_rows if row["id"] in self.known]
         if kind == "port":
             network_ids = [network["id"] for network in self.rows("network")]
             return [port["device_owner"] for port in all_rows if port["network_id"] in network_ids]
@@ -459,11 +459,7 @@ def run_flow(page: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> list[str
     """Run a flow for one twin, wait for its state to change, and return the state."""
 
     def unnamed_ids() -> set[str]:
-        return {
-            resource["id"] or resource["access"]
-            for kind in ("key", "address")
-            for resource in twin.things.all(kind)
-        }
+        return {resource["id"] for resource in twin.things.all("address")}
 
     def is_done() -> bool:
         twin.known |= unnamed_ids() - others

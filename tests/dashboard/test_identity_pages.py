@@ -326,7 +326,7 @@ def test_stale_page_is_rejected_after_another_login(
     password, tabs = add_user(admin, "next"), ConsoleUser(site)
     page = tabs.get("/console/keys")
     [mark] = set(page.values("//input[@name='shown_in']/@value | //body/@data-mark"))
-    assert tabs.post("/console/keys", shown_in=mark).status == 200
+    assert tabs.post("/console/keys/delete", shown_in=mark).status == 200
     tabs.log_in("next", password)
     rejected = tabs.post("/console/keys", shown_in=mark)
     assert (rejected.status, "you are now next in admin" in rejected.main) == (409, True)
@@ -337,12 +337,12 @@ def test_commands_for_administrators_use_user_ids(site: ConsoleHarness, admin: C
     """Names are user-controlled, and another domain may have the same name."""
     name = "x; touch owned"
     password = add_user(admin, name, "reader")
-    snippets = ConsoleUser(site, name, password).get("/console/keys").values("//code/text()")
+    snippets = ConsoleUser(site, name, password).get("/console/people").values("//pre/text()")
     grants = f"//tr[contains(., '{name}')]//input[@name='grant']/@value"
     admin.post("/console/people/take", grant=admin.get("/console/people").values(grants))
     snippets += ConsoleUser(site, name, password).get("/console/keys").values("//code/text()")
     commands = [snippet for snippet in snippets if "--user" in snippet]
-    assert [bool(re.search("--user [0-9a-f]{32} ", command)) for command in commands] == [
+    assert [bool(re.search("--user [0-9a-f]{32}( |$)", command)) for command in commands] == [
         True,
         True,
     ]

@@ -6,6 +6,7 @@ A browser then opens every reachable page and every confirmation dialog.
 from __future__ import annotations
 
 import base64
+import json
 import re
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
@@ -28,6 +29,7 @@ LINK_PAYLOAD = "javascript:alert(1)//https://evil.test/"
 QUERY_PARAMETERS = (
     "begins",
     "below",
+    "bucket",
     "in",
     "name",
     "object",
@@ -165,6 +167,15 @@ def create_identities(resources: CloudResources) -> None:
     resources.api_request("PUT", f"/identity/v3/groups/{group}/users/{user}")
     for actor in (f"users/{user}", f"groups/{group}", "users/{me}"):
         resources.api_request("PUT", f"/identity/v3/projects/{project}/{actor}/roles/{role}")
+    post("/console/keys", name=LONG_PAYLOAD, scope="all", permission="read")
+    iam_policy = {
+        "Statement": {"Sid": LONG_PAYLOAD, "Effect": "Deny", "Action": "*", "Resource": "*"}
+    }
+    iam = resources.aws_client("iam")
+    iam.create_user(UserName="hostile")
+    iam.put_user_policy(
+        UserName="hostile", PolicyName="hostile", PolicyDocument=json.dumps(iam_policy)
+    )
     resources.make("credential", "application_credential", **text_fields)
     post(
         "/console/providers",

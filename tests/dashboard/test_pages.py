@@ -163,7 +163,7 @@ def test_unusual_object_names(admin: ConsoleClient) -> None:
 
 def test_key_creation_and_deletion(admin: ConsoleClient) -> None:
     """The secret is shown only once, and deletion needs confirmation."""
-    created = admin.post("/console/keys")
+    created = admin.post("/console/keys", name="once", scope="all", permission="full")
     [shell] = created.values("//*[@role='status']//pre[@class='c1']/text()")
     access = shell.partition("AWS_ACCESS_KEY_ID=")[2].split()[0]
     secret = shell.partition("AWS_SECRET_ACCESS_KEY=")[2].split()[0]

@@ -53,7 +53,7 @@ def new_password(context: PageRequest) -> str:
 
 def login_details(context: PageRequest, user: Mapping[str, Any], password: str) -> dict[str, str]:
     """Return a user's login details, for display once."""
-    identity = {"name": user["name"], "domain": user["domain_id"]}
+    identity = {"id": user["id"], "name": user["name"], "domain": user["domain_id"]}
     return {**identity, "password": password, "site": context.request.site}
 
 

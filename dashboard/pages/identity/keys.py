@@ -10,15 +10,11 @@ from urllib.parse import quote
 from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
+from dashboard.pages.identity.key_client import SERVICE, keys_path, list_keys, list_own_keys
 from dashboard.render import confirm, show
 from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
 
-SERVICE = "The identity service"
 LIFETIMES_DAYS = {"a week": 7, "a month": 30, "a year": 365, "unlimited": 0}
-
-
-def _access_keys_path(context: PageRequest) -> str:
-    return f"/identity/v3/users/{context.session.user_id}/credentials/OS-EC2"
 
 
 def _credentials_path(context: PageRequest) -> str:
@@ -31,21 +27,9 @@ def _time_after(context: PageRequest, days: int) -> str:
     return f"{now + dt.timedelta(days=days):%Y-%m-%dT%H:%M:%S}"
 
 
-async def _list_access_keys(context: PageRequest) -> list[str]:
-    """Return the user's access keys for the current project."""
-    listed = raise_for_status(
-        SERVICE, await context.call_api("GET", _access_keys_path(context))
-    ).body["credentials"]
-    return [
-        credential["access"]
-        for credential in listed
-        if credential["tenant_id"] == context.session.project_id
-    ]
-
-
 async def keys(
     context: PageRequest,
-    new_key: dict[str, str] | None = None,
+    new_key: dict[str, Any] | None = None,
     credential: dict[str, Any] | None = None,
     message: str = "",
 ) -> Response:
@@ -54,7 +38,7 @@ async def keys(
     The secret of a newly created one is shown only once.
     """
     rows, reply = await asyncio.gather(
-        _list_access_keys(context), context.call_api("GET", _credentials_path(context))
+        list_own_keys(context), context.call_api("GET", _credentials_path(context))
     )
     credentials, project_id = raise_for_status(SERVICE, reply).body, context.session.project_id
     project_credentials = [
@@ -66,7 +50,7 @@ async def keys(
         context,
         "keys.html",
         400 if message else 200,
-        rows=sorted(rows),
+        rows=rows,
         credentials=sorted(project_credentials, key=lambda entry: str(entry["name"])),
         new_secret=new_key,
         credential=credential,
@@ -74,41 +58,48 @@ async def keys(
         soonest=_time_after(context, min(filter(None, LIFETIMES_DAYS.values()))),
         message=message,
         name=context.field("name") if message else "",
+        api_url=context.request.site + keys_path(context.session.user_id),
         site=context.object_site,
         region=context.console.region,
     )
 
 
-async def create_key(context: PageRequest) -> Response:
-    """Create an S3 access key and show its secret."""
-    reply = await context.call_api(
-        "POST", _access_keys_path(context), {"tenant_id": context.session.project_id}
-    )
-    return await keys(context, raise_for_status(SERVICE, reply).body["credential"])
-
-
 async def delete_key(context: PageRequest) -> Response:
-    """Delete access keys after a confirmation. Clients using them are then rejected."""
-    names = [name for name in context.form.get("key", []) if name.isalnum()]
-    if names and context.field("sure") != "yes":
-        return await _confirm_delete(context, names)
-    for name in names:
-        raise_for_status(
-            SERVICE, await context.call_api("DELETE", f"{_access_keys_path(context)}/{name}")
-        )
-    return login.redirect(f"{PREFIX}/keys")
+    """Delete access keys after a confirmation. Administrators can name another `user`."""
+    selected, user_id = context.form.get("key", []), context.field("user")
+    back = f"{PREFIX}/user/{quote(user_id, safe='')}" if user_id else f"{PREFIX}/keys"
+    user_id = user_id or context.session.user_id
+    if selected and context.field("sure") != "yes":
+        return await _confirm_delete(context, user_id, selected, back)
+
+    async def delete(key_id: str) -> None:
+        path = f"{keys_path(user_id)}/{quote(key_id, safe='')}"
+        raise_for_status(SERVICE, await context.call_api("DELETE", path))
+
+    await delete_each(selected, delete)
+    return login.redirect(back)
 
 
-async def _confirm_delete(context: PageRequest, names: list[str]) -> Response:
-    warning = f"Applications lose access immediately: {', '.join(names)}."
-    if not set(await _list_access_keys(context)) - set(names):
-        warning += f" You have no other access key for {context.session.project_name}."
-        if context.session.is_admin:
+async def _confirm_delete(
+    context: PageRequest, user_id: str, selected: list[str], back: str
+) -> Response:
+    session = context.session
+    by_id = {key["id"]: key for key in await list_keys(context, user_id)}
+    deleted = [by_id.pop(key_id) for key_id in dict.fromkeys(selected) if key_id in by_id]
+    if not deleted:
+        return login.redirect(back)
+    names = ", ".join(key["name"] or key["id"] for key in deleted)
+    warning = f"Applications lose access immediately: {names}."
+    if any(key["console"] for key in deleted):
+        warning += " Links shared from the console stop working. The console creates a new key."
+    has_other = any(key["project_id"] == session.project_id for key in by_id.values())
+    if user_id == session.user_id and not has_other:
+        warning += f" You have no other access key for {session.project_name}."
+        if session.is_admin:
             warning += " For administrators, the next ringstack env creates a new key."
-    title = (
-        "Delete this access key?" if len(names) == 1 else f"Delete these {len(names)} access keys?"
-    )
-    return await confirm(context, title, warning, "Delete", f"{PREFIX}/keys")
+    count = len(deleted)
+    title = "Delete this access key?" if count == 1 else f"Delete these {count} access keys?"
+    return await confirm(context, title, warning, "Delete", back)
 
 
 async def create_credential(context: PageRequest) -> Response:

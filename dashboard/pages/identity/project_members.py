@@ -22,11 +22,11 @@ from dashboard.request_context import PREFIX, PageRequest, delete_each
 ROWS_MAX = 100
 GRANT_PATH = re.compile(r"(projects|domains)/\w+/(users|groups)/\w+/roles/\w+")
 ROLE_DESCRIPTIONS = {
-    "member": "read and write",
-    "reader": "read-only",
-    "manager": "same as member",
-    "admin": "administers the whole cloud",
-    "ResellerAdmin": "accesses the buckets of all projects",
+    "member": "Creates, changes and deletes buckets, servers and all other resources.",
+    "reader": "Views all resources and downloads from all buckets. Changes nothing.",
+    "manager": "Same as member, and also manages IAM users and policies.",
+    "admin": "Administers the whole cloud, including all other projects.",
+    "ResellerAdmin": "Accesses the buckets of all projects.",
 }
 
 
@@ -142,6 +142,7 @@ async def add(context: PageRequest) -> Response:
         return await project_members(context, error.message)
     if new_login is None:
         return login.redirect(members_url(context, project_id))
+    new_login["role"] = context.field("role")
     context.form.clear()  # Clear the form for the next member.
     return await project_members(context, new_secret=new_login)
 

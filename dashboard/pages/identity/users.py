@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -16,11 +17,13 @@ from dashboard.pages.identity.client import (
     login_details,
     new_password,
 )
+from dashboard.pages.identity.key_client import list_keys
 from dashboard.pages.identity.project_members import grants_of
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each
 
 ROWS_MAX = 100
+IAM_USER = "ringstack:iam_user"  # The attribute with an IAM user's name and project.
 KINDS = ("user", "group")
 
 
@@ -80,13 +83,16 @@ async def _create_group_or_show_error(
 
 
 async def user(context: PageRequest, new_login: dict[str, str] | None = None) -> Response:
-    """Render a user's roles and groups, and the password if it was just reset."""
+    """Render a user's roles, groups and keys, and the password if it was just reset."""
     identity = await identity_client(context)
     user_id = quote(context.path_params["user"], safe="")
-    body, roles, groups = await asyncio.gather(
-        identity.request("GET", f"/users/{user_id}"),
+    body = await identity.request("GET", f"/users/{user_id}")
+    if IAM_USER in body["user"]:
+        return await _iam_user(identity, body["user"])
+    roles, groups, keys = await asyncio.gather(
         _roles_of(identity, "user", user_id),
         identity.request("GET", f"/users/{user_id}/groups"),
+        _keys_of(context, body["user"]["id"]),
     )
     return await show(
         context,
@@ -94,8 +100,29 @@ async def user(context: PageRequest, new_login: dict[str, str] | None = None) ->
         user=body["user"],
         grants=roles,
         groups=_sorted_by_name(groups["groups"]),
+        keys=keys,
         new_secret=new_login,
     )
+
+
+async def _iam_user(identity: IdentityClient, row: dict[str, Any]) -> Response:
+    """Render an IAM user. Only administrators see the policies and keys."""
+    context, documents = identity.page_request, []
+    if context.session.is_admin:
+        body = await identity.request("GET", f"/users/{row['id']}/iam_policies")
+        documents = body["iam_policies"]
+    return await show(
+        context,
+        "iam-user.html",
+        user=row,
+        iam_user=row[IAM_USER],
+        keys=await _keys_of(context, row["id"]),
+        policies=[json.dumps(json.loads(text), indent=2, ensure_ascii=False) for text in documents],
+    )
+
+
+async def _keys_of(context: PageRequest, user_id: str) -> list[dict[str, Any]]:
+    return await list_keys(context, user_id) if context.session.is_admin else []
 
 
 async def _roles_of(identity: IdentityClient, kind: str, assignee_id: str) -> Any:

@@ -16,11 +16,13 @@ from lxml import etree
 from core.auth.s3_signature import Account, path_of, signed_url
 from core.errors import NotFound, Refused, RingstackError, Unavailable
 from core.http.client import Reply
-from dashboard.request_context import PageRequest, raise_for_status, with_request_id
+from dashboard.pages.identity.key_client import create_key, list_own_keys
+from dashboard.request_context import PageRequest, with_request_id
 from dashboard.session import Session
 
 HOST = "localhost"  # This host name selects path-style addressing.
 SIGNATURE_TTL_S = 60
+CONSOLE_KEY = {"name": "Web console", "permission": "full", "console": True}
 NOT_CONFIGURED_CODES = frozenset(  # Error codes that mean a configuration has not been set.
     {
         "NoSuchBucketPolicy",
@@ -88,31 +90,30 @@ def _element(source: Any) -> Element:
 
 
 async def get_or_create_account(context: PageRequest) -> Account:
-    """Return the user's S3 credentials for this project, creating an access key if needed.
+    """Return the console's own S3 key for this user and project, creating it if needed.
+
+    The key has no scope and no expiry, and always has the user's current roles. If the operator's
+    policy forbids creating it, another full-access key of the user is returned.
 
     Raises:
-        Refused: The user has no key and may not create one (code "NoKey").
+        Refused: The user has no such key and may not create one (code "NoKey").
     """
-    session = context.session
-    path = f"/identity/v3/users/{session.user_id}/credentials/OS-EC2"
-    listed = raise_for_status("The identity service", await context.call_api("GET", path)).body[
-        "credentials"
-    ]
-    project_keys = [
-        credential
-        for credential in listed
-        if credential["tenant_id"] == session.project_id and credential["secret"]
-    ]
-    if not project_keys:
-        reply = await context.call_api("POST", path, {"tenant_id": session.project_id})
-        if reply.status == 403:
-            raise Refused("NoKey", _no_key_message(session))
-        project_keys = [raise_for_status("The identity service", reply).body["credential"]]
-    return Account(project_keys[0]["access"], project_keys[0]["secret"], context.console.region)
+    usable = [key for key in await list_own_keys(context) if key["secret"] and key["enabled"]]
+    signing_key = next((key for key in usable if key["console"]), None)
+    if signing_key is None:
+        try:
+            signing_key = await create_key(context, context.session.user_id, CONSOLE_KEY)
+        except Refused as error:
+            if error.code != "403":
+                raise
+            if not usable:
+                raise Refused("NoKey", _no_key_message(context.session)) from None
+            signing_key = usable[0]
+    return Account(signing_key["id"], signing_key["secret"], context.console.region)
 
 
 def _no_key_message(session: Session) -> str:
-    """Return the error message for the reader role, which may use a key but not create one."""
+    """Return the error message for a user that may use a key but not create one."""
     return (
         "This page requires an S3 access key, which you cannot create. An administrator "
         "can create one: "
