@@ -8,6 +8,7 @@ directory.
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Sequence
 
@@ -60,9 +61,22 @@ def new_devices(
     On a networked node, device names start with the node name.
     """
     devices: list[Device] = []
-    prefix = "" if listen.startswith("unix:") else f"{node[:40]}-"
     for number, path in enumerate(paths):
         address = next_address(listen, devices, objectd_count)
-        name = f"{prefix}d{number}"
+        name = next_name(node, address, devices)
         devices.append(Device(first_id + number, name, region, zone, node, address, path, WEIGHT))
     return tuple(devices)
+
+
+def next_name(node: str, address: str, existing: Sequence[Device]) -> str:
+    """Return an unused device name that continues the node's series, such as `d4` after `d3`.
+
+    A new series has the node's name as its prefix, unless the address is a local socket.
+    """
+    names = (device.name for device in existing if device.node == node)
+    prefix = next(
+        (match[1] for name in names if (match := re.fullmatch(r"(.{1,40}-d|d)[0-9]+", name))),
+        "d" if address.startswith("unix:") else f"{node[:40]}-d",
+    )
+    suffixes = (device.name[len(prefix) :] for device in existing if device.name.startswith(prefix))
+    return f"{prefix}{max((int(text) for text in suffixes if text.isdecimal()), default=-1) + 1}"

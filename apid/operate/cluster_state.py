@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from objectd.wire import DeviceStatus
 from ring.device import Device
 from ring.epoch import Epoch
+from ring.goal import Goal
 from ring.moves import Move
 from ring.plan import ReplicaBytes
 from store.layout import layouts_of
@@ -50,6 +51,18 @@ class RebalanceProgress(NamedTuple):
     rate_bytes_s: float
     left_s: float | None
     unresponsive_targets: tuple[Device, ...] = ()
+
+    def percent_moved(self, goal: Goal | None) -> int:
+        """Return the share of the planned data that has moved, from 0 to 100.
+
+        Empty replicas are complete as soon as their epoch starts, so a count of replicas overstates
+        the progress. It is used only if the plan has no size, as in a rollback.
+        """
+        if goal is None:
+            return 0
+        if goal.planned_bytes:
+            return max(0, 100 * (goal.planned_bytes - self.left_bytes) // goal.planned_bytes)
+        return max(0, 100 * (goal.planned_parts - self.left_parts) // max(1, goal.planned_parts))
 
 
 class QuorumStatus(NamedTuple):

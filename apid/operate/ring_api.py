@@ -233,6 +233,8 @@ def render_change(
         "copies": max(planned, progress.left_parts),
         "copies_left": progress.left_parts,
         "left_bytes": progress.left_bytes,
+        "percent_moved": progress.percent_moved(goal),
+        "copies_metadata": progress.joint,
         "rate_bytes_s": round(progress.rate_bytes_s),
         "left_s": None if progress.left_s is None else round(progress.left_s),
         "paused": throttle.paused,

@@ -24,7 +24,7 @@ from ring.draft import Draft
 from ring.epoch import Epoch
 from ring.goal import Goal, Throttle
 from ring.local import devices_of
-from ring.new_devices import next_address
+from ring.new_devices import next_address, next_name
 from ring.plan import Plan, bytes_by_device, summarize_moves
 from ring.store import RingStore
 
@@ -111,14 +111,15 @@ def add_device(installation: Installation, requested: NewDevice, *, create: bool
     check_primary_node(installation)
     with store.locked():
         draft = store.draft()
-        number = _next_id(draft, store.current())
+        known = _known_devices(draft, store.current())
+        address = requested.address or _next_address(installation, requested.node, draft.devices)
         device = Device(
-            id=number,
-            name=requested.name or f"device-{number}",
+            id=_next_id(known),
+            name=requested.name or next_name(requested.node, address, known),
             region=requested.region,
             zone=requested.zone,
             node=requested.node,
-            address=requested.address or _next_address(installation, requested.node, draft.devices),
+            address=address,
             path=_prepare_device_path(installation, requested, draft.devices, create=create),
             weight=requested.weight,
         )
@@ -179,8 +180,11 @@ def _next_address(installation: Installation, node: str, devices: tuple[Device, 
     return next_address(member.address, node_devices, None)
 
 
-def _next_id(draft: Draft, current: Epoch | None) -> int:
-    devices = (*draft.devices, *draft.lost, *(current.devices if current else ()))
+def _known_devices(draft: Draft, current: Epoch | None) -> tuple[Device, ...]:
+    return (*draft.devices, *draft.lost, *(current.devices if current else ()))
+
+
+def _next_id(devices: Sequence[Device]) -> int:
     return 1 + max((device.id for device in devices), default=-1)
 
 
@@ -234,8 +238,9 @@ def replace_device(
         if old is None:
             raise NotFound("UnknownDevice", f"there is no device {device}")
         _check_lost(installation, old, quorum)
-        number = _next_id(draft, current)
-        new = dataclasses.replace(old, id=number, name=f"device-{number}")
+        known = _known_devices(draft, current)
+        number = _next_id(known)
+        new = dataclasses.replace(old, id=number, name=next_name(old.node, old.address, known))
         draft = draft.without_device(old_id).with_device(new)
         lost_ids = {old_id, *(quorum.unresponsive - {remaining.id for remaining in draft.devices})}
         label = f"device {', '.join(map(str, sorted(lost_ids)))}"

@@ -121,12 +121,15 @@ Disk = tuple[tuple[str, str, int], int]  # The disk's identity and its free byte
 
 
 def disks_of(devices: Iterable[Device], statuses: Mapping[int, DeviceStatus]) -> dict[int, Disk]:
-    """Return the disk of each device. Devices on one file system share its free space."""
+    """Return the disk of each device. Devices on one file system share its free space.
+
+    A failed device is omitted, because its free space is unknown.
+    """
     disks: dict[int, Disk] = {}
     free: dict[tuple[str, str, int], int] = {}
     for device in devices:
         status = statuses.get(device.id)
-        if status is None:
+        if status is None or not status.writable:
             continue
         unshared_id = 0 if status.file_system else 1 + device.id
         key = (device.node, status.file_system, unshared_id)
@@ -137,16 +140,17 @@ def disks_of(devices: Iterable[Device], statuses: Mapping[int, DeviceStatus]) ->
 def _device_usage(device: Device, live: ClusterState, disks: Mapping[int, Disk]) -> dict[str, Any]:
     """Return a device's state and usage.
 
-    `disk_bytes` is the usage of all ring devices on its disk plus the disk's free space.
+    `disk_bytes` is the usage of all ring devices on its disk plus the disk's free space. It is 0
+    if the device is offline or has failed.
     """
     status = live.statuses.get(device.id)
-    if status is None:
-        return {"state": "silent", "used_bytes": 0, "free_bytes": 0, "disk_bytes": 0}
+    if status is None or not status.writable:
+        state = "silent" if status is None or device.id in live.state.silent else "failed"
+        return {"state": state, "used_bytes": 0, "free_bytes": 0, "disk_bytes": 0}
     same_disk = [device_id for device_id, disk in disks.items() if disk == disks[device.id]]
     used = sum(live.statuses[device_id].log_bytes for device_id in same_disk)
     states = (
         ("silent", device.id in live.state.silent),
-        ("failed", not status.writable),
         ("learning", bool(status.doubt)),
         ("full", status.low),
         ("good", True),

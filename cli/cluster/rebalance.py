@@ -72,7 +72,7 @@ def follow(data: Path, goal: Goal) -> bool:
         TextColumn("{task.fields[text]}"),
         transient=True,
     )
-    task = bar.add_task("moving", total=max(1, goal.planned_parts), text="")
+    task = bar.add_task("moving", total=100, text="")
     plain = not bar.console.is_terminal
 
     async def work() -> None:
@@ -91,11 +91,11 @@ def follow(data: Path, goal: Goal) -> bool:
                         "the cloud is not running; rebalancing resumes after `ringstack up`",
                     )
                 text = describe(progress, paused=store.throttle().paused)
-                done = max(0, goal.planned_parts - progress.left_parts)
+                done = progress.percent_moved(goal)
                 bar.update(task, completed=done, text=text)
                 if plain and time.monotonic() - last_printed > PLAIN_OUTPUT_INTERVAL_S:
                     last_printed = time.monotonic()
-                    click.echo(f"{done} of {goal.planned_parts} replicas; {text}")
+                    click.echo(f"{done} % moved; {text}")
                 await asyncio.sleep(max(POLL_INTERVAL_S, monitor.pause_s))
         finally:
             cluster.close()
@@ -145,10 +145,11 @@ def show_health(report: dict[str, Any], echo: Callable[[str], None]) -> None:
             "has recovered them from all other replicas."
         )
     for row in report["lagging"]:
-        size = format_bytes(row["missing_bytes"])
+        # The size of missing index ranges is unknown.
+        size = f" ({format_bytes(row['missing_bytes'])})" if row["missing_bytes"] else ""
         echo(
-            f"Device {row['device']} is missing {row['missing']} pieces or ranges "
-            f"({size}): repair will copy them."
+            f"Device {row['device']} is missing {row['missing']} pieces or ranges{size}: "
+            "repair will copy them."
         )
     if report["replicated_in_s"]:
         rate = format_bytes(report["repair_bytes_s"])

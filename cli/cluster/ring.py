@@ -138,7 +138,7 @@ def _parse_seed(text: str) -> int:
 @click.option("--region", type=int, default=1, show_default=True)
 @click.option("--zone", type=int, default=1, show_default=True)
 @click.option("--weight", type=float, default=WEIGHT_DEFAULT, show_default=True)
-@click.option("--name", help="Unique name. [default: device-ID]")
+@click.option("--name", help="Unique name. [default: the node's next name, such as d4]")
 def add(
     data: Path, *, name: str | None, node: str | None, address: str | None, path: str, **fields: Any
 ) -> None:

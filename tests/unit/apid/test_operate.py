@@ -11,14 +11,18 @@ from pathlib import Path
 import msgspec
 import yaml
 
+from apid.operate.cluster_state import ClusterState, RebalanceProgress
 from apid.operate.replication import RebalanceMonitor
-from apid.operate.ring_report import disks_of
+from apid.operate.ring_report import Moving, disks_of, report
 from apid.operate.slow_requests import find_request, slowest
 from apid.operate.ttl_cache import TtlCache
 from cli.cluster.rebalance import describe
 from core.api.route import PUBLIC
 from objectd.wire import DeviceStatus
+from ring.draft import Draft
 from ring.goal import Goal
+from ring.new_devices import new_devices, next_name
+from store.rebalance.measure import PlacementState
 from store.record import ObjectName
 from store.repair.plan import DeviceSummary
 from tests.support.compute_harness import ComputeHarness
@@ -129,6 +133,36 @@ def test_devices_on_one_disk_share_its_free_space() -> None:
     disks = disks_of(devices, statuses)
     assert disks[0] == disks[1] != disks[2]
     assert sum(free for _, free in set(disks.values())) == 1000
+    statuses[0] = msgspec.structs.replace(statuses[0], writable=False, free_bytes=0)
+    assert {device: free for device, (_, free) in disks_of(devices, statuses).items()} == {
+        1: 499,
+        2: 500,
+    }
+
+
+def test_failed_disk_is_not_reported_as_full() -> None:
+    epoch = ring_of(["unix:a", "unix:b", "unix:c"])
+    status = DeviceStatus(0, "d0", 0, 9, 9, 0, 0, 1, writable=False)
+    live = ClusterState(epoch, {}, PlacementState((), 0, 0, 0, ()), {}, {0: status})
+    device = report(live, Moving())["devices"][0]
+    assert (device["state"], device["disk_bytes"], device["missing"] > 0) == ("failed", 0, True)
+
+
+def test_progress_is_measured_in_bytes() -> None:
+    """Half of the replicas are empty, so they are complete before any data has moved."""
+    epoch = ring_of(["unix:a", "unix:b", "unix:c"])
+    goal = Goal(Draft(epoch.settings, epoch.policies, epoch.devices), 0, 1, 600, 50_000)
+    progress = RebalanceProgress(2, False, 50_000, 300, 0, None)
+    percents = [progress._replace(left_bytes=n).percent_moved(goal) for n in (60_000, 50_000, 5000)]
+    assert percents == [0, 0, 90]
+    assert progress.percent_moved(msgspec.structs.replace(goal, planned_bytes=0)) == 50
+
+
+def test_new_device_continues_the_names_of_its_node() -> None:
+    local = new_devices(["a", "b"], node="elm", zone=1, region=1, listen="unix:run")
+    assert next_name("elm", "tls:elm:7000", local) == "d2"
+    assert next_name("oak", "tls:oak:7000", local) == "oak-d0"
+    assert next_name("oak", "unix:oak", local) == "d2"
 
 
 def test_ring_change_lifecycle(tmp_path: Path) -> None:
@@ -144,7 +178,7 @@ def test_ring_change_lifecycle(tmp_path: Path) -> None:
         created = await site.call("POST", "/v1/ring/devices", request)
         assert (created.status, created.body["device"]["id"]) == (201, 4)
         plan = (await site.get("/v1/ring/plan"))["plan"]
-        assert plan["staged"] == ["add device 4 (device-4)"]
+        assert plan["staged"] == ["add device 4 (d4)"]
         assert plan["partitions"] > 0
         path = "/v1/ring/devices/d1"
         assert (await site.call("PATCH", path, {"device": {"weight": 0.5}})).status == 204
@@ -162,7 +196,7 @@ def test_ring_change_lifecycle(tmp_path: Path) -> None:
         ring = (await site.get("/v1/ring?slices=64"))["ring"]
         change = ring["change"]
         assert (change["copies"], change["copies_left"]) == (goal.planned_parts,) * 2
-        assert change["paused"]
+        assert (change["paused"], change["percent_moved"]) == (True, 0)
         assert ring["places"]["next"]
         assert sum(device["leaving"] for device in ring["devices"]) == goal.planned_parts
         assert (await site.call("POST", "/v1/ring/abort")).status == 202
@@ -247,8 +281,8 @@ def test_request_trace_lists_the_calls_it_waited_for(tmp_path: Path) -> None:
     assert (trace["daemon"], trace["took_us"]) == ("proxy-0", 900)
     assert trace["said"] == ["denied: no grant"]
     assert [tuple(call.values()) for call in trace["calls"]] == [
-        ("write register", "objectd-1", 1, 50, 700),
-        ("GET /v1/a", "swift", None, 60, None),
+        ("write register", "objectd-1", 1, 50, 700, False),
+        ("GET /v1/a", "swift", None, 60, None, False),
     ]
     assert find_request(tmp_path, "tx-b") is None
 

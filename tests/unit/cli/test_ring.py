@@ -83,7 +83,7 @@ def test_plan_matches_apply(operator: Operator) -> None:
     operator.ok("set-weight", "0", "50")
     plan = operator.json("plan")
     assert (plan["from_epoch"], plan["to_epoch"], plan["pending"]) == (1, 3, 0)
-    assert plan["staged"] == ["add device 4 (device-4)", "device 0: weight 100 to 50"]
+    assert plan["staged"] == ["add device 4 (d4)", "device 0: weight 100 to 50"]
     assert operator.json("status")["staged"] == plan["staged"]
     incoming = {row["device"]: row["partitions_in"] for row in plan["devices"]}
     assert incoming[4] == plan["partitions"] > 0
@@ -215,7 +215,7 @@ def test_abort_reverts_all_applied_changes_and_is_idempotent(
 def test_replace_adds_a_new_device_in_the_same_location(operator: Operator) -> None:
     """The new device has another ID but the same directory, address and weight."""
     before = {device["id"]: device for device in operator.json("show")["devices"]}
-    operator.ok("replace", "device-2")
+    operator.ok("replace", "d2")
     operator.ok("apply")
     after = {device["id"]: device for device in operator.json("show")["devices"]}
     assert after.keys() == {0, 1, 3, 4}
@@ -275,7 +275,7 @@ def test_a_key_is_located_under_a_policy(operator: Operator) -> None:
         (("add", "--address", "nowhere", "--path", "x"), "must be unix"),
         (("add", "--node", "n9", "--path", "x"), "--address"),
         (("add", "--node", "n/9", "--address", "unix:x", "--path", "x"), "node 'n/9'"),
-        (("add", "--address", "unix:x", "--path", "x", "--name", "device-1"), "already"),
+        (("add", "--address", "unix:x", "--path", "x", "--name", "d1"), "already"),
     ],
 )
 def test_invalid_arguments_give_a_clear_error(
@@ -313,7 +313,7 @@ def test_a_damaged_epoch_is_reported(operator: Operator) -> None:
 
 def test_human_readable_output_has_the_same_facts(operator: Operator) -> None:
     assert "Epoch 1: 64 partitions, 4 devices." in operator.ok("status")
-    assert "device-3" in operator.ok("show")
+    assert "d3" in operator.ok("show")
     assert "erasure 2+1" in operator.ok("show", "--staged")
     assert "handoff 0" in operator.ok("locate", "AUTH_test")
     operator.add(4)
@@ -371,7 +371,7 @@ def test_unstage_discards_staged_changes(operator: Operator) -> None:
     operator.ok("apply")
     operator.ok("set-weight", "0", "50")
     operator.ok("unstage")
-    assert operator.json("plan")["staged"] == ["add device 4 (device-4)"]
+    assert operator.json("plan")["staged"] == ["add device 4 (d4)"]
 
 
 def test_replace_is_rejected_while_old_device_is_mounted(tmp_path: Path) -> None:
