@@ -69,16 +69,21 @@ def find_request(logs: Path, request_id: str) -> dict[str, Any] | None:
     entry: dict[str, Any] | None = None
     calls: list[dict[str, Any]] = []
     reasons: list[str] = []
+    omitted_count = 0
     for record in _recent_records(logs):
         if record.get("request_id") != request_id:
             continue
         if record["type"] == "trace":
-            calls = [_render_call(*call_fields) for call_fields in record["calls"]]
+            calls = [
+                {**_render_call(*fields), "abandoned": position in record.get("abandoned", ())}
+                for position, fields in enumerate(record["calls"])
+            ]
+            omitted_count = record.get("omitted", 0)
         elif record["type"] == "reasons":
             reasons += record["reasons"]
         elif record["type"] == "access":
             entry = _render_request(record)
-    return entry and {**entry, "calls": calls, "said": reasons}
+    return entry and {**entry, "calls": calls, "omitted_calls": omitted_count, "said": reasons}
 
 
 def _render_request(record: Record) -> dict[str, Any]:

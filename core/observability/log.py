@@ -141,7 +141,8 @@ class AccessLog:
         """Queue the trace of a request.
 
         Each call is logged as (operation, target, device, start offset, duration), in microseconds.
-        The duration is -1 if there was no reply.
+        The duration is -1 if the call is still pending. `abandoned` lists the positions of the
+        calls for which the request stopped waiting.
         """
         calls = [
             (
@@ -153,7 +154,11 @@ class AccessLog:
             )
             for call in trace.calls
         ]
-        self._queue_detail("trace", request_id, end_us, calls=calls)
+        abandoned = [position for position, call in enumerate(trace.calls) if call.is_abandoned]
+        omitted = trace.omitted_count
+        self._queue_detail(
+            "trace", request_id, end_us, calls=calls, abandoned=abandoned, omitted=omitted
+        )
 
     def add_notes(self, request_id: str, notes: Sequence[str], end_us: int) -> None:
         """Queue the notes that explain a request's outcome."""

@@ -24,7 +24,7 @@ from typing import Protocol, cast
 
 from core.env import Buffer, Env
 from core.errors import Bug, Corrupt
-from core.observability.trace import TRACE
+from core.observability.trace import TRACE, TimedReply
 from core.rpc import frame as framing
 from core.rpc.frame import Frame
 from core.rpc.frame_protocol import (
@@ -481,7 +481,9 @@ class Link:
 
     def abandon(self, number: int) -> None:
         """Abandon a call, so that a late reply is ignored."""
-        self._pending.pop(number, None)
+        reply = self._pending.pop(number, None)
+        if isinstance(reply, TimedReply):
+            reply.abandon()
 
     @property
     def congested(self) -> bool:

@@ -56,9 +56,10 @@ def test_slowest_requests_link_to_traces(admin: ConsoleClient) -> None:
 def test_waterfall_bars() -> None:
     """Bars are in percent. An unanswered call extends to the end, and disks are named."""
     call = {"what": "read", "where": "objectd-1", "device": None, "after_us": 100, "took_us": 300}
+    call["abandoned"] = False
     calls = [call, {**call, "device": 2, "after_us": 800, "took_us": None}]
     bars = waterfall({"took_us": 1000, "calls": calls}, {2: "d2"})
-    assert bars == [("read", "objectd-1", 10, 30, 300), ("read", "disk d2", 80, 20, None)]
+    assert bars == [("read", "objectd-1", 10, 30, 300, False), ("read", "disk d2", 80, 20, None, False)]
     assert waterfall({"took_us": 0, "calls": []}, {}) == []
 
 

@@ -20,7 +20,8 @@ class Bar(NamedTuple):
     location: str
     begin: float
     length: float
-    took_us: int | None  # None if the call timed out.
+    took_us: int | None  # None if the call was still pending when the request ended.
+    is_abandoned: bool = False  # The request stopped waiting after `took_us`.
 
 
 async def request(context: PageRequest) -> Response:
@@ -35,7 +36,9 @@ async def request(context: PageRequest) -> Response:
     disks = {device["id"]: device["name"] for device in ring["ring"]["devices"]}
     trace = body["request"]
     bars = waterfall(trace, disks)
-    longest = max(bars, key=lambda bar: bar.length, default=None)
+    # A successful request did not need the calls that were still pending at its end.
+    awaited = (bar for bar in bars if bar.took_us is not None or trace["status"] >= 500)
+    longest = max(awaited, key=lambda bar: bar.length, default=None)
     return await show(context, "request.html", request=trace, bars=bars, longest=longest)
 
 
@@ -63,6 +66,7 @@ def waterfall(request: dict[str, Any], disks: dict[int, str]) -> list[Bar]:
             * (total_us - call["after_us"] if call["took_us"] is None else call["took_us"])
             / total_us,
             call["took_us"],
+            call["abandoned"],
         )
         for call in request["calls"]
     ]

@@ -13,7 +13,7 @@ from core.http.request_recorder import SLOW_S, RequestRecorder
 from core.notifier import Notifier
 from core.observability.log import AccessLog
 from core.observability.metrics import Metrics
-from core.observability.trace import TRACE
+from core.observability.trace import CALLS_MAX, TRACE
 from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, Link, ServerConnection
 from tests.support.virtual_time import World, run
@@ -92,6 +92,34 @@ def test_slow_request_logs_the_calls_it_waited_for(
     unanswered_us, service_us, disk_us = (entry[4] for entry in trace["calls"])
     assert unanswered_us == -1
     assert service_us >= disk_us >= 2 * SLOW_S * 1e6
+
+
+def test_trace_of_many_calls_covers_the_whole_request(
+    capfdbinary: pytest.CaptureFixture[bytes],
+) -> None:
+    """The longest call is kept, and an abandoned call ends when the request stops waiting."""
+
+    async def work(recorder: RequestRecorder, world: World) -> None:
+        link = await connect_to_disk(world)
+
+        async def upload(_: Request) -> Response:
+            for number in range(3 * CALLS_MAX):
+                await link.request(5 if number == CALLS_MAX else 1, 1, b"")
+            spare = link.call(UNANSWERED_OPERATION, 2, b"", b"", lambda _: None)
+            await link.request(1, 1, b"")
+            link.abandon(spare)
+            return Response(200)
+
+        await recorder.handle("s3", upload, request("/upload"))
+
+    access, trace = capture_log_lines(work, capfdbinary)
+    calls = trace["calls"]
+    assert len(calls) <= CALLS_MAX
+    assert len(calls) + trace["omitted"] == 3 * CALLS_MAX + 2
+    assert {10 * entry[3] // access["took_us"] for entry in calls} == set(range(10))
+    assert "5" in {entry[0] for entry in calls}
+    [abandoned] = (calls[position] for position in trace["abandoned"])
+    assert (abandoned[2], 0 < abandoned[4] < 2 * SLOW_S * 1e6) == (2, True)
 
 
 def test_long_poll_is_not_counted_as_slow(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
