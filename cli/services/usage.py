@@ -1,4 +1,4 @@
-"""The `ringstack usage` command, which reports monthly usage and cost.
+"""The `ringstack usage` command, which reports current usage, and monthly usage and cost.
 
 The output is a table, CSV or FOCUS.
 """
@@ -10,7 +10,7 @@ import csv
 import datetime as dt
 import sys
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -18,18 +18,40 @@ from urllib.parse import urlencode
 
 import click
 from rich.console import Console
+from rich.markup import escape
 from rich.table import Table
 
 from cli.api_client import OpenStack
+from cli.cloud.log_format import escape as printable
+from cli.cluster.ring_view import format_bytes
 from cli.options import credentials_option
 from core.errors import NotFound, Refused
 from core.installation import Installation
-from meterd.accounting.focus import focus_row, quantity_of
+from core.limits import MIB
+from meterd.accounting.focus import GIB, focus_row, quantity_of
 
 COLUMNS = (
     *("project_id", "project_name", "kind", "id", "name", "product", "quantity", "start", "end"),
     *("seconds", "unit", "price", "cost"),
 )
+# The columns of the current usage: heading, field, and bytes per unit (0 for a count).
+CURRENT_TABLES = {
+    "Storage in use now": (
+        ("total", "storage_bytes", 1),
+        ("buckets", "object_bytes", 1),
+        ("volumes", "volume_gib", GIB),
+        ("snapshots", "snapshot_gib", GIB),
+        ("images", "image_bytes", 1),
+        ("disks", "server_disk_gib", GIB),
+    ),
+    "Resources in use now": (
+        ("servers", "servers", 0),
+        ("vCPUs", "vcpus", 0),
+        ("memory", "ram_mib", MIB),
+        ("buckets", "buckets", 0),
+        ("objects", "objects", 0),
+    ),
+}
 # Leading characters that make a spreadsheet treat a cell as a formula.
 FORMULA_PREFIXES = ("=", "+", "-", "@", "\t", "\r")
 
@@ -38,13 +60,35 @@ FORMULA_PREFIXES = ("=", "+", "-", "@", "\t", "\r")
 @credentials_option
 @click.option("--month", metavar="YYYY-MM", help="[default: the current month to date]")
 @click.option("--project", help="Project name or ID. [default: all]")
+@click.option("--current", is_flag=True, help="Print only the resources and storage in use now.")
 @click.option("--csv", "as_csv", is_flag=True, help="Print every line item as CSV.")
 @click.option("--focus", is_flag=True, help="Print every line item as FOCUS 1.0 CSV.")
-def usage(data: Path, *, month: str | None, project: str | None, as_csv: bool, focus: bool) -> None:
-    """Report resource usage and cost by project (prices: DATA/policy/prices.yaml)."""
+def usage(
+    data: Path, *, month: str | None, project: str | None, current: bool, as_csv: bool, focus: bool
+) -> None:
+    """Report resource usage and cost by project (prices: DATA/policy/prices.yaml).
+
+    Without --month, the table is followed by the current usage, which includes object storage.
+    """
     if as_csv and focus:
         raise click.UsageError("--csv and --focus are mutually exclusive")
+    if current and (month or focus):
+        raise click.UsageError("--current cannot be combined with --month or --focus")
     installation = Installation(data)
+    if not current:
+        _print_month(installation, month, project, as_csv=as_csv, focus=focus)
+    if current or not (month or as_csv or focus):
+        projects = asyncio.run(_fetch_current_usage(installation, project))
+        if as_csv:
+            write_csv(projects)
+        else:
+            for table in current_tables(projects):
+                Console().print(table)
+
+
+def _print_month(
+    installation: Installation, month: str | None, project: str | None, *, as_csv: bool, focus: bool
+) -> None:
     start, end = parse_month(month or f"{dt.datetime.now(dt.UTC):%Y-%m}")
     report = asyncio.run(_fetch_usage(installation, start, end, project))
     items, currency = report["usage"], report["currency"] or ""
@@ -82,22 +126,7 @@ async def _fetch_usage(
     cloud = OpenStack(installation)
     await cloud.log_in()
     query = {"start": start.isoformat(), "end": end.isoformat()}
-    if project is not None:
-        projects = (await cloud.call("GET", "/identity/v3/projects"))["projects"]
-        matching_ids = [
-            candidate["id"]
-            for candidate in projects
-            if project in {candidate["id"], candidate["name"]}
-        ]
-        if len(matching_ids) > 1:
-            raise Refused(
-                "TwoProjects", f"more than one project is named {project}: use the project ID"
-            )
-        if not matching_ids and not (
-            len(project) == 32 and project.isalnum()
-        ):  # A deleted project can still be selected by its ID.
-            raise NotFound("NoProject", f"there is no project {project}")
-        query["project_id"] = matching_ids[0] if matching_ids else project
+    query |= await _project_filter(cloud, project)
     report: dict[str, Any] = {"usage": [], "next": ""}
     while report["next"] is not None:
         page = {**query, "marker": report["next"]}
@@ -107,6 +136,32 @@ async def _fetch_usage(
         key=lambda charge: (charge["project_name"], charge["kind"], charge["start"], charge["id"])
     )
     return report
+
+
+async def _fetch_current_usage(installation: Installation, project: str | None) -> list[Any]:
+    cloud = OpenStack(installation)
+    await cloud.log_in()
+    query = urlencode(await _project_filter(cloud, project))
+    return list((await cloud.call("GET", f"/metric/v1/usage/current?{query}"))["projects"])
+
+
+async def _project_filter(cloud: OpenStack, project: str | None) -> dict[str, str]:
+    """Return the query parameter that selects a project by name or ID, or none for all."""
+    if project is None:
+        return {}
+    projects = (await cloud.call("GET", "/identity/v3/projects"))["projects"]
+    matching_ids = [
+        candidate["id"] for candidate in projects if project in {candidate["id"], candidate["name"]}
+    ]
+    if len(matching_ids) > 1:
+        raise Refused(
+            "TwoProjects", f"more than one project is named {project}: use the project ID"
+        )
+    if not matching_ids and not (
+        len(project) == 32 and project.isalnum()
+    ):  # A deleted project can still be selected by its ID.
+        raise NotFound("NoProject", f"there is no project {project}")
+    return {"project_id": matching_ids[0] if matching_ids else project}
 
 
 def row_of(charge: Mapping[str, Any], currency: str) -> dict[str, Any]:
@@ -146,3 +201,26 @@ def _table(items: Sequence[Mapping[str, Any]], currency: str, title: str) -> Tab
     table.add_section()
     table.add_row("all", "", "", "", "", f"{sum(costs.values()):.4f}")
     return table
+
+
+def current_tables(projects: Sequence[Mapping[str, Any]]) -> Iterator[Table]:
+    """Yield the tables of current usage, which fit in 80 columns. `?` marks an unknown figure."""
+
+    def cell(value: int | None, unit_bytes: int) -> str:
+        if value is None:
+            return "?"
+        return format_bytes(value * unit_bytes) if unit_bytes else str(value)
+
+    for title, columns in CURRENT_TABLES.items():
+        table = Table(title=f"\n{title}", box=None, header_style="bold")
+        table.add_column("project", overflow="fold")
+        for heading, _, _ in columns:
+            table.add_column(heading, justify="right", no_wrap=True)
+        for entry in projects:
+            name = escape(printable(entry["project_name"] or entry["project_id"]))
+            table.add_row(name, *(cell(entry[field], unit) for _, field, unit in columns))
+        totals = (
+            cell(sum(entry[field] or 0 for entry in projects), unit) for _, field, unit in columns
+        )
+        table.add_row("all", *totals)
+        yield table

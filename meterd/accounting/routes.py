@@ -7,6 +7,7 @@ from decimal import Decimal, localcontext
 from fractions import Fraction
 from typing import Final
 
+import msgspec
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest
@@ -17,6 +18,7 @@ from core.json_types import JsonObject
 from core.sql.paging import PageRequest, SortKey, fetch_page
 from core.timestamps import format_with_offset
 from meterd.accounting import prices
+from meterd.accounting.current_usage import current_usage
 from meterd.accounting.prices import UNITS, Prices
 from meterd.metrics.arguments import instant
 from meterd.metrics.fault import MetricFault, invalid_argument
@@ -54,11 +56,31 @@ def render_charges(
         }
 
 
+def _authorized_project(call: ApiRequest) -> str | None:
+    """Return the requested project, or None for all projects, or raise Fault 403."""
+    project_id = call.query.get("project_id")
+    if project_id is None and not call.is_allowed(RULE, {"project_id": ""}):
+        project_id = call.identity.project_id
+    call.allow(of={"project_id": project_id or ""})
+    if project_id is not None and not project_id:
+        raise forbidden()
+    return project_id
+
+
 class Usage(Component):
     """Handler for the usage API."""
 
     def routes(self) -> list[Route]:
-        return [Route("GET", "/v1/usage", RULE, self.index)]
+        return [
+            Route("GET", "/v1/usage", RULE, self.index),
+            Route("GET", "/v1/usage/current", RULE, self.current),
+        ]
+
+    async def current(self, call: ApiRequest) -> JsonObject:
+        """List the current usage of a project, or of all projects for an administrator."""
+        project_id = _authorized_project(call)
+        call.query.reject_unknown("project_id")
+        return {"projects": msgspec.to_builtins(await current_usage(self._service, project_id))}
 
     async def index(self, call: ApiRequest) -> JsonObject:
         """List usage for a project, or for all projects if the caller is an administrator.
@@ -71,13 +93,7 @@ class Usage(Component):
             usage.c.end_us.is_(None) | (usage.c.end_us > start_us),
             usage.c.id > (call.query.get("marker") or ""),
         ]
-        project_id = call.query.get("project_id")
-        if project_id is None and not call.is_allowed(RULE, {"project_id": ""}):
-            project_id = call.identity.project_id
-        call.allow(of={"project_id": project_id or ""})
-        if project_id is not None:
-            if not project_id:
-                raise forbidden()
+        if (project_id := _authorized_project(call)) is not None:
             conditions.append(usage.c.project_id == project_id)
         try:
             price_table = prices.load(self._service.policy_dir)

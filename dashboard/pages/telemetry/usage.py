@@ -1,4 +1,4 @@
-"""Usage page: a project's monthly resource usage and cost."""
+"""Usage page: a project's current usage, and its monthly usage and cost."""
 
 from __future__ import annotations
 
@@ -11,32 +11,37 @@ from urllib.parse import urlencode
 
 from core.errors import Refused
 from core.http.message import Response
+from dashboard.pages.telemetry.project_usage import COLUMNS, fetch_current_usage
 from dashboard.pages.telemetry.range_queries import SERVICE
 from dashboard.render import show
 from dashboard.request_context import PageRequest, raise_for_status
 
 PAGES_MAX = 5  # Each page holds 1,000 items.
+# The quantity that makes up one GiB, for the kinds of resources that have a size.
+QUANTITY_PER_GIB = {"volume": 1, "snapshot": 1, "image": 1 << 30}
 YEARS = range(1971, 2150)  # Years that the Metric API can represent in full.
 
 
 class Line(NamedTuple):
-    """Totals for all resources of one product."""
+    """Totals for all resources of one product. `gib_hours` is None if they have no size."""
 
     kind: str
     product: str
     number: int
     hours: float
+    gib_hours: float | None
     cost: Decimal
 
 
 def sum_by_product(items: Iterable[Mapping[str, Any]]) -> list[Line]:
     """Sum usage items by resource type and product."""
     resource_ids, seconds = defaultdict[Any, set[str]](set), defaultdict[Any, Decimal](Decimal)
-    costs = defaultdict[Any, Decimal](Decimal)
+    costs, quantity_s = defaultdict[Any, Decimal](Decimal), defaultdict[Any, Decimal](Decimal)
     for item in items:
         key = item["kind"], item["product"]
         resource_ids[key].add(item["id"])
         seconds[key] += Decimal(item["seconds"])
+        quantity_s[key] += Decimal(item["seconds"]) * item["quantity"]
         costs[key] += Decimal(item["cost"])
     return [
         Line(
@@ -44,6 +49,9 @@ def sum_by_product(items: Iterable[Mapping[str, Any]]) -> list[Line]:
             product,
             len(resource_ids[kind, product]),
             float(seconds[kind, product] / 3600),
+            float(quantity_s[kind, product] / 3600 / QUANTITY_PER_GIB[kind])
+            if kind in QUANTITY_PER_GIB
+            else None,
             costs[kind, product],
         )
         for kind, product in sorted(resource_ids)
@@ -86,9 +94,12 @@ async def usage(context: PageRequest) -> Response:
         if page["next"] is None:
             break
     lines = sum_by_product(items)
+    current = await fetch_current_usage(context, context.session.project_id) if end > now else []
     return await show(
         context,
         "usage.html",
+        current=current[0] if current else None,
+        columns=COLUMNS,
         lines=lines,
         total_cost=sum((line.cost for line in lines), Decimal()),
         currency=page["currency"] or "",

@@ -265,3 +265,19 @@ def test_check_finds_unrecorded_usage(site: TelemetryHarness) -> None:
     site.boot(name="db")
     site.database.accounting_hooks.append(accounting_hook)
     assert site.run(site.record.check()) == 1
+
+
+def test_current_usage_counts_running_servers_of_permitted_projects(site: TelemetryHarness) -> None:
+    def current(user: str) -> dict[str, Any]:
+        projects = site.metric("GET", "/v1/usage/current", who=user).body["projects"]
+        return {entry["project_id"]: entry for entry in projects}
+
+    before = current("admin").get(PROJECTS["demo"], {})
+    site.boot(name="counted")
+    after = current("admin")[PROJECTS["demo"]]
+    assert after["servers"] == before.get("servers", 0) + 1
+    for field in ("vcpus", "ram_mib", "server_disk_gib", "storage_bytes"):
+        assert after[field] > before.get(field, 0), field
+    assert PROJECTS["demo"] not in current("other")
+    path = f"/v1/usage/current?project_id={PROJECTS['demo']}"
+    assert site.metric("GET", path, who="other").status == 403
