@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 
-from core.installation import Installation
+from core.installation import Config, Installation
 from core.real import make_directory, write_durably
 
 DIRECTORY = "backup"  # In the data directory.
@@ -49,6 +49,12 @@ class BackupStatus(msgspec.Struct, frozen=True):
         return max(external, key=lambda copy: copy.created_us, default=None)
 
 
+def configured_kinds(config: Config) -> list[str]:
+    """Return the kinds of the destinations that a node's settings enable."""
+    enabled = {STORE: True, LOCAL_DIRECTORY: config.backup.directory, S3: config.backup.s3_endpoint}
+    return [kind for kind, is_enabled in enabled.items() if is_enabled]
+
+
 def backup_directory(installation: Installation) -> Path:
     """Return the directory that holds the recovery key and the status file."""
     return installation.data / DIRECTORY
@@ -67,3 +73,9 @@ def write_status(installation: Installation, status: BackupStatus) -> None:
     """Replace the status file durably, or raise OSError."""
     make_directory(backup_directory(installation))
     write_durably(backup_directory(installation) / STATUS_FILE, msgspec.json.encode(status))
+
+
+def record_failure(installation: Installation, message: str) -> None:
+    """Record that a backup failed at every destination, or raise OSError."""
+    errors = dict.fromkeys(configured_kinds(installation.config()), message)
+    write_status(installation, BackupStatus(read_status(installation).copies, errors))

@@ -17,14 +17,14 @@ import click
 from cli.cloud.desired_config import check_database_url
 from cli.cloud.up import command_line_for
 from cli.options import data_option, json_option
-from core.backup_status import STORE
+from core.backup_status import STORE, configured_kinds
 from core.errors import Conflict, NotFound, Refused, RingstackError, describe
 from core.installation import Installation
 from noded.backup import archive, recovery_key
 from noded.backup.archive import Manifest
 from noded.backup.contents import is_primary
 from noded.backup.create import copy_durably
-from noded.backup.destinations import archive_names, configured_kinds, open_destination
+from noded.backup.destinations import archive_names, open_destination
 from noded.backup.job import back_up, back_up_to_file
 from noded.backup.retention import NAME, archive_name
 from noded.backup.snapshot import check_integrity

@@ -13,10 +13,10 @@ from typing import Any
 
 import click
 
+from apid.operate.backup_checks import check_backups
 from apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding, check_cloud, is_serving
 from apid.operate.processes import AGENT_SUPERVISOR, processes
 from apid.services import runs_guests
-from cli.cloud.backup_notices import check_backups
 from cli.cloud.up import command_line_for
 from cli.options import data_option
 from core.auth.keyring import Keyring

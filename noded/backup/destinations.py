@@ -9,7 +9,7 @@ from typing import Protocol
 from urllib.parse import urlsplit
 
 from blockd.backup.s3_target import S3Chunks
-from core.backup_status import LOCAL_DIRECTORY, S3, STORE
+from core.backup_status import LOCAL_DIRECTORY, S3
 from core.errors import NotFound, Refused
 from core.installation import Config, Installation, local_url, object_url
 from core.real import RealEnv
@@ -150,12 +150,6 @@ class S3Destination:
 
     async def delete(self, name: str) -> None:
         await self._bucket.delete(S3_PREFIX, name)
-
-
-def configured_kinds(config: Config) -> list[str]:
-    """Return the kinds of the destinations that a node's settings enable."""
-    enabled = {STORE: True, LOCAL_DIRECTORY: config.backup.directory, S3: config.backup.s3_endpoint}
-    return [kind for kind, is_enabled in enabled.items() if is_enabled]
 
 
 @contextlib.asynccontextmanager

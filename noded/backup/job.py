@@ -13,14 +13,22 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from core.backup_status import FILE, BackupStatus, Copy, read_status, write_status
+from core.backup_status import (
+    FILE,
+    BackupStatus,
+    Copy,
+    configured_kinds,
+    read_status,
+    record_failure,
+    write_status,
+)
 from core.errors import Corrupt, RingstackError, describe
 from core.installation import SECRETS, Installation
 from core.runtime.parent_death import exit_with_parent
 from noded.backup.archive import DATA, Manifest
 from noded.backup.contents import keys_digest, state_digest
 from noded.backup.create import copy_durably, staged_archive
-from noded.backup.destinations import archive_names, configured_kinds, open_destination
+from noded.backup.destinations import archive_names, open_destination
 from noded.backup.recovery_key import ensure_key
 from noded.backup.retention import archive_name, expired_names
 
@@ -56,8 +64,8 @@ def back_up(installation: Installation, report: Report) -> bool:
             write_status(installation, BackupStatus(copies, errors, "" if errors else state))
     except (RingstackError, OSError) as error:
         report(f"cannot create the archive: {describe(error)}")
-        errors = dict.fromkeys(kinds, describe(error))
-        write_status(installation, BackupStatus(read_status(installation).copies, errors))
+        record_failure(installation, describe(error))
+        return False
     return not errors
 
 

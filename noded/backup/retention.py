@@ -6,6 +6,8 @@ import re
 from collections.abc import Iterable
 from datetime import UTC, datetime
 
+from core.timestamps import parse_time
+
 NAME = re.compile(r"ringstack-[0-9A-Za-z]{1,12}-(?P<day>[0-9]{8})T[0-9]{6}Z\.tar\.gz\.age")
 NEWEST_KEPT = 5  # Kept in addition to the daily archives.
 
@@ -19,6 +21,11 @@ def archive_name(installation_id: str, created_us: int) -> str:
     """Return an archive's name. The names of one cloud sort by creation time."""
     created = datetime.fromtimestamp(created_us // 1_000_000, UTC)
     return f"{name_prefix(installation_id)}{created:%Y%m%dT%H%M%SZ}.tar.gz.age"
+
+
+def created_us_of(name: str) -> int | None:
+    """Return the creation time in a name that matches `NAME`, or None if it is no valid time."""
+    return parse_time(name.rpartition("-")[2].partition(".")[0])
 
 
 def expired_names(names: Iterable[str], keep_days: int, latest: str) -> list[str]:

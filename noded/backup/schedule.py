@@ -10,8 +10,10 @@ import asyncio
 import contextlib
 import logging
 import sys
+from collections.abc import Sequence
 
-from core.backup_status import STORE, BackupStatus, read_status
+from core.backup_status import STORE, BackupStatus, read_status, record_failure
+from core.duration import duration
 from core.env import Env
 from core.errors import RingstackError
 from core.installation import Installation
@@ -22,6 +24,7 @@ log = logging.getLogger("ringstack.backup")
 
 POLL_S = 5.0
 RETRY_S = 900.0
+JOB = (sys.executable, "-m", "noded.backup.job")
 JOB_TIMEOUT_S = 3600.0
 # An archive cannot replace a lost data directory until the operator has the recovery key. Until
 # then, the first backup waits this long after a start, which spares short-lived clouds the work.
@@ -52,21 +55,36 @@ async def back_up_forever(env: Env, installation: Installation, interval_hours: 
                 continue
             if is_due(read_status(installation), state, env.wall_us(), interval_hours):
                 attempted_state, retry_at_s = state, loop.time() + RETRY_S
-                await _run_job(installation)
+                await run_job(installation)
         except (RingstackError, OSError) as error:
             log.error("the scheduled backup failed: %r", error)
 
 
-async def _run_job(installation: Installation) -> None:
+async def run_job(
+    installation: Installation, command: Sequence[str] = JOB, timeout_s: float = JOB_TIMEOUT_S
+) -> None:
+    """Run one backup in a child process, and record a failure that the child could not record.
+
+    Raises:
+        OSError: The process cannot be started, or the status cannot be written.
+    """
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "noded.backup.job", "--data", str(installation.data)),
+        *(*command, "--data", str(installation.data)),
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.STDOUT,
     )
     try:
-        async with asyncio.timeout(JOB_TIMEOUT_S):
+        async with asyncio.timeout(timeout_s):
             output, _ = await process.communicate()
+    except TimeoutError:
+        message = f"it timed out after {duration(timeout_s)}"
+        log.error("backup: %s", message)
+        record_failure(installation, message)
+        with contextlib.suppress(ProcessLookupError, TimeoutError):
+            process.kill()
+            await asyncio.wait_for(process.communicate(), POLL_S)
+        return
     finally:
         if process.returncode is None:
             with contextlib.suppress(ProcessLookupError):
@@ -74,3 +92,5 @@ async def _run_job(installation: Installation) -> None:
     level = logging.ERROR if process.returncode else logging.INFO
     for line in output.decode(errors="replace").splitlines() or [f"status {process.returncode}"]:
         log.log(level, "backup: %s", line)
+    if process.returncode and not read_status(installation).errors:
+        record_failure(installation, f"its process ended with status {process.returncode}")

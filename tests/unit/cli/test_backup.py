@@ -20,9 +20,9 @@ import pytest
 from click.testing import CliRunner, Result
 
 from apid import schema_gate
+from apid.operate.backup_checks import check_backups
 from cli.backup import restore
 from cli.backup.adopt import write_image
-from cli.cloud.backup_notices import check_backups
 from cli.cloud.init_data_dir import check_never_ran, install
 from cli.cloud.up import start
 from cli.fsck.offline import lock_device
@@ -39,7 +39,7 @@ from noded.backup import archive, recovery_key
 from noded.backup.create import create_local_archive
 from noded.backup.job import back_up
 from noded.backup.retention import archive_name, expired_names
-from noded.backup.schedule import HOUR_US, is_due
+from noded.backup.schedule import HOUR_US, is_due, run_job
 from objectd.identity import DeviceIdentity, write_identity
 from tests.unit.noded.cluster import add_node, create_primary
 from volume.contract import BLOCK_BYTES, IMAGES
@@ -300,6 +300,19 @@ def test_doctor_warns_until_a_recent_external_copy_has_all_keys(cloud: StoppedCl
     assert "lacks a newer key" in warnings(created_us)
     recovery_key.rotate_key(cloud.installation, 0)
     assert "not saved yet" in warnings(created_us)
+
+
+@pytest.mark.parametrize(
+    ("script", "timeout_s", "reason"),
+    [("exec sleep 600", 0, "timed out"), ("kill -9 $$", 600, "ended with status -9")],
+)
+def test_doctor_reports_a_backup_that_did_not_finish(
+    cloud: StoppedCloud, script: str, timeout_s: float, reason: str
+) -> None:
+    asyncio.run(run_job(cloud.installation, ("sh", "-c", script, "sh"), timeout_s))
+    findings = check_backups(cloud.installation, 0, str)
+    [failure] = (finding.text for finding in findings if not finding.good)
+    assert reason in failure
 
 
 def test_backup_is_due_daily_and_after_a_change() -> None:
