@@ -258,8 +258,9 @@ def health_items(cloud: dict[str, Any]) -> list[AttentionItem]:
             continue
         reported.add(entry["name"])
         severity = "warn" if entry["good"] else "bad"
+        page = "cloud-backups" if entry["name"] == "backup" else "nodes"
         items.append(
-            AttentionItem(severity, entry["name"], entry["text"], f"{PREFIX}/nodes", "View")
+            AttentionItem(severity, entry["name"], entry["text"], f"{PREFIX}/{page}", "View")
         )
     if ring["staged"]:
         text = f"{'; '.join(ring['staged'][:3])}. These changes are not applied yet."

@@ -8,7 +8,7 @@ from urllib.parse import unquote
 from core.errors import NotFound
 from core.http.message import Response
 from dashboard import overview
-from dashboard.pages.admin import nodes, requests, ring, why
+from dashboard.pages.admin import activity, cloud_backups, nodes, requests, ring, why
 from dashboard.pages.compute import images, servers, stack_creation, stack_update, stacks
 from dashboard.pages.identity import (
     account,
@@ -36,7 +36,7 @@ from dashboard.pages.storage import (
     websites,
     zip_download,
 )
-from dashboard.pages.telemetry import alarms, measurements, overview_charts, usage
+from dashboard.pages.telemetry import alarms, measurements, overview_charts, project_usage, usage
 from dashboard.request_context import PageRequest
 
 PageHandler = Callable[[PageRequest], Awaitable[Response]]
@@ -50,6 +50,8 @@ PAGES: dict[tuple[str, str], PageHandler] = {
     ("POST", "/ring/{action}"): ring.ring_action,
     ("GET", "/nodes"): nodes.nodes,
     ("GET", "/request"): requests.request,
+    ("GET", "/activity"): activity.activity,
+    ("GET", "/cloud-backups"): cloud_backups.cloud_backups,
     ("GET", "/why"): why.explain_placement,
     ("GET", "/buckets"): buckets.buckets,
     ("POST", "/buckets"): buckets.create_bucket,
@@ -141,6 +143,7 @@ PAGES: dict[tuple[str, str], PageHandler] = {
     ("POST", "/alarms/delete"): alarms.delete,
     ("GET", "/alarm/{alarm}"): alarms.alarm,
     ("GET", "/usage"): usage.usage,
+    ("GET", "/usage/projects"): project_usage.project_usage,
     ("GET", "/people"): project_members.project_members,
     ("POST", "/people"): project_members.add,
     ("POST", "/people/take"): project_members.revoke_roles,

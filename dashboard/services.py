@@ -20,7 +20,7 @@ REQUIRED_SERVICES = {
     "alarming": re.compile(r"alarms?\b"),
     "metric": re.compile(r"usage\b"),
     "metric-storage": re.compile(r"\w+/[^/]+/measurements|overview/metrics"),
-    "operate": re.compile(r"(ring|nodes|request|why)\b"),
+    "operate": re.compile(r"(ring|nodes|request|why|activity|cloud-backups)\b"),
 }
 
 

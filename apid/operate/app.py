@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from apid.operate.activity_api import ActivityApi
+from apid.operate.backups_api import BackupsApi
 from apid.operate.cloud_api import CloudApi
 from apid.operate.ring_api import RingApi
 from apid.operate.rules import POLICY
@@ -24,13 +26,26 @@ async def versions(call: ApiRequest) -> dict[str, Any]:
 def routes_of(service: Service) -> list[Route]:
     """Return all routes of the operator API."""
     ring = RingApi(service)
-    return [Route("GET", "/", PUBLIC, versions), *ring.routes(), *CloudApi(service, ring).routes()]
+    return [
+        Route("GET", "/", PUBLIC, versions),
+        *ring.routes(),
+        *CloudApi(service, ring).routes(),
+        *ActivityApi(service).routes(),
+        *BackupsApi(service).routes(),
+    ]
 
 
 async def open_service(context: ServiceContext) -> Service:
     """Create the state of the operator API."""
     cluster = context.require(Cluster)
-    return Service(context.env, context.installation, cluster, context.policy(POLICY), context.apps)
+    return Service(
+        context.env,
+        context.installation,
+        cluster,
+        context.policy(POLICY),
+        context.apps,
+        context.database,
+    )
 
 
 API = ApiDefinition("/operate", POLICY, routes_of, [CatalogEntry("operate", "ringstack", "/v1")])

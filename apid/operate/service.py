@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from apid.operate import health_checks
+from apid.operate.backup_checks import backup_findings
 from apid.operate.cluster_state import ClusterState, RebalanceProgress
 from apid.operate.nodes import all_node_statuses
 from apid.operate.processes import processes
@@ -29,6 +30,7 @@ from core.auth.service_token import SERVICE
 from core.env import Env
 from core.errors import Conflict, NotFound, RingstackError, Unavailable
 from core.installation import Installation
+from core.sql.database import Database
 from ring.goal import Goal
 from ring.store import RingStore
 from store.cluster import Cluster
@@ -72,7 +74,8 @@ class Health(NamedTuple):
 class Service:
     """Shared state and caches of the operator API.
 
-    `apps` calls the other services, with the caller's or the service's permissions.
+    `apps` calls the other services, with the caller's or the service's permissions. `database`
+    supplies the names of resources in the activity list.
     """
 
     def __init__(
@@ -82,12 +85,14 @@ class Service:
         cluster: Cluster,
         policy: Policy,
         apps: InProcessClient,
+        database: Database | None = None,
     ) -> None:
         self.env = env
         self.installation = installation
         self.cluster = cluster
         self.policy = policy
         self.apps = apps
+        self.database = database
         self.store = RingStore(installation.ring)
         self._monitor = RebalanceMonitor(self.store, cluster)
         self.ring = TtlCache(self._sample_ring, RING_TTL_S)
@@ -151,6 +156,10 @@ class Service:
     async def _run_health_checks(self) -> Health:
         rows = await self.env.offload(lambda: processes(self.installation))
         findings = await health_checks.check_cloud(self.env, self.installation, rows, self._agents)
+        backups = await self.env.offload(
+            partial(backup_findings, self.installation, self.env.wall_us())
+        )
+        findings += [finding for finding in backups if not finding.good]
         return Health(findings, rows, self.env.wall_us())
 
     async def _agents(self) -> list[dict[str, Any]]:

@@ -24,6 +24,7 @@ PAGE_PATHS = (
     *("stacks", "stacks/new", "stacks/new?example=web-server"),
     *("images", "images/new", "backups", "networks/map", "addresses", "security-groups"),
     *("overview", "overview/metrics", "ring", "ring/change", "nodes", "why"),
+    *("usage", "usage/projects", "activity", "cloud-backups"),
     *("people", "users", "projects", "providers", "limits", "account"),
 )
 BUCKET_TABS = ("folder", "versions", "access", "lifecycle", "protection", "website")

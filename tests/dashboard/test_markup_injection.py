@@ -37,6 +37,7 @@ QUERY_PARAMETERS = (
     "prefix",
     "project",
     "server",
+    "user",
     "id",
 )
 SKIPPED_PATHS = ("/download", "/screen")  # These paths lead away from the console.
@@ -262,6 +263,8 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
     kinds = ("bucket", "server", "volume", "image", "network", "router", "security-group", "stack")
     assert pages_with_payload >= {
         *kinds,
+        "activity",
+        "usage",
         "alarm",
         "backups",
         "user",

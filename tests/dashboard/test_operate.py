@@ -59,7 +59,10 @@ def test_waterfall_bars() -> None:
     call["abandoned"] = False
     calls = [call, {**call, "device": 2, "after_us": 800, "took_us": None}]
     bars = waterfall({"took_us": 1000, "calls": calls}, {2: "d2"})
-    assert bars == [("read", "objectd-1", 10, 30, 300, False), ("read", "disk d2", 80, 20, None, False)]
+    assert bars == [
+        ("read", "objectd-1", 10, 30, 300, False),
+        ("read", "disk d2", 80, 20, None, False),
+    ]
     assert waterfall({"took_us": 0, "calls": []}, {}) == []
 
 

@@ -144,6 +144,7 @@ class ConsoleHarness:
         if self.ring is not None:
             await self.ring.__aenter__()
             self.ring.service.apps.add(*apps)
+            self.ring.service.database = self.database
             authenticate = context.require(IdentityAPI).token_authenticator("operate", "/operate")
             apps.append(OPERATE_API.create_app(self.ring.service, authenticate, ADDRESS))
         mounts = Mounts(context, apps, Metrics(), SilentLog())
