@@ -101,6 +101,11 @@ class RebalanceMonitor:
         if goal is not None and self._future.after != epoch.number:
             self._future = await asyncio.to_thread(_future_moves, goal, epoch, tables)
         left_bytes = left.size_bytes + self._future.size_bytes
+        left_parts = left.parts + self._future.parts
+        # No data moves in the first joint epoch, and devices that are opening it report nothing.
+        if goal is not None and epoch.joint and epoch.number == goal.from_epoch + 1:
+            left_bytes = max(left_bytes, goal.planned_bytes)
+            left_parts = left_parts or goal.planned_parts
         self._estimate.add_sample(
             asyncio.get_running_loop().time(),
             epoch=epoch.number,
@@ -115,7 +120,7 @@ class RebalanceMonitor:
             epoch.number,
             epoch.joint,
             left_bytes,
-            left.parts + self._future.parts,
+            left_parts,
             self._estimate.rate_bytes_s,
             self._estimate.remaining_s(self._future.occupied_parts),
             tuple(device for device in epoch.devices if device.id in target_ids - tables.keys()),

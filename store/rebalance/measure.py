@@ -166,14 +166,16 @@ def _remaining(
     new_primary = primaries[source.replica]
     old = tables.get(source.device.id)
     row = None if old is None else old.pieces.get(key)
+    new = tables[new_primary].pieces.get(key) if new_primary in tables else None
+    pieces, size_bytes = (0, 0) if new is None else (new.pieces, new.size_bytes)
     if row is not None and not source.stays and all(device in tables for device in primaries):
-        return _Backlog(policy.id, partition, new_primary, row.pieces, row.size_bytes)
+        # The old device releases its pieces long after they arrive, so subtract the arrived bytes.
+        left_bytes = max(0, row.size_bytes - size_bytes)
+        return _Backlog(policy.id, partition, new_primary, row.pieces, left_bytes)
     if row is None and old is not None:
         return None  # The old device has released everything.
     if source.stays and new_primary not in tables:
         return None  # This is an extra copy, which repair creates once the device is back.
-    new = tables[new_primary].pieces.get(key) if new_primary in tables else None
-    pieces, size_bytes = (0, 0) if new is None else (new.pieces, new.size_bytes)
     if pieces >= fullest.pieces:
         return None
     is_slight = pieces >= min(fullest.pieces * FULL_SHARE, fullest.pieces - SLACK_PIECES)
