@@ -31,6 +31,7 @@ NOUNS = {
     "os-keypairs": "key pair",
     "os-quota-sets": "quotas of project",
     "quotas": "quotas of project",
+    "subnetpools": "subnet pool",
     "types": "volume type",
     "backups": "volume backup",
     "attachments": "volume attachment",
