@@ -10,6 +10,7 @@ from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.query import Query
 from core.api.route import Route
+from core.auth.service_token import SERVICE
 from core.json_types import JsonObject
 from core.observability.audit import LOG_NAMES, RESULTS
 from core.observability.audit_search import NEWEST, Search, search_page
@@ -87,6 +88,7 @@ def _parse_search(query: Query, own_project_id: str | None) -> Search:
             and (not project or project in {event.get("project"), event.get("project_id")})
             and (own_project_id is None or event.get("project_id") == own_project_id)
             and (not result or event["result"] == result)
+            and event.get("user_id") != SERVICE.user_id
             and is_activity(event)
         )
 

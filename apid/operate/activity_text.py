@@ -7,8 +7,6 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
-from core.auth.service_token import USER_ID as SERVICE_USER_ID
-
 Event = Mapping[str, Any]
 
 CREATED_MAX = 3  # Number of created resources that a summary names.
@@ -75,8 +73,8 @@ REQUESTS = {
     "DELETE projects/<project>/groups/<group>/roles/<role>": "remove role {2} from {1} in {0}",
     "PUT groups/<group>/users/<user>": "add user {1} to group {0}",
     "DELETE groups/<group>/users/<user>": "remove user {1} from group {0}",
-    "POST users/<user>/credentials/OS-EC2": "create an access key for user {0}",
-    "DELETE users/<user>/credentials/OS-EC2/.*": "delete an access key of user {0}",
+    "POST users/<user>/(credentials/OS-EC2|access_keys)": "create an access key for user {0}",
+    "DELETE users/<user>/(credentials/OS-EC2|access_keys)/.*": "delete an access key of user {0}",
     "POST users/<user>/application_credentials": "create an application credential for user {0}",
     "DELETE users/<user>/application_credentials/.*": "delete an application credential of {0}",
     "DELETE servers/<server>/os-volume_attachments/<volume>": "detach volume {1} from server {0}",
@@ -127,7 +125,7 @@ class Phrase(NamedTuple):
 
 
 def is_activity(event: Event) -> bool:
-    """Return False for an event that repeats another one, changes nothing or is internal.
+    """Return False for an event that repeats another one or changes nothing.
 
     A console form is represented by its API calls. A console login is represented by the form if
     it succeeds, and otherwise by the API call, which names the claimed user.
@@ -138,7 +136,7 @@ def is_activity(event: Event) -> bool:
     if resource.endswith("/auth/tokens") and "parent_request_id" in event:
         return not succeeded
     is_read = READS.match(f"{event['action']} {resource}") and succeeded
-    return event.get("user_id") != SERVICE_USER_ID and not is_read
+    return not is_read
 
 
 def phrase_of(event: Event) -> Phrase:

@@ -22,7 +22,6 @@ from rich.markup import escape
 from rich.table import Table
 
 from cli.api_client import OpenStack
-from cli.cloud.log_format import escape as printable
 from cli.cluster.ring_view import format_bytes
 from cli.options import credentials_option
 from core.errors import NotFound, Refused
@@ -217,7 +216,8 @@ def current_tables(projects: Sequence[Mapping[str, Any]]) -> Iterator[Table]:
         for heading, _, _ in columns:
             table.add_column(heading, justify="right", no_wrap=True)
         for entry in projects:
-            name = escape(printable(entry["project_name"] or entry["project_id"]))
+            name = entry["project_name"] or entry["project_id"]
+            name = escape(name if name.isprintable() else ascii(name))
             table.add_row(name, *(cell(entry[field], unit) for _, field, unit in columns))
         totals = (
             cell(sum(entry[field] or 0 for entry in projects), unit) for _, field, unit in columns

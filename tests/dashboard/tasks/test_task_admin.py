@@ -27,8 +27,8 @@ def test_find_the_project_that_uses_the_most_space(
     resources.s3.put_object(Bucket="usage-objects", Key="a", Body=bytes(50_000))
     open_from_menu(page, "Usage by project")
     projects = resources.api_request("GET", "/metric/v1/usage/current")["projects"]
-    [own] = (entry for entry in projects if entry["project_id"] == resources.own)
-    assert (own["volume_gib"] >= 3, own["object_bytes"] >= 50_000) == (True, True)
+    [usage] = (entry for entry in projects if entry["project_id"] == resources.own)
+    assert (usage["volume_gib"] >= 3, usage["object_bytes"] >= 50_000) == (True, True)
     first_link = page.locator("tbody").get_by_role("link").first
     assert first_link.inner_text() == projects[0]["project_name"]
     for _ in range(2):

@@ -66,6 +66,15 @@ def test_all_moves_are_pending_before_any_data_has_moved() -> None:
     assert state.missing_bytes == 10 * move_count * PIECE_BYTES
 
 
+def test_arrived_bytes_count_before_the_source_drops_them() -> None:
+    tables = full_tables(FIRST)
+    tables[4] = DeviceSummary({}, {})
+    before = movement(CHANGE.epoch, tables)
+    tables[4] = full_tables(CHANGE.epoch)[4]
+    left = movement(CHANGE.epoch, tables)
+    assert (left.size_bytes, left.parts, left.done) == (0, before.parts, False)
+
+
 def test_data_dropped_by_the_source_counts_as_moved() -> None:
     """A source drops only data that is already stored on its new device."""
     assert movement(CHANGE.epoch, full_tables(CHANGE.epoch)).done
