@@ -1,5 +1,5 @@
 // Time-series charts: a time axis in the viewer's time zone, and values on hover, touch and keyboard focus.
-const MINUTE_MS = 60_000, DAY_MINUTES = 1440, TICK_PX_MIN = 64, LABEL_HALF_PX = 16;
+const MINUTE_MS = 60_000, DAY_MINUTES = 1440, TICK_PX_MIN = 56, LABEL_HALF_PX = 16;
 const TICK_MINUTES = [1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720, ...[1, 2, 7, 14, 28, 91, 364].map((days) => days * DAY_MINUTES)];
 const CLOCK = { hour: "2-digit", minute: "2-digit", hourCycle: "h23" }, DAY = { day: "numeric", month: "short" };
 

@@ -63,6 +63,7 @@ class Chart(NamedTuple):
     ticks: list[TimeTick]
     curves: tuple[Curve, ...]
     threshold: Threshold | None
+    height: int = HEIGHT
 
 
 def _y_of(value: float, axis: ValueAxis) -> int:

@@ -35,7 +35,7 @@ def byte_rate(value: float) -> str:
 
 def per_minute(value: float) -> str:
     """Format events per minute: "12.5/min"."""
-    return f"{number(round(value, 2))}/min"
+    return f"{number(round(value, 1 if value >= 1 else 2))}/min"
 
 
 def seconds(value: float) -> str:

@@ -81,6 +81,7 @@ def take_screenshots(cloud: RunningCloud, servers: dict[str, str]) -> None:
             page.set_viewport_size({"width": picture.width, "height": picture.height})
             page.emulate_media(color_scheme=picture.scheme, reduced_motion="reduce")
             page.goto(f"{browser.origin_of(cloud)}/console/{picture.page.format_map(servers)}")
+            page.get_by_text("Loading charts…").wait_for(state="detached")
             path = PICTURES_DIR / f"console-{name}.png"
             page.screenshot(path=path)
             tool_install.run(

@@ -45,7 +45,7 @@ class Panel(NamedTuple):
     source: Source
 
 
-class ShownPanel(NamedTuple):
+class PanelResult(NamedTuple):
     """Panel with its chart, or with the error that prevented the chart."""
 
     title: str
@@ -171,10 +171,10 @@ async def overview_charts(context: PageRequest) -> Response:
 
     await asyncio.gather(*map(load, dict.fromkeys(panel.source for panel in panels)))
     charts = charts_of([panel.spec for panel in panels], lines, time_range)
-    shown = [
-        ShownPanel(panel.spec.title, panel.note, chart, errors.get(panel.source, ""))
+    results = [
+        PanelResult(panel.spec.title, panel.note, chart, errors.get(panel.source, ""))
         for panel, chart in zip(panels, charts, strict=True)
     ]
     return await show(
-        context, "overview-charts.html", panels=shown, spans=spans, chosen=time_range.span
+        context, "overview-charts.html", panels=results, spans=spans, chosen=time_range.span
     )

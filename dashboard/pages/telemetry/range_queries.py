@@ -65,7 +65,7 @@ class ChartSpec(NamedTuple):
 def selected_range(context: PageRequest, spans: Mapping[str, Span] = SPANS) -> TimeRange:
     """Return the range that the query parameter `span` selects, or else the last hour."""
     span = spans.get(context.query.get("span", "hour"), spans["hour"])
-    end_s = context.console.env.wall_us() // 1_000_000
+    end_s = math.ceil(context.console.env.wall_us() / 1e6)  # Includes the current second.
     step_s = max(SAMPLE_INTERVAL_S, span.seconds // STEPS)
     return TimeRange(span, end_s - span.seconds, end_s, step_s)
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import re
+import time
 from typing import Any
 from urllib.parse import urlencode
 
@@ -16,6 +18,7 @@ from tests.support.running_cloud import RunningCloud
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 REJECTED = 'sum(ringstack_request_seconds_count{api="s3",method="DELETE",status="4xx"})'
 ERROR_COUNT = 120
+INDIA = dt.timezone(dt.timedelta(hours=5, minutes=30))
 
 
 def test_failed_requests_appear_on_hover_focus_and_touch(
@@ -60,6 +63,12 @@ def test_failed_requests_appear_on_hover_focus_and_touch(
         capacity.tap()
         assert "All disks" in capacity.locator(".tooltip").inner_text()
         assert touch_page.get_by_text("Times in IST").count() > 0
-        # India is five and a half hours ahead, so round UTC times would not be round here.
-        assert capacity.locator("text", has_text=":00").count() > 0
+        start_s = int(capacity.locator("..").get_attribute("data-start"))
+        local_times = {
+            f"{dt.datetime.fromtimestamp(time_s, INDIA):%H:%M}"
+            for time_s in range(start_s, int(time.time()) + 60, 60)
+        }
+        ticks = capacity.locator("text", has_text=":").all_text_contents()
+        assert ticks
+        assert set(ticks) <= local_times
         assert touch_page.evaluate("document.documentElement.scrollWidth") <= 375
