@@ -28,7 +28,6 @@ from dashboard.pages.telemetry.range_queries import (
 from dashboard.render import show
 from dashboard.request_context import PageRequest, raise_for_status
 
-SERVICE = "The telemetry service"
 RATE_WINDOW_S = 300  # Averaging window for rates, unless the step is longer.
 GAUGE_WINDOW_S = 600  # How long a size sample stays valid: twice its usual interval.
 
