@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-NODE_WIDTH, NODE_HEIGHT = 168, 32  # Size of a node in pixels.
-NAME_CHARS = 18
+NODE_WIDTH, NODE_HEIGHT = 126, 32  # Size of a node in pixels.
+NAME_CHARS = 16
 NODES_MAX = 60
 
 

@@ -38,8 +38,9 @@ parameters:
   cidr:
     type: string
     label: CIDR
-    description: The address range of the new private network.
+    description: The addresses of the new private network. An update cannot change them.
     default: 10.40.0.0/24
+    immutable: true
     constraints:
       - custom_constraint: net_cidr
         description: Enter an address range such as 10.40.0.0/24.
