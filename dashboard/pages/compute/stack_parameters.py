@@ -119,8 +119,8 @@ class Parameter:
         description = str(self.schema["Description"]).strip()
         sentences = [description, self._format_hint(), self._constraint_hint()]
         if self.is_hidden and self.initial is not None:
-            kept = "keep the current value" if self.is_stored else "use the default"
-            sentences.append(f"Leave empty to {kept}")
+            fallback = "keep the current value" if self.is_stored else "use the default"
+            sentences.append(f"Leave empty to {fallback}")
         return " ".join(
             sentence if sentence[-1] in ".!?" else f"{sentence}."
             for sentence in sentences
