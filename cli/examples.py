@@ -90,6 +90,7 @@ EXAMPLE_ARGUMENTS = {
     "token-key rotate": "--keep 4",
     "meter": "config",
     "meter config": "",
+    "meter test-email": "ops@example.org",
     "meter verify": "--since 2026-12-01",
     "usage": "--month 2026-12 --csv",
     "check": "cloud",

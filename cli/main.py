@@ -45,7 +45,7 @@ COMMANDS = {
     "fsck": ("cli.fsck.command", "Check that every object is complete (read-only)."),
     "sweep": ("cli.cluster.sweep", "Run garbage collection on tombstones and unreferenced blobs."),
     "scrub": ("cli.cluster.scrub", "Verify all stored data and repair corrupt records."),
-    "meter": ("cli.services.meter", "Show the metering configuration and verify samples."),
+    "meter": ("cli.services.meter", "Show and verify metering, and test alarm e-mail."),
     "usage": ("cli.services.usage", "Report monthly resource usage and cost by project."),
     "why": ("cli.cluster.why", "Explain object placement, scheduling and authorization."),
     "check": (

@@ -25,6 +25,7 @@ from core.settings.image import ImageSettings
 from core.settings.log import LogSettings
 from core.settings.metrics import MetricsSettings
 from core.settings.network import NetworkSettings
+from core.settings.smtp import SmtpSettings
 
 CONFIG = "config.json"
 SETTINGS = "ringstack.toml"  # The operator's desired settings. Only the CLI reads this file.
@@ -111,6 +112,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     image: ImageSettings = ImageSettings()
     block_storage: BlockStorageSettings = BlockStorageSettings()
     network: NetworkSettings = NetworkSettings()
+    smtp: SmtpSettings = SmtpSettings()
     has_settings_file: bool = False
     from_environment: tuple[str, ...] = ()
     data_format: int = UNVERSIONED

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from authd.identity_api import roles_of
+from core.installation import api_url
 from core.service.context import ServiceContext
 from core.service.definition import ServiceDefinition
 from meterd.accounting.record import UsageRecorder
@@ -16,6 +17,7 @@ from meterd.collection.pollsters import Pollsters
 from meterd.collection.requests import RequestCounter
 from meterd.contract import Measures
 from meterd.daemon_measures import DaemonMeasures
+from meterd.mailer import Mailer
 from meterd.metrics import app as metrics
 from meterd.metrics.defaults import insert_defaults
 from meterd.migrations import SCHEMA
@@ -46,6 +48,8 @@ async def open_service(context: ServiceContext) -> Service:
         policy_dir=context.installation.policy,
         account_of=None if store is None else partial(get_account_usage, store),
         buckets_of=None if store is None else partial(list_bucket_names, store),
+        mailer=Mailer(context.config.smtp),
+        console_url=f"{api_url(context.config)}/console",
     )
     await insert_defaults(service)
     recorder, counter = UsageRecorder(service), RequestCounter(service)

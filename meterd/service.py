@@ -14,6 +14,7 @@ from core.auth.service_token import on_behalf
 from core.service import base
 from core.sql.database import Connection
 from meterd.contract import Measures
+from meterd.mailer import Mailer
 from meterd.query_runner import SearchLimiter
 
 BUCKETS_MAX = 1000  # Maximum number of buckets per project that are measured individually.
@@ -54,6 +55,8 @@ class Service(base.BaseService):
     account_of: AccountOf | None = None  # None if there is no object store.
     buckets_of: BucketsOf | None = None  # None if there is no object store.
     searches: SearchLimiter = field(default_factory=SearchLimiter)
+    mailer: Mailer = field(default_factory=Mailer)
+    console_url: str = "/console"  # For the links in e-mail notifications.
 
     def context(self, project_id: str, user_id: str) -> RequestContext:
         """Return a context with member rights, for alarm actions on the owner's behalf."""

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from pathlib import Path
 
 import click
+import msgspec
 
 from cli.cluster.rebalance import query_cluster
 from cli.options import data_option
+from cli.settings.desired import DesiredSettings
 from computed.agent.outbox import OUTBOX_DIR, last_acknowledged
 from computed.agent.paths import DIRECTORY
-from core.errors import Conflict, NotFound, Refused
+from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.installation import Installation
 from core.real import RealEnv
+from core.settings.smtp import SmtpSettings
 from core.timestamps import format_with_offset
+from meterd import mailer
 from meterd.collection.chain import Chain, Finding
 from meterd.metrics.times import parse_timestamp
 from meterd.settings import FILE, dump_settings, load
@@ -27,7 +32,7 @@ SHOWN_MAX = 50  # Findings shown per node.
 
 @click.group()
 def meter() -> None:
-    """Show the metering configuration and verify signed samples."""
+    """Show the metering configuration, verify signed samples, and test alarm e-mail."""
 
 
 @meter.command()
@@ -38,6 +43,43 @@ def config(data: Path) -> None:
     settings = load(path)
     click.echo(f"# {path}" if path.exists() else f"# the defaults: there is no {path}")
     click.echo(dump_settings(settings), nl=False)
+
+
+@meter.command("test-email")
+@click.argument("address")
+@data_option
+def send_test_email(address: str, data: Path) -> None:
+    """Send a test message through the mail server in the [smtp] settings.
+
+    The command uses the settings for the next start, so you can test them before a restart.
+    """
+    desired = DesiredSettings(Installation(data))
+    settings, now_us = _smtp_settings(desired), RealEnv().wall_us()
+    text = "This test message shows that alarms can notify this address."
+    mail = mailer.Mail(address, "[Ringstack] Test message", text, f"test-{now_us}", now_us)
+    try:
+        mailer.check_recipient(settings, address)
+        asyncio.run(mailer.send(settings, mail))
+    except (Refused, Unavailable) as error:
+        details = ": ".join((error.message, *getattr(error, "__notes__", ())))
+        raise Refused(error.code, f"cannot send a message to {address}: {details}") from None
+    click.echo(f"{settings.host} has accepted a test message for {address}.")
+    if desired.applied is None or desired.applied.smtp != settings:
+        click.echo("Alarms use these settings after `ringstack down` and `ringstack up`.")
+
+
+def _smtp_settings(desired: DesiredSettings) -> SmtpSettings:
+    """Return the desired settings, with those that the last start took from its environment."""
+    desired.file.check()
+    keys = {name: f"smtp.{name}" for name in SmtpSettings.__struct_fields__}
+    values = {name: desired.value(key) for name, key in keys.items()}
+    if (applied := desired.applied) is not None:
+        inherited = set(applied.from_environment) - desired.environment.keys()
+        values |= {name: getattr(applied.smtp, name) for name in keys if keys[name] in inherited}
+    try:
+        return msgspec.convert(values, SmtpSettings)
+    except msgspec.ValidationError as error:
+        raise Refused("BadSettings", f"invalid [smtp] settings: {error}") from None
 
 
 @meter.command()

@@ -19,6 +19,7 @@ from core.installation import Config
 from core.settings.node import NodeSettings
 
 VARIABLE_PREFIX = "RINGSTACK_"
+SHORTENED_SIMILARITY = 0.7  # Of one word of a name to the whole name, within the same table.
 Values = dict[str, Any]  # Values by key. In a set of changes, None removes a key.
 
 
@@ -187,7 +188,9 @@ def describe_unknown(key: str, *, is_table: bool = False) -> str:
     def similarity(spelling: str) -> tuple[float, bool]:
         is_sibling = spellings[spelling].rpartition(".")[0] == table
         text = spelling.removeprefix(f"{table}.") if is_sibling else spelling
-        return difflib.SequenceMatcher(None, name.lower(), text).ratio(), is_sibling
+        ratio = difflib.SequenceMatcher(None, name.lower(), text).ratio()
+        is_shortened = is_sibling and name.lower() in text.split("_")
+        return max(ratio, SHORTENED_SIMILARITY * is_shortened), is_sibling
 
     nearest = spellings[max(spellings, key=similarity)]
     place = ", which belongs above the first table" if table and "." not in nearest else ""

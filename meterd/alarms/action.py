@@ -1,8 +1,8 @@
 """Validation and routing of alarm action URLs. Pure.
 
-`log://` writes a log line, and `http(s)://` calls a webhook outside the cloud. A stack resource's
-signal URL that has a secret or a `trust+` prefix is delivered within this cloud. With `trust+`, the
-host in the URL is ignored.
+`log://` writes a log line, `mailto:` sends an e-mail, and `http(s)://` calls a webhook outside the
+cloud. A stack resource's signal URL that has a secret or a `trust+` prefix is delivered within this
+cloud. With `trust+`, the host in the URL is ignored.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from core.api.fault import Fault, bad_request
 from core.errors import Refused
-from core.http.ssrf import PORTS, Network, check_literal, literal, parse_url
+from core.http.ssrf import PORTS, Network, ParsedUrl, check_literal, literal, parse_url
 from meterd.alarms.fault import not_implemented
 
 LOG_SCHEMES = frozenset({"log", "test"})
@@ -29,6 +29,10 @@ NO_VERIFY_OPTION = "aodh-alarm-ssl-verify=0"
 _SIGNAL = re.compile(r"/signal/[\w-]{1,64}/[\w.=-]{1,255}")
 _AUTHORIZED_SIGNAL = re.compile(
     r"/orchestration/v1/[\w-]{1,64}/stacks/[^/?#]+/[\w-]{1,64}/resources/[^/?#]+/signal"
+)
+ALLOW_HINT = (
+    "An operator can allow it with `webhooks.allow` or `webhooks.ports` in "
+    "DATA/policy/metering.yaml"
 )
 METADATA_HOST = "169.254.169.254"  # Host that stacks advertise in their signal URLs.
 
@@ -61,8 +65,14 @@ def internal_action(url: str) -> InternalAction | None:
     raise Refused("BadUrl", "trust+ actions support only signals to stack resources in this cloud")
 
 
+def recipient_of(url: str) -> str | None:
+    """Return the unvalidated address of a `mailto:` action, or None for another action."""
+    scheme, _, address = url.partition(":")
+    return address if scheme.lower() == "mailto" else None
+
+
 def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin: bool) -> None:
-    """Validate an action URL.
+    """Validate an action URL other than `mailto:`.
 
     Raises:
         Fault: 400 if the URL is unusable, 401 if only administrators may use it, or 501 if it is
@@ -83,13 +93,18 @@ def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin
         raise not_implemented(f"{NO_VERIFY_OPTION} is not supported: {reason}.")
     try:
         if internal_action(url) is None:
-            parsed_url = parse_url(url)
-            check_literal(parsed_url, allow, ports)
-            is_port_allowed = parsed_url.port in PORTS.values() or parsed_url.port in ports
-            if literal(parsed_url.host) is None and not is_port_allowed:
-                raise Refused("BadUrl", f"the port {parsed_url.port} is not allowed")
+            _check_destination(parse_url(url), allow, ports)
     except Refused as error:
         raise bad_request(f"Unsupported action {url[:80]}: {error.message}") from None
+
+
+def _check_destination(url: ParsedUrl, allow: Iterable[Network], ports: Container[int]) -> None:
+    try:
+        check_literal(url, allow, ports)
+        if literal(url.host) is None and url.port not in PORTS.values() and url.port not in ports:
+            raise Refused("BadUrl", f"the port {url.port} is not allowed")
+    except Refused as error:
+        raise Refused("BadUrl", f"{error.message}. {ALLOW_HINT}.") from None
 
 
 def render_action(url: str) -> str:

@@ -17,7 +17,7 @@ from meterd.service import Service
 
 def routes_of(service: Service) -> list[Route]:
     """Return all routes of the Alarming API."""
-    handlers = (Alarms(service), Queries(service), Quotas(service), Discovery())
+    handlers = (Alarms(service), Queries(service), Quotas(service), Discovery(service))
     return [route for handler in handlers for route in handler.routes()]
 
 

@@ -21,7 +21,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection, after_commit
 from core.timestamps import format_naive_short
-from meterd.alarms import action, alarms
+from meterd.alarms import action, alarms, email_action
 from meterd.alarms.definition import EVENT
 from meterd.alarms.evaluation import Decision
 from meterd.service import Service
@@ -37,7 +37,9 @@ TIMEOUT_S = 20.0
 PENDING_MAX, PROJECT_PENDING_MAX = 100, 1000
 MINUTE_US = 60_000_000
 # The resolved address is omitted, so that tenants cannot probe the operator's internal names.
-NOT_ALLOWED = "the webhook's address is not public, or its port is not allowed"
+NOT_ALLOWED = (
+    f"the webhook's address is not public, or its port is not allowed. {action.ALLOW_HINT}"
+)
 JOBS = JobQueue(alarm_job, exclusive=(KIND,))
 
 
@@ -127,10 +129,11 @@ async def _on_failure(service: Service, db: Connection, row: JobRow, reason: str
     """
     del reason
     minutes = DEADLINE_S // 60
-    message = f"the target was unreachable or did not accept the notification for {minutes} minutes"
+    outcome = f"was unreachable or did not accept the notification for {minutes} minutes"
     current = await rows.by_id(db, alarm_job, row["id"])
     for url in current["parameters"]["urls"] if current else ():
-        await alarms.record_failure(db, service, row["subject_id"], url, message)
+        target = "the target" if action.recipient_of(url) is None else "the mail server"
+        await alarms.record_failure(db, service, row["subject_id"], url, f"{target} {outcome}")
 
 
 async def _deliver(service: Service, row: JobRow, url: str, payload: JsonObject) -> None:
@@ -138,6 +141,9 @@ async def _deliver(service: Service, row: JobRow, url: str, payload: JsonObject)
     if url.partition(":")[0].lower() in action.LOG_SCHEMES:
         names = ("alarm_id", "severity", "previous", "current", "reason")
         log.info("alarm %s with severity %s from %s to %s: %s", *(payload[name] for name in names))
+        return
+    if (recipient := action.recipient_of(url)) is not None:
+        await email_action.deliver(service, row, recipient, payload)
         return
     target = action.internal_action(url)
     if target is not None:

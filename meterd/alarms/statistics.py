@@ -10,26 +10,24 @@ import datetime as dt
 import math
 from collections.abc import Mapping
 from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 from core.api.body import decode_json
 from core.api.fault import Fault, bad_request
-from core.json_types import JsonObject
-from core.timestamps import SECOND_US, format_naive_short
+from core.telemetry.alarm_query import measures_request
+from core.timestamps import SECOND_US
 from meterd.alarms.definition import (
     BY_METRICS,
     BY_RESOURCES,
     COMPOSITE,
     NON_METRIC_TYPES,
     PROMETHEUS,
-    RESOURCES,
     AlarmDefinition,
     basic_rules,
 )
 from meterd.alarms.evaluation import Statistics
 from meterd.metrics.creator import creator_of
 from meterd.metrics.fault import InputFault
-from meterd.metrics.operations import CROSS_METRIC_METHODS
 from meterd.metrics.resource_types import require_type
 from meterd.metrics.resources import fields_of
 from meterd.metrics.search import Search
@@ -37,7 +35,7 @@ from meterd.service import Service
 from meterd.settings import settings_of
 from meterd.tables.alarm import AlarmRule
 
-METRIC, PROMQL = "/metric/v1", "/prometheus/api/v1/query"
+PROMQL = "/prometheus/api/v1/query"
 TIMEOUT_S = 20.0  # For all rules of one alarm together.
 FAILED_PREFIX = "alarm statistics retrieval failed: "
 TIMED_OUT = Statistics((), f"{FAILED_PREFIX}the query timed out")
@@ -82,28 +80,7 @@ def build_request(rule: AlarmRule, now_us: int) -> tuple[str, str, Any]:
         return "GET", f"{PROMQL}?{urlencode(params)}", None
     # Request one extra period, because the latest is still incomplete.
     window_us = rule["granularity"] * (rule["evaluation_periods"] + 1) * SECOND_US
-    times = {"start": format_naive_short(now_us - window_us), "stop": format_naive_short(now_us)}
-    common = {**times, "granularity": rule["granularity"]}
-    method = rule["aggregation_method"]
-    if rule["type"] == RESOURCES:
-        resource, metric = quote(rule["resource_id"], safe=""), quote(rule["metric"], safe="")
-        path = f"{METRIC}/resource/generic/{resource}/metric/{metric}/measures"
-        return "GET", f"{path}?{urlencode({**common, 'aggregation': method})}", None
-    metrics = rule["metrics"] if rule["type"] == BY_METRICS else [rule["metric"]]
-    base_method = method.removeprefix("rate:")
-    values: list[Any] = ["metric", *([name, base_method] for name in metrics)]
-    if base_method != method:
-        # Take each metric's rate first. The rate of the mean would drop when a new metric starts at
-        # 0.
-        values = ["rateofchange", values]
-    # The metrics are few and unordered, so last, first and percentiles are combined with the mean.
-    combine = base_method if base_method in CROSS_METRIC_METHODS else "mean"
-    body: JsonObject = {"operations": ["aggregate", combine, values]}
-    if rule["type"] == BY_RESOURCES:
-        search = decode_json(str(rule["query"]).encode())
-        body |= {"search": search, "resource_type": rule["resource_type"]}
-    # Group members come and go, so no overlap is required.
-    return "POST", f"{METRIC}/aggregates?{urlencode({**common, 'needed_overlap': 0})}", body
+    return measures_request(rule, now_us - window_us, now_us)
 
 
 def parse_response(rule: AlarmRule, body: Any, counted_until_us: int | None = None) -> Statistics:

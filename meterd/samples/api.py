@@ -71,7 +71,7 @@ class Samples(Component):
     def routes(self) -> list[Route]:
         """Return the routes of the API."""
         return [
-            Route("GET", "/", PUBLIC, Discovery().versions),
+            Route("GET", "/", PUBLIC, Discovery.versions),
             Route("GET", "/v2/capabilities", OWN, self.capabilities),
             Route("GET", "/v2/resources", "list resource", self.resources),
             Route("GET", "/v2/resources/{resource_id}", "get resource", self.resource),

@@ -420,6 +420,10 @@ def test_planted_secrets_appear_in_no_log_and_no_metric(tmp_path, postgres: Post
         "backup.s3_bucket": "backups",
         "backup.s3_access_key": "backup",
         "backup.s3_secret_key": secrets["secret key of the backup destination"],
+        "smtp.host": "127.0.0.1",
+        "smtp.sender": "alarms@example.org",
+        "smtp.user": "alarms",
+        "smtp.password": secrets["password of the mail server"],
     }
     assignments = [word for pair in settings.items() for word in pair]
     cloud.command("config", "set", "log.level=debug", *assignments)

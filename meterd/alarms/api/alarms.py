@@ -14,6 +14,7 @@ from core.api.fault import Fault, bad_request
 from core.api.paging import Dialect
 from core.api.route import Route
 from core.api.visibility import get_visible
+from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql.database import Connection
 from core.sql.paging import Column, PageRequest, fetch_page
@@ -43,6 +44,7 @@ from meterd.alarms.query import (
     sort_order,
 )
 from meterd.alarms.statistics import check_rule
+from meterd.mailer import check_recipient
 from meterd.service import Component
 from meterd.settings import settings_of
 from meterd.tables.alarm import AlarmRow
@@ -129,15 +131,33 @@ class Alarms(Component):
             raise not_authorized("project", project_id)
         return conditions, project_id
 
-    async def _parse_definition(self, call: ApiRequest) -> AlarmDefinition:
-        """Parse the alarm in the body and validate its action URLs, or raise Fault."""
+    async def _parse_definition(
+        self, call: ApiRequest, stored: AlarmRow | None = None
+    ) -> AlarmDefinition:
+        """Parse the alarm in the body and validate its new action URLs, or raise Fault.
+
+        The actions of `stored` are accepted, so that an alarm can be disabled after the operator
+        has forbidden one of them. Every delivery checks its destination again.
+        """
         reject_restricted_token(call)
-        definition, webhooks = parse_alarm(call.body), settings_of(self._service).webhooks
-        for urls in definition["actions"].values():
+        definition = parse_alarm(call.body)
+        for state, urls in definition["actions"].items():
+            accepted = set(map(action.render_action, stored["actions"][state] if stored else ()))
             for url in urls:
-                is_admin = restricted_project(call) is None
-                action.check(url, webhooks.allow, webhooks.ports, is_admin=is_admin)
+                if action.render_action(url) not in accepted:
+                    self._check_action(call, url)
         return definition
+
+    def _check_action(self, call: ApiRequest, url: str) -> None:
+        if (recipient := action.recipient_of(url)) is None:
+            webhooks = settings_of(self._service).webhooks
+            is_admin = restricted_project(call) is None
+            action.check(url, webhooks.allow, webhooks.ports, is_admin=is_admin)
+            return
+        try:
+            check_recipient(self._service.mailer.settings, recipient)
+        except Refused as error:
+            raise bad_request(f"Unsupported action {url[:80]}: {error.message}.") from None
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create an alarm."""
@@ -165,7 +185,7 @@ class Alarms(Component):
         """Replace an alarm's definition. A non-administrator caller becomes its owner."""
         async with self._database.read() as db:
             row = await self._load_addressed(db, call)
-        definition, actor = await self._parse_definition(call), caller_actor(call)
+        definition, actor = await self._parse_definition(call, row), caller_actor(call)
         for name, caller in _owner_columns(actor):
             if restricted_project(call) is None:
                 definition[name] = definition[name] or row[name]

@@ -7,6 +7,7 @@ from typing import Any
 from core.api.call import ApiRequest
 from core.api.route import OWN, PUBLIC, Route
 from meterd.alarms.fault import not_implemented
+from meterd.service import Component
 
 CAPABILITIES = {
     "api": {
@@ -20,7 +21,7 @@ CAPABILITIES = {
 MEDIA = "application/vnd.openstack.telemetry-v2"
 
 
-class Discovery:
+class Discovery(Component):
     """Handlers for discovery, whose responses do not depend on the caller."""
 
     def routes(self) -> list[Route]:
@@ -30,7 +31,8 @@ class Discovery:
             Route("GET", "/v2/metrics", OWN, self.metrics),
         ]
 
-    async def versions(self, call: ApiRequest) -> dict[str, Any]:
+    @staticmethod
+    async def versions(call: ApiRequest) -> dict[str, Any]:
         """List the only API version, v2."""
         links = [
             {"href": call.url("v2"), "rel": "self"},
@@ -43,9 +45,10 @@ class Discovery:
         return {"versions": {"values": [version | {"updated": "2013-02-13T00:00:00Z"}]}}
 
     async def capabilities(self, call: ApiRequest) -> dict[str, Any]:
-        """Return the supported query capabilities."""
+        """Return the supported queries, and whether `mailto:` actions are accepted."""
         del call
-        return CAPABILITIES
+        has_mail = bool(self._service.mailer.settings.host)
+        return CAPABILITIES | {"api": CAPABILITIES["api"] | {"alarms:actions:mailto": has_mail}}
 
     async def metrics(self, call: ApiRequest) -> None:
         """Return 501. Aodh also serves this endpoint only if the operator enables it."""

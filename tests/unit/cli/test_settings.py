@@ -357,11 +357,16 @@ def test_rollback_returns_the_settings_to_the_old_files(tmp_path: Path) -> None:
     cloud = install_old_cloud(tmp_path)
     apply_options(cloud)
     run(cloud, "set", "network.tunnel_mtu", "1400", "backup.keep_days", "3")
+    smtp = {"smtp.host": "mail", "smtp.sender": "a@b", "smtp.user": "a", "smtp.password": SECRET}
+    output = run(cloud, "set", *(f"{key}={value}" for key, value in smtp.items())).output
     apply_options(cloud)
+    assert SECRET not in output + run(cloud, "show", "smtp").output
     upgraded = cloud.config()
+    assert upgraded.smtp.password == SECRET
     roll_back(cloud)
+    assert "smtp" not in json.loads((tmp_path / CONFIG).read_text())
     assert json.loads((tmp_path / "network.json").read_text())["tunnel_mtu"] == 1400
-    assert stored(cloud) == {"backup.keep_days": 3}
+    assert stored(cloud) == {"backup.keep_days": 3, **smtp}
     (tmp_path / CONFIG).write_text((tmp_path / CONFIG).read_text().replace(": 63,", ": 62,"))
     apply_options(cloud)
     assert cloud.config() == replace(upgraded, proxy_count=62)
