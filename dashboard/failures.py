@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
+from core.telemetry.alarm_text import reason_text
 from dashboard.pages.compute import servers, stacks
 from dashboard.pages.storage import volumes
 from dashboard.pages.telemetry import alarms
@@ -76,7 +77,7 @@ async def _firing_alarms(context: PageRequest) -> list[Failure]:
     return [
         Failure(
             f"Alarm {alarm['name']} is firing",
-            alarm["state_reason"],
+            reason_text(alarm["state_reason"], alarm[f"{alarm['type']}_rule"]),
             _link("alarm", alarm["alarm_id"]),
         )
         for alarm in reply.body

@@ -36,7 +36,14 @@ from dashboard.pages.storage import (
     websites,
     zip_download,
 )
-from dashboard.pages.telemetry import alarms, measurements, overview_charts, project_usage, usage
+from dashboard.pages.telemetry import (
+    alarm_editor,
+    alarms,
+    measurements,
+    overview_charts,
+    project_usage,
+    usage,
+)
 from dashboard.request_context import PageRequest
 
 PageHandler = Callable[[PageRequest], Awaitable[Response]]
@@ -139,9 +146,13 @@ PAGES: dict[tuple[str, str], PageHandler] = {
     ("POST", "/stack/{stack}/preview"): stack_update.preview,
     ("POST", "/stack/{stack}/cancel"): stack_update.cancel,
     ("GET", "/alarms"): alarms.alarms,
-    ("POST", "/alarms"): alarms.create_alarm,
+    ("POST", "/alarms"): alarm_editor.create_alarm,
+    ("GET", "/alarms/new"): alarm_editor.new_alarm,
     ("POST", "/alarms/delete"): alarms.delete,
     ("GET", "/alarm/{alarm}"): alarms.alarm,
+    ("GET", "/alarm/{alarm}/edit"): alarm_editor.edit_alarm,
+    ("POST", "/alarm/{alarm}/edit"): alarm_editor.update_alarm,
+    ("POST", "/alarm/{alarm}/{action}"): alarms.act,
     ("GET", "/usage"): usage.usage,
     ("GET", "/usage/projects"): project_usage.project_usage,
     ("GET", "/people"): project_members.project_members,

@@ -22,6 +22,7 @@ HOSTILE_NAME = "<img src=x onerror=alert(1)>.txt"
 PAGE_PATHS = (
     *("buckets", "keys", "keys/new", "servers", "servers/new", "volumes", "networks", "none"),
     *("stacks", "stacks/new", "stacks/new?example=web-server"),
+    *("alarms", "alarms/new", "alarms/new?kind=volume", "alarms/new?kind=bucket"),
     *("images", "images/new", "backups", "networks/map", "addresses", "security-groups"),
     *("overview", "overview/metrics", "ring", "ring/change", "nodes", "why"),
     *("usage", "usage/projects", "activity", "cloud-backups"),

@@ -174,10 +174,14 @@ FLOWS = {
         "SERVER={name} ADDRESS={address}",
     ),
     "alarm": Flow(
-        "alarms", "Create alarm", "create", "alarm",
-        "name={name} server={server} url=https://example.org/hook",
+        "alarms/new", "Create alarm", "CPU", "alarm",
+        "name={name} resource={server} url=https://example.org/hook",
         "SERVER={server} URL=https://example.org/hook",
     ),
+    "alarm edited": Flow(
+        "alarm/{alarm}/edit", "Save", "threshold", "alarm", "threshold=90", "THRESHOLD=90",
+    ),
+    "alarm disabled": Flow("alarm/{alarm}", "Disable", "disable", "alarm"),
     "alarm deleted": delete_flow("alarms", "alarm"),
     "volume": Flow("volumes", "Create volume", "create", "volume", NAME_FIELD),
     "attached by its server": Flow(

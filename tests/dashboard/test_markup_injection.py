@@ -133,14 +133,17 @@ def create_infrastructure(resources: CloudResources) -> str:
     make("snapshot", "snapshot", volume_id=volume, metadata=metadata, **text_fields)
     make("backup", "backup", volume_id=volume, **text_fields)
     resources.post(f"/console/volume/{volume}/attach", server=server)
-    alarm_fields = {"meter": "cpu_util", "side": "gt", "threshold": "1", "minutes": "1"}
+    alarm_fields = {"metric": "cpu_util", "comparison": "gt", "threshold": "1", "minutes": "1"}
     resources.post(
         "/console/alarms",
         name=LONG_PAYLOAD,
-        server=server,
+        description=LONG_PAYLOAD,
+        resource=server,
         url=f"https://evil.test/{SHORT_PAYLOAD}".replace(" ", ""),
         **alarm_fields,
     )
+    rule = {"query": LONG_PAYLOAD, "threshold": 1}
+    make("alarm", "", name=SHORT_PAYLOAD, type="prometheus", prometheus_rule=rule)
     template = {"heat_template_version": "2018-08-31", "description": LONG_PAYLOAD}
     parameter = {"type": "string"} | dict.fromkeys(
         ("label", "description", "default"), LONG_PAYLOAD

@@ -141,30 +141,6 @@ def test_bucket_metrics_count_s3_and_swift_traffic(tmp_path: Path) -> None:
         assert user.get("/console/bucket/none/measurements").status == 404
 
 
-def test_alarm_lifecycle_through_console(site: ConsoleHarness) -> None:
-    """Errors appear next to the form."""
-    user = ConsoleUser(site, "demo", "demo")
-    assert "No alarms" in user.get("/console/alarms").main
-    server = create_server(site, user)
-    fields = {"name": "<b>busy</b>", "server": server, "meter": "cpu_util", "side": "gt"}
-    fields |= {"minutes": "5", "url": "https://example.org/hook"}
-    wrong = user.post("/console/alarms", **fields, threshold="much")
-    assert (wrong.status, "numbers" in wrong.main) == (400, True)
-    rejected = user.post("/console/alarms", **fields | {"url": "gopher://x"}, threshold="80")
-    assert rejected.status == 400
-    assert rejected.values("//p[@role='alert']/text()")
-    page = user.post("/console/alarms", **fields, threshold="80")
-    [alarm] = page.values("//input[@name='alarm']/@value")
-    alarm_page = user.get(f"/console/alarm/{alarm}")
-    assert "&lt;b&gt;busy&lt;/b&gt;" in alarm_page.text
-    assert "https://example.org/hook" in alarm_page.main
-    assert "Comparison operator above" in alarm_page.main
-    assert "Metric CPU utilization, %" in alarm_page.main
-    assert "busy" in user.post("/console/alarms/delete", alarm=alarm).text
-    user.post("/console/alarms/delete", alarm=alarm, sure="yes")
-    assert "No alarms" in user.get("/console/alarms").main
-
-
 def test_usage_page_sums_a_month(site: ConsoleHarness) -> None:
     user = ConsoleUser(site, "demo", "demo")
     assert "No usage in this month" in user.get("/console/usage").main

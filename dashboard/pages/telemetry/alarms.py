@@ -1,135 +1,126 @@
-"""Alarm pages: listing, creation, history and deletion."""
+"""Alarm pages: the list, an alarm with its history, enabling, disabling and deletion."""
 
 from __future__ import annotations
 
 import asyncio
-import math
 from typing import Any
 from urllib.parse import quote, urlencode
 
-import msgspec
-
-from core.errors import Refused
+from core.errors import NotFound
 from core.http.message import Response
+from core.telemetry.alarm_text import STATE_LABELS, format_period, reason_text, sentence
 from dashboard import login
-from dashboard.pages.compute import servers
+from dashboard.pages.telemetry import alarm_charts, alarm_history
+from dashboard.pages.telemetry.alarm_form import Alarm, describe_action, description_of, rule_of
+from dashboard.pages.telemetry.alarm_history import STATE_CLASSES
+from dashboard.pages.telemetry.alarm_metrics import choice_of
+from dashboard.pages.telemetry.alarm_resources import resource_names
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
 
 SERVICE = "The alarming service"
 API_PATH = "/alarming/v2"
 ROWS_MAX = 100
-HISTORY_MAX = 20
-TYPE = "gnocchi_resources_threshold"
-FIELDS = ("name", "server", "meter", "side", "threshold", "minutes", "url")
-METERS = {"cpu_util": "CPU utilization, %", "memory.usage": "Memory in use, MB"}
-COMPARISON_LABELS = {"gt": "above", "lt": "below"}
-SEVERITIES = {"ok": "ink", "alarm": "bad", "insufficient data": "off"}
-STATE_LABELS = {"ok": "OK", "alarm": "Alarm", "insufficient data": "Insufficient data"}
+HISTORY_MAX = 50
+ACTION_LABELS = {
+    "alarm_actions": "On alarm",
+    "ok_actions": "On OK",
+    "insufficient_data_actions": "On insufficient data",
+}
 
 
-async def _call_api(context: PageRequest, method: str, path: str, body: Any = None) -> Any:
+async def call_api(context: PageRequest, method: str, path: str, body: Any = None) -> Any:
+    """Call the Alarming API and return the body, or raise RingstackError."""
     return raise_for_status(SERVICE, await context.call_api(method, API_PATH + path, body)).body
 
 
-def _path(name: str) -> str:
-    return f"/alarms/{quote(name, safe='')}"
+def api_path(alarm_id: str) -> str:
+    """Return an alarm's path below `API_PATH`."""
+    return f"/alarms/{quote(alarm_id, safe='')}"
 
 
-def alarm_from_form(form: dict[str, str]) -> dict[str, Any]:
-    """Build an alarm request from the form, or raise Refused for an invalid number."""
-    try:
-        threshold, minutes = float(form["threshold"]), int(form["minutes"])
-        if not math.isfinite(threshold):
-            raise ValueError(threshold)
-    except ValueError:
-        raise Refused("NoNumber", "The threshold and the minutes must be numbers.") from None
-    rule = {
-        "resource_type": "instance",
-        "resource_id": form["server"],
-        "metric": form["meter"],
-        "aggregation_method": "mean",
-        "granularity": 60,
-        "evaluation_periods": minutes,
-        "comparison_operator": form["side"],
-        "threshold": threshold,
-    }
-    body = {"name": form["name"], "type": TYPE, f"{TYPE}_rule": rule}
-    return body | ({"alarm_actions": [form["url"]]} if form["url"] else {})
+def page_url(alarm_id: str) -> str:
+    """Return the URL of an alarm's page."""
+    return f"{PREFIX}/alarm/{quote(alarm_id, safe='')}"
 
 
-async def alarms(context: PageRequest, message: str = "") -> Response:
-    """Render the project's alarms and the form to create one."""
+def _status(alarm_info: Alarm) -> tuple[str, str]:
+    """Return the label and the CSS class of an alarm's state."""
+    state = alarm_info["state"]
+    return (
+        (STATE_LABELS[state], STATE_CLASSES[state])
+        if alarm_info["enabled"]
+        else ("Disabled", "off")
+    )
+
+
+async def alarms(context: PageRequest) -> Response:
+    """Render the project's alarms with their conditions."""
     after = context.query.get("after", "")
     query = urlencode({"limit": ROWS_MAX, **({"marker": after} if after else {})})
-    rows, names = await asyncio.gather(
-        _call_api(context, "GET", f"/alarms?{query}"), servers.server_names(context)
-    )
-    form_values = {name: context.field(name) or context.query.get(name, "") for name in FIELDS}
+    rows = await call_api(context, "GET", f"/alarms?{query}")
+    names = await resource_names(context, [rule_of(row) for row in rows])
     return await show(
         context,
         "alarms.html",
-        400 if message else 200,
-        rows=rows,
+        rows=[(row, sentence(row["type"], rule_of(row), names), _status(row)) for row in rows],
         more=rows[-1]["alarm_id"] if len(rows) == ROWS_MAX else "",
-        servers=names,
-        meters=METERS,
-        sides=COMPARISON_LABELS,
-        severities=SEVERITIES,
-        state_labels=STATE_LABELS,
-        submitted=form_values,
-        message=message,
     )
 
 
-async def create_alarm(context: PageRequest) -> Response:
-    """Create a threshold alarm on a server's metric."""
-    try:
-        await _call_api(
-            context,
-            "POST",
-            "/alarms",
-            alarm_from_form({name: context.field(name) for name in FIELDS}),
-        )
-    except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await alarms(context, error.message)
-    return login.redirect(f"{PREFIX}/alarms")
-
-
-def _describe_change(row: dict[str, Any]) -> str:
-    """Describe an entry of an alarm's history."""
-    detail = row["detail"]
-    decoded = msgspec.json.decode(detail) if isinstance(detail, str) and detail else detail
-    if row["type"] == "creation":
-        return "Created"
-    if row["type"] == "action failed":
-        return f"Could not notify {decoded['action']}: {decoded['reason']}"
-    if isinstance(decoded, dict) and "state" in decoded:
-        reason = str(decoded.get("transition_reason") or "")
-        return f"{STATE_LABELS.get(str(decoded['state']), decoded['state'])}: {reason}".rstrip(": ")
-    return "Updated"
+def _resource_link(alarm_info: Alarm, names: dict[str, str]) -> tuple[str, str, str] | None:
+    """Return the kind, name and key of the watched resource, if it has a page."""
+    choice = choice_of(alarm_info["type"], rule_of(alarm_info))
+    if choice is None or not (key := choice.target_key({})):
+        return None
+    name = key if choice.kind == "bucket" else names.get(key, "")
+    return (choice.kind, name, key) if name and not name.endswith(" (deleted)") else None
 
 
 async def alarm(context: PageRequest) -> Response:
-    """Render an alarm's rule, state and history."""
-    path = _path(context.path_params["alarm"])
+    """Render an alarm's condition, state, metric, notifications and history."""
+    path, after = api_path(context.path_params["alarm"]), context.query.get("after", "")
+    query = urlencode({"limit": HISTORY_MAX, **({"marker": after} if after else {})})
     alarm_info, history = await asyncio.gather(
-        _call_api(context, "GET", path),
-        _call_api(context, "GET", f"{path}/history?limit={HISTORY_MAX}"),
+        call_api(context, "GET", path), call_api(context, "GET", f"{path}/history?{query}")
     )
+    rule = rule_of(alarm_info)
+    names = await resource_names(context, [rule, *alarm_history.rules_in(history)])
+    entries = alarm_history.entries_of(history, {} if after else rule, names)
     return await show(
         context,
         "alarm.html",
         alarm=alarm_info,
-        rule=alarm_info.get(f"{alarm_info['type']}_rule", {}),
-        history=[(row["timestamp"], _describe_change(row)) for row in history],
-        meters=METERS,
-        sides=COMPARISON_LABELS,
-        severities=SEVERITIES,
-        state_labels=STATE_LABELS,
+        status_label=_status(alarm_info),
+        condition=sentence(alarm_info["type"], rule, names),
+        reason=reason_text(alarm_info["state_reason"], rule),
+        description=description_of(alarm_info),
+        resource=_resource_link(alarm_info, names),
+        has_metric=any(alarm_charts.threshold_rules(rule)),
+        charts=await alarm_charts.charts_of(context, rule, names),
+        actions={
+            label: [describe_action(action) for action in alarm_info[key]]
+            for key, label in ACTION_LABELS.items()
+            if alarm_info[key]
+        },
+        schedule=[
+            (window["start"], window["timezone"] or "UTC", format_period(window["duration"]))
+            for window in alarm_info["time_constraints"]
+        ],
+        history=entries,
+        failures=[] if after else alarm_history.latest_failures(entries),
+        more=history[-1]["event_id"] if len(history) == HISTORY_MAX else "",
     )
+
+
+async def act(context: PageRequest) -> Response:
+    """Enable or disable an alarm."""
+    alarm_id, action = context.path_params["alarm"], context.path_params["action"]
+    if action not in {"enable", "disable"}:
+        raise NotFound("NoPage", "Page not found.")
+    alarm_info = await call_api(context, "GET", api_path(alarm_id))
+    await call_api(context, "PUT", api_path(alarm_id), alarm_info | {"enabled": action == "enable"})
+    return login.redirect(page_url(alarm_id))
 
 
 async def delete(context: PageRequest) -> Response:
@@ -137,11 +128,11 @@ async def delete(context: PageRequest) -> Response:
     selected = context.form.get("alarm", [])
     if selected and context.field("sure") != "yes":
         selected_alarms = [
-            await _call_api(context, "GET", _path(alarm_id)) for alarm_id in selected
+            await call_api(context, "GET", api_path(alarm_id)) for alarm_id in selected
         ]
         items = [(alarm_info["alarm_id"], alarm_info["name"]) for alarm_info in selected_alarms]
         return await show(
             context, "confirm-delete.html", kind="alarm", items=items, plural="alarms"
         )
-    await delete_each(selected, lambda alarm_id: _call_api(context, "DELETE", _path(alarm_id)))
+    await delete_each(selected, lambda alarm_id: call_api(context, "DELETE", api_path(alarm_id)))
     return login.redirect(f"{PREFIX}/alarms")
