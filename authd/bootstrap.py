@@ -80,6 +80,7 @@ async def bootstrap(service: Service, plan: BootstrapPlan) -> None:
         # The administrator's first S3 key is an ordinary EC2 credential.
         blob: credentials.Ec2Blob = {"access": plan.access_key, "secret": plan.secret_key}
         key = credentials.new_ec2_row(admin_id, plan.admin_project_id, blob)
+        key["extra"] = {credentials.NAME: "ringstack env", credentials.CREATED: service.now_us()}
         await credentials.create(db, service.vault, key)
         await _create_catalog(service, db, plan)
 

@@ -16,7 +16,7 @@ from authd.api.resource import Resource
 from authd.assignment import grants
 from authd.credential import credentials, scoped_keys
 from authd.credential.access_keys import INACTIVE, STATUS
-from authd.credential.credentials import CREATED, EC2, SCOPED, DecryptedCredential
+from authd.credential.credentials import CONSOLE, CREATED, EC2, NAME, SCOPED, DecryptedCredential
 from authd.credential.delegation import reject_delegated
 from authd.credential.scoped_keys import BUCKET_NAME, BUCKETS_MAX, ScopedKey
 from authd.identity import users
@@ -32,8 +32,6 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.timestamps import TIME_US_MAX, format_seconds
-
-NAME, CONSOLE = "name", "console"  # Keys in a credential's `extra`.
 
 _BucketName = Annotated[str, length(1, 63), matches(BUCKET_NAME)]
 

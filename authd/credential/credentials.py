@@ -25,7 +25,7 @@ PER_USER_MAX = 500
 USER_BATCH_SIZE = 5000  # User IDs per SQL statement.
 EC2 = "ec2"
 SCOPED = "scoped-s3"  # See `authd.credential.scoped_keys`.
-CREATED = "created_us"  # Key in an access key's `extra`.
+NAME, CREATED, CONSOLE = "name", "created_us", "console"  # Keys in an access key's `extra`.
 # Immutable fields that bind an EC2 credential to the delegation that created it.
 DELEGATION_FIELDS = ("trust_id", "app_cred_id", "access_token_id", "access_id")
 
