@@ -165,7 +165,7 @@ async def create_bucket(call: Call) -> Response:
         }
     if has_policies:
         await _check_may_create(call, {**change, **access_attributes})
-    created = await _create(call, change | access_attributes, storage_policy)
+    created = await _create(call, {**change, **access_attributes}, storage_policy)
     if not await call.directory.claim(call.bucket, call.account) and created:
         await call.store.delete_container(call.account, call.bucket)
         raise S3Error("BucketAlreadyExists", fields=(("BucketName", call.bucket),))

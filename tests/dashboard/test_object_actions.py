@@ -100,7 +100,8 @@ def alert_of(page: LoadedPage) -> str:
 def test_bucket_is_created_with_the_chosen_policy(admin: ConsoleUser) -> None:
     form = admin.get("/console/buckets")
     assert form.values("//input[@name='policy'][@checked]/@value") == ["gold"]
-    assert "Uses 1.5 GB per GB stored, and survives the loss of 1 disk." in form.main
+    assert "Uses 1.5 GB per GB stored" in form.main
+    assert "can lose 1 of its 3 fragments" in form.main
     created = admin.post("/console/buckets", name="cold", policy="erasure-2-1")
     assert "Storage policy: Erasure-coded, 2+1" in created.main
     again = admin.post("/console/buckets", name="cold", policy="erasure-2-1")

@@ -29,18 +29,12 @@ def _describe(entry: dict[str, Any]) -> StoragePolicy:
     if kind == "replication":
         replicas = entry["replicas"]
         label = f"Replicated, {replicas} {'copy' if replicas == 1 else 'copies'}"
-        return StoragePolicy(name, label, f"Fastest. {_redundancy(replicas, replicas - 1)}")
+        return StoragePolicy(name, label, f"Fastest. Uses {replicas} GB per GB stored.")
     if kind == "erasure_coding":
         data, parity = entry["ec_num_data_fragments"], entry["ec_num_parity_fragments"]
-        redundancy = _redundancy((data + parity) / data, parity)
-        trade_off = f"Saves space for large files, but needs more CPU. {redundancy}"
+        trade_off = (
+            f"Uses {(data + parity) / data:.3g} GB per GB stored in large files, but needs more "
+            f"CPU. Each file can lose {parity} of its {data + parity} fragments."
+        )
         return StoragePolicy(name, f"Erasure-coded, {data}+{parity}", trade_off)
     return StoragePolicy(name, name, "")
-
-
-def _redundancy(overhead: float, lost_disks: int) -> str:
-    """Describe the space per stored byte, and the number of disks that may fail."""
-    space = f"Uses {overhead:.3g} GB per GB stored"
-    if not lost_disks:
-        return f"{space}, and loses data if a disk fails."
-    return f"{space}, and survives the loss of {lost_disks} disk{'s' * (lost_disks != 1)}."
