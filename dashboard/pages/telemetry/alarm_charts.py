@@ -57,8 +57,8 @@ async def _chart(context: PageRequest, rule: Rule, names: alarm_text.Names) -> C
 async def _measures(context: PageRequest, rule: Rule, start_s: int, end_s: int) -> list[Point]:
     method, target, body = measures_request(rule, start_s * SECOND_US, end_s * SECOND_US)
     if "query" in rule and context.session.is_admin:  # The alarm reads only its own project.
-        own = {"=": {"project_id": context.session.project_id}}
-        body["search"] = {"and": [body["search"], own]} if body["search"] else own
+        in_project = {"=": {"project_id": context.session.project_id}}
+        body["search"] = {"and": [body["search"], in_project]} if body["search"] else in_project
     reply = await context.call_api(method, target, body)
     if reply.status != 200:
         return []

@@ -72,11 +72,15 @@ def _create_commands(context: PageRequest, kind: str, action: str) -> dict[str, 
         threshold = DEFAULT_THRESHOLD if name == "cpu_util" else "THRESHOLD"
         periods = DEFAULT_MINUTES * 60 // metric.granularity_s
         lines = (
-            f"openstack alarm create --name NAME --type {alarm_type}",
-            f"--resource-type {metric.resource_type} {selection}",
-            f"--metric {name} --aggregation-method {metric.aggregation}",
+            "openstack alarm create --name NAME",
+            f"--type {alarm_type}",
+            f"--resource-type {metric.resource_type}",
+            selection,
+            f"--metric {name}",
+            f"--aggregation-method {metric.aggregation}",
             f"--granularity {metric.granularity_s} --evaluation-periods {periods}",
-            f"--comparison-operator gt --threshold {threshold} --alarm-action {action}",
+            f"--comparison-operator gt --threshold {threshold}",
+            f"--alarm-action {action}",
         )
         note = f"\n# 1 {metric.unit} is a threshold of {metric.scale}." * (metric.scale != 1)
         commands[metric.label] = " \\\n  ".join(lines) + note

@@ -152,7 +152,7 @@ def _with_condition(
         alarm["type"], rule = rule_for(kind, new.metric, targets[new.resource])
         rule["comparison_operator"] = new.comparison
     if is_retargeted or new.query != old.query:
-        alarm.pop("state", None)  # The old state says nothing about the new metric.
+        alarm.pop("state", None)  # The stored state belongs to the previous metric.
     if new.query != old.query:
         rule["query"] = new.query
     if new.comparison != old.comparison:
@@ -177,8 +177,8 @@ def _actions(alarm: Alarm, old: AlarmForm, new: AlarmForm) -> dict[str, list[str
         raise Refused("NoRecipient", message)
 
     def replaced(actions: list[str], removed: list[str], added: list[str]) -> list[str]:
-        kept = [action for action in actions if action in added or action not in removed]
-        return list(dict.fromkeys([*kept, *added]))
+        remaining = [action for action in actions if action in added or action not in removed]
+        return list(dict.fromkeys([*remaining, *added]))
 
     actions = {"alarm_actions": replaced(alarm["alarm_actions"], before, after)}
     for field, key in CHECKBOX_ACTIONS.items():
