@@ -8,6 +8,15 @@ const token = new URLSearchParams(path.slice(path.indexOf("?"))).get("token") ||
 const place = new URL("vnc", window.location.href);
 place.protocol = place.protocol === "https:" ? "wss:" : "ws:";
 place.search = `?token=${encodeURIComponent(token)}`;
+// The optional URL fragment has the server's name and the path of a page to return to.
+const labels = new URLSearchParams(window.location.hash.slice(1));
+if (labels.get("title")) {
+  document.getElementById("title").textContent = labels.get("title");
+  document.title = `Console of ${labels.get("title")}`;
+}
+if (/^(\/[\w-]+)+$/.test(labels.get("back") ?? "")) { // Only a plain path, so that the link cannot leave this site.
+  Object.assign(document.getElementById("back"), { href: labels.get("back"), hidden: false });
+}
 const rfb = new RFB(document.getElementById("screen"), place.href, { wsProtocols: ["binary"] });
 rfb.scaleViewport = true;
 rfb.addEventListener("connect", () => { state.textContent = "connected"; });
