@@ -122,7 +122,7 @@ async def overview(context: PageRequest) -> Response:
             for group in failed
             for failure in group or ()
         ),
-        *limit_warnings(limits),
+        *limit_warnings(limits, is_admin=is_admin),
     ]
     items.sort(key=lambda item: item.severity != "bad")
     service_errors = list(dict.fromkeys(service_errors))
@@ -195,13 +195,16 @@ def disks_of(devices: Sequence[dict[str, Any]]) -> list[Limit]:
     ]
 
 
-def limit_warnings(limits: Sequence[Limit]) -> list[AttentionItem]:
+def limit_warnings(limits: Sequence[Limit], *, is_admin: bool = False) -> list[AttentionItem]:
     """Return attention items for the limits that are reached or nearly reached."""
+    remedy = "raise the quota" if is_admin else "request a quota increase"
+    server_advice = "Stopped and failed servers count too. Delete unused servers"
+    advice = dict.fromkeys(("Servers", "vCPUs", "Memory"), server_advice)
     return [
         AttentionItem(
             limit.severity,
             f"{limit.name}: {'quota reached' if limit.percent >= 100 else 'quota nearly reached'}",
-            f"{limit.text}. Delete unused resources, or request a quota increase.",
+            f"{limit.text}. {advice.get(limit.name, 'Delete unused resources')}, or {remedy}.",
             f"{PREFIX}/limits",
             "View quotas",
         )

@@ -143,6 +143,8 @@ def test_full_limits_are_reported() -> None:
         ("bad", "Servers: quota reached"),
         ("warn", "Memory: quota nearly reached"),
     ]
+    advice = limit_warnings(limits, is_admin=True)[1].text
+    assert advice.endswith("failed servers count too. Delete unused servers, or raise the quota.")
     assert summary(None, len(warnings), "demo") == "2 items need attention"
 
 
