@@ -9,7 +9,20 @@ from core.errors import NotFound
 from core.http.message import Response
 from dashboard import overview
 from dashboard.pages.admin import activity, cloud_backups, nodes, requests, ring, why
-from dashboard.pages.compute import images, servers, stack_creation, stack_update, stacks
+from dashboard.pages.compute import (
+    flavors,
+    images,
+    key_pairs,
+    server_actions,
+    server_consoles,
+    server_detail,
+    server_launch,
+    server_resize,
+    servers,
+    stack_creation,
+    stack_update,
+    stacks,
+)
 from dashboard.pages.identity import (
     account,
     keys,
@@ -19,7 +32,13 @@ from dashboard.pages.identity import (
     providers,
     users,
 )
-from dashboard.pages.network import floating_ips, networks, routers, security_groups
+from dashboard.pages.network import (
+    floating_ips,
+    networks,
+    routers,
+    security_groups,
+    server_networking,
+)
 from dashboard.pages.storage import (
     backups,
     bucket_access,
@@ -93,14 +112,31 @@ PAGES: dict[tuple[str, str], PageHandler] = {
     ("POST", "/credentials"): keys.create_credential,
     ("POST", "/credentials/delete"): keys.delete_credential,
     ("GET", "/servers"): servers.servers,
-    ("POST", "/servers"): servers.create_server,
-    ("GET", "/servers/new"): servers.new_server,
+    ("POST", "/servers"): server_launch.create_server,
+    ("GET", "/servers/new"): server_launch.new_server,
     ("POST", "/servers/delete"): servers.delete,
-    ("GET", "/server/{server}"): servers.server,
-    ("GET", "/server/{server}/screen"): servers.vnc_console,
-    ("GET", "/server/{server}/serial"): servers.serial,
+    ("GET", "/server/{server}"): server_detail.server,
+    ("GET", "/server/{server}/history"): server_detail.history,
+    ("GET", "/server/{server}/log"): server_consoles.log,
+    ("GET", "/server/{server}/screen"): server_consoles.vnc_console,
+    ("GET", "/server/{server}/serial"): server_consoles.serial,
     ("GET", "/server/{server}/measurements"): measurements.server,
-    ("POST", "/server/{server}/{action}"): servers.act,
+    ("GET", "/server/{server}/resize"): server_resize.resize_form,
+    ("POST", "/server/{server}/resize"): server_resize.resize,
+    ("GET", "/server/{server}/rebuild"): server_resize.rebuild_form,
+    ("POST", "/server/{server}/rebuild"): server_resize.rebuild,
+    ("GET", "/server/{server}/security-groups"): server_networking.security_groups,
+    ("POST", "/server/{server}/security-groups/{action}"): server_networking.change_security_groups,
+    ("GET", "/server/{server}/floating-ip"): server_networking.floating_ip_form,
+    ("POST", "/server/{server}/floating-ip"): server_networking.associate_floating_ip,
+    ("POST", "/server/{server}/{action}"): server_actions.act,
+    ("GET", "/key-pairs"): key_pairs.key_pairs,
+    ("POST", "/key-pairs"): key_pairs.generate,
+    ("POST", "/key-pairs/import"): key_pairs.import_key,
+    ("POST", "/key-pairs/delete"): key_pairs.delete,
+    ("GET", "/flavors"): flavors.flavors,
+    ("POST", "/flavors"): flavors.create_flavor,
+    ("POST", "/flavors/delete"): flavors.delete,
     ("GET", "/volumes"): volumes.volumes,
     ("POST", "/volumes"): volumes.create_volume,
     ("POST", "/volumes/delete"): volumes.delete,
@@ -112,6 +148,7 @@ PAGES: dict[tuple[str, str], PageHandler] = {
     ("POST", "/networks/delete"): networks.delete,
     ("GET", "/networks/map"): networks.topology,
     ("GET", "/network/{network}"): routers.network,
+    ("POST", "/network/{network}/{action}"): routers.change_network,
     ("GET", "/router/{router}"): routers.router,
     ("POST", "/router/{router}/{action}"): routers.act,
     ("GET", "/addresses"): floating_ips.addresses,

@@ -12,10 +12,13 @@ from core.auth.access_rules import type_of
 # service.
 REQUIRED_SERVICES = {
     "object-store": re.compile(r"keys/new|buckets?\b"),
-    "compute": re.compile(r"servers?\b"),
+    "compute": re.compile(r"(servers?|key-pairs|flavors)\b"),
     "block-storage": re.compile(r"(volume|backup)s?\b"),
-    "image": re.compile(r"images?\b|servers/new|server/[^/]+/image"),
-    "network": re.compile(r"(networks?|router|address(es)?|security-groups?)\b|servers/new"),
+    "image": re.compile(r"images?\b|servers/new|server/[^/]+/(image|rebuild)"),
+    "network": re.compile(
+        r"(networks?|router|address(es)?|security-groups?)\b"
+        r"|servers/new|server/[^/]+/(security-groups|floating-ip)"
+    ),
     "orchestration": re.compile(r"stacks?\b"),
     "alarming": re.compile(r"alarms?\b"),
     "metric": re.compile(r"usage\b"),

@@ -68,7 +68,9 @@ def create_resources(cloud: RunningCloud) -> dict[str, str]:
         volume = resources.make("volume", "volume", name=name, size=20)
         post(f"/console/volume/{volume}/attach", server=servers[server])
     resources.settle("volume", "server")
-    wait_until(lambda: "login:" in resources.visitor.get(f"/console/server/{servers['web']}").main)
+    wait_until(
+        lambda: "login:" in resources.visitor.get(f"/console/server/{servers['web']}/log").main
+    )
     return servers
 
 

@@ -21,6 +21,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 HOSTILE_NAME = "<img src=x onerror=alert(1)>.txt"
 PAGE_PATHS = (
     *("buckets", "keys", "keys/new", "servers", "servers/new", "volumes", "networks", "none"),
+    *("key-pairs", "flavors"),
     *("stacks", "stacks/new", "stacks/new?example=web-server"),
     *("alarms", "alarms/new", "alarms/new?kind=volume", "alarms/new?kind=bucket"),
     *("images", "images/new", "backups", "networks/map", "addresses", "security-groups"),

@@ -8,7 +8,9 @@ from collections.abc import Callable
 
 import pytest
 
-from dashboard.pages.compute.servers import CONTROL_SEQUENCES, addresses_of, disks_of, state_of
+from dashboard.pages.compute.server_consoles import CONTROL_SEQUENCES
+from dashboard.pages.compute.server_detail import disks_of
+from dashboard.pages.compute.servers import addresses_of, state_of
 from dashboard.pages.network.networks import free_cidr
 from tests.dashboard.console_client import ConsoleClient, LoadedPage
 from tests.support import load_clock
@@ -82,10 +84,13 @@ def test_server_without_valid_host_shows_error(own_site: ConsoleHarness) -> None
     for _ in range(2):  # The key from the first attempt must not cause a conflict.
         again = admin.post("/console/servers", name="web", **unknown_flavor)
         assert "already exists" not in again.values("//p[@role='alert']/text()")[0]
+    assert "No key pairs yet" in admin.get("/console/key-pairs").main
     created = admin.post("/console/servers", name="web", **fields)
     assert created.path.startswith("/console/server/")
     failed_page = admin.until(created.path, "The server failed to start")
     assert "No valid host" in failed_page.main
+    assert "Delete it to free 1 vCPU, 64 MB of memory" in failed_page.main
+    assert "Create No valid host" in admin.get(f"{created.path}/history").main
     serial = admin.get(f"{created.path}/serial")
     assert "The serial console requires a running server. Current state: failed." in serial.main
     assert serial.values("//@data-line") == []
@@ -107,7 +112,7 @@ def test_free_range_avoids_used_cidrs() -> None:
 def test_task_state_takes_precedence_over_status() -> None:
     assert state_of({"status": "ACTIVE", "OS-EXT-STS:task_state": "powering-off"}).is_transient
     assert state_of({"status": "SHUTOFF"}).label == "Stopped"
-    assert state_of({"status": "VERIFY_RESIZE"}).label == "Verify resize"
+    assert state_of({"status": "SHELVED_OFFLOADED"}).label == "Shelved offloaded"
 
 
 def test_server_disks_are_listed_by_name() -> None:

@@ -51,6 +51,8 @@ def test_pages_make_few_api_calls(site: ConsoleHarness) -> None:
                 call_counts[path] = max(call_counts.get(path, 0), len(site.calls))
     # The overview also queries each service for failures, all at the same time.
     call_counts["/overview"] -= len(failures.QUERIES)
+    # The launch form concurrently queries the hosts and the options of its five lists.
+    call_counts["/servers/new"] -= 1
     assert {path for path, count in call_counts.items() if count > API_CALLS_MAX} == set()
 
 

@@ -133,8 +133,8 @@ FLOWS = {
     ),
     "network": Flow("networks", "Create network", "create", "network subnet port", NAME_FIELD),
     "router left": Flow(
-        ROUTER, "Remove interface", "remove interface", "port", "", "SUBNET={name}",
-        ("Select {gateway}",),
+        ROUTER, "Remove interface…", "remove interface", "port", "", "SUBNET={name}",
+        ("Select {gateway}",), "Remove interface",
     ),
     "router joined": Flow(
         ROUTER, "Add interface", "add interface", "port", "subnet={subnet}", "SUBNET={name}",
@@ -145,9 +145,11 @@ FLOWS = {
         "CIDR=192.0.2.0/24",
     ),
     "rule ended": Flow(
-        SECURITY_GROUP, "Delete rules", "delete rule", "guard", "", "RULE={rule}",
-        ("Select SSH from 192.0.2.0/24",),
+        SECURITY_GROUP, "Delete rules…", "delete rule", "guard", "", "RULE={rule}",
+        ("Select SSH from 192.0.2.0/24",), "Delete rules",
     ),
+    "flavor": Flow("flavors", "Create flavor", "create", "flavor", NAME_FIELD),
+    "flavor deleted": delete_flow("flavors", "flavor"),
     "server": Flow(
         "servers/new", "Create", "create", "server",
         "name={name} image={guest} flavor={tiny} network={network} key=mine",
@@ -157,11 +159,21 @@ FLOWS = {
         SECURITY_GROUP, "Add server", "add server", "server", "server={server}", "SERVER={name}",
     ),
     "server unguarded": Flow(
-        SECURITY_GROUP, "Remove", "remove", "server", "", "SERVER={name}", ("Select {name}",),
+        SECURITY_GROUP, "Remove…", "remove", "server", "", "SERVER={name}", ("Select {name}",),
+        "Remove",
     ),
-    "address": Flow(SERVER, "Associate floating IP", "floating IP", "address"),
+    "group added to a server": Flow(
+        f"{SERVER}/security-groups", "Add security group", "add", "server", "group={guard}",
+        "GROUP={name}",
+    ),
+    "group removed from a server": Flow(
+        f"{SERVER}/security-groups", "Remove {name}", "remove", "server", "", "GROUP={name}",
+        sure="Remove",
+    ),
+    "address": Flow(f"{SERVER}/floating-ip", "Associate", "allocate", "address"),
     "address detached": Flow(
-        "addresses", "Disassociate", "disassociate", "address", "", "ADDRESS={address}",
+        "addresses", "Disassociate…", "disassociate", "address", "", "ADDRESS={address}",
+        sure="Disassociate",
     ),
     "address given back": Flow(
         "addresses", "Release", "release", "address", first=("Select {address}", "Release…"),
@@ -188,7 +200,7 @@ FLOWS = {
         SERVER, "Attach", "attach", "volume", "volume={volume}", "VOLUME={name}",
     ),
     "detached by its server": Flow(
-        SERVER, "Detach {name}", "detach", "volume", "", "VOLUME={name}",
+        SERVER, "Detach {name}", "detach", "volume", "", "VOLUME={name}", sure="Detach",
     ),
     "attached": Flow(VOLUME, "Attach", "attach", "volume", "server={server}", "SERVER={name}"),
     "snapshot": Flow(VOLUME, "Create snapshot", "snapshot", "snapshot", NAME_FIELD),
@@ -196,7 +208,7 @@ FLOWS = {
         "backups", "Create backup", "create", "backup volume", "name={name} volume={volume}",
         "VOLUME={name}",
     ),
-    "detached": Flow(VOLUME, "Detach", "detach", "volume"),
+    "detached": Flow(VOLUME, "Detach…", "detach", "volume", sure="Detach"),
     "gone back": Flow(VOLUME, "Revert", "revert", "volume", first=("Revert to “{name}”…",)),
     "grown": Flow(VOLUME, "Extend", "extend", "volume", "size=11"),
     "backup restored": Flow(
@@ -213,7 +225,7 @@ FLOWS = {
         VOLUME, "Create volume from snapshot {name}", "restore", "volume", "", "SNAPSHOT={name}",
     ),
     "volume deleted": delete_flow("volumes", "volume", "{name} restored"),
-    "stopped": Flow(SERVER, "Stop", "stop", "server"),
+    "stopped": Flow(SERVER, "Stop…", "stop", "server", sure="Stop"),
     "image of a server": Flow(
         SERVER, "Create snapshot", "snapshot", "image", "name={name}-kept", "NAME={name}-kept",
     ),

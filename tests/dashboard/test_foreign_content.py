@@ -60,6 +60,8 @@ def test_admin_is_not_defaulted_to_other_tenants_resources(own_site: ConsoleHarn
     network_id = own_site.call_api(admin, "POST", "/network/v2.0/networks", network).body[
         "network"
     ]["id"]
+    subnet = {"network_id": network_id, "ip_version": 4, "cidr": "10.8.0.0/24"}
+    own_site.call_api(admin, "POST", "/network/v2.0/subnets", {"subnet": subnet})
     flavor = {"name": "least", "ram": 64, "vcpus": 1, "disk": 1}
     own_site.call_api(admin, "POST", "/compute/v2.1/flavors", {"flavor": flavor})
     form = admin.get("/console/servers/new")
@@ -132,7 +134,8 @@ def test_volume_list_does_not_repeat_all_servers() -> None:
         projects=[],
         message="",
         servers=servers,
-        page_request={"query": {}},
+        types=[],
+        page_request={"query": {}, "field": lambda _: ""},
         **variables,
     )
     assert re.findall(r"name-\d+", text) == ["name-7"]

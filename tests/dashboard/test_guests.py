@@ -102,7 +102,7 @@ def check_serial_console(
         page.keyboard.type("\nseq 2500; echo $((1 + 2))rd\n")
         terminal = page.get_by_role("log").filter(has_text="2500 3rd")
         assert terminal.text_content().count("\n") == 2000
-        client.post(f"{server_path}/stop")
+        client.post(f"{server_path}/stop", sure="yes")
         page.get_by_text("Disconnected").wait_for()
         wait_for_text(lambda: client.get(server_path), "Stopped")
         page.get_by_role("link", name="Reconnect").click()
@@ -134,7 +134,7 @@ def test_server_lifecycle_through_console(guests: RunningCloud, chromium: Any) -
     server = server_path.rpartition("/")[2]
     client.post(f"/console/volume/{data}/attach", server=server)
     wait_for_text(lambda: client.get("/console/volumes"), "data in-use")
-    client.post(f"/console/volume/{data}/detach", server=server)
+    client.post(f"/console/volume/{data}/detach", server=server, sure="yes")
     wait_for_text(lambda: client.get("/console/volumes"), "data available")
     check_serial_console(chromium, guests, client, server_path)
     client.post(f"{server_path}/start")

@@ -110,6 +110,12 @@ def create_infrastructure(resources: CloudResources) -> str:
     )
     make("address", "floatingip", floating_network_id=external, description=LONG_PAYLOAD)
     make("guard", "security_group", **text_fields)
+    make("flavor", "flavor", name=LONG_PAYLOAD, ram=256, vcpus=1, disk=100)
+    key_pair = resources.api_request(
+        "POST", "/compute/v2.1/os-keypairs", {"keypair": {"name": "a"}}
+    )
+    public_key = " ".join([*key_pair["keypair"]["public_key"].split()[:2], LONG_PAYLOAD])
+    resources.post("/console/key-pairs/import", import_name="b", public_key=public_key)
     script = f"#!/bin/sh\ncat > /dev/console <<'END'\n{LONG_PAYLOAD}\nEND\n"
     server_fields = {"imageRef": resources.id_of("image", "guest"), "networks": [{"uuid": network}]}
     server_fields |= {
@@ -219,8 +225,8 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
         lambda: (
             LONG_PAYLOAD
             in "".join(
-                resources.visitor.get(f"/console/server/{server}").values(
-                    "//pre[@class='log']/text()"
+                resources.visitor.get(f"/console/server/{server}/log").values(
+                    "//*[@aria-label='Console log']/pre/text()"
                 )
             )
         )
@@ -270,6 +276,7 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
         "usage",
         "alarm",
         "backups",
+        "flavors",
         "user",
         "group",
         "project",

@@ -100,7 +100,7 @@ def test_server_form_is_hidden_without_compute_hosts(own_site: ConsoleHarness) -
     own_site.add_host()
     for path in paths:
         assert "No compute hosts" not in member.get(path).main
-        assert len(own_site.calls) <= 6
+        assert len(own_site.calls) <= (7 if path.endswith("/new") else 6)
 
 
 def test_error_page_shows_request_ids(own_site: ConsoleHarness) -> None:

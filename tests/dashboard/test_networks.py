@@ -104,10 +104,10 @@ def test_router_interface_can_be_added_and_removed(cloud: Cloud) -> None:
     [subnet] = page.values("//option[contains(., '10.0.8.0')]/@value")
     joined = cloud.admin.post(f"{links[0]}/join", subnet=subnet)
     [port] = joined.values("//tr[contains(., '10.0.8.1')]//input/@value")
-    assert "10.0.8.1" not in cloud.admin.post(f"{links[0]}/leave", port=[port]).values(
+    assert "10.0.8.1" not in cloud.admin.post(f"{links[0]}/leave", port=[port], sure="yes").values(
         "//td/text()"
     )
-    rejected = cloud.admin.post(f"{links[0]}/delete")
+    rejected = cloud.admin.post(f"{links[0]}/delete", sure="yes")
     assert rejected.values("//p[@role='alert']")
 
 
@@ -128,7 +128,11 @@ def test_floating_ip_lifecycle(cloud: Cloud) -> None:
     path = f"/network/v2.0/floatingips/{address}"
     assert cloud.site.call_api(cloud.admin, "PUT", path, association).status == 200
     assert cloud.admin.get("/console/addresses").values("//tbody//a/text()") == ["web"]
-    assert cloud.admin.post(f"/console/address/{address}").values("//tbody//a/text()") == []
+    assert "Disassociate 192.0.2." in cloud.admin.post(f"/console/address/{address}").main
+    assert (
+        cloud.admin.post(f"/console/address/{address}", sure="yes").values("//tbody//a/text()")
+        == []
+    )
     confirmation = cloud.admin.post("/console/addresses/delete", address=[address])
     assert "Release this floating IP permanently? 192.0.2." in confirmation.main
     remaining = cloud.admin.post("/console/addresses/delete", address=[address], sure="yes")
@@ -148,7 +152,13 @@ def test_security_group_rules_can_be_managed(cloud: Cloud) -> None:
     assert rejected.values("//p[@role='alert']")
     assert rejected.values("//input[@name='range']/@value") == ["nonsense"]
     [ssh] = page.values("//tr[contains(., 'SSH')]//input/@value")
-    assert "Inbound SSH" not in cloud.admin.post(f"{group_path}/forbid", rule=[ssh]).main
+    assert "rules of front?" in cloud.admin.post(f"{group_path}/forbid", rule=[ssh]).main
+    assert "Inbound SSH" in cloud.admin.get(group_path).main
+    assert (
+        "Inbound SSH" not in cloud.admin.post(f"{group_path}/forbid", rule=[ssh], sure="yes").main
+    )
+    outbound = cloud.admin.post(f"{group_path}/allow", **rule, direction="egress")
+    assert "Outbound SSH 10.0.0.0/8" in outbound.main
     listed = cloud.admin.get("/console/security-groups")
     assert "front TCP 8000 to 8080 from servers in front" in listed.main
     [group] = listed.values("//tr[contains(., 'front')]//input/@value")

@@ -11,7 +11,7 @@ from core.http.message import Response
 from dashboard import login
 from dashboard.pages.compute.servers import first_port, server_names
 from dashboard.pages.network.networks import call_api
-from dashboard.render import show
+from dashboard.render import confirm, show
 from dashboard.request_context import PREFIX, PageRequest, delete_each
 
 
@@ -47,8 +47,15 @@ async def create_address(context: PageRequest) -> Response:
 
 
 async def associate(context: PageRequest) -> Response:
-    """Associate a floating IP with a server, or disassociate it."""
+    """Associate a floating IP with a server, or disassociate it after a confirmation."""
     name = quote(context.path_params["address"], safe="")
+    if not context.field("server") and context.field("sure") != "yes":
+        floating_ip = (await call_api(context, "GET", f"/floatingips/{name}"))["floatingip"]
+        title = f"Disassociate {floating_ip['floating_ip_address']}?"
+        warning = (
+            "The server is no longer reachable at this address. The project keeps the address."
+        )
+        return await confirm(context, title, warning, "Disassociate", f"{PREFIX}/addresses")
     return await _call_or_show_error(context, "PUT", f"/floatingips/{name}", {"port_id": None})
 
 

@@ -11,7 +11,7 @@ from core.http.message import Response
 from dashboard import login
 from dashboard.pages.compute.servers import server_names
 from dashboard.pages.network.networks import call_api
-from dashboard.render import show
+from dashboard.render import confirm, show
 from dashboard.request_context import PREFIX, PageRequest, delete_each
 
 DEVICE_OWNER_LABELS = {
@@ -20,9 +20,18 @@ DEVICE_OWNER_LABELS = {
     "network:floatingip": "floating IP",
     "network:dhcp": "DHCP",
 }
+# The title, warning and button of each router action that needs a confirmation.
+CONFIRMATIONS = {
+    "leave": (
+        "Remove the selected interfaces from {}?",
+        "Servers on those subnets can no longer reach other networks through this router.",
+        "Remove interface",
+    ),
+    "delete": ("Delete router {} permanently?", "Its external address is released.", "Delete"),
+}
 
 
-async def network(context: PageRequest) -> Response:
+async def network(context: PageRequest, message: str = "") -> Response:
     """Render a network's subnets and ports."""
     network_id = quote(context.path_params["network"], safe="")
     body, subnets, ports, servers = await asyncio.gather(
@@ -34,12 +43,36 @@ async def network(context: PageRequest) -> Response:
     return await show(
         context,
         "network.html",
+        400 if message else 200,
         network=body["network"],
         subnets=subnets["subnets"],
         ports=sorted(ports["ports"], key=lambda port: (port["device_owner"], port["id"])),
         servers=servers,
         owners=DEVICE_OWNER_LABELS,
+        resource_url=f"{PREFIX}/network/{network_id}",
+        message=message,
     )
+
+
+async def change_network(context: PageRequest) -> Response:
+    """Rename a network, or add a subnet to it."""
+    action, network_id = context.path_params["action"], context.path_params["network"]
+    path = f"/networks/{quote(network_id, safe='')}"
+    try:
+        if action == "rename":
+            change = {"name": context.field("new_name").strip()}
+            await call_api(context, "PUT", path, {"network": change})
+        elif action == "subnet":
+            cidr = context.field("range").strip()
+            subnet = {"network_id": network_id, "cidr": cidr, "ip_version": 6 if ":" in cidr else 4}
+            await call_api(context, "POST", "/subnets", {"subnet": subnet})
+        else:
+            raise Refused("BadAction", "Unknown action.")
+    except Refused as error:
+        if error.code == "LogIn":
+            raise
+        return await network(context, error.message)
+    return login.redirect(f"{PREFIX}/network/{quote(network_id, safe='')}")
 
 
 async def router(context: PageRequest, message: str = "") -> Response:
@@ -76,7 +109,7 @@ async def router(context: PageRequest, message: str = "") -> Response:
 
 
 async def act(context: PageRequest) -> Response:
-    """Add or remove router interfaces, or delete a router that has none left."""
+    """Rename a router, add or remove its interfaces, or delete it if it has none left."""
     action, router_id = context.path_params["action"], quote(context.path_params["router"], safe="")
 
     async def leave(port: str) -> Any:
@@ -84,8 +117,16 @@ async def act(context: PageRequest) -> Response:
             context, "PUT", f"/routers/{router_id}/remove_router_interface", {"port_id": port}
         )
 
+    if action in CONFIRMATIONS and context.field("sure") != "yes":
+        router_info = (await call_api(context, "GET", f"/routers/{router_id}"))["router"]
+        title, warning, button = CONFIRMATIONS[action]
+        title = title.format(router_info["name"] or router_info["id"])
+        return await confirm(context, title, warning, button, f"{PREFIX}/router/{router_id}")
     try:
-        if action == "join":
+        if action == "rename":
+            change = {"name": context.field("new_name").strip()}
+            await call_api(context, "PUT", f"/routers/{router_id}", {"router": change})
+        elif action == "join":
             body = {"subnet_id": context.field("subnet")}
             await call_api(context, "PUT", f"/routers/{router_id}/add_router_interface", body)
         elif action == "leave":

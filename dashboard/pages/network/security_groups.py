@@ -12,7 +12,7 @@ from core.http.message import Response
 from dashboard import login
 from dashboard.pages.compute.servers import API_PATH, SERVICE, VERSION, server_names
 from dashboard.pages.network.networks import call_api, list_page
-from dashboard.render import show
+from dashboard.render import confirm, show
 from dashboard.request_context import PREFIX, PageRequest, delete_each, is_number, raise_for_status
 
 
@@ -23,7 +23,15 @@ class RulePreset(NamedTuple):
     port: int | None = None
 
 
-FIELDS = ("kind", "port", "protocol", "source", "range")
+FIELDS = ("direction", "kind", "port", "protocol", "source", "range")
+REMOVAL_WARNING = (
+    "Traffic that no remaining rule allows is blocked, which can include your SSH session."
+)
+# The title and button of each action that needs a confirmation.
+CONFIRMATIONS = {
+    "forbid": ("Delete the selected rules of {}?", "Delete rules"),
+    "release": ("Remove the selected servers from {}?", "Remove"),
+}
 RULE_PRESETS = {
     "SSH": RulePreset("tcp", 22),
     "Web (HTTP)": RulePreset("tcp", 80),
@@ -54,7 +62,7 @@ def describe_remote(rule: Mapping[str, Any], names: Mapping[str, str]) -> str:
 
 
 def rule_from_form(form: Mapping[str, str], group_id: str) -> dict[str, Any]:
-    """Return the Neutron ingress rule that the "Add rule" form describes.
+    """Return the Neutron rule that the "Add rule" form describes.
 
     Every filled-in field takes effect. Ignoring a port or a source would open more than the user
     intended, so contradictory fields are rejected.
@@ -62,7 +70,8 @@ def rule_from_form(form: Mapping[str, str], group_id: str) -> dict[str, Any]:
     Args:
         form: The values of FIELDS. `kind` is a key of `RULE_PRESETS`, or else means a custom rule.
             `source` is "group" for the group's own servers; otherwise `range` is the source CIDR.
-            An empty `range` means any IPv4 address.
+            An empty `range` means any IPv4 address. If `direction` is "egress", `source` and
+            `range` describe the destination.
         group_id: The security group that receives the rule.
 
     Raises:
@@ -71,7 +80,7 @@ def rule_from_form(form: Mapping[str, str], group_id: str) -> dict[str, Any]:
     protocol, first_port, last_port = _protocol_and_ports(form)
     rule = {
         "security_group_id": group_id,
-        "direction": "ingress",
+        "direction": form.get("direction") or "ingress",
         "protocol": protocol,
         "port_range_min": first_port,
         "port_range_max": last_port,
@@ -79,11 +88,11 @@ def rule_from_form(form: Mapping[str, str], group_id: str) -> dict[str, Any]:
     cidr = form["range"].strip()
     if form["source"] == "group":
         if cidr:
-            text = "A rule has one source. Clear the CIDR, or choose “IP addresses” as the source."
+            text = "A rule has one source or destination. Clear the CIDR, or choose “IP addresses”."
             raise Refused("TwoSources", text)
         return {**rule, "remote_group_id": group_id}
     if form["source"] == "range" and not cidr:
-        raise Refused("NoSource", "Enter the source CIDR, such as 192.0.2.0/24.")
+        raise Refused("NoSource", "Enter the CIDR, such as 192.0.2.0/24.")
     version = "IPv6" if ":" in cidr else "IPv4"
     return {**rule, "ethertype": version, "remote_ip_prefix": cidr or None}
 
@@ -112,14 +121,15 @@ async def groups(context: PageRequest, message: str = "") -> Response:
     ]
     names = {group_info["id"]: group_info["name"] for group_info in project_groups}
     page_groups, more = list_page(project_groups, context.query.get("after", ""))
-    rows = [(group_info, _describe_ingress(group_info, names)) for group_info in page_groups]
+    rows = [(group_info, describe_ingress(group_info, names)) for group_info in page_groups]
     status = 400 if message else 200
     return await show(
         context, "security-groups.html", status, rows=rows, more=more, message=message
     )
 
 
-def _describe_ingress(group: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
+def describe_ingress(group: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
+    """Describe each inbound rule of a group. `names` maps group IDs to names."""
     rules = [rule for rule in group["security_group_rules"] if rule["direction"] == "ingress"]
     return sorted({f"{describe_rule(rule)} from {describe_remote(rule, names)}" for rule in rules})
 
@@ -173,7 +183,7 @@ async def group(context: PageRequest, message: str = "") -> Response:
 
 
 async def act(context: PageRequest) -> Response:
-    """Add or delete rules, or add servers to or remove them from the group."""
+    """Rename the group, add or delete rules, or add or remove servers."""
     action, name = context.path_params["action"], quote(context.path_params["group"], safe="")
 
     async def end(rule: str) -> Any:
@@ -184,8 +194,18 @@ async def act(context: PageRequest) -> Response:
         body = {f"{verb}SecurityGroup": {"name": context.path_params["group"]}}
         raise_for_status(SERVICE, await context.call_api("POST", path, body, headers=VERSION))
 
+    if action in CONFIRMATIONS and context.field("sure") != "yes":
+        group_info = (await call_api(context, "GET", f"/security-groups/{name}"))["security_group"]
+        title, button = CONFIRMATIONS[action]
+        back = f"{PREFIX}/security-group/{name}"
+        return await confirm(
+            context, title.format(group_info["name"]), REMOVAL_WARNING, button, back
+        )
     try:
-        if action == "allow":
+        if action == "rename":
+            body = {"security_group": {"name": context.field("new_name").strip()}}
+            await call_api(context, "PUT", f"/security-groups/{name}", body)
+        elif action == "allow":
             form = {field_name: context.field(field_name) for field_name in FIELDS}
             rule = rule_from_form(form, context.path_params["group"])
             await call_api(context, "POST", "/security-group-rules", {"security_group_rule": rule})

@@ -13,12 +13,13 @@ from dashboard import login
 from dashboard.pages.compute.servers import API_PATH as COMPUTE
 from dashboard.pages.compute.servers import VERSION as COMPUTE_VERSION
 from dashboard.pages.compute.servers import detach_query, detaching_volume_id, server_names
-from dashboard.render import show
+from dashboard.render import confirm, show
 from dashboard.request_context import PREFIX, PageRequest, delete_each, is_number, raise_for_status
 
 SERVICE = "The block storage service"
 VERSION = {"OpenStack-API-Version": "volume 3.60"}
 ROWS_MAX = 100
+DEFAULT_TYPE = "__DEFAULT__"
 # The service's maximum history retention, regardless of the volume type.
 RECOVERY_WINDOW_S_MAX = 30 * 86_400
 TRANSIENT_STATES = {
@@ -45,9 +46,10 @@ async def volumes(context: PageRequest, message: str = "") -> Response:
     """Render the volumes with their servers, and the snapshots."""
     after = context.query.get("after", "")
     marker = f"&marker={quote(after, safe='')}" if after else ""
-    listing, snapshots, servers = await asyncio.gather(
+    listing, snapshots, types, servers = await asyncio.gather(
         call_api(context, "GET", f"/volumes/detail?limit={ROWS_MAX}{marker}"),
         call_api(context, "GET", f"/snapshots/detail?limit={ROWS_MAX}"),
+        call_api(context, "GET", "/types"),
         server_names(context),
     )
     rows = listing["volumes"]
@@ -59,6 +61,7 @@ async def volumes(context: PageRequest, message: str = "") -> Response:
         names={row["id"]: row["name"] or row["id"] for row in rows},
         more=rows[-1]["id"] if "volumes_links" in listing else "",
         snapshots=snapshots["snapshots"],
+        types=[entry for entry in types["volume_types"] if entry["name"] != DEFAULT_TYPE],
         servers=servers,
         is_changing=any(
             item["status"] in TRANSIENT_STATES for item in (*rows, *snapshots["snapshots"])
@@ -83,6 +86,8 @@ async def create_volume(context: PageRequest) -> Response:
         }
     else:
         volume_spec["size"] = int(size) if is_number(size) else size
+    if context.field("type"):
+        volume_spec["volume_type"] = context.field("type")
     try:
         await call_api(context, "POST", "/volumes", {"volume": volume_spec})
     except Refused as error:
@@ -175,11 +180,25 @@ async def volume(context: PageRequest, message: str = "") -> Response:
 async def act(context: PageRequest) -> Response:
     """Perform a volume action, showing any rejection on the volume's page."""
     try:
+        if context.path_params["action"] == "detach" and context.field("sure") != "yes":
+            return await _confirm_detach(context)
         return login.redirect(await _perform_action(context))
     except Refused as error:
         if error.code == "LogIn":
             raise
         return await volume(context, error.message)
+
+
+async def _confirm_detach(context: PageRequest) -> Response:
+    volume_id = quote(context.path_params["volume"], safe="")
+    body, servers = await asyncio.gather(
+        call_api(context, "GET", f"/volumes/{volume_id}"), server_names(context)
+    )
+    name = body["volume"]["name"] or body["volume"]["id"]
+    title = f"Detach {name} from {servers.get(context.field('server'), 'its server')}?"
+    warning = "Unmount the volume in the server first, or recently written data may be lost."
+    back = login.safe_redirect_target(context.field("back") or f"{PREFIX}/volume/{volume_id}")
+    return await confirm(context, title, warning, "Detach", back)
 
 
 async def _perform_action(context: PageRequest) -> str:
@@ -194,6 +213,10 @@ async def _perform_action(context: PageRequest) -> str:
             if action == "attach"
             else f"{back}?{detach_query(context, context.path_params['volume'])}"
         )
+    if action == "rename":
+        change = {"name": context.field("new_name").strip()}
+        await call_api(context, "PUT", f"/volumes/{volume_id}", {"volume": change})
+        return volume_url
     if action == "then":
         await call_api(context, "POST", "/volumes", {"volume": _clone_request(context)})
         return f"{PREFIX}/volumes"

@@ -12,7 +12,8 @@ from urllib.parse import quote
 from core.http.message import Response
 from dashboard.charts import units
 from dashboard.charts.time_series import Point
-from dashboard.pages.compute.servers import API_PATH, VERSION, server_url
+from dashboard.pages.compute.server_detail import show_tab
+from dashboard.pages.compute.servers import API_PATH, VERSION
 from dashboard.pages.compute.servers import SERVICE as COMPUTE
 from dashboard.pages.storage import volumes
 from dashboard.pages.storage.s3_client import bucket_of
@@ -154,12 +155,11 @@ async def server(context: PageRequest) -> Response:
         query_meters(context, server_expression(name, time_range.step_s), time_range),
     )
     server_info = raise_for_status(COMPUTE, reply).body["server"]
-    page_url = server_url(server_info["id"])
-    return await show(
+    return await show_tab(
         context,
         "measurements.html",
-        server=server_info,
-        resource_url=page_url,
+        server_info,
+        "",
         **chart_context(SERVER_CHARTS, lines, time_range),
     )
 
