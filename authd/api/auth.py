@@ -12,7 +12,7 @@ from authd.api.resource import Resource
 from authd.api.scopes import list_scopes
 from authd.assignment import grants
 from authd.catalog import render as catalog_render
-from authd.credential.delegation import reject_other_tokens
+from authd.credential.delegation import is_delegated, reject_other_tokens
 from authd.credential.trustees import consume_trust
 from authd.login import mfa_rules
 from authd.login.auth_result import AuthResult, combine
@@ -22,12 +22,13 @@ from authd.service import Service
 from authd.token import tokens
 from authd.views import TokenBodyCache
 from core.api.call import ApiRequest, ApiResponse
-from core.api.fault import bad_request, not_found, unauthorized
+from core.api.fault import bad_request, forbidden, not_found, unauthorized
 from core.api.route import OWN, PUBLIC, Route
 from core.api.validation import length, wrapped
+from core.auth import renewal_key
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
-from core.auth.revocation import AUDIT
+from core.auth.revocation import AUDIT, CHAIN
 from core.auth.token import (
     NONCE_BYTES,
     RECEIPT_PREFIX,
@@ -42,6 +43,7 @@ from core.timestamps import format_microseconds
 
 RECEIPT_LIFETIME_US = 300_000_000
 RECEIPT = "Openstack-Auth-Receipt"
+RENEWABLE_METHODS = frozenset({"password", "totp"})
 
 
 class _Identity(TypedDict):
@@ -221,14 +223,19 @@ class Auth(Resource):
         return ApiResponse(body, headers=(("X-Subject-Token", token),))
 
     async def revoke(self, call: ApiRequest) -> None:
-        """Revoke the subject token, but not the tokens derived from it."""
+        """Revoke the subject token, or with `?chain` every token and renewal key of its login."""
         subject = self._subject(call)
         call.allow(token={"user_id": subject.user_id})
         reject_other_tokens(call.identity, subject)
+        mark = AUDIT, subject.audit_id
+        if call.query.flag("chain"):
+            if call.identity.trust_id or is_delegated(call.identity):
+                raise forbidden("Delegated tokens cannot revoke a chain of tokens.")
+            mark = CHAIN, subject.chain_id
         async with self._database.write() as db:
             now_us = self._service.now_us()
             parent_mark = revocations.parent_mark_of(subject)
-            await revocations.add_under_parent(db, parent_mark, AUDIT, subject.audit_id, now_us)
+            await revocations.add_under_parent(db, parent_mark, *mark, now_us)
 
     # -- scopes available to the caller -----------------------------------------------------------
 
@@ -251,9 +258,17 @@ class Auth(Resource):
 async def issue_token_response(
     service: Service, call: ApiRequest, auth_result: AuthResult, scope: Scope
 ) -> ApiResponse:
-    """Issue a token and return the response that carries it."""
+    """Issue a token and return the response that carries it, with a renewal key if requested."""
     async with service.database.read() as db:
         identity = await tokens.identity_for(service, db, auth_result, scope)
         body = await tokens.render(db, identity, with_catalog=not call.query.flag("nocatalog"))
+    headers = [("X-Subject-Token", tokens.encrypt_token(service, identity))]
+    key = auth_result.renewal_key
+    if key is None and call.query.flag("renewable"):
+        if identity.trust_id or not RENEWABLE_METHODS.issuperset(identity.methods):
+            raise forbidden("Only a login with a password or passcode can be renewable.")
+        key = renewal_key.for_login(service.env, identity)
+    if key is not None:  # Each renewal encrypts the key again, so it survives key rotations.
+        headers.append((renewal_key.HEADER, renewal_key.encrypt(service.env, service.keyring, key)))
     call.request.context[ACTOR] = actor_of(identity, LOGIN)
-    return ApiResponse(body, 201, (("X-Subject-Token", tokens.encrypt_token(service, identity)),))
+    return ApiResponse(body, 201, tuple(headers))

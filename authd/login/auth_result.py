@@ -8,6 +8,7 @@ from authd.tables.application_credential import ApplicationCredentialRow
 from authd.tables.trust import TrustRow
 from authd.tables.user import UserRow
 from core.api.fault import unauthorized
+from core.auth.identity import Identity
 
 
 class AuthResult(NamedTuple):
@@ -20,6 +21,7 @@ class AuthResult(NamedTuple):
         read_us: The time at which the stored secret, such as a password hash, was read, or 0.
             Verification is slow, so the new token uses this as its issue time. A revocation during
             the verification then also applies to the new token.
+        renewal_key: The contents of the renewal key, if the only method was `renewal`.
     """
 
     user: UserRow
@@ -31,6 +33,7 @@ class AuthResult(NamedTuple):
     trust: TrustRow | None = None
     thumbprint: str = ""
     read_us: int = 0
+    renewal_key: Identity | None = None
 
 
 def combine(first: AuthResult, second: AuthResult) -> AuthResult:

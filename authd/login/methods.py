@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple
 
 from authd.credential import credentials
-from authd.identity import users
+from authd.identity import password_rules, users
 from authd.login import logins, mfa_rules, passcodes
 from authd.login.auth_result import AuthResult
 from authd.login.known_addresses import login_source_of
@@ -21,6 +21,7 @@ from authd.tables import application_credential as application_credential_tables
 from authd.tables.application_credential import ApplicationCredentialRow
 from authd.tables.user import UserRow
 from core.api.fault import bad_request, forbidden, not_found, unauthorized
+from core.auth import renewal_key
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
 from core.errors import Refused
@@ -90,6 +91,10 @@ async def token(service: Service, payload: JsonObject, attempt: LoginAttempt) ->
     presented = payload.get("id")
     if not isinstance(presented, str):
         raise bad_request("Expecting to find id in token.")
+    return await result_for_identity(service, _verify_exchangeable(service, presented))
+
+
+def _verify_exchangeable(service: Service, presented: str) -> Identity:
     verifier = Authenticator(service.env, service.keyring, service.revoked)
     try:
         # The new token inherits the access rules.
@@ -100,7 +105,38 @@ async def token(service: Service, payload: JsonObject, attempt: LoginAttempt) ->
         raise forbidden(
             "A token issued for a trust or a signature cannot be used to get another token."
         )
-    return await result_for_identity(service, identity)
+    return identity
+
+
+async def renewal(service: Service, payload: JsonObject, attempt: LoginAttempt) -> AuthResult:
+    """Authenticate with a valid token and the renewal key of its login, as `{"id", "key"}`.
+
+    The new token may outlive the old one, but not the key. It inherits the old token's issue time,
+    so a revocation that races with the renewal applies to both tokens.
+    """
+    del attempt
+    presented, presented_key = payload.get("id"), payload.get("key")
+    if not isinstance(presented, str) or not isinstance(presented_key, str):
+        raise bad_request("Expecting to find id and key in renewal.")
+    identity = _verify_exchangeable(service, presented)
+    try:
+        key = renewal_key.decrypt(service.keyring, presented_key)
+    except Refused:
+        raise unauthorized() from None
+    now_us = service.now_us()
+    is_same_login = (key.user_id, key.chain_id) == (identity.user_id, identity.chain_id)
+    if not is_same_login or now_us >= key.expires_us or service.revoked.revoked(key):
+        raise unauthorized()
+    if identity.application_credential_id or identity.federation:  # These have their own expiry.
+        raise unauthorized()
+    result = await result_for_identity(service, identity)
+    if "password" in identity.methods:
+        async with service.database.read() as db:
+            stored = await users.current_password(db, identity.user_id)
+        options = result.user["options"]
+        if stored is None or password_rules.is_expired(options, stored["expires_us"], now_us):
+            raise unauthorized()
+    return result._replace(expires_us=key.expires_us, read_us=identity.issued_us, renewal_key=key)
 
 
 async def result_for_identity(service: Service, identity: Identity) -> AuthResult:
@@ -226,6 +262,7 @@ async def _find_application_credential(
 METHODS: Mapping[str, Method] = {
     "password": password,
     "token": token,
+    "renewal": renewal,
     "totp": totp,
     "application_credential": application_credential,
 }
