@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 import re
+from typing import Annotated
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -21,7 +22,7 @@ from core.http.listener import SAFE_METHODS
 from core.http.message import BodyTruncated, Request, Response
 from core.observability.audit import AUDIT, Operation, canonical_path
 from core.observability.request_scope import ACTOR, FAILED_ACTOR, LOGIN
-from dashboard import login
+from dashboard import cookies, login, renewal
 from dashboard.render import asset, compress, render_anonymous, show
 from dashboard.request_context import PREFIX, ConsoleContext, PageRequest
 from dashboard.routes import find_route
@@ -31,11 +32,14 @@ log = logging.getLogger("ringstack.console")
 
 WITHOUT_PROJECT = (
     "/account",
+    "/docs",
     "/group",
     "/project",
     "/user",
 )  # Pages that are also available to users without a project.
-LOGIN_PATHS = frozenset({"/enter", "/login", "/logout", "/project", "/ticket"})
+LOGIN_PATHS = frozenset(
+    {"/enter", "/login", "/logout", "/project", "/ticket", renewal.KEEP_ALIVE_PATH}
+)
 CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: {0}; "
     "media-src {0}; "
@@ -43,6 +47,12 @@ CONTENT_SECURITY_POLICY = (
 )
 ORIGIN = re.compile(r"(https?://)(.*?)(:\d+)?")
 CSP_HOST = re.compile(r"[A-Za-z0-9.-]+")  # Host names that the CSP grammar can express.
+
+
+class _TicketRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """The optional body of a request for a login link. The key becomes a cookie value."""
+
+    renewal_key: Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9._-]{0,1000}\Z")] = ""
 
 
 class Console:
@@ -66,6 +76,9 @@ class Console:
             text = f"Internal console error. See the log for request {request_id}.\n".encode()
             response = Response(500, [("Content-Type", "text/plain")], text)
         self._audit(request, response.status)
+        # A handler's own cookies, as after a password change, take precedence.
+        if context.is_session_renewed and all(name != "Set-Cookie" for name, _ in response.headers):
+            response.headers += cookies.store_session(request, context.session)
         response.headers += [
             (
                 "Content-Security-Policy",
@@ -118,21 +131,20 @@ class Console:
             if method == "POST":
                 await context.read_form(login.FORM_BYTES_MAX)
             return self._redeem_ticket(context)
-        context.set_session(await login.validate_token(context, login.token_of(request)))
+        context.set_session(await login.validate_token(context, cookies.token_of(request)))
         session = context.session
         if method == "POST" and not path.endswith("/sign"):
             await context.read_form()
         if path == "/logout" and method == "POST":
             await login.log_out(context, session)
-            return login.redirect(f"{PREFIX}/login", login.set_cookie_header(request, ""))
+            return login.redirect(f"{PREFIX}/login", *cookies.clear_session(request))
         if path == "/project" and method == "POST":
             new_session = await login.scope_to_project(context, session, context.field("project"))
             if new_session is None:
                 return login.redirect(f"{PREFIX}/overview")
-            # Revoke the old token, or it would outlive the next logout.
-            await login.log_out(context, session)
+            await login.revoke_token(context, session)
             return login.redirect(
-                f"{PREFIX}/overview", login.set_cookie_header(request, new_session.token)
+                f"{PREFIX}/overview", cookies.store_token(request, new_session.token)
             )
         if path in {"", "/"}:
             return login.redirect(f"{PREFIX}/overview")
@@ -145,6 +157,12 @@ class Console:
                 f"and {current_login}."
             )
             raise Refused("OtherProject", message)
+        if path == renewal.KEEP_ALIVE_PATH and method == "POST":
+            await renewal.renew_if_due(context)
+            seconds = str(renewal.seconds_until_due(context)).encode()
+            return Response(200, [("Content-Type", "text/plain")], seconds)
+        if renewal.is_user_action(request):
+            await renewal.renew_if_due(context)
         page, context.path_params = find_route(method, path)
         if not session.project_id and not path.startswith(WITHOUT_PROJECT):
             return await show(context, "no-project.html")
@@ -159,16 +177,23 @@ class Console:
             return _login_page(context, 401, **template_vars)
         context.name_caller(session, LOGIN)
         destination = login.safe_redirect_target(context.field("next"))
-        return login.redirect(destination, login.set_cookie_header(context.request, session.token))
+        return login.redirect(destination, *cookies.store_session(context.request, session))
 
     async def _create_login_link(self, context: PageRequest) -> Response:
         """Return a one-time login link for the token in the `X-Auth-Token` header.
 
-        Pages of other sites cannot send that header.
+        Pages of other sites cannot send that header. The link's session is renewable only if the
+        body has the token's renewal key, because a token alone must not extend its own lifetime.
         """
         token = context.request.header("x-auth-token") or ""
         context.set_session(await login.validate_token(context, token))
-        ticket = self._console.tickets.create(context.session)
+        session = context.session
+        body = await context.request.body.read_all(login.FORM_BYTES_MAX)
+        try:
+            key = msgspec.json.decode(body or b"{}", type=_TicketRequest).renewal_key
+        except msgspec.DecodeError as error:
+            raise Refused("BadRequest", f"The request for a link is invalid: {error}") from None
+        ticket = self._console.tickets.create(session._replace(renewal_key=key))
         url = f"{context.request.site}{PREFIX}/enter?{urlencode({'ticket': ticket})}"
         return Response(
             200, [("Content-Type", "application/json")], msgspec.json.encode({"url": url})
@@ -192,7 +217,7 @@ class Console:
         self._console.tickets.revoke(ticket)
         context.name_caller(session, LOGIN)
         return login.redirect(
-            f"{PREFIX}/overview", login.set_cookie_header(context.request, session.token)
+            f"{PREFIX}/overview", *cookies.store_session(context.request, session)
         )
 
     async def _error_page(self, context: PageRequest, error: RingstackError) -> Response:
@@ -200,15 +225,13 @@ class Console:
         request = context.request
         if error.code == "LogIn":
             if request.path == f"{PREFIX}/logout":
-                return login.redirect(f"{PREFIX}/login", *login.clear_cookie_headers(request))
+                return login.redirect(f"{PREFIX}/login", *cookies.clear_session(request))
             if request.method != "GET":
                 context.form = {"next": [_referring_page(request)]}
                 return _login_page(context, 401, message=error.message, unsent="yes")
             target = f"{request.path}?{request.query}" if request.query else request.path
             destination = "" if request.path == PREFIX else f"?next={quote(target, safe='')}"
-            return login.redirect(
-                f"{PREFIX}/login{destination}", *login.clear_cookie_headers(request)
-            )
+            return login.redirect(f"{PREFIX}/login{destination}", *cookies.clear_session(request))
         missing = isinstance(error, NotFound)
         status = 404 if missing else 400 if isinstance(error, Refused) else 503
         if error.code == "OtherProject":

@@ -1,10 +1,7 @@
-"""Console login.
+"""Console login, logout and project switching.
 
-The token is stored in an HttpOnly cookie, not on the server.
-
-All ports of a host share cookies, and the object store serves tenant content on another port.
-Duplicate session cookies are therefore treated as no cookie, and `Console` requires state-changing
-requests to be same-origin.
+The token is stored in an HttpOnly cookie, not on the server. All ports of a host share cookies, so
+`Console` requires state-changing requests to be same-origin.
 """
 
 from __future__ import annotations
@@ -13,71 +10,19 @@ import re
 from typing import Any
 from urllib.parse import quote
 
+from core.auth import renewal_key
 from core.http.message import Request, Response
+from core.timestamps import parse_time
 from dashboard.request_context import PREFIX, PageRequest, Reply, error_message_of, raise_for_status
 from dashboard.services import missing_services
 from dashboard.session import Session
 
 TOKENS = "/identity/v3/auth/tokens"
+RENEWABLE_LOGIN = f"{TOKENS}?renewable"
 RECEIPT = "openstack-auth-receipt"
 # Clients can only detect an expired password from this message.
 EXPIRED = re.compile(r"needs to be changed for user: (\w+)")
 FORM_BYTES_MAX = 32 * 1024  # Limit for unauthenticated forms.
-
-
-def cookie_name_for(site: str) -> str:
-    """Return the session cookie name, which includes the site's scheme and port.
-
-    With a shared name, two clouds on different ports of one host would log each other out. Browsers
-    also do not let an HTTP page replace a cookie set over HTTPS.
-    """
-    port = site.rpartition(":")[2]
-    return f"ringstack-token-{site.partition(':')[0]}{port if port.isdecimal() else ''}"
-
-
-def _tokens_of(request: Request) -> list[str]:
-    pairs = [part.strip().partition("=") for part in (request.header("cookie") or "").split(";")]
-    cookie_name = cookie_name_for(request.site)
-    return [value for name, _, value in pairs if name == cookie_name]
-
-
-def token_of(request: Request) -> str:
-    """Return the token in the session cookie, or "" unless exactly one is present."""
-    tokens = _tokens_of(request)
-    return tokens[0] if len(tokens) == 1 else ""
-
-
-def set_cookie_header(request: Request, token: str) -> tuple[str, str]:
-    """Return a Set-Cookie header that stores the token, or clears it if empty."""
-    attributes = [
-        f"{cookie_name_for(request.site)}={token}",
-        f"Path={PREFIX}",
-        "HttpOnly",
-        "SameSite=Lax",
-    ]
-    if request.scheme == "https":
-        attributes.append("Secure")
-    if not token:
-        attributes.append("Max-Age=0")
-    return "Set-Cookie", "; ".join(attributes)
-
-
-def clear_cookie_headers(request: Request) -> list[tuple[str, str]]:
-    """Return the headers that clear the session cookie.
-
-    Several session cookies mean that another application set one for this path or a parent path.
-    All of them are cleared, or the user could never log in again.
-    """
-    if len(_tokens_of(request)) < 2:
-        return [set_cookie_header(request, "")]
-    parts = request.path.split("/")
-    parent_paths = ["/".join(parts[:end]) for end in range(1, len(parts) + 1)]
-    host = request.site.partition("://")[2].partition(":")[0]
-    return [
-        ("Set-Cookie", f"{cookie_name_for(request.site)}=; Path={path}; Max-Age=0{domain}")
-        for path in (*parent_paths[1:], *(f"{path}/" for path in parent_paths))
-        for domain in ("", f"; Domain={host}")
-    ]
 
 
 async def validate_token(context: PageRequest, token: str) -> Session | None:
@@ -86,16 +31,26 @@ async def validate_token(context: PageRequest, token: str) -> Session | None:
         return None
     headers = {"x-auth-token": token, "x-subject-token": token}
     reply = await context.call_api("GET", TOKENS, headers=headers)
-    return _session(token, reply) if reply.status == 200 else None
+    return session_of(reply) if reply.status == 200 else None
 
 
-def _session(token: str, reply: Reply) -> Session:
+def session_of(reply: Reply) -> Session:
+    """Return the session for a response that issued or validated a token."""
     token_body = reply.body["token"]
     project = token_body.get("project") or {"id": "", "name": ""}
     user, roles = token_body["user"], tuple(role["name"] for role in token_body.get("roles", []))
     scope_fields = project["id"], project["name"], user["domain"]["id"]
     absent = missing_services(token_body["catalog"]) if project["id"] else frozenset()
-    return Session(token, user["id"], user["name"], *scope_fields, roles, absent)
+    return Session(
+        reply.headers["x-subject-token"],
+        user["id"],
+        user["name"],
+        *scope_fields,
+        roles,
+        absent,
+        expires_us=parse_time(token_body["expires_at"]) or 0,
+        renewal_key=reply.headers.get(renewal_key.HEADER, ""),
+    )
 
 
 async def log_in(context: PageRequest) -> tuple[Session | None, dict[str, str]]:
@@ -126,7 +81,7 @@ async def log_in(context: PageRequest) -> tuple[Session | None, dict[str, str]]:
         identity = {"methods": ["password"], "password": credentials}
     headers = {RECEIPT: receipt} if receipt and receipt.isascii() else {}
     reply = await context.call_api(
-        "POST", TOKENS, {"auth": {"identity": identity}}, headers=headers
+        "POST", RENEWABLE_LOGIN, {"auth": {"identity": identity}}, headers=headers
     )
     if reply.status != 201:
         if RECEIPT in reply.headers:
@@ -140,7 +95,7 @@ async def log_in(context: PageRequest) -> tuple[Session | None, dict[str, str]]:
         if reply.status == 401:
             message = f"Invalid user name or {'passcode' if passcode else 'password'}."
         return None, {"message": message}
-    session = _session(reply.headers["x-subject-token"], reply)
+    session = session_of(reply)
     return session if session.project_id else await _scope_to_first_project(context, session), {}
 
 
@@ -150,7 +105,7 @@ async def _scope_to_first_project(context: PageRequest, session: Session) -> Ses
     scoped_session = (
         await scope_to_project(context, session, projects[0]["id"]) if projects else None
     )
-    return scoped_session or session
+    return scoped_session._replace(renewal_key=session.renewal_key) if scoped_session else session
 
 
 async def list_projects(context: PageRequest, session: Session) -> list[dict[str, Any]]:
@@ -170,7 +125,7 @@ async def scope_to_project(
     identity = {"methods": ["token"], "token": {"id": session.token}}
     scope = {"project": {"id": project_id}}
     reply = await context.call_api("POST", TOKENS, {"auth": {"identity": identity, "scope": scope}})
-    return _session(reply.headers["x-subject-token"], reply) if reply.status == 201 else None
+    return session_of(reply) if reply.status == 201 else None
 
 
 async def set_password(context: PageRequest, user_id: str, old: str, new: str) -> Reply:
@@ -188,12 +143,22 @@ async def log_in_again(context: PageRequest, session: Session, password: str) ->
     user = {"id": session.user_id, "password": password}
     identity = {"methods": ["password"], "password": {"user": user}}
     scope = {"scope": {"project": {"id": session.project_id}}} if session.project_id else {}
-    reply = await context.call_api("POST", TOKENS, {"auth": {"identity": identity, **scope}})
-    return _session(reply.headers["x-subject-token"], reply) if reply.status == 201 else None
+    reply = await context.call_api(
+        "POST", RENEWABLE_LOGIN, {"auth": {"identity": identity, **scope}}
+    )
+    return session_of(reply) if reply.status == 201 else None
 
 
 async def log_out(context: PageRequest, session: Session) -> None:
-    """Revoke the session's token."""
+    """Revoke the renewal key and all tokens of the session, including those before a renewal."""
+    headers = {"x-subject-token": session.token}
+    reply = await context.call_api("DELETE", f"{TOKENS}?chain", headers=headers)
+    if reply.status == 403:  # A login link was created with a delegated token.
+        await revoke_token(context, session)
+
+
+async def revoke_token(context: PageRequest, session: Session) -> None:
+    """Revoke only the session's current token."""
     await context.call_api("DELETE", TOKENS, headers={"x-subject-token": session.token})
 
 

@@ -16,7 +16,9 @@ import jinja2
 
 from core.duration import duration
 from core.http.message import Request, Response
+from dashboard.guide_links import section_for
 from dashboard.login import list_projects
+from dashboard.renewal import seconds_until_due
 from dashboard.request_context import PREFIX, PageRequest, encode_form_name
 
 HERE = Path(__file__).parent
@@ -125,6 +127,7 @@ TEMPLATES.filters |= {
     "last": last,
     "form_name": encode_form_name,
     "duration": duration,
+    "guide_section": section_for,
 }
 TEMPLATES.tests |= {"harmless": is_harmless, "reachable": is_reachable}
 TEMPLATES.globals |= {"prefix": PREFIX, "curl": CURL, "assets": f"{PREFIX}/assets/{ASSETS_HASH}"}
@@ -140,6 +143,7 @@ async def show(
     session = page_request.session
     if "projects" not in context:
         context["projects"] = await list_projects(page_request, session)
+    context["renewal_due_s"] = seconds_until_due(page_request)
     return render_anonymous(page_request, template, status, session=session, **context)
 
 

@@ -85,6 +85,7 @@ class PageRequest:
         self.form: dict[str, list[str]] = {}  # Without empty values.
         self.submitted_fields: set[str] = set()  # Field names, including those of empty fields.
         self.uploads: dict[str, list[Upload]] = {}  # Uploaded text files, by field name.
+        self.is_session_renewed = False  # If True, the response must store the new token.
         self._session: Session | None = None
 
     @property

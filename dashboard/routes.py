@@ -8,6 +8,7 @@ from urllib.parse import unquote
 from core.errors import NotFound
 from core.http.message import Response
 from dashboard import overview
+from dashboard.pages import documentation, search
 from dashboard.pages.admin import activity, cloud_backups, nodes, requests, ring, why
 from dashboard.pages.compute import (
     flavors,
@@ -219,6 +220,11 @@ PAGES: dict[tuple[str, str], PageHandler] = {
     ("POST", "/project/{project}/limits"): projects.change_limits,
     ("GET", "/account"): account.account,
     ("POST", "/account"): account.change_password,
+    ("GET", "/search"): search.search,
+    ("GET", "/docs"): documentation.document,
+    ("GET", "/docs/{name}"): documentation.document,
+    ("GET", "/docs/{section}/{name}"): documentation.document,
+    ("GET", "/docs/{section}/{subsection}/{name}"): documentation.document,
 }
 
 

@@ -22,6 +22,8 @@ class Session(NamedTuple):
     missing_services: frozenset[str] = (
         frozenset()
     )  # Service types missing from the token's catalog.
+    expires_us: int = 0  # The expiry of the token.
+    renewal_key: str = ""  # Set only by a login or a renewal, whose response stores the key.
 
     def offers(self, path: str) -> bool:
         """Return True if the cloud has every service that the page at `path` requires."""

@@ -9,7 +9,11 @@ import click
 
 from cli.api_client import OpenStack
 from cli.options import credentials_option
+from core.auth import renewal_key
+from core.auth.keyring import Keyring
+from core.auth.token import decrypt_identity
 from core.installation import Installation
+from core.real import RealEnv
 
 
 @click.command()
@@ -30,6 +34,15 @@ def link_to_console(installation: Installation) -> str:
     async def request_ticket() -> str:
         api = OpenStack(installation)
         await api.log_in()
-        return str((await api.call("POST", "/console/ticket"))["url"])
+        body = {"renewal_key": _create_renewal_key(installation, api.token)}
+        return str((await api.call("POST", "/console/ticket", body))["url"])
 
     return asyncio.run(request_ticket())
+
+
+def _create_renewal_key(installation: Installation, token: str) -> str:
+    """Return a renewal key for a token. The token keys already allow issuing any token."""
+    env, keyring = RealEnv(), Keyring(installation.keys)
+    keyring.load()
+    contents = renewal_key.for_login(env, decrypt_identity(keyring.keys, token))
+    return renewal_key.encrypt(env, keyring, contents)

@@ -1,4 +1,4 @@
-// Theme (applied before the first paint), local times, copy buttons, shortcuts and selections. Pages also work without JavaScript.
+// Theme (applied before the first paint), local times, copy buttons, shortcuts, selections and session renewal. Pages also work without JavaScript.
 const root = document.documentElement, themes = ["auto", "light", "dark"];
 const applyTheme = (theme) => {
   if (theme === "auto") delete root.dataset.theme; else root.dataset.theme = theme;
@@ -79,6 +79,22 @@ addEventListener("change", (event) => {
   updateSelection(list);
 });
 const sessionMark = () => document.body.dataset.mark; // script requests identify the page's session, as forms do
+// Typing, clicking, scrolling and upload progress renew the session when a renewal is due.
+addEventListener("DOMContentLoaded", () => {
+  if (!sessionMark()) return;
+  let dueTime = Date.now() + 1000 * document.body.dataset.renewalDue;
+  const keepAlive = async () => {
+    if (Date.now() < dueTime) return;
+    dueTime = Date.now() + 60_000; // the retry interval
+    const url = new URL("keep-alive", document.querySelector(".brand").href);
+    const response = await fetch(url, { method: "POST", body: new URLSearchParams({ shown_in: sessionMark() }) }).catch(() => null);
+    if (response?.ok) dueTime = Math.max(dueTime, Date.now() + 1000 * await response.text());
+  };
+  // A renewal that overlaps a project switch could restore the old project's token.
+  const onUserEvent = (event) => { if (!event.target.closest?.(".top .project")) keepAlive(); };
+  for (const kind of ["keydown", "input", "pointerdown", "wheel"]) addEventListener(kind, onUserEvent, { capture: true, passive: true });
+  new MutationObserver(keepAlive).observe(document.getElementById("work"), { childList: true });
+});
 // WebKit caches pages for back navigation despite no-store. Show them again only to the same session.
 addEventListener("pagehide", (event) => { if (event.persisted && sessionMark()) document.body.hidden = true; });
 addEventListener("pageshow", async (event) => {
@@ -96,9 +112,11 @@ addEventListener("DOMContentLoaded", () => {
 let goKeyTime = -9999;
 addEventListener("keydown", (event) => {
   if (event.target.matches("input, textarea, select") || event.ctrlKey || event.metaKey || event.altKey) return;
-  if (event.key === "/") { event.preventDefault(); document.querySelector(".find")?.focus(); }
+  const followsGoKey = event.timeStamp - goKeyTime < 3000;
+  const field = event.key === "/" ? document.getElementById("global-search") : event.key === "f" && !followsGoKey ? document.querySelector(".find") : null;
+  if (field) { event.preventDefault(); field.focus(); field.select(); }
   if (event.key === "?") document.getElementById("keys")?.togglePopover();
-  if (event.timeStamp - goKeyTime < 3000) document.querySelector(`[data-key="${CSS.escape(event.key)}"]`)?.click();
+  if (followsGoKey) document.querySelector(`[data-key="${CSS.escape(event.key)}"]`)?.click();
   goKeyTime = event.key === "g" ? event.timeStamp : -9999;
 });
 // Hovering over a disk highlights its partitions.
@@ -121,6 +139,10 @@ addEventListener("DOMContentLoaded", () => setInterval(refreshLiveSection, 2000)
 // Reload a page with an operation in progress, unless the user is editing, selecting or navigating away.
 const isModified = (field) => (field.options ? field.selectedIndex !== Math.max(0, [...field.options].findIndex((option) => option.defaultSelected))
   : field.type === "checkbox" ? field.checked !== field.defaultChecked : field.value !== field.defaultValue);
+const reloadInBackground = () => { // the cookie prevents the reload from renewing the session
+  document.cookie = `ringstack-refresh=1; Path=${location.pathname}; Max-Age=2; SameSite=Lax`;
+  location.reload();
+};
 const editedFields = new Set();
 addEventListener("input", (event) => editedFields.add(event.target));
 addEventListener("DOMContentLoaded", () => {
@@ -128,7 +150,7 @@ addEventListener("DOMContentLoaded", () => {
   if (!seconds) return;
   const timer = setInterval(() => {
     const isEditing = document.activeElement.matches("input:not([type=checkbox], [type=radio]), textarea, select");
-    if (!isEditing && ![...editedFields].some(isModified) && getSelection().isCollapsed) location.reload();
+    if (!isEditing && ![...editedFields].some(isModified) && getSelection().isCollapsed && !document.querySelector(":popover-open")) reloadInBackground();
   }, 1000 * seconds);
   addEventListener("beforeunload", () => clearInterval(timer));
 });

@@ -43,7 +43,7 @@ install_ringstack() {
     rm -rf "$work/source" "$work/ringstack"
     mkdir "$work/source"
     for init_file in */__init__.py; do dirname "$init_file"; done |
-        tar -c --exclude=__pycache__ -T - pyproject.toml README.md LICENSE |
+        tar -c --exclude=__pycache__ -T - docs pyproject.toml README.md LICENSE |
         tar -x -C "$work/source"
     PYTHONPATH="$work/dependencies" "$work/pip/bin/pip" install --no-deps --no-compile \
         --no-build-isolation --target "$work/ringstack" "$work/source"

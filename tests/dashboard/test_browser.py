@@ -22,6 +22,7 @@ HOSTILE_NAME = "<img src=x onerror=alert(1)>.txt"
 PAGE_PATHS = (
     *("buckets", "keys", "keys/new", "servers", "servers/new", "volumes", "networks", "none"),
     *("key-pairs", "flavors"),
+    *("search?q=look", "docs/guides/console.md"),
     *("stacks", "stacks/new", "stacks/new?example=web-server"),
     *("alarms", "alarms/new", "alarms/new?kind=volume", "alarms/new?kind=bucket"),
     *("images", "images/new", "backups", "networks/map", "addresses", "security-groups"),
@@ -385,7 +386,8 @@ def test_upload_survives_token_revocation(page: Any, cloud: RunningCloud, tmp_pa
     """
     create_bucket(page, "outlived")
     (tmp_path / "large").write_bytes(os.urandom(20 << 20))
-    [cookie], sign_counter = page.context.cookies(), itertools.count()
+    [cookie] = (cookie for cookie in page.context.cookies() if "token" in cookie["name"])
+    sign_counter = itertools.count()
 
     def sign(route: Any) -> None:
         if next(sign_counter) == 1:

@@ -27,6 +27,7 @@ LONG_PAYLOAD = (
 )
 LINK_PAYLOAD = "javascript:alert(1)//https://evil.test/"
 QUERY_PARAMETERS = (
+    "q",
     "begins",
     "below",
     "bucket",
@@ -239,6 +240,7 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
     ]
     pending += [
         f"{console_url}/overview",
+        f"{console_url}/search?q=onerror",
         f"{console_url}/bucket/{quote(SHORT_PAYLOAD)}",
         f"{console_url}/login?next={quote(LINK_PAYLOAD)}",
     ]
@@ -261,6 +263,7 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
                 link
                 for link in new_links
                 if not re.search("|".join((*SKIPPED_PATHS, "month=", "span=", "request\\?")), link)
+                and "/docs/" not in link  # The documentation contains no text of users.
             )
             confirmations += open_confirmations(page)
     missed = {

@@ -17,6 +17,7 @@ MENU_XPATH = "//nav[@id='places']//li/a/text()"
 IDENTITY_PAGES = (
     *("overview", "keys", "credentials", "people", "limits", "account"),
     *("user", "group", "provider", "mapping", "project"),
+    *("search", "docs"),
 )
 
 
@@ -65,7 +66,9 @@ def test_the_menu_follows_the_catalog(own_site: ConsoleHarness) -> None:
     page = admin.get("/console/people")
     assert site.calls == calls
     assert set(before) - set(page.values(MENU_XPATH)) == {"Stacks", "Alarms", "Images"}
-    assert page.values("//div[@id='keys']//dd/text()")[2:] == page.values(MENU_XPATH)
+    assert page.values("//div[@id='keys']//dd/text()")[3:] == page.values(
+        "//nav[@id='places']//a[@data-key]/text()"
+    )
     for response in (admin.get("/console/stacks"), admin.post("/console/stacks", name="s")):
         assert (response.status, response.values("//*[@role='alert']")) == (404, [])
         assert "not available This page requires orchestration" in response.main

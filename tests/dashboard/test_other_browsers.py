@@ -14,7 +14,7 @@ from urllib.parse import urlencode, urlsplit
 import pytest
 
 from dashboard.app import csp_source
-from dashboard.login import cookie_name_for
+from dashboard.cookies import cookie_name_for
 from tests.dashboard import browser
 from tests.dashboard.console_client import ConsoleClient
 from tests.dashboard.test_browser import create_bucket

@@ -23,6 +23,7 @@ from cli.guest import image as guest_image
 from cli.main import find_system_tools
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
+from dashboard.pages.documentation import published_files
 from tests.support import debian_image, packages, tool_install
 from tests.support.packages import SplitCloud, as_user, chroot_command, in_root, s3_client
 from tests.support.two_node_lab import until
@@ -186,6 +187,9 @@ def test_image_serves_objects_as_an_unprivileged_user(tmp_path: Path) -> None:
     assert list(config["Volumes"]) == [DATA]
     leaks = ("etc/apt", "etc/hostname", "etc/resolv.conf", "var/log/*", "root/.*/*")
     assert [path for pattern in leaks for path in root.glob(pattern)] == []
+    # The image has the files of the Debian package, which has those of a wheel.
+    [documentation] = root.glob("usr/lib/ringstack/lib/*/site-packages/dashboard/docs")
+    assert [name for name in published_files() if not (documentation / name).is_file()] == []
 
     variables = (*packages.port_variables(), "RINGSTACK_REGION=eu-test-1")
     with container(root, config, "first", *variables) as s3:

@@ -25,6 +25,7 @@ from core.observability.log_files import rotated_files
 from core.observability.request_scope import ANONYMOUS_ACTOR, TOKEN, Actor
 from core.runtime import daemon_log
 from core.settings.log import LogSettings
+from dashboard.app import LOGIN_PATHS
 from dashboard.routes import PAGES
 from proxy.s3.route import BUCKET, OPERATIONS
 from tests.support.console_harness import SECRETS, ConsoleHarness, ConsoleUser
@@ -136,7 +137,7 @@ def test_every_changing_route_leaves_one_event(site: Site) -> None:
 
 def test_every_console_form_leaves_an_event(site: Site) -> None:
     paths = [(method, path) for method, path in PAGES if method != "GET" and "/sign" not in path]
-    for method, path in (*paths, *(("POST", path) for path in ("/login", "/enter", "/ticket"))):
+    for method, path in (*paths, *(("POST", path) for path in LOGIN_PATHS)):
         request = Request(method, "/console" + VARIABLE.sub("x", path), "", {})
         site.harness.run(site.harness.console.handle(request))
         assert summary(site.events(), "api", "resource") == [("console", request.path)]

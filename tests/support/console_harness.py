@@ -36,7 +36,7 @@ from core.service.context import CatalogEntry, ServiceContext
 from core.settings.identity import IdentitySettings
 from core.settings.image import ImageSettings
 from dashboard.app import Console
-from dashboard.login import cookie_name_for
+from dashboard.cookies import cookie_name_for
 from dashboard.login_links import LoginLinks
 from dashboard.request_context import ConsoleContext, PageRequest
 from dashboard.request_context import Reply as ApiReply
@@ -60,6 +60,7 @@ SECRETS = Secrets(
     b"c" * 32, b"t" * 32, "ROOT" * 5, "s" * 30, "admin:admin", PASSWORD, "AUTH_" + "a" * 32, "demo"
 )
 ADDRESS = "http://cloud.test:5000"
+TOKEN_COOKIE, RENEWAL_COOKIE = cookie_name_for(ADDRESS), cookie_name_for(ADDRESS, "renewal")
 POLL_INTERVAL_S = 0.01
 POLLS_MAX = 1000
 
@@ -211,7 +212,8 @@ class ConsoleUser:
         self, harness: ConsoleHarness, name: str = "admin", password: str = PASSWORD
     ) -> None:
         self._site = harness
-        self.token = ""
+        self.token = self.renewal_key = ""
+        self.headers: dict[str, str] = {}  # Added to every request.
         self.log_in(name, password)
 
     def log_in(self, name: str, password: str) -> LoadedPage:
@@ -249,8 +251,9 @@ class ConsoleUser:
             headers[b"accept-encoding"] = b"gzip"
             if content_type:
                 headers[b"content-type"] = content_type.encode()
-            if self.token:
-                headers[b"cookie"] = f"{cookie_name_for(ADDRESS)}={self.token}".encode()
+            headers |= {name.encode(): value.encode() for name, value in self.headers.items()}
+            cookies = f"; {TOKEN_COOKIE}={self.token}; {RENEWAL_COOKIE}={self.renewal_key}"
+            headers[b"cookie"] = headers.get(b"cookie", b"") + cookies.encode()
             request = Request(method, parts.path, parts.query, headers)
             request.body.length = len(data)
             if data:
@@ -263,8 +266,13 @@ class ConsoleUser:
             assert isinstance(response.body, bytes)
             self._site.sent_bytes = len(response.body)
             response_headers = dict(response.headers)
-            if "Set-Cookie" in response_headers:
-                self.token = response_headers["Set-Cookie"].partition("=")[2].partition(";")[0]
+            new_cookies = dict(
+                value.partition(";")[0].split("=", 1)
+                for name, value in response.headers
+                if name == "Set-Cookie"
+            )
+            self.token = new_cookies.get(TOKEN_COOKIE, self.token)
+            self.renewal_key = new_cookies.get(RENEWAL_COOKIE, self.renewal_key)
             if response.status != 303:
                 text = (
                     gzip.decompress(response.body).decode()

@@ -65,6 +65,7 @@ def test_every_third_party_import_is_declared() -> None:
         "ec_iface": "pyeclib",
         "argon2": "argon2_cffi",
         "jwt": "pyjwt",
+        "markdown_it": "markdown_it_py",
     }
     distributions |= {"oslo_policy": "oslo.policy", "oslo_config": "oslo.config"}
     for module in modules(*(package for package in PACKAGES if package != "bench")):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from core.errors import Refused
 from core.http.message import Response
-from dashboard import login
+from dashboard import cookies, login
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, raise_for_status
 
@@ -31,7 +31,7 @@ async def change_password(context: PageRequest) -> Response:
         return await account(context, error.message)
     new_session = await login.log_in_again(context, session, password)
     if new_session is None:  # The account requires a second factor.
-        return login.redirect(f"{PREFIX}/login", login.set_cookie_header(context.request, ""))
+        return login.redirect(f"{PREFIX}/login", *cookies.clear_session(context.request))
     return login.redirect(
-        f"{PREFIX}/account?changed=1", login.set_cookie_header(context.request, new_session.token)
+        f"{PREFIX}/account?changed=1", *cookies.store_session(context.request, new_session)
     )
