@@ -227,25 +227,36 @@ async def _put_initial_version(s3: S3Client, history: History, key: str, number:
 
 async def verify_final_state(endpoints: Endpoints, history: History) -> list[str]:
     """List and read all versions after healing, and return the violations."""
-    loop = asyncio.get_running_loop()
     violations = []
     async with s3_client(endpoints) as s3:
         for key in KEY_NAMES:
-            operation = history.call("end", LIST, key, loop.time())
-            listing = {"versions": "", "prefix": key}
-            rows = parse_versions(await _get_with_retries(s3, key, listing))
-            operation.value = ",".join(row.etag for row in rows)
-            operation.finish(loop.time(), h.OK)
-            read = {
-                row: await _get_with_retries(s3, key, {"versionId": row.version_id}) for row in rows
-            }
-            # The lifecycle rule may have expired versions in the meantime.
-            remaining = parse_versions(await _get_with_retries(s3, key, listing))
-            for row in remaining:
-                etag = hashlib.md5(read[row].body, usedforsecurity=False).hexdigest()
+            responses: dict[Row, Response] = {}
+            # Between two listings, the lifecycle rule can expire a version, and a write that timed
+            # out can take effect. The history has every listing, so the checker judges each change.
+            while True:
+                rows = await _record_listing(s3, history, key)
+                unread = [row for row in rows if row not in responses]
+                if not unread:
+                    break
+                for row in unread:
+                    responses[row] = await _get_with_retries(s3, key, {"versionId": row.version_id})
+            for row in rows:
+                etag = hashlib.md5(responses[row].body, usedforsecurity=False).hexdigest()
                 if row.etag not in {MARKER, etag}:
                     violations.append(f"{key}: a version differs from the data written")
     return violations
+
+
+async def _record_listing(s3: S3Client, history: History, key: str) -> list[Row]:
+    """List the versions of a key, and add the listing to the history."""
+    loop = asyncio.get_running_loop()
+    operation = history.call("end", LIST, key, loop.time())
+    response = await _get_with_retries(s3, key, {"versions": "", "prefix": key})
+    response.expect()
+    rows = parse_versions(response)
+    operation.value = ",".join(row.etag for row in rows)
+    operation.finish(loop.time(), h.OK)
+    return rows
 
 
 async def _get_with_retries(s3: S3Client, key: str, query: dict[str, str]) -> Response:
