@@ -23,7 +23,6 @@ from dashboard.login_links import LoginLinks
 from dashboard.session import Session
 
 PREFIX = "/console"
-DIGITS_MAX = 18  # Limit on numeric input, because Python rejects very long integer strings.
 FORM_BYTES_MAX = 512 * 1024  # Enough for 100 names of maximum length.
 ERROR_MESSAGE_KEYS = (
     "message",
@@ -65,11 +64,6 @@ class ConsoleContext(NamedTuple):
     object_port: int
     region: str
     tickets: LoginLinks
-
-
-def is_number(text: str) -> bool:
-    """Return True if a field is a non-negative integer of at most `DIGITS_MAX` digits."""
-    return text.isdecimal() and len(text) <= DIGITS_MAX
 
 
 class PageRequest:

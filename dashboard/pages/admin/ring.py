@@ -11,9 +11,10 @@ from core.errors import Refused, RingstackError
 from core.http.message import Response
 from dashboard import login
 from dashboard.charts import ring_chart
+from dashboard.form_values import is_number
 from dashboard.pages.admin.common import STATES, call_api, headline, usage_percent
 from dashboard.render import show
-from dashboard.request_context import PREFIX, PageRequest, is_number
+from dashboard.request_context import PREFIX, PageRequest
 
 SLICES = 256
 RING_ACTIONS: dict[str, tuple[str, str, Any]] = {

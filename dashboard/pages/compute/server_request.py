@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from core.errors import Refused
-from dashboard.request_context import is_number
+from dashboard.form_values import is_number
 
 COUNT_MAX = 100
 DEFAULT_GROUP = "default"

@@ -9,8 +9,9 @@ from urllib.parse import quote, urlencode
 from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
+from dashboard.form_values import is_number
 from dashboard.render import show
-from dashboard.request_context import PREFIX, PageRequest, delete_each, is_number, raise_for_status
+from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
 
 SERVICE, NETWORK, IMAGE = "The compute service", "The network service", "The image service"
 VOLUMES = "The block storage service"

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from core.errors import Refused
 from core.http.message import Response
+from dashboard.form_values import is_number
 from dashboard.pages.compute import stack_parameters
 from dashboard.pages.compute.stack_choices import add_resource_choices
 from dashboard.pages.compute.stack_parameters import MASK, PLAIN_PREFIX, SECRET_PREFIX, Parameter
@@ -23,7 +24,7 @@ from dashboard.pages.compute.stack_source import (
 )
 from dashboard.pages.compute.stacks import SERVICE, call_api
 from dashboard.render import show
-from dashboard.request_context import PageRequest, is_number
+from dashboard.request_context import PageRequest
 
 TIMEOUT_MINUTES_MAX = 1440
 NO_PARAMETERS_SHOWN = "none"  # Value of `shown_parameters` in the form's first step.

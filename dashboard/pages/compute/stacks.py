@@ -11,15 +11,10 @@ from urllib.parse import quote, urlencode
 from core.http.message import Response
 from dashboard import login
 from dashboard.charts import stack_graph
+from dashboard.form_values import is_number
 from dashboard.pages.compute.stack_source import template_text
 from dashboard.render import show
-from dashboard.request_context import (
-    PREFIX,
-    PageRequest,
-    delete_each,
-    is_number,
-    raise_for_status,
-)
+from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
 from dashboard.session import Session
 
 SERVICE = "The orchestration service"

@@ -10,10 +10,11 @@ from urllib.parse import quote
 from core.errors import NotFound, Refused
 from core.http.message import Response
 from dashboard import login
+from dashboard.form_values import is_number
 from dashboard.pages.compute.servers import API_PATH, SERVICE, VERSION, server_names
 from dashboard.pages.network.networks import call_api, list_page
 from dashboard.render import confirm, show
-from dashboard.request_context import PREFIX, PageRequest, delete_each, is_number, raise_for_status
+from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
 
 
 class RulePreset(NamedTuple):

@@ -13,6 +13,7 @@ from urllib.parse import unquote
 from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
+from dashboard.form_values import is_number
 from dashboard.pages.storage.bucket_paths import (
     breadcrumbs,
     bucket_url,
@@ -21,7 +22,7 @@ from dashboard.pages.storage.bucket_paths import (
 )
 from dashboard.pages.storage.storage_policies import list_storage_policies
 from dashboard.render import show
-from dashboard.request_context import PageRequest, is_number
+from dashboard.request_context import PageRequest
 
 ROWS_MAX = 100
 COUNTED_MAX = 1000

@@ -14,11 +14,12 @@ from typing import Any, NamedTuple
 from core.errors import NotFound, Refused
 from core.http.message import Response
 from dashboard import login
+from dashboard.form_values import is_number
 from dashboard.pages.storage.bucket_paths import bucket_url
 from dashboard.pages.storage.folders import describe_count
 from dashboard.pages.storage.s3_client import Element, bucket_of, element
 from dashboard.render import confirm, show
-from dashboard.request_context import PageRequest, is_number
+from dashboard.request_context import PageRequest
 
 FIELDS = ("below", "days", "old_days", "newest", "uploads")
 NUMBER_LABELS = {

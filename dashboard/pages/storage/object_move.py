@@ -9,6 +9,7 @@ from urllib.parse import urlencode
 from core.errors import Refused, RingstackError
 from core.http.message import Response
 from dashboard import login
+from dashboard.form_values import is_number
 from dashboard.pages.storage.bucket_paths import (
     breadcrumbs,
     bucket_url,
@@ -19,7 +20,7 @@ from dashboard.pages.storage.folders import ROWS_MAX, folder_exists, next_batch
 from dashboard.pages.storage.object_rename import rename_object
 from dashboard.pages.storage.s3_client import bucket_of
 from dashboard.render import show
-from dashboard.request_context import PageRequest, is_number
+from dashboard.request_context import PageRequest
 
 MOVE_BATCH_SIZE = 100  # Each object takes five requests.
 CONCURRENT_MAX = 8

@@ -10,8 +10,9 @@ import datetime as dt
 from typing import NamedTuple
 
 from core.auth.s3_signature import Account, path_of, signed_url_v2
+from dashboard.form_values import is_number
 from dashboard.pages.storage.presigning import presigned_get_url
-from dashboard.request_context import PageRequest, is_number
+from dashboard.request_context import PageRequest
 
 UNITS_S = {"minutes": 60, "hours": 3600, "days": 86_400, "years": 365 * 86_400}
 VERSION_4_LIFE_MAX_S = 7 * UNITS_S["days"]

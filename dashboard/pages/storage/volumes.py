@@ -10,11 +10,12 @@ from urllib.parse import quote
 from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
+from dashboard.form_values import is_number
 from dashboard.pages.compute.servers import API_PATH as COMPUTE
 from dashboard.pages.compute.servers import VERSION as COMPUTE_VERSION
 from dashboard.pages.compute.servers import detach_query, detaching_volume_id, server_names
 from dashboard.render import confirm, show
-from dashboard.request_context import PREFIX, PageRequest, delete_each, is_number, raise_for_status
+from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
 
 SERVICE = "The block storage service"
 VERSION = {"OpenStack-API-Version": "volume 3.60"}

@@ -7,9 +7,10 @@ from urllib.parse import urlencode
 
 from core.errors import Refused
 from core.http.message import Response
+from dashboard.form_values import is_number
 from dashboard.pages.telemetry.range_queries import SERVICE
 from dashboard.render import show, size
-from dashboard.request_context import PageRequest, is_number, raise_for_status
+from dashboard.request_context import PageRequest, raise_for_status
 
 ROWS_MAX = 100
 NAME, TOTAL = "project_name", "storage_bytes"
